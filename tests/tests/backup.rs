@@ -403,6 +403,68 @@ async fn a_restore_goes_back_to_any_moment_after_a_backup() {
     }
 }
 
+/// Has a shard of the first node split in half, and waits until both halves are in the map.
+async fn split(cluster: &Cluster, operator: &str, shard: u32) {
+    let (node, path) = (cluster.plain_address(1), format!("/v1/cluster/shards/{shard}/split"));
+    let ask = async |method, path: &str, body: Option<Value>| {
+        http::json(node, method, path, Some(operator), body.as_ref()).await
+    };
+    in_time(async {
+        // The level that knows splits comes by itself, soon after the start.
+        let begun = loop {
+            match ask("POST", &path, Some(json!({}))).await {
+                (200..300, begun) => break begun,
+                _ => tokio::time::sleep(PAUSE).await,
+            }
+        };
+        let half = format!("/v1/cluster/shards/{}", begun["to"]);
+        while !ask("GET", &half, None).await.1["leader"].is_number() {
+            tokio::time::sleep(PAUSE).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_goes_back_to_moments_before_between_and_behind_splits() {
+    let shape = Shape { nodes: 1, shards: 1, engine: "fjall" };
+    let mut old = cluster("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
+    let operator = old.operator("ada").await;
+    let mut speakers = Vec::new();
+    for n in 0..PAIRS {
+        let (one, other) = (format!("one-{n}"), format!("other-{n}"));
+        Stranger::arrive(old.plain_address(1), &other).await;
+        speakers.push(Speaker::arrive(&old, 1, &one, &other).await);
+    }
+    back_up(&old, 1).await;
+    let mut moments = Vec::new();
+    // The second split is of what the first one made.
+    for shard in [Some(1), Some(2), None] {
+        futures::future::join_all(speakers.iter_mut().map(Speaker::say)).await;
+        let last = speakers.iter().filter_map(|one| one.said.last());
+        moments.extend(last.map(|said| time_of(&said["timestamp"])).max());
+        // Entries bear milliseconds.
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        if let Some(shard) = shard {
+            split(&old, &operator, shard).await;
+        }
+    }
+    kept_until(&old, moments[2]).await;
+    old.stop_all().await;
+
+    for (said, moment) in (1..).zip(moments) {
+        let source = Source { to_ms: Some(moment), ..source(&old, 1) };
+        let mut new = begin_with(&source, "new", 1).await;
+        for speaker in &speakers {
+            speaker.assert_kept(new.plain_address(1), said).await;
+            let again = Stranger::log_in(new.plain_address(1), &speaker.who.user, "new").await;
+            let next = again.chat().await.stored(&speaker.peer, "next", "and on").await;
+            assert_eq!(next["sequence"], json!(said + 1), "nothing that came later is there");
+        }
+        new.stop_all().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_without_room_has_that_of_the_log_which_only_older_ones_need() {
     let place = tempfile::tempdir().expect("a folder");

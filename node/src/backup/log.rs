@@ -10,8 +10,8 @@
 
 use std::path::Path;
 
-use cluster_config::{ClusterConfig, GroupId};
-use proto::backup::{BackupId, GroupPart, Manifest};
+use cluster_config::ClusterConfig;
+use proto::backup::{BackupId, Manifest};
 
 use super::Error;
 use super::vault::{self, LOG, Vault};
@@ -70,17 +70,9 @@ pub(super) fn spans(all: &[Stretch], made: impl Iterator<Item = (u64, u64)>) -> 
     spans
 }
 
-/// Whether the log can go on behind this stretch: it is of this cluster, and no slot has another owner since.
+/// Whether the log can go on behind this stretch: it is of this cluster, in this history.
 pub(super) fn is_of(stretch: &Manifest, config: &ClusterConfig) -> bool {
-    let mut shards = stretch.groups.iter().filter(|part| part.group != 0);
-    let has_its_slots = |part: &GroupPart| {
-        let shard = config.shards.get(&GroupId(part.group));
-        shard.is_some_and(|shard| shard.slots == (part.first_slot..part.end_slot))
-    };
-    stretch.cluster == config.cluster.as_str()
-        && stretch.history_epoch == config.history_epoch
-        && stretch.groups.len() == config.shards.len() + 1
-        && shards.all(has_its_slots)
+    stretch.cluster == config.cluster.as_str() && stretch.history_epoch == config.history_epoch
 }
 
 #[cfg(test)]

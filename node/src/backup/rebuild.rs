@@ -48,30 +48,27 @@ impl Rebuild<'_> {
         by: &Refounding,
         since: &Replay,
     ) -> Result<Rebuilt, Error> {
-        let config = since.council().unwrap_or(*self).cluster()?.refounded(by);
+        let config = self.cluster_after(since)?.refounded(by);
         let config = config.map_err(|refusal| Error::Refused(refusal.to_string()))?;
         let mut groups = BTreeMap::new();
-        for part in &self.manifest.groups {
-            let id = GroupId(part.group);
+        for id in config.groups() {
             let members: BTreeSet<NodeId> = config.replicas(id).iter().copied().collect();
-            if members.is_empty() {
-                return Err(self.damaged(format!("group {id} is not in the cluster's map")));
-            }
             // Above all that was ever said in the old group, so that no index means two things.
-            let last = part.users_index.max(since.last_index(part.group));
-            let state = raft::founding_state(&members, last + 1);
+            let had = self.manifest.group(id.0).map_or(0, |part| part.users_index);
+            let state = raft::founding_state(&members, had.max(since.last_index(id.0)) + 1);
             let state = state.map_err(|error| Error::Refused(error.to_string()))?;
             groups.insert(id, state);
         }
-        if let Some(missing) = config.shards.keys().find(|id| !groups.contains_key(id)) {
+        let then = self.cluster()?;
+        if let Some(missing) = then.shards.keys().find(|id| self.manifest.group(id.0).is_none()) {
             return Err(self.damaged(format!("group {missing} is not in it")));
         }
-        let shards = || self.manifest.groups.iter().filter(|part| part.group != 0);
+        let mut shards = self.manifest.groups.iter().filter(|part| part.group != 0);
         let holders: BTreeSet<Holder> = config.nodes.keys().map(|node| Holder(node.0)).collect();
-        shards().try_for_each(|part| self.shard(part, &**tables, &config, &holders))?;
+        shards.try_for_each(|part| self.shard(part, &**tables, &then, &holders))?;
         since.apply(self.manifest, tables, &holders)?;
         let mut batch = Batch::new();
-        for id in shards().map(|part| GroupId(part.group)) {
+        for id in config.shards.keys().copied() {
             let key = keys::applied(id);
             let value = tables.get(&key)?;
             let value = value.ok_or_else(|| self.damaged(format!("group {id} has no index")))?;
@@ -83,6 +80,17 @@ impl Rebuild<'_> {
         tables.write(batch)?;
         tables.flush()?;
         Ok(Rebuilt { config, groups })
+    }
+
+    /// The state of group 0 at the moment or shortly before, with the shards that there are when `since` was gone along.
+    fn cluster_after(&self, since: &Replay) -> Result<ClusterConfig, Error> {
+        let mut config = since.council().unwrap_or(*self).cluster()?;
+        let last = since.last().unwrap_or(*self).cluster()?;
+        if last.shards.len() > config.shards.len() {
+            // A split is only known to nodes of the level that it was made at.
+            (config.shards, config.raised) = (last.shards, last.raised);
+        }
+        Ok(config)
     }
 
     /// The state of group 0 as it was.
@@ -110,8 +118,8 @@ impl Rebuild<'_> {
         holders: &BTreeSet<Holder>,
     ) -> Result<(), Error> {
         let id = GroupId(part.group);
-        let slots = &config.shards[&id].slots;
-        if (slots.start, slots.end) != (part.first_slot, part.end_slot) {
+        let slots = config.shards.get(&id).map(|shard| &shard.slots);
+        if slots != Some(&(part.first_slot..part.end_slot)) {
             return Err(
                 self.damaged(format!("group {id} has other slots than the cluster's map says"))
             );

@@ -9,7 +9,8 @@
 //! * from there to the end after it, what bears a later time is not, except that accounts and assets come to be, because
 //!   something that was said before may rely on them;
 //! * nothing counts as carried out that shards owed each other, and no asset is taken away, because either may be later than
-//!   the cut. It is done again, which does no harm.
+//!   the cut. It is done again, which does no harm;
+//! * a shard is split whenever that was, because the new group's entries are in a log of their own. Nobody can tell by what is said.
 //!
 //! The moment at which a stretch was begun means all that it has. So the end of the log has a name, by which other founders go
 //! there too, whatever was added to the folder meanwhile.
@@ -17,7 +18,8 @@
 //! Places of a backup that took long may be later than a stretch in some shards and earlier in others. Whichever is later
 //! counts in each: what either of them speaks of is there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -73,6 +75,16 @@ struct Shard {
     /// One of them bore a later time than the moment.
     is_late: bool,
     entries: Vec<CommittedEntry>,
+    /// Groups that the last of them splits off, with their slots.
+    splits: Vec<(GroupId, Range<u16>)>,
+}
+
+/// All shards on their way, and where they lie.
+struct Shards<'a> {
+    all: BTreeMap<u32, Shard>,
+    tables: &'a Arc<dyn Tables>,
+    /// All assets are with these from now on.
+    holders: &'a BTreeSet<Holder>,
 }
 
 impl Replay {
@@ -115,6 +127,11 @@ impl Replay {
         Some(Rebuild { vault: &self.vault, manifest })
     }
 
+    /// Where group 0 is with the shards that there are in the end; `None`: in the backup.
+    pub(super) fn last(&self) -> Option<Rebuild<'_>> {
+        self.stretches().last()
+    }
+
     fn sure(&self) -> Option<&Manifest> {
         self.stretches.get(self.sure?)
     }
@@ -137,54 +154,74 @@ impl Replay {
         tables: &Arc<dyn Tables>,
         holders: &BTreeSet<Holder>,
     ) -> Result<(), Error> {
-        let Some(last) = self.stretches.last() else { return Ok(()) };
-        let sure = self.sure().unwrap_or(backup);
-        let mut shards = BTreeMap::new();
+        if self.stretches.is_empty() {
+            return Ok(());
+        }
+        let mut shards = Shards { all: BTreeMap::new(), tables, holders };
         for part in backup.groups.iter().filter(|part| part.group != 0) {
-            let group = part.group;
-            let place = |manifest: &Manifest| {
-                let place = manifest.group(group).map(Place::of);
-                place.ok_or_else(|| self.damaged(format!("group {group} is not in it")))
-            };
-            let cut = Cut { had: Place::of(part), sure: place(sure)?, last: place(last)? };
-            shards.insert(group, Shard::open(part, cut, Arc::clone(tables))?);
+            let (group, slots) = (GroupId(part.group), part.first_slot..part.end_slot);
+            let cut = self.cut(group, Place::of(part))?;
+            shards.all.insert(group.0, Shard::open(group, slots, cut, Arc::clone(tables))?);
         }
         let mut before = None;
         for stretch in &self.stretches {
             for chunk in &stretch.log {
-                let taken = self.take(chunk, &mut shards, holders);
-                taken.map_err(|error| but_before(before, error))?;
+                self.take(chunk, &mut shards).map_err(|error| but_before(before, error))?;
             }
             before = Some(stretch);
         }
-        match shards.iter().find(|(_, shard)| shard.next <= shard.cut.last.people) {
+        match shards.all.iter().find(|(_, shard)| shard.next <= shard.cut.last.people) {
             Some((group, _)) => Err(self.damaged(format!("the end of group {group} is missing"))),
             None => Ok(()),
         }
     }
 
+    /// Which entries of a group are applied whose rows are at `had`.
+    fn cut(&self, group: GroupId, had: Place) -> Result<Cut, Error> {
+        let place = |stretch: Option<&Manifest>| Some(Place::of(stretch?.group(group.0)?));
+        let last = place(self.stretches.last());
+        let last = last.ok_or_else(|| self.damaged(format!("group {group} is not in it")))?;
+        Ok(Cut { had, sure: place(self.sure()).unwrap_or(had), last })
+    }
+
     /// Has the shards apply the entries of a chunk.
-    fn take(
-        &self,
-        chunk: &ChunkRef,
-        shards: &mut BTreeMap<u32, Shard>,
-        holders: &BTreeSet<Holder>,
-    ) -> Result<(), Error> {
+    fn take(&self, chunk: &ChunkRef, shards: &mut Shards<'_>) -> Result<(), Error> {
         let Chunk::Entries(entries) = self.vault.get(chunk)? else {
             return Err(self.damaged("a chunk that should hold entries holds something else"));
         };
         for entry in entries {
             let (group, index) = (entry.group, entry.index);
-            let taken = match shards.get_mut(&group) {
-                Some(shard) => shard.take(entry, self.to_ms, holders),
-                None => Ok(false),
-            };
+            let lacks = || self.damaged(format!("group {group}: entry {index} has none before it"));
+            let shard = shards.all.get_mut(&group).ok_or_else(lacks)?;
+            let taken = shard.take(entry, self.to_ms, shards.holders);
             if !taken.map_err(|error| self.damaged(error))? {
-                let what = format!("group {group}: entry {index} has none before it");
-                return Err(self.damaged(what));
+                return Err(lacks());
+            }
+            if !shard.splits.is_empty() {
+                shard.apply()?;
+                let (splits, is_late) = (std::mem::take(&mut shard.splits), shard.is_late);
+                self.split_off(splits, (index, is_late), shards)?;
             }
         }
-        shards.values_mut().try_for_each(Shard::apply)
+        shards.all.values_mut().try_for_each(Shard::apply)
+    }
+
+    /// Begins the groups that the entry at `index` has split off. Behind a late one all is late, there too.
+    fn split_off(
+        &self,
+        splits: Vec<(GroupId, Range<u16>)>,
+        (index, is_late): (u64, bool),
+        shards: &mut Shards<'_>,
+    ) -> Result<(), Error> {
+        for (group, slots) in splits {
+            // A split may be proposed twice.
+            if let btree_map::Entry::Vacant(new) = shards.all.entry(group.0) {
+                let cut = self.cut(group, Place { talks: index, people: index })?;
+                let shard = Shard::open(group, slots, cut, Arc::clone(shards.tables))?;
+                new.insert(Shard { is_late, ..shard });
+            }
+        }
+        Ok(())
     }
 
     fn damaged(&self, what: impl std::fmt::Display) -> Error {
@@ -218,10 +255,8 @@ impl Cut {
                 let in_time = !is_late && !matches!(command, Command::Asset { .. });
                 is_between && (index <= self.sure.people || in_time || is_relied_on(command))
             }
-            Command::Conversation { .. }
-            | Command::RaiseFence { .. }
-            | Command::OutboxDone(_)
-            | Command::Split { .. } => {
+            Command::Split { .. } => self.had.talks < index && index <= self.last.talks,
+            Command::Conversation { .. } | Command::RaiseFence { .. } | Command::OutboxDone(_) => {
                 let is_between = self.had.talks < index && index <= self.last.talks;
                 let settles = matches!(command, Command::OutboxDone(_));
                 is_between && (index <= self.sure.talks || !is_late && !settles)
@@ -243,10 +278,14 @@ fn is_relied_on(command: &Command) -> bool {
 }
 
 impl Shard {
-    fn open(part: &GroupPart, cut: Cut, tables: Arc<dyn Tables>) -> Result<Self, Error> {
-        let slots = part.first_slot..part.end_slot;
-        let machine = ShardMachine::unheard(GroupId(part.group), slots, tables)?;
-        Ok(Self { machine, cut, next: part.index + 1, is_late: false, entries: Vec::new() })
+    fn open(
+        group: GroupId,
+        slots: Range<u16>,
+        cut: Cut,
+        tables: Arc<dyn Tables>,
+    ) -> Result<Self, Error> {
+        let (machine, next) = (ShardMachine::unheard(group, slots, tables)?, cut.had.talks + 1);
+        Ok(Self { machine, cut, next, is_late: false, entries: Vec::new(), splits: Vec::new() })
     }
 
     /// Takes the entry that is due, or one from before. `false`: it is neither.
@@ -287,9 +326,13 @@ impl Shard {
         let mut commands = Vec::with_capacity(entry.commands.len());
         for bytes in entry.commands.into_iter().filter(|command| !is_rehearsed(command)) {
             let command = proto::decode_command(&bytes)?;
-            if self.cut.takes(&command, index, self.is_late) {
-                commands.extend(held_by(holders, command, bytes));
+            if !self.cut.takes(&command, index, self.is_late) {
+                continue;
             }
+            if let Command::Split { to, slots } = &command {
+                self.splits.push((*to, slots.clone()));
+            }
+            commands.extend(held_by(holders, command, bytes));
         }
         Ok(proto::encode_entry(entry.at_ms, &commands))
     }

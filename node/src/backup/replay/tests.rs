@@ -227,3 +227,48 @@ fn a_log_that_lacks_an_entry_is_not_gone_along() {
     assert!(damaged(Kept::new(&said[..2], &said[2..5])), "at the end");
     assert!(!damaged(Kept::new(&said[..4], &said[1..])), "some are there twice");
 }
+
+/// The group that is split off in the claims below.
+const HALF: GroupId = GroupId(2);
+
+/// The conversation goes to a group of its own at 130, in the second stretch; `m2` is said there at `then_ms`.
+fn split(then_ms: u64) -> Kept {
+    let slots = direct().slot()..chat::SLOTS;
+    let split = Command::Split { to: HALF, slots }.encode();
+    let entry = |group: GroupId, index, at_ms, commands: &[Bytes]| Entry {
+        group: group.0,
+        index,
+        said: proto::encode_entry(at_ms, commands),
+    };
+    let late = [
+        entry(GROUP, 3, 130, &[split.clone(), say("moved").encode()]),
+        entry(GROUP, 4, 131, &[split]),
+        entry(GROUP, 5, 132, &[]),
+        entry(GROUP, 6, 133, &[]),
+        entry(HALF, 4, then_ms, &[say("m2").encode()]),
+        entry(HALF, 5, 145, &[say("m3").encode()]),
+    ];
+    let kept = Kept::new(&said()[..2], &late);
+    let mut log = kept.vault.log();
+    let mut last = log.manifest(&log::Stretch::new(90, 150, 1).id).expect("whole");
+    let (first_slot, whole) = (direct().slot(), last.groups[1].clone());
+    last.groups[1].end_slot = first_slot;
+    last.groups.push(GroupPart { group: HALF.0, first_slot, index: 5, users_index: 5, ..whole });
+    log.publish(&last).expect("written");
+    kept
+}
+
+#[test]
+fn a_conversation_goes_on_in_the_log_of_the_group_that_it_was_split_off_with() {
+    let kept = split(140);
+    let counts = [125, 129, 139, 140, 145, u64::MAX].map(|to_ms| messages(&kept, to_ms));
+    assert_eq!(counts, [1, 1, 1, 2, 3, 3], "what was answered `moved` was never said");
+    let (_, tables) = kept.at(129).expect("whole");
+    let owes = |group| tables.get(&keys::outbox(group, 1)).expect("readable").is_some();
+    assert_eq!((owes(GROUP), owes(HALF)), (false, true), "it is split although that came later");
+}
+
+#[test]
+fn behind_a_split_that_came_too_late_nothing_is_in_time_whatever_the_new_leaders_clock_says() {
+    assert_eq!(messages(&split(127), 129), 1);
+}

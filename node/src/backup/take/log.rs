@@ -4,6 +4,9 @@
 //! It ends where a backup would have been made, and for the same reason nobody is stopped: every shard is asked for the end of
 //! its conversations, then every shard once more for the end of its users and assets, then group 0. So what is said up to its end
 //! has what it refers to, whatever the clocks of leaders say.
+//!
+//! No stretch ends while a shard is being split. So the entry that splits one lies in the first stretch that has the new group, whose
+//! entries follow those of the group that it came of.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -35,6 +38,8 @@ struct Entries {
     bytes: usize,
     /// What came to be by those so far.
     assets: BTreeMap<AssetId, Asset>,
+    /// Groups that were split off by them, and the index behind which the log of each begins.
+    split_off: BTreeMap<GroupId, u64>,
 }
 
 impl Take {
@@ -56,8 +61,8 @@ impl Take {
         let mut groups: Vec<GroupPart> = ends.collect();
         let (cutter, chunks) = (Cutter::default(), Vec::new());
         let writer = Writer { vault, cutter, chunks, rows: 0 };
-        let assets = BTreeMap::new();
-        let mut entries = Entries { writer, some: Vec::new(), bytes: 0, assets };
+        let (assets, split_off) = (BTreeMap::new(), BTreeMap::new());
+        let mut entries = Entries { writer, some: Vec::new(), bytes: 0, assets, split_off };
         let mut pace = Pace::new(self.bytes_per_second);
         let mut since_ms = at_ms;
         if let Some(before) = before {
@@ -98,7 +103,9 @@ impl Take {
     ) -> Result<(bool, Entries), Error> {
         for part in groups {
             let (group, end) = (GroupId(part.group), part.users_index + 1);
-            let mut next = before.group(part.group).map_or(0, |before| before.users_index + 1);
+            let had = before.group(part.group).map(|before| before.users_index);
+            let had = had.or(entries.split_off.get(&group).copied());
+            let Some(mut next) = had.map(|had| had + 1) else { return Ok(entries.broken()) };
             while next < end {
                 let raft = self.raft.clone();
                 let work = move || (entries.take(&raft, group, next..end), entries);
@@ -106,8 +113,7 @@ impl Take {
                 entries = back;
                 let (count, bytes) = taken?;
                 if count == 0 {
-                    entries.assets.clear();
-                    return Ok((false, entries));
+                    return Ok(entries.broken());
                 }
                 next += count;
                 part.rows += count;
@@ -148,7 +154,7 @@ impl Entries {
         for (index, said) in (first..).zip(said) {
             let said = said.unwrap_or_default();
             self.bytes += said.len();
-            let noted = self.note_assets(said.clone());
+            let noted = self.note(index, said.clone());
             noted
                 .map_err(|error| Fatal::new(format!("entry {index} of group {group}: {error}")))?;
             self.some.push(Entry { group: group.0, index, said });
@@ -160,17 +166,28 @@ impl Entries {
         Ok((count, bytes))
     }
 
-    fn note_assets(&mut self, said: Bytes) -> Result<(), DecodeError> {
+    /// Notes what comes to be by the entry at `index`.
+    fn note(&mut self, index: u64, said: Bytes) -> Result<(), DecodeError> {
         let entry = proto::decode_entry(said)?;
         for command in entry.commands.iter().filter(|command| !is_rehearsed(command)) {
-            let Command::Asset { id, command } = proto::decode_command(command)? else { continue };
-            if matches!(command, AssetCommand::Create { .. }) {
-                let mut asset = None;
-                chat::apply_asset(&mut asset, Timestamp(entry.at_ms), &command);
-                self.assets.extend(asset.map(|asset| (id, asset)));
+            match proto::decode_command(command)? {
+                Command::Asset { id, command: command @ AssetCommand::Create { .. } } => {
+                    let mut asset = None;
+                    chat::apply_asset(&mut asset, Timestamp(entry.at_ms), &command);
+                    self.assets.extend(asset.map(|asset| (id, asset)));
+                }
+                // It may be proposed twice, and only the first one does anything.
+                Command::Split { to, .. } => _ = self.split_off.entry(to).or_insert(index),
+                _ => {}
             }
         }
         Ok(())
+    }
+
+    /// Something is missing between the two ends.
+    fn broken(mut self) -> (bool, Self) {
+        self.assets.clear();
+        (false, self)
     }
 
     fn flush(&mut self) -> Result<(), Error> {
