@@ -345,14 +345,20 @@ impl Line {
         lost.into_iter().for_each(|farewell| tell(Some(farewell)));
     }
 
-    /// The detector's opinion about a quorum. Without one, what waits is refused now.
+    /// The detector's opinion about a quorum. Without one, what waits is refused now, and nobody is kept waiting for the entry in
+    /// flight: its outcome can be had sooner from whoever leads next.
     pub(crate) fn set_quorum(&self, quorum: bool) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.quorum, quorum) == quorum || quorum {
             return;
         }
+        // It stays in flight: nothing may overtake it.
+        let flight = state.flight.take();
+        let lost = flight.as_ref().map(|flight| state.give_up(flight));
+        state.flight = flight;
         let farewell = state.dismiss(ProposeError::Unavailable);
         drop(state);
+        tell(lost);
         tell(farewell);
     }
 

@@ -147,11 +147,17 @@ impl Outbox {
         None
     }
 
-    /// The link is gone: everything unanswered has to be written again, under the same orders.
+    /// The link is gone: everything unanswered has to be written again, under the same orders. A pause that was only that
+    /// node's to ask for is over.
     pub(super) fn unsend(&mut self, now: Duration) {
         for (id, lane) in &mut self.lanes {
             lane.unsend(now);
             self.renumbered.insert(*id);
+            if lane.waits_for_its_node()
+                && let Some(at) = lane.wake_at.take()
+            {
+                self.wakes.remove(&(at, *id));
+            }
             if lane.wake_at.is_none() {
                 self.dirty.insert(*id);
             }

@@ -536,3 +536,42 @@ fn only_a_founder_of_a_shard_that_never_moved_founds_it() {
     // It votes, but others may have founded it: what it wrote as its first entry could be another.
     assert_eq!(founding(&map, GroupId(2), NodeId(3)), Founding::Join);
 }
+
+/// A node that is not held for dead yet, and is behind a partition already.
+struct Mute;
+
+impl PeerHandler for Mute {
+    fn call(&self, _: u64, _: Lane, _: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        Box::pin(std::future::pending())
+    }
+
+    fn bulk(
+        &self,
+        _: u64,
+        _: Bytes,
+        _: BoxStream<'static, Result<Bytes, PeerError>>,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        Box::pin(std::future::pending())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_loses_the_others_one_by_one_refuses_as_soon_as_the_quorum_is_gone() {
+    let nodes = Nodes::found(3).await;
+    nodes.eventually("all groups are led", |nodes| nodes.is_settled(&[1, 2, 3], 3)).await;
+    let user = UserId::parse("anna").expect("a legal name");
+    let shard = nodes.map().shard_of(cluster_config::Slot(user.slot()));
+    let leads = |node: &u64| {
+        nodes.views[node].groups().iter().any(|group| group.group == shard.0 && group.leads)
+    };
+    let leader = (1..=3).find(leads).expect("it is led");
+    let (here, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    nodes.wire.handlers.lock().values_mut().for_each(|handler| *handler = Arc::new(Mute));
+    nodes.wire.set(leader, false);
+    let asked = tokio::spawn(nodes.fronts.lock()[&here].sign_in(user, 1));
+    sleep(Duration::from_millis(40)).await;
+    assert!(!asked.is_finished(), "the other one may yet lead");
+    nodes.wire.set(other, false);
+    let told = timeout(Duration::from_millis(100), asked).await;
+    assert_eq!(told.expect("its client can go elsewhere").expect("no panic"), None);
+}

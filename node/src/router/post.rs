@@ -18,6 +18,8 @@ use crate::peers::Peers;
 pub(crate) const PATIENCE: Duration = Duration::from_millis(2500);
 /// The pause after a node that was thought to lead said that it does not, before it is asked again.
 const PAUSE: Duration = Duration::from_millis(20);
+/// How often whoever waits for a leader looks whether there can be one: a node that is cut off loses the others one by one.
+const LOOK_FOR_QUORUM: Duration = Duration::from_millis(50);
 /// There is no leader. The retry hint is about one failover.
 pub(super) const UNAVAILABLE: RouteError =
     RouteError::Unavailable { retry_after: Duration::from_millis(200) };
@@ -128,7 +130,7 @@ impl Post {
         voters.is_empty() || alive > voters.len() / 2
     }
 
-    /// Waits until somebody who is alive is known to lead. `false` when the patience is at its end.
+    /// Waits until somebody who is alive is known to lead. `false` when the patience is at its end, or the quorum is gone.
     async fn wait_for_leader(&self, hint: Option<NodeId>, until: Instant) -> bool {
         // Whoever was asked may know better than this node does, but a pause keeps two nodes that each
         // take the other for the leader from spinning.
@@ -136,7 +138,14 @@ impl Post {
         tokio::time::sleep(pause).await;
         let mut watch = self.group.watch();
         let reachable = |leader: NodeId| leader == self.node || self.peers.alive(leader.0);
-        let led = watch.wait_for(|status| status.leader.is_some_and(reachable));
-        matches!(tokio::time::timeout_at(until, led).await, Ok(Ok(_)))
+        loop {
+            let led = watch.wait_for(|status| status.leader.is_some_and(reachable));
+            let look_at = until.min(Instant::now() + LOOK_FOR_QUORUM);
+            match tokio::time::timeout_at(look_at, led).await.map(|led| led.is_ok()) {
+                Ok(is_led) => return is_led,
+                Err(_) if look_at == until || !self.quorum_is_alive() => return false,
+                Err(_) => {}
+            }
+        }
     }
 }

@@ -192,10 +192,10 @@ fn without_a_quorum_nothing_is_accepted_and_what_waits_is_refused() {
     line.set_quorum(false);
     assert_eq!(now_or_never(waiting), Some(Err(ProposeError::Unavailable)));
     assert_eq!(line.submit("late".into()).err(), Some(ProposeError::Unavailable));
+    assert_eq!(now_or_never(flying), Some(Err(ProposeError::Unknown)), "it may yet commit");
     line.set_quorum(true);
-    land(&handed);
-    assert_eq!(now_or_never(flying), Some(Ok("flying".into())));
     let _again = submit(&line, "again");
+    assert_eq!(land(&handed), ["flying"], "nothing overtakes it");
     assert_eq!(land(&handed), ["again"]);
 }
 

@@ -263,6 +263,15 @@ impl Lane {
         }
     }
 
+    /// Whether all that was said against its messages is that the node reached no leader, or lost its answer: another node may.
+    pub(super) fn waits_for_its_node(&self) -> bool {
+        let mut said = self.queue.iter().filter_map(|item| item.last.as_ref());
+        said.all(|problem| {
+            let code = problem.known_code();
+            matches!(code, Some(ProblemCode::Unavailable | ProblemCode::UnknownOutcome))
+        })
+    }
+
     /// All that is unanswered has to be written again.
     pub(super) fn unsend(&mut self, now: Duration) {
         let (era, counting) = (self.era, self.next_order.is_some());

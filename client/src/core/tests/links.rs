@@ -101,9 +101,21 @@ fn unavailable_moves_to_the_next_node() {
     script.refuse(link, &send, ProblemCode::Unavailable);
     assert_eq!(script.dialled.len(), 1);
     let next = script.welcome();
+    assert_eq!(shown(&script.sends(next)), [("a", 0)], "the pause was the other node's");
+    assert_eq!(script.closed, [link]);
+}
+
+#[test]
+fn a_pause_that_any_node_would_ask_for_outlasts_the_link() {
+    let (mut script, link) = Script::connected(3);
+    script.send("a");
+    let send = script.sends(link).remove(0);
+    script.refuse(link, &send, ProblemCode::Overloaded);
+    script.lose(link);
+    let next = script.welcome();
+    assert!(script.sends(next).is_empty());
     script.pass(ms(50));
     assert_eq!(shown(&script.sends(next)), [("a", 0)]);
-    assert_eq!(script.closed, [link]);
 }
 
 #[test]
