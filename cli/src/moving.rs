@@ -2,23 +2,41 @@
 //! who votes where, and what a node makes of its disk. The cluster plans and carries out; these verbs say what is wished
 //! and show what comes of it.
 
+use std::path::Path;
+
 use client::CallError;
+use node::{SystemClock, identity};
 use serde_json::{Value, json};
 
 use crate::args::Desk;
 use crate::args::{
     ChangeNode, Decommission, DrainNode, FreezeShard, OneShard, Rebalance, ReleaseReserve,
-    ReplaceNode, SplitShard, TransferShard,
+    ReplaceNode, SplitShard, TransferShard, Wait,
 };
 use crate::desk::{ask, ask_knowing, fields, show, text};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::{nodes, talk, waiting};
+use crate::{nodes, operations, start, talk, waiting};
 
 /// `synod node drain`.
 pub(crate) async fn drain(args: DrainNode) -> Outcome {
-    let DrainNode { change, wait } = args;
+    let DrainNode { desk, node, config, dry_run, wait } = args;
+    if let Some(file) = config {
+        return drain_here(&desk, &file, wait).await;
+    }
+    let change = ChangeNode { desk, node: node.expect("required without a file"), dry_run };
     set_state(&change, "draining", None).await?;
     waiting::until_drained(&change.desk, change.node, wait).await
+}
+
+/// Drains the node of `file`, which runs here, for as long as it does.
+async fn drain_here(desk: &Desk, file: &Path, wait: Wait) -> Outcome {
+    let config = start::load(file)?;
+    let vouched = identity::vouch_for_drain(&config, &SystemClock);
+    let vouched = vouched.map_err(|error| start::unknown(&error))?;
+    let address = config.listen.operations.into();
+    let done = operations::drain(&address, &vouched).await?;
+    show(desk, &done, |done| say!("node {} is draining until it starts again", done["node"]))?;
+    waiting::until_empty(&address, wait).await
 }
 
 /// `synod node undrain`.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use node::identity::Vouched;
+use node::identity::{Vouched, VouchedDrain};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::{
@@ -206,6 +206,12 @@ pub(crate) async fn backups(address: &Address) -> Result<Value, Failure> {
 pub(crate) async fn open_claim(address: &Address, vouched: &Vouched) -> Result<Value, Failure> {
     let body = serde_json::to_string(vouched).map_err(Failure::internal)?;
     tell(address, "POST", "/claim", &body).await
+}
+
+/// Has a node drain, as its own key vouches for; which one it is.
+pub(crate) async fn drain(address: &Address, vouched: &VouchedDrain) -> Result<Value, Failure> {
+    let body = serde_json::to_string(vouched).map_err(Failure::internal)?;
+    tell(address, "POST", "/drain", &body).await
 }
 
 /// Has a node do what only the one there can do.

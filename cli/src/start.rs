@@ -229,7 +229,10 @@ fn failure(error: &node::Error) -> Failure {
             let advice = "`synod doctor --config FILE` says what to do";
             return Failure::new(Exit::Rejected, format!("{error}; {advice}"));
         }
-        node::Error::Index(_) | node::Error::Raft(_) | node::Error::Fatal(_) => Exit::Internal,
+        node::Error::Damaged
+        | node::Error::Index(_)
+        | node::Error::Raft(_)
+        | node::Error::Fatal(_) => Exit::Internal,
     };
     Failure::new(exit, error)
 }

@@ -19,6 +19,9 @@ use crate::{
     operations::{self, DiskStatus, NodeStatus, Standing},
 };
 
+/// What to do about nodes that do not hear each other.
+const LOOK_AT_NETWORK: &str = "synod doctor --config FILE, on that node";
+
 /// How long nodes may take that others hear, after those were asked: with [`operations::GLANCE`] less than a second.
 const SECOND_GLANCE: Duration = Duration::from_millis(150);
 
@@ -210,6 +213,25 @@ impl Answers {
         if has_spare && !damaged { Health::Healthy } else { Health::Degraded }
     }
 
+    /// Nodes that answer here and are not heard by others that do: the network between them is to blame. Whoever hears nobody
+    /// says nothing of those who hear somebody.
+    fn apart(&self) -> Vec<String> {
+        let hears_any =
+            |node: &NodeStatus| node.nodes.iter().any(|other| other.id != node.node && other.alive);
+        let apart = self.living().filter_map(|one| {
+            let misses = |other: &&NodeStatus| {
+                let missed = other.nodes.iter().any(|seen| seen.id == one.node && !seen.alive);
+                missed && (hears_any(other) || !hears_any(one))
+            };
+            let deaf: Vec<String> =
+                self.living().filter(misses).map(|n| n.node.to_string()).collect();
+            let what =
+                || format!("node {} runs, and is not heard by {}", one.node, deaf.join(", "));
+            (!deaf.is_empty()).then(what)
+        });
+        apart.collect()
+    }
+
     /// Why it is not healthy: what, and the command that tells more.
     fn reasons(&self) -> Vec<(String, String)> {
         let mut reasons = Vec::new();
@@ -225,6 +247,7 @@ impl Answers {
             .collect();
         let missed = missed.iter().map(|node| format!("node {node} is not heard"));
         reasons.extend(missed.map(|what| (what, "synod node ls".to_owned())));
+        reasons.extend(self.apart().into_iter().map(|what| (what, LOOK_AT_NETWORK.to_owned())));
         let low = match self.is_full() {
             true => "little of its disk is free, as of most: new messages are refused",
             false => "little of its disk is free: it leads nothing",
@@ -491,6 +514,18 @@ mod tests {
         let headless = vec![node(1, &[(0, 1, Some(3))], true)];
         assert_eq!(answers(headless, true).health(), Health::Unhealthy);
         assert_eq!(answers(vec![node(1, &[], true)], false).health(), Health::Unhealthy);
+    }
+
+    #[test]
+    fn health_names_a_node_that_answers_the_operator_and_is_cut_off_from_the_others() {
+        let hearing = |id, heard: &[u64]| {
+            let seen = |id| SeenNode { id, alive: heard.contains(&id), client: String::new() };
+            NodeStatus { nodes: (1..=3).map(seen).collect(), ..node(id, &[(0, 1, Some(1))], true) }
+        };
+        let told = answers(vec![hearing(1, &[1, 2]), hearing(2, &[1, 2]), hearing(3, &[3])], false);
+        let reasons: Vec<String> = told.reasons().into_iter().map(|(what, _)| what).collect();
+        assert_eq!(told.health(), Health::Degraded);
+        assert_eq!(reasons, ["node 3 runs, and is not heard by 1, 2"]);
     }
 
     #[test]

@@ -6,12 +6,13 @@ use client::Operations;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use crate::address::Address;
 use crate::args::{Desk, Wait};
 use crate::desk::{ask, text};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::nodes::Nodes;
 use crate::status::Answers;
-use crate::talk;
+use crate::{operations, talk};
 
 /// The pause between two looks.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -72,6 +73,23 @@ pub(crate) async fn until_drained(desk: &Desk, node: u64, wait: Wait) -> Outcome
     };
     watch(patience, look).await?;
     eprintln!("done: node {node} leads nothing and has no clients");
+    Ok(Exit::Ok)
+}
+
+/// The same of the node with this operations port, by its own word. One that hears no other has nobody to wait for.
+pub(crate) async fn until_empty(address: &Address, wait: Wait) -> Outcome {
+    let Some(patience) = wait.wait else { return Ok(Exit::Ok) };
+    let look = async || -> Result<(String, Option<String>), Failure> {
+        let status = operations::status(address).await.map_err(Failure::unavailable)?;
+        let (node, leads, links) = (status.node, status.leads(), status.links);
+        if !status.nodes.iter().any(|other| other.id != node && other.alive) {
+            return Ok((format!("node {node} hears no other to send anybody to"), None));
+        }
+        let waits = format!("node {node} leads {leads} groups and has {links} links");
+        let done = format!("node {node} leads nothing and has no clients");
+        Ok((done, (leads > 0 || links > 0).then_some(waits)))
+    };
+    eprintln!("done: {}", watch(patience, look).await?);
     Ok(Exit::Ok)
 }
 

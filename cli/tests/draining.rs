@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::load::{Listeners, Load, judge};
 use crate::nodes::Formed;
-use crate::synod::{Home, eventually, status};
+use crate::synod::{Home, call, eventually, status, stderr};
 use client::Config;
 
 /// How long a service manager waits before it kills.
@@ -36,6 +36,16 @@ fn clients_of_a_drained_and_of_a_stopped_node_go_elsewhere_and_miss_and_repeat_n
     load.goes_on(100);
     formed.ask(&["node", "undrain", "1"]);
     load.goes_on(20);
+
+    // As before a pod ends: by whoever has the node, and nobody has to take it back.
+    let has_most = |node: &usize| links(&formed, *node);
+    let here = [2, 3].into_iter().max_by_key(has_most).expect("two nodes");
+    let site = &formed.sites[here - 1];
+    let drained = home.run(&["node", "drain", "--config", site.file(), "--wait", "2m"]);
+    assert!(drained.status.success(), "{}", stderr(&drained));
+    assert!(stderr(&drained).contains("leads nothing and has no clients"), "{}", stderr(&drained));
+    assert!(call(site.operations, "GET", "/readyz").contains("drained until it starts again"));
+    assert_eq!(formed.look(&["nodes", &here.to_string()])["state"], "ready");
 
     let mut took = Vec::new();
     for node in [2, 3] {

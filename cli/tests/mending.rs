@@ -99,6 +99,29 @@ fn a_node_with_damaged_tables_sets_them_aside_has_everything_again_and_says_so()
 }
 
 #[test]
+fn a_node_that_could_not_read_rows_stops_in_order_to_be_mended_and_no_send_fails() {
+    let home = Home::new();
+    let mut formed = Formed::start(&home, 3);
+    let ca = std::fs::read(&formed.ca).expect("the authority");
+    let all: Vec<_> = formed.sites.iter().map(|site| site.client).collect();
+    formed.await_votes(4);
+    let load = Load::begin(&Config::new(all.clone(), ca.clone()));
+    load.goes_on(20);
+    // What the engine leaves when any reader meets damage, the daily look among them (`node/src/disk.rs` claims that).
+    let data = formed.sites[0].data.clone();
+    std::fs::write(data.join("tables/suspect"), "").expect("writable");
+    eventually("it ends by itself", || formed.sites[0].has_ended());
+    assert_eq!(formed.sites[0].exit_code(), Some(1), "a service manager starts it again");
+    assert!(formed.sites[0].log().contains("Start it again"), "{}", formed.sites[0].log());
+    damage(&data.join("tables"), 64);
+    formed.restart(1);
+    load.goes_on(20);
+    let (runtime, said) = load.end();
+    judge(&runtime, &said, &all, &ca);
+    assert_eq!(aside(&data, "tables").len(), 1);
+}
+
+#[test]
 fn a_node_with_a_damaged_journal_comes_back_as_a_new_one_and_nothing_is_lost() {
     let home = Home::new();
     let mut formed = Formed::start(&home, 3);

@@ -6,7 +6,6 @@
 # SYNOD_HOST      how other nodes and clients reach this node
 # SYNOD_JOIN_FILE file with the token by which this node joins when its data folder is empty
 # SYNOD_FOUND     `yes`: this node founds the cluster when its data folder is empty and there is no such token
-# SYNOD_OPERATOR_FILE  file with an operator's token, for `drain`; without it the node ends in order by itself
 set -eu
 data=/var/lib/synod
 config=/run/synod/node.toml
@@ -14,36 +13,9 @@ identity=$data/identity/node.json
 host=${SYNOD_HOST:-$(hostname -f)}
 sed "s|@HOST@|$host|g" "${SYNOD_TEMPLATE:-/etc/synod/node.toml}" >"$config"
 
-# This node's id, once it has one.
-node() {
-    sed -n 's/.*"node": *\([0-9][0-9]*\).*/\1/p' "$identity" | head -n 1
-}
-
-# operate VERB [OPTION …]: asks the cluster, through this node, to do something about this node.
-operate() {
-    [ -s "${SYNOD_OPERATOR_FILE:-}" ] || return 0
-    verb=$1
-    shift
-    timeout 60 synod node "$verb" "$(node)" "$@" --addr 127.0.0.1:7400 --ca "$data/identity/ca.pem" \
-        --token-file "$SYNOD_OPERATOR_FILE"
-}
-
-# Ends the drain that the last stop began as soon as this node serves again, which may take the ten minutes that a pod has.
-serve_again() {
-    [ -s "${SYNOD_OPERATOR_FILE:-}" ] || return 0
-    for _ in $(seq 600); do
-        sleep 1
-        shown=$(operate show 2>/dev/null) || continue
-        # Whoever was being decommissioned meanwhile goes on to leave.
-        case $shown in *" draining"*) operate undrain || continue ;; esac
-        return 0
-    done
-}
-
 case ${1:-start} in
 start)
     if [ -e "$identity" ]; then
-        serve_again &
         exec synod start --config "$config"
     elif [ -e "$data/returning.token" ]; then
         # Its journal was damaged, and it was on its way back as a new node.
@@ -64,8 +36,7 @@ start)
     exec synod start --config "$config" --join "@$SYNOD_JOIN_FILE"
     ;;
 # Whoever ends this container does so when this is over: until then links and leaderships go.
-drain) operate drain --wait 50s ;;
-undrain) operate undrain ;;
+drain) exec synod node drain --config "$config" --wait 50s ;;
 *)
     exec synod "$@"
     ;;

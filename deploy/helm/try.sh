@@ -194,8 +194,6 @@ install() {
         --ca /var/lib/synod/identity/ca.pem --ctx synod
     kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
     within 60 on synod health
-    kubectl create secret generic synod-operator --from-literal=token="$(on cat /var/lib/synod/.config/synod/contexts/synod.operator)"
-    upgrade --set operator.secret=synod-operator
     kubectl run user --image="synod:$version" --command -- sleep 1000000
     kubectl wait --for=condition=Ready --timeout=60s pod/user
     on synod cert ca | user 'cat >/tmp/ca.pem'

@@ -284,9 +284,13 @@ pub struct Log {
     pub json: bool,
 }
 
+/// The consensus engine warns of each call that does not reach a node, twenty times a second for each group. That the node is away is
+/// said once by the peer plane.
+const LOG_FILTER: &str = "info,openraft=error";
+
 impl Default for Log {
     fn default() -> Self {
-        Self { filter: "info,openraft=warn".to_owned(), json: false }
+        Self { filter: LOG_FILTER.to_owned(), json: false }
     }
 }
 

@@ -35,6 +35,8 @@ const DAMAGED: &str = ".damaged-";
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 /// How long tables that may be damaged are read at a start: service managers give one ten minutes. The next start goes on.
 const ACQUIT_WITHIN: Duration = Duration::from_secs(5 * 60);
+/// How long a node goes on whose tables were read at its start, before it ends for them again.
+const READ_AGAIN_AFTER: Duration = Duration::from_secs(60 * 60);
 
 /// What a node keeps.
 pub(crate) struct Opened {
@@ -253,6 +255,23 @@ pub(crate) async fn gone(data: &Path) -> StoreError {
     StoreError::WrongFolder { path: journal.display().to_string(), what: what.to_owned() }
 }
 
+/// Whether the tables in the folder `data` failed, and nobody has read all of them since.
+pub(crate) fn are_tables_suspect(data: &Path) -> bool {
+    are_suspect(data.join(TABLES))
+}
+
+/// Returns when rows in the folder `data` could not be read and a start would mend that: no tables are set aside yet, and the node
+/// `is_dispensable` meanwhile. Otherwise what it can still read is worth more. Where the tables `were_suspect` at this start already,
+/// not within [`READ_AGAIN_AFTER`].
+pub(crate) async fn damaged(data: &Path, were_suspect: bool, is_dispensable: impl Fn() -> bool) {
+    if were_suspect {
+        tokio::time::sleep(READ_AGAIN_AFTER).await;
+    }
+    while !(are_tables_suspect(data) && aside(data, TABLES).is_none() && is_dispensable()) {
+        tokio::time::sleep(LOOK_AGAIN).await;
+    }
+}
+
 /// What was set aside in `folder` that was called `name`.
 pub(crate) fn aside(folder: &Path, name: &str) -> Option<PathBuf> {
     let (entries, begins) = (std::fs::read_dir(folder).ok()?, format!("{name}{DAMAGED}"));
@@ -363,6 +382,24 @@ mod tests {
         assert_eq!(waited(), 2);
         await_end(|| false, "something else").await;
         assert_eq!(waited(), 2, "there is nothing to wait for");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_ends_for_its_rows_only_where_a_start_would_mend_them_and_not_again_and_again() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (data, soon) = (folder.path(), READ_AGAIN_AFTER / 2);
+        let ends = async |within, were_suspect, is_dispensable| {
+            let damaged = damaged(data, were_suspect, || is_dispensable);
+            tokio::time::timeout(within, damaged).await.is_ok()
+        };
+        std::fs::create_dir(data.join(TABLES)).expect("writable");
+        assert!(!ends(soon, false, true).await, "nothing is the matter");
+        std::fs::write(data.join(TABLES).join("suspect"), "").expect("writable");
+        assert!(ends(soon, false, true).await);
+        assert!(!ends(soon, false, false).await, "a shard would be without its majority");
+        assert!(!ends(soon, true, true).await && ends(3 * soon, true, true).await);
+        std::fs::create_dir(data.join(format!("{TABLES}{DAMAGED}1"))).expect("writable");
+        assert!(!ends(soon, false, true).await, "it would not start again");
     }
 
     #[test]

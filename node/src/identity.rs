@@ -39,7 +39,7 @@ pub(crate) use keeper::{Keeper, Shown, peer_identity};
 pub(crate) use public::Asker;
 pub use token::{JOIN_TOKEN_TTL, JoinToken};
 pub(crate) use vouching::key_file;
-pub use vouching::{Vouched, vouch};
+pub use vouching::{Vouched, VouchedDrain, vouch, vouch_for_drain};
 
 const SCHEMA: &str = "synod/identity/v1";
 

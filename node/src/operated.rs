@@ -21,7 +21,7 @@ use crate::digest::{DigestTempo, Digests, Divergence};
 use crate::fanout::{Directory, Typing};
 use crate::identity;
 use crate::membership;
-use crate::operations::{Claims, Clients, Operated, PeerStatus, Role, ShardStatus};
+use crate::operations::{Clients, Operated, PeerStatus, Role, ShardStatus};
 use crate::peers::Peers;
 use crate::presence::{OtherNodes, Watches};
 use crate::push::Hints;
@@ -217,10 +217,23 @@ impl Operated for Node {
         self.backups.get().cloned()
     }
 
-    fn claims(&self) -> Option<Claims<'_>> {
+    fn key(&self) -> Option<&Path> {
+        Some(&self.key)
+    }
+
+    fn council(&self) -> Option<Council> {
         let configured = self.cluster.get()?.clone();
-        let council = Council::new(self.id, self.raft.clone(), self.peers.clone(), configured);
-        Some(Claims { council, key: &self.key })
+        Some(Council::new(self.id, self.raft.clone(), self.peers.clone(), configured))
+    }
+
+    fn drain(&self) {
+        self.clients.send_if_modified(|clients| {
+            let is_served = *clients == Clients::Served;
+            if is_served {
+                *clients = Clients::Drained;
+            }
+            is_served
+        });
     }
 }
 
@@ -238,6 +251,16 @@ impl Node {
     /// Whether a client could go anywhere else now.
     pub(crate) fn has_others(&self) -> bool {
         self.others().into_iter().any(|node| self.peers.alive(node))
+    }
+
+    /// Whether every group would go on without this node: most of its voters are others, which are heard and stay.
+    pub(crate) fn is_dispensable(&self) -> bool {
+        let stays = |node: NodeId| {
+            node != self.id && self.peers.alive(node.0) && !self.peers.condition(node.0).leaving
+        };
+        let mut groups = self.raft.groups().into_iter().filter_map(|id| self.raft.group(id));
+        *self.clients.borrow() == Clients::Served
+            && groups.all(|group| is_quorum(&group.status().voters, stays))
     }
 
     fn others(&self) -> Vec<u64> {

@@ -4,19 +4,21 @@
 //! local shard knows a leader and has applied), `/status` (what this node thinks the cluster is) and, where the node's file allows it,
 //! `POST /fault`, which cuts this node off from others for demonstrations and tests.
 //! `POST /compare` has the replicas of every group compared that this node leads; what comes of it is in `/status` and the log.
-//! `POST /reload` reads the node's file again. `POST /claim` lets an operator in whom the node's own key vouches for.
+//! `POST /reload` reads the node's file again. `POST /claim` lets an operator in whom the node's own key vouches for, and `POST /drain`
+//! has leaderships and links go for the same.
 //! `POST /backup` begins a backup on this node and `GET /backups` lists those in its folder.
 //! Nothing here is reachable from the client plane, and nothing here names a user. What an operator is told there of a node
 //! is made here, so that both say the same.
 
 mod backups;
-mod claiming;
 mod metrics;
 mod process;
 mod reloading;
 mod sampled;
+mod vouched;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use axum::extract::{Json, State};
@@ -29,10 +31,10 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use claiming::Claims;
 pub(crate) use metrics::{Metrics, upkeep};
 
 use crate::backup::Backups;
+use crate::council::Council;
 use crate::digest::Divergence;
 use crate::reload::Reload;
 
@@ -75,6 +77,8 @@ pub(crate) enum Clients {
     NotYet,
     /// At all its addresses.
     Served,
+    /// Only while no other node is there: it is about to be stopped.
+    Drained,
     /// Not any more: it stops, and those who are in go elsewhere.
     Leaving,
 }
@@ -138,10 +142,16 @@ pub(crate) trait Operated: Send + Sync + 'static {
     }
     /// The backups that are made here; `None` until the cluster is known.
     fn backups(&self) -> Option<Backups>;
-    /// Where operators come in whom this node vouches for; `None` until the cluster is known.
-    fn claims(&self) -> Option<Claims<'_>> {
+    /// The file of the key by which it is known.
+    fn key(&self) -> Option<&Path> {
         None
     }
+    /// The way to group 0; `None` until the cluster is known.
+    fn council(&self) -> Option<Council> {
+        None
+    }
+    /// Has leaderships and links go elsewhere for as long as this process runs, if it serves.
+    fn drain(&self) {}
 }
 
 /// A node as its operators see it, at this port or with a token at that of clients.
@@ -168,7 +178,7 @@ impl Port {
 }
 
 /// Every call of the operations port: method, path, handler. The only place where they are named.
-fn routes() -> [(&'static str, &'static str, MethodRouter<Port>); 10] {
+fn routes() -> [(&'static str, &'static str, MethodRouter<Port>); 11] {
     [
         ("GET", "/metrics", get(|State(port): State<Port>| async move { port.scrape() })),
         ("GET", "/livez", get(|| async { "alive\n" })),
@@ -177,7 +187,8 @@ fn routes() -> [(&'static str, &'static str, MethodRouter<Port>); 10] {
         ("POST", "/fault", post(fault)),
         ("POST", "/compare", post(compare)),
         ("POST", "/reload", post(reloading::reload)),
-        ("POST", "/claim", post(claiming::open)),
+        ("POST", "/claim", post(vouched::claim)),
+        ("POST", "/drain", post(vouched::drain)),
         ("GET", "/backups", get(backups::list)),
         ("POST", "/backup", post(backups::begin)),
     ]
@@ -223,6 +234,7 @@ fn missing(node: &dyn Operated) -> Vec<String> {
     match node.clients() {
         Clients::Served => {}
         Clients::NotYet => missing.push("clients are not served yet".to_owned()),
+        Clients::Drained => missing.push("this node is drained until it starts again".to_owned()),
         Clients::Leaving => missing.push("this node stops: clients go elsewhere".to_owned()),
     }
     match node.groups_expected() {

@@ -5,6 +5,7 @@
 //! reason.
 
 mod error;
+mod leave;
 mod reach;
 mod serve;
 
@@ -38,9 +39,8 @@ use crate::fanout::Fanout;
 use crate::identity::{self, KnownPeer};
 use crate::membership::Membership;
 use crate::operated::Node;
-use crate::operations::{self, Clients, Metrics, Port};
+use crate::operations::{self, Metrics, Port};
 use crate::peers::Peers;
-use crate::plane::condition;
 use crate::presence::Departures;
 use crate::push::{Apns, Fcm, Outgoing, Overheard, Services};
 use crate::reload::Reload;
@@ -55,14 +55,6 @@ use crate::upgrade;
 
 /// How long the tasks of a node may take to end once it stops; then they are dropped.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
-
-/// Over how much time the links of a stopping node go elsewhere.
-pub(crate) const STOP_OVER: Duration = Duration::from_secs(1);
-/// How long a stopping node waits for its leaderships and links to have gone.
-const LEAVE_WITHIN: Duration = Duration::from_secs(2);
-/// How often it looks who is still there.
-const LOOK_WHO_IS_THERE: Duration = Duration::from_millis(20);
-const _: () = assert!(STOP_OVER.as_millis() < LEAVE_WITHIN.as_millis());
 
 /// How long until a node that was let in says again that it is ready.
 const ANNOUNCE_AGAIN: Duration = Duration::from_millis(500);
@@ -105,6 +97,7 @@ async fn run_once(
     let known = identity::adopt(&mut config)?;
     let outgoing = Arc::new(outgoing(&config.push).await?);
     let services = Arc::new(services(&config.push).await?);
+    let were_suspect = disk::are_tables_suspect(&config.data);
     let (opened, known) = identity::returning::open(&mut config, known).await?;
     upgrade::must_read(&*opened.tables)?;
     keep_certificates(&config, &*opened.tables)?;
@@ -143,11 +136,12 @@ async fn run_once(
         config,
     };
     running.tasks.keep("clock", peers.clone().agree_on(clock, running.stop.clone()));
-    let data = running.config.data.clone();
+    let (data, node) = (running.config.data.clone(), running.node.clone());
     let ended = tokio::select! {
         served = running.serve(metrics) => served,
         fatal = raft.stopped() => Err(Error::Fatal(fatal)),
         gone = disk::gone(&data) => Err(Error::Store(gone)),
+        () = disk::damaged(&data, were_suspect, || node.is_dispensable()) => Err(Error::Damaged),
         () = stop.cancelled() => Ok(()),
         why = peers.dismissed() => leave_the_cluster(&running.config, why),
     };
@@ -156,7 +150,7 @@ async fn run_once(
         Some(unspoken) => Error::Unspoken(unspoken.clone()),
         None => error,
     });
-    if ended.is_ok() {
+    if matches!(ended, Ok(()) | Err(Error::Damaged)) {
         running.leave().await;
     }
     running.end().await;
@@ -285,6 +279,7 @@ impl Running {
         self.listen_for_peers().await?;
         let (router, council) = self.join().await?;
         self.back_up(council.configured());
+        self.tasks.begin("drain", leave::drain(self.node.clone(), self.stop.clone()));
         self.listen_for_clients(router, council, port).await
     }
 
@@ -388,30 +383,6 @@ impl Running {
         let noted = Noted::new(fanout, self.node.recent.clone());
         let fed = Fed::new(noted, self.search.clone());
         Arc::new(Traced::new(fed, self.node.trace.clone(), Arc::clone(&self.clock)))
-    }
-
-    /// Gives what this node leads to others and has its clients go there, while everything still serves. Not for long, and
-    /// not where there is nobody to go to.
-    async fn leave(&self) {
-        self.node.clients.send_replace(Clients::Leaving);
-        if !self.node.has_others() {
-            return;
-        }
-        self.leaving.send_replace(Some(STOP_OVER));
-        // Others may stop at the same moment, and should not be given groups either.
-        self.node.raft.prepare_to_stop();
-        self.node.peers.say(condition(&self.node.raft));
-        let gone = async {
-            self.node.raft.hand_over_all().await;
-            while self.node.directory.sessions() > 0 {
-                tokio::time::sleep(LOOK_WHO_IS_THERE).await;
-            }
-            // What came to it meanwhile.
-            self.node.raft.hand_over_all().await;
-        };
-        if tokio::time::timeout(LEAVE_WITHIN, gone).await.is_err() {
-            tracing::info!(left = self.node.directory.sessions(), "links are ended");
-        }
     }
 
     async fn end(&mut self) {

@@ -1,5 +1,6 @@
 //! Verbs about who votes where.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -28,7 +29,16 @@ pub(crate) struct ChangeNode {
 #[derive(Debug, Args)]
 pub(crate) struct DrainNode {
     #[command(flatten)]
-    pub(crate) change: ChangeNode,
+    pub(crate) desk: Desk,
+    /// The node's id
+    #[arg(required_unless_present = "config")]
+    pub(crate) node: Option<u64>,
+    /// Instead: the file of a node that runs on this machine, by whoever can read its key. It is drained until it starts again
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["node", "ctx", "addr", "token_file", "dry_run"])]
+    pub(crate) config: Option<PathBuf>,
+    /// Only show what would move
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) wait: Wait,
 }

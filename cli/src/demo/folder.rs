@@ -329,7 +329,7 @@ plane_threads = {threads}
 raft_threads = {threads}
 
 [log]
-filter = "info,openraft=warn"
+filter = "info,openraft=error"
 
 [faults]
 enabled = {faults}

@@ -10,10 +10,6 @@ image:
 join:
   secret: synod-join
 
-# Secret with an operator's token under `token`, by which a pod drains itself before it ends. Empty: it ends in order, without moving first.
-operator:
-  secret: ""
-
 storage:
   size: 20Gi
   # Empty: the cluster's default class. Local disks are best: a message waits for two of three.

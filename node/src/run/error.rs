@@ -40,6 +40,12 @@ pub enum Error {
     /// The data folder cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// Rows cannot be read, and the others can do without this node for a while.
+    #[error(
+        "some rows of this node cannot be read, and it has stopped in order. Start it again: it \
+         reads all of them, sets damaged tables aside and gets what they had from the others"
+    )]
+    Damaged,
     /// What finds messages by their words could not start.
     #[error("cannot keep an index: {0}")]
     Index(String),

@@ -11,7 +11,8 @@ use transport::client_plane::{self, Limits};
 use transport::outgoing;
 use transport::{BrowserIdentity, ServerIdentity};
 
-use super::{Error, Running, STOP_OVER, read};
+use super::leave::STOP_OVER;
+use super::{Error, Running, read};
 use crate::asset::{self, Assets, Leads, Placement, SomebodyLeaves};
 use crate::cluster::Configured;
 use crate::council::Council;
@@ -399,6 +400,7 @@ async fn empty(
         let config = configured.borrow_and_update().clone();
         let leaves = config.is_some_and(|config| {
             membership::is_left(&config, node.id, |other| node.peers.alive(other.0))
+                || *node.clients.borrow() == Clients::Drained && node.has_others()
                 || node.raft.condition().spent_disk && has_room_elsewhere(&node, &config)
         });
         let over = leaves.then_some(DRAIN_OVER);

@@ -27,6 +27,7 @@ pub(crate) async fn judge(world: &World, judge: &Judge) {
         let body = match *path {
             "/fault" => "{\"cut\":[]}".to_owned(),
             "/claim" => claim(),
+            "/drain" => format!("{{\"expires_at_ms\":{},\"mark\":\"AAAA\"}}", u64::MAX),
             _ => String::new(),
         };
         let address = world.cluster.operations_address(1);
@@ -35,9 +36,9 @@ pub(crate) async fn judge(world: &World, judge: &Judge) {
         // These nodes were not started with a file, and say so.
         let none = status == 409 && *path == "/reload";
         let found = if none { Verdict::Allowed } else { found(status) };
-        // Whoever becomes an operator by it has to have more than a way to the port.
+        // Whoever becomes an operator by it, or sends clients away, has to have more than a way to the port.
         let expected = match *path {
-            "/claim" => Verdict::refused("403"),
+            "/claim" | "/drain" => Verdict::refused("403"),
             _ => Verdict::Allowed,
         };
         judge.cell(&format!("{method} {path} (operations)"), "anybody there", &expected, &found);

@@ -62,8 +62,6 @@ spec:
                   fieldPath: metadata.name
             - name: SERVICE
               value: "{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc"
-            - name: SYNOD_OPERATOR_FILE
-              value: /run/operator/token
           ports:
             - { name: client, containerPort: 7400, protocol: TCP }
             - { name: client-udp, containerPort: 7400, protocol: UDP }
@@ -99,9 +97,6 @@ spec:
             - { name: config, mountPath: /etc/synod, readOnly: true }
             - { name: run, mountPath: /run/synod }
             - { name: join, mountPath: /run/join, readOnly: true }
-            {{- if .Values.operator.secret }}
-            - { name: operator, mountPath: /run/operator, readOnly: true }
-            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -116,11 +111,6 @@ spec:
           secret:
             secretName: {{ .Values.join.secret }}
             optional: true
-        {{- if .Values.operator.secret }}
-        - name: operator
-          secret:
-            secretName: {{ .Values.operator.secret }}
-        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
