@@ -2,20 +2,24 @@
 //! disk, shrinks, restarts node by node, and is killed again and again, while clients send at half of what it can take.
 //!
 //! What is measured of each step: sends that failed, the time of an acknowledgement before and during it, the longest of
-//! them. At the end every conversation is read back from every node. Needs no root; everything is a verb of `synod`.
+//! them. At the end every conversation is read back from every node. Everything is a verb of `synod`. Needs no root,
+//! unless each step is to begin while another node is cut off (`wires`).
 
 mod hostile;
 mod load;
 mod site;
 mod steps;
+mod wires;
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use hostile::Hostile;
 use load::Load;
 use site::Cluster;
+use wires::Wires;
 
 /// How much longer an acknowledgement may take at its 99th percentile while something changes.
 pub const SLOWER_MAX: f64 = 5.0;
@@ -52,6 +56,8 @@ pub struct Lifecycle<'a> {
     pub rate: Option<f64>,
     /// First port of the first node.
     pub port_base: u16,
+    /// Nodes are in network namespaces, and each step begins while one that it is not about is cut off.
+    pub partitions: bool,
 }
 
 /// One kind of change, again and again.
@@ -61,6 +67,8 @@ pub enum Only {
     Handovers,
     /// Two of five nodes lose their disk, one after the other, and are replaced.
     Replacements,
+    /// One of five nodes that have 2 GiB each loses its disk, and is replaced.
+    LargeReplacement,
     /// Three times all five nodes are restarted in turn.
     Restarts,
     /// Somebody hostile comes to three nodes, five times.
@@ -97,6 +105,8 @@ pub enum Kind {
     Change,
     /// A node was killed: sends may stall while it is noticed.
     Kill,
+    /// A node was cut off, or is heard again: the same.
+    Cut,
     /// A leadership was handed over: sends may stall for a moment.
     Handover,
     /// Somebody hostile was there: nobody else should notice. One time says little, all of them are judged together.
@@ -108,7 +118,7 @@ impl Step {
     #[must_use]
     pub fn holds(&self) -> bool {
         match self.kind {
-            Kind::Kill => self.longest_ms <= STALL_MS_MAX,
+            Kind::Kill | Kind::Cut => self.longest_ms <= STALL_MS_MAX,
             Kind::Handover => self.longest_ms <= HANDOVER_MS_MAX,
             Kind::Change => self.during_ms <= SLOWER_MAX * self.before_ms,
             Kind::Attack => true,
@@ -139,6 +149,7 @@ impl Tale {
     pub fn code(&self) -> u8 {
         let kept = self.failed == 0 && self.differences.is_empty() && self.read_back > 0;
         let stalls = self.stalls(Kind::Kill, 99) > STALL_MS_MAX
+            || self.stalls(Kind::Cut, 99) > STALL_MS_MAX
             || self.stalls(Kind::Handover, 99) > HANDOVER_MS_MAX;
         let (calm, attacked) = self.attacked();
         let noticed = attacked > ATTACKED_MAX * calm;
@@ -210,6 +221,10 @@ impl fmt::Display for Tale {
             let (calm, attacked) = self.attacked();
             writeln!(f, "attacks, median of p99 {calm:.1} -> {attacked:.1} ms")?;
         }
+        if let cuts @ 1.. = self.of(Kind::Cut).count() {
+            let stall = self.stalls(Kind::Cut, 99);
+            writeln!(f, "{cuts} times cut off or heard again, stall p99 {stall} ms")?;
+        }
         write!(f, "{kills} kills, stall p99 {} ms", self.stalls(Kind::Kill, 99))
     }
 }
@@ -219,12 +234,22 @@ impl Lifecycle<'_> {
     ///
     /// # Errors
     /// When the cluster does not do what it is told, in words.
-    pub fn run(&self, mut tell: impl FnMut(&str)) -> Result<Tale, String> {
+    pub fn run(&self, tell: impl FnMut(&str) + Send) -> Result<Tale, String> {
+        if !self.partitions {
+            return self.live(None, tell);
+        }
+        let wires = Arc::new(Wires::lay(self.synod)?);
+        // Threads and programs that are begun in there stay there.
+        let lived = wires.clients().inside(|| self.live(Some(&wires), tell));
+        lived.map_err(|setback| setback.to_string())?
+    }
+
+    fn live(&self, wires: Option<&Arc<Wires>>, mut tell: impl FnMut(&str)) -> Result<Tale, String> {
         let rate = match self.rate {
             Some(rate) => rate,
-            None => PART * self.capacity()?,
+            None => PART * self.capacity(wires)?,
         };
-        let mut cluster = Cluster::form(self.synod, self.earlier, self.port_base)?;
+        let mut cluster = Cluster::form(self, wires.cloned())?;
         tell(&format!("three nodes; clients ask for {rate:.0} messages a second"));
         let load = Load::begin(cluster.all_addresses(), cluster.authority()?, rate)?;
         let mut tale = Tale { rate, ..Tale::default() };
@@ -240,8 +265,8 @@ impl Lifecycle<'_> {
     }
 
     /// What a cluster of five goes on taking that has nothing else to do, messages a second.
-    fn capacity(&self) -> Result<f64, String> {
-        let mut cluster = Cluster::form(self.synod, self.earlier, self.port_base)?;
+    fn capacity(&self, wires: Option<&Arc<Wires>>) -> Result<f64, String> {
+        let mut cluster = Cluster::form(self, wires.cloned())?;
         cluster.grow()?;
         cluster.capacity(FILL_SECONDS)?;
         cluster.capacity(CAPACITY_SECONDS)
@@ -287,6 +312,8 @@ mod tests {
         assert_eq!(Tale { steps: slow, ..good() }.code(), 1);
         let stalled = vec![step(Kind::Kill, 10.0, 10.0, 1001)];
         assert_eq!(Tale { steps: stalled, ..good() }.code(), 1);
+        let cut = vec![step(Kind::Cut, 10.0, 10.0, 1001)];
+        assert_eq!(Tale { steps: cut, ..good() }.code(), 1);
         let held = vec![step(Kind::Handover, 10.0, 190.0, 200)];
         assert_eq!(Tale { steps: held, ..good() }.code(), 0);
         let held = vec![step(Kind::Handover, 10.0, 10.0, 201)];

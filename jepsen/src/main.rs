@@ -151,6 +151,9 @@ enum Verb {
         /// First port.
         #[arg(long, default_value_t = 7800)]
         port_base: u16,
+        /// In network namespaces, each step while another node is cut off; needs root.
+        #[arg(long)]
+        partitions: bool,
     },
     /// The process of somebody hostile; started by `lifecycle --only attacks`.
     #[command(hide = true)]
@@ -233,11 +236,30 @@ fn act(verb: Verb) -> Result<u8, String> {
             println!("{tally}");
             Ok(tally.code())
         }
-        Verb::Lifecycle { synod, earlier, seconds, kills, handovers, only, rate, port_base } => {
+        Verb::Lifecycle {
+            synod,
+            earlier,
+            seconds,
+            kills,
+            handovers,
+            only,
+            rate,
+            port_base,
+            partitions,
+        } => {
             let synod = &binary(synod)?;
             let earlier = earlier.as_deref();
-            let life =
-                Lifecycle { synod, earlier, seconds, kills, handovers, only, rate, port_base };
+            let life = Lifecycle {
+                synod,
+                earlier,
+                seconds,
+                kills,
+                handovers,
+                only,
+                rate,
+                port_base,
+                partitions,
+            };
             let tale = life.run(|line| println!("{line}"))?;
             println!("{tale}");
             Ok(tale.code())

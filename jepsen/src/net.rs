@@ -178,6 +178,33 @@ impl Network {
         self.apply(&hosts)
     }
 
+    /// From one moment on the bridge passes nothing between this node and other nodes, where walls would go up one after the other.
+    ///
+    /// # Errors
+    /// When the rules cannot be changed.
+    pub fn sever(&self, node: u8) -> Result<(), Setback> {
+        let (node, clients) = (Host::Node(node).address(), Host::Client.address());
+        let table = format!(
+            "table bridge severed {{
+               chain passing {{
+                 type filter hook forward priority 0
+                 ip saddr {node} ip daddr != {clients} drop
+                 ip daddr {node} ip saddr != {clients} drop
+               }}
+             }}
+            "
+        );
+        self.switch.nft(&table).map(drop)
+    }
+
+    /// Takes back [`sever`](Self::sever).
+    ///
+    /// # Errors
+    /// When no node was severed.
+    pub fn join(&self) -> Result<(), Setback> {
+        self.switch.nft("delete table bridge severed\n").map(drop)
+    }
+
     /// Takes back what was done on behalf of `owner`.
     ///
     /// # Errors

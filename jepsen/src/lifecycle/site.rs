@@ -2,13 +2,17 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-
+use std::path::PathBuf;
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
+use tokio::time::Instant;
 
+use super::Lifecycle;
+use super::wires::Wires;
+use crate::cluster::Host;
 use crate::cluster::time::within;
 
 /// Ports that one node has.
@@ -20,7 +24,13 @@ const LOOK: Duration = Duration::from_millis(100);
 /// Nodes at the beginning.
 const FOUNDERS: usize = 3;
 /// Nodes that there ever are, the ones that are gone included.
-const SITES: u16 = 7;
+pub(super) const SITES: u8 = 7;
+/// How long `synod health` may take, whatever is the matter.
+const HEALTH_WITHIN: Duration = Duration::from_secs(1);
+/// Bytes of a message that is said to fill disks.
+const STORED_BYTES: u64 = 32_000;
+/// How long they are said before it is looked whether that is enough.
+const STORE_SECONDS: u64 = 15;
 /// The operator's context.
 const CONTEXT: &str = "lifecycle";
 
@@ -28,6 +38,8 @@ const CONTEXT: &str = "lifecycle";
 pub(super) struct Site {
     /// Its number in the cluster; none until it has come in.
     pub(super) node: u64,
+    /// Counted from 1 as they were made.
+    number: u8,
     pub(super) client: SocketAddr,
     folder: PathBuf,
     child: Option<Child>,
@@ -41,20 +53,20 @@ pub(super) struct Cluster {
     home: PathBuf,
     port_base: u16,
     pub(super) sites: Vec<Site>,
-    made: usize,
+    made: u8,
+    /// Without them all is on loopback.
+    pub(super) wires: Option<Arc<Wires>>,
 }
 
 impl Cluster {
     /// Founds with one node, lets two join, and waits until all is at rest.
-    pub(super) fn form(
-        synod: &Path,
-        earlier: Option<&Path>,
-        port_base: u16,
-    ) -> Result<Self, String> {
+    pub(super) fn form(plan: &Lifecycle<'_>, wires: Option<Arc<Wires>>) -> Result<Self, String> {
+        let Lifecycle { synod, earlier, port_base, .. } = *plan;
         let home = std::env::temp_dir().join(format!("synod-lifecycle-{}", std::process::id()));
         fs::create_dir_all(&home).map_err(|e| format!("{}: {e}", home.display()))?;
         let (synod, release) = (synod.to_owned(), earlier.unwrap_or(synod).to_owned());
-        let mut cluster = Self { synod, release, home, port_base, sites: Vec::new(), made: 0 };
+        let mut cluster =
+            Self { synod, release, home, port_base, sites: Vec::new(), made: 0, wires };
         let mut first = cluster.prepare()?;
         let file = first.file();
         let founded = cluster.json(&["init", "--config", &file, "--json"])?;
@@ -84,9 +96,18 @@ impl Cluster {
     }
 
     /// The address of a node's port; nodes are counted from 1 as they were made.
-    fn at(&self, number: u16, port: u16) -> SocketAddr {
-        let port = self.port_base + (number - 1) * PORTS_PER_NODE + port;
-        SocketAddr::from(([127, 0, 0, 1], port))
+    fn at(&self, number: u8, port: u16) -> SocketAddr {
+        let port = self.port_base + u16::from(number - 1) * PORTS_PER_NODE + port;
+        match self.wires {
+            Some(_) => Host::Node(number).at(port),
+            None => SocketAddr::from(([127, 0, 0, 1], port)),
+        }
+    }
+
+    /// Cuts a node off from all others, where there are wires.
+    pub(super) fn cut(&mut self, node: u64) -> Result<(), String> {
+        let number = self.site(node)?.number;
+        self.wires.as_ref().map_or(Ok(()), |wires| wires.cut(number))
     }
 
     /// Where clients reach the nodes that are there.
@@ -101,14 +122,52 @@ impl Cluster {
 
     /// Messages a second that it acknowledges to clients who wait for nothing else.
     pub(super) fn capacity(&self, seconds: u64) -> Result<f64, String> {
-        let duration = format!("{seconds}s");
-        let mut args = vec!["bench", "send", "--clients", "64", "--duration", &duration, "--json"];
+        let figures = self.bench(seconds, 300)?;
+        figures["acked_per_s"].as_f64().ok_or_else(|| format!("no rate in {figures}"))
+    }
+
+    /// The figures of such clients, whose messages have so many bytes.
+    fn bench(&self, seconds: u64, bytes: u64) -> Result<Value, String> {
+        let (duration, size) = (format!("{seconds}s"), bytes.to_string());
+        let mut args = vec!["bench", "send", "--clients", "64", "--json"];
+        args.extend(["--duration", &duration, "--size", &size]);
         let ca = self.home.join("ca.pem").display().to_string();
         let addresses: Vec<String> = self.addresses().iter().map(ToString::to_string).collect();
         args.extend(["--ca", &ca]);
         args.extend(addresses.iter().flat_map(|address| ["--addr", address]));
-        let figures = self.json(&args)?;
-        figures["acked_per_s"].as_f64().ok_or_else(|| format!("no rate in {figures}"))
+        self.json(&args)
+    }
+
+    /// Has large messages said until each node has so many mebibytes of them.
+    pub(super) fn store(&self, mib: u64) -> Result<(), String> {
+        let mut stored = 0.0;
+        while stored < (mib << 20) as f64 {
+            let figures = self.bench(STORE_SECONDS, STORED_BYTES)?;
+            let acked =
+                figures["acked"].as_f64().ok_or_else(|| format!("no count in {figures}"))?;
+            stored += acked * STORED_BYTES as f64;
+        }
+        Ok(())
+    }
+
+    /// An operator is told within a second that this node is cut off, and what that means to a shard.
+    pub(super) fn must_name(&self, node: u64) -> Result<(), String> {
+        let begun = Instant::now();
+        let health = self.told(&["health"])?;
+        let (took, reasons) = (begun.elapsed(), health["reasons"].to_string());
+        let is_named = reasons.contains(&format!("node {node} runs, and is not heard"));
+        if health["health"] != "degraded" || !is_named || took > HEALTH_WITHIN {
+            return Err(format!(
+                "node {node} is cut off, and health says after {took:?}: {health}"
+            ));
+        }
+        let explained = self.told(&["shard", "explain", "2"])?;
+        match explained["health"] == "degraded" {
+            true => Ok(()),
+            false => {
+                Err(format!("node {node} is cut off, and a shard is explained so: {explained}"))
+            }
+        }
     }
 
     /// Somebody hostile comes for a while, or somebody who only keeps the machine busy: neither takes time from anybody.
@@ -132,17 +191,20 @@ impl Cluster {
     /// A node with an empty disk, not started.
     fn prepare(&mut self) -> Result<Site, String> {
         self.made += 1;
-        let number = u16::try_from(self.made).expect("nodes of one run are few");
+        let number = self.made;
         let folder = self.home.join(format!("site-{number}"));
         fs::create_dir_all(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
         assert!(number <= SITES, "clients know where all of them are");
         let [client, peer, operations] = [0, 1, 2].map(|port| self.at(number, port));
+        // A node that is cut off and another one that is gone are two losses.
+        let replication = if self.wires.is_some() { 5 } else { 3 };
         let text = format!(
             "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\noperations = \"{operations}\"\n\
-             [runtime]\nplane_threads = 1\nraft_threads = 1\n[cluster]\nshards = 4\n[faults]\nenabled = false\n"
+             [runtime]\nplane_threads = 1\nraft_threads = 1\n[cluster]\nshards = 4\nreplication = {replication}\n\
+             [faults]\nenabled = false\n"
         );
         fs::write(folder.join("node.toml"), text).map_err(|e| e.to_string())?;
-        Ok(Site { node: 0, client, folder, child: None })
+        Ok(Site { node: 0, number, client, folder, child: None })
     }
 
     fn start(&self, site: &mut Site, join: Option<&str>) -> Result<(), String> {
@@ -151,7 +213,11 @@ impl Cluster {
         let file = site.file();
         let mut args = vec!["start", "--config", &file];
         args.extend(join.iter().flat_map(|token| ["--join", token]));
-        let child = self.command(&self.release, &args).stdout(Stdio::null()).stderr(log).spawn();
+        let command = match &self.wires {
+            Some(wires) => wires.command(site.number, &self.release),
+            None => Command::new(&self.release),
+        };
+        let child = self.with(command, &args).stdout(Stdio::null()).stderr(log).spawn();
         site.child = Some(child.map_err(|e| format!("{}: {e}", self.release.display()))?);
         Ok(())
     }
@@ -265,15 +331,33 @@ impl Cluster {
         held.ok_or_else(|| format!("did not happen: {what} {error}"))
     }
 
-    /// What a verb of operators answers, from any node that lives.
+    /// What a verb of operators answers, from any node that lives and is not cut off.
     pub(super) fn ask(&self, args: &[&str]) -> Result<Value, String> {
+        self.at_any(args, |whole| self.json(whole))
+    }
+
+    /// The same, however the verb ends: that says how the cluster is, too.
+    fn told(&self, args: &[&str]) -> Result<Value, String> {
+        self.at_any(args, |whole| {
+            let output = self.output(whole)?;
+            serde_json::from_slice(&output.stdout).map_err(|_| failed(whole, &output))
+        })
+    }
+
+    fn at_any(
+        &self,
+        args: &[&str],
+        run: impl Fn(&[&str]) -> Result<Value, String>,
+    ) -> Result<Value, String> {
         let mut error = "no node runs".to_owned();
         let ca = self.home.join("ca.pem").display().to_string();
-        for site in self.sites.iter().filter(|site| site.child.is_some()) {
+        let cut_off = self.wires.as_ref().and_then(|wires| wires.cut_off());
+        let is_there = |site: &&Site| site.child.is_some() && Some(site.number) != cut_off;
+        for site in self.sites.iter().filter(is_there) {
             let address = site.client.to_string();
             let whole =
                 [args, &["--ctx", CONTEXT, "--addr", &address, "--ca", &ca, "--json"]].concat();
-            match self.json(&whole) {
+            match run(&whole) {
                 Ok(answer) => return Ok(answer),
                 Err(why) => error = why,
             }
@@ -288,22 +372,27 @@ impl Cluster {
     }
 
     fn run(&self, args: &[&str]) -> Result<String, String> {
-        let output = self.command(&self.synod, args).output();
-        let output = output.map_err(|e| format!("{}: {e}", self.synod.display()))?;
+        let output = self.output(args)?;
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => {
-                let why = String::from_utf8_lossy(&output.stderr);
-                Err(format!("synod {}: {}", args.join(" "), why.trim()))
-            }
+            false => Err(failed(args, &output)),
         }
     }
 
-    fn command(&self, binary: &Path, args: &[&str]) -> Command {
-        let mut command = Command::new(binary);
+    fn output(&self, args: &[&str]) -> Result<Output, String> {
+        let output = self.with(Command::new(&self.synod), args).output();
+        output.map_err(|e| format!("{}: {e}", self.synod.display()))
+    }
+
+    fn with(&self, mut command: Command, args: &[&str]) -> Command {
         command.args(args).env("XDG_CONFIG_HOME", self.home.join("config")).stdin(Stdio::null());
         command
     }
+}
+
+/// Why a verb did not do it.
+fn failed(args: &[&str], output: &Output) -> String {
+    format!("synod {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim())
 }
 
 impl Site {

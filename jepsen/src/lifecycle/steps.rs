@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::load::Load;
@@ -11,6 +12,10 @@ use crate::cluster::time::rest;
 
 /// How long after a kill sends are watched, and the shortest that any step is.
 const AFTERMATH: Duration = Duration::from_secs(3);
+/// How long a node stays cut off once a step has begun: what can be done without it is, and the rest has to go on when it is back.
+const CUT_FOR: Duration = Duration::from_secs(3);
+/// What a node has whose replacement is a large one, mebibytes.
+const LARGE_MIB: u64 = 2048;
 /// Rounds of restarts when nothing else is done.
 const ROUNDS: u32 = 3;
 /// Times that somebody hostile comes: the median of an odd number is one of them.
@@ -21,17 +26,49 @@ struct Watch<'a, T: FnMut(Step)> {
     load: &'a Load,
     calm: Duration,
     tell: T,
+    /// Nodes that were cut off so far: all have their turn.
+    cuts: usize,
 }
 
 impl<T: FnMut(Step)> Watch<'_, T> {
-    /// Waits as long as the step will be compared with, then takes it.
+    /// A change that is `about` these nodes.
     fn step(
         &mut self,
-        name: impl Into<String>,
-        act: impl FnOnce() -> Result<(), String>,
+        cluster: &mut Cluster,
+        (name, about): (&str, &[u64]),
+        act: impl FnOnce(&mut Cluster) -> Result<(), String>,
     ) -> Result<(), String> {
+        self.measure(cluster, (name, about), Kind::Change, act)
+    }
+
+    /// Waits as long as a step will be compared with, then takes it. Where there are wires, a node that it is not `about` is cut off
+    /// before, which has a measure of its own, and is heard again [`CUT_FOR`] after the step began, be that over or not.
+    fn measure(
+        &mut self,
+        cluster: &mut Cluster,
+        (name, about): (&str, &[u64]),
+        kind: Kind,
+        act: impl FnOnce(&mut Cluster) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let Some(wires) = cluster.wires.clone() else {
+            rest(self.calm);
+            return self.at_once(name, kind, || act(cluster));
+        };
+        let others: Vec<u64> = nodes(cluster).into_iter().filter(|n| !about.contains(n)).collect();
+        let node = others[self.cuts % others.len()];
+        self.cuts += 1;
+        self.at_once(format!("  node {node} is cut off"), Kind::Cut, || cluster.cut(node))?;
+        cluster.must_name(node)?;
         rest(self.calm);
-        self.at_once(name, Kind::Change, act)
+        std::thread::scope(|scope| {
+            let healed = scope.spawn(|| {
+                rest(CUT_FOR);
+                wires.heal()
+            });
+            self.at_once(name, kind, || act(cluster))?;
+            healed.join().expect("healing does not panic")
+        })?;
+        self.at_once(format!("  node {node} is heard again"), Kind::Cut, || back(cluster, node))
     }
 
     fn at_once(
@@ -71,13 +108,18 @@ pub(super) fn run(
     tell: impl FnMut(Step),
 ) -> Result<(), String> {
     let calm = Duration::from_secs(plan.seconds);
-    let mut watch = Watch { load, calm, tell };
+    let mut watch = Watch { load, calm, tell, cuts: 0 };
     match plan.only {
         None => {}
         Some(Only::Handovers) => return hand_over(plan, cluster, &mut watch),
         Some(Only::Replacements) => {
             fill(cluster)?;
             return [3, 2].into_iter().try_for_each(|node| replace(cluster, &mut watch, node));
+        }
+        Some(Only::LargeReplacement) => {
+            cluster.grow()?;
+            cluster.store(LARGE_MIB)?;
+            return replace(cluster, &mut watch, 3);
         }
         Some(Only::Restarts) => {
             fill(cluster)?;
@@ -87,21 +129,19 @@ pub(super) fn run(
             return (0..ATTACKS).try_for_each(|_| attack(cluster, &mut watch));
         }
     }
-    watch.step("grow from three to five", || cluster.grow())?;
+    watch.step(cluster, ("grow from three to five", &[]), Cluster::grow)?;
     hand_over(plan, cluster, &mut watch)?;
-    watch.step("drain node 1", || drain(cluster))?;
-    watch.step("undrain node 1", || {
+    watch.step(cluster, ("drain node 1", &[1]), |cluster| drain(cluster))?;
+    watch.step(cluster, ("undrain node 1", &[1]), |cluster| {
         cluster.ask(&["node", "undrain", "1"])?;
         cluster.settle()
     })?;
     replace(cluster, &mut watch, 3)?;
-    watch.step("decommission node 2: four are left", || {
-        cluster.ask(&["node", "decommission", "2"])?;
-        gone(cluster, 2)
-    })?;
-    cluster.stop(2)?;
-    cluster.sites.retain(|site| site.node != 2);
-    watch.step("split shard 1", || {
+    // Four nodes do not survive that one is cut off while another one is away.
+    if !plan.partitions {
+        decommission(cluster, &mut watch)?;
+    }
+    watch.step(cluster, ("split shard 1", &[]), |cluster| {
         cluster.ask(&["shard", "split", "1"])?;
         cluster.until("the halves are led", |cluster| {
             let groups = cluster.ask(&["shard", "show", "5"])?;
@@ -109,26 +149,52 @@ pub(super) fn run(
         })?;
         cluster.settle()
     })?;
-    watch.step("another authority signs", || {
-        let done = cluster.ask(&["cert", "rotate-ca"])?;
-        match done["rotation"].is_null() {
-            true => cluster.settle(),
-            false => Err(format!("the authority has not changed: {done}")),
-        }
-    })?;
+    watch.step(cluster, ("another authority signs", &[]), |cluster| rotate(cluster))?;
     restart_all(cluster, &mut watch)?;
-    for kill in 0..plan.kills {
-        rest(calm);
-        let place = kill as usize % cluster.sites.len();
-        let mut nodes: Vec<u64> = cluster.sites.iter().map(|site| site.node).collect();
-        nodes.sort_unstable();
-        let node = nodes[place];
-        watch.at_once(format!("kill node {node}"), Kind::Kill, || cluster.kill(node))?;
+    for node in nodes(cluster).into_iter().cycle().take(plan.kills as usize) {
+        let name = format!("kill node {node}");
+        watch.measure(cluster, (&name, &[node]), Kind::Kill, |cluster| cluster.kill(node))?;
         cluster.revive(node)?;
         back(cluster, node)?;
         cluster.settle()?;
     }
+    if plan.partitions {
+        decommission(cluster, &mut watch)?;
+    }
     Ok(())
+}
+
+/// The nodes that there are, by their numbers.
+fn nodes(cluster: &Cluster) -> Vec<u64> {
+    let mut nodes: Vec<u64> = cluster.sites.iter().map(|site| site.node).collect();
+    nodes.sort_unstable();
+    nodes
+}
+
+fn decommission<T: FnMut(Step)>(
+    cluster: &mut Cluster,
+    watch: &mut Watch<'_, T>,
+) -> Result<(), String> {
+    watch.step(cluster, ("decommission node 2: four are left", &[2]), |cluster| {
+        cluster.ask(&["node", "decommission", "2"])?;
+        gone(cluster, 2)
+    })?;
+    cluster.stop(2)?;
+    cluster.sites.retain(|site| site.node != 2);
+    Ok(())
+}
+
+fn rotate(cluster: &Cluster) -> Result<(), String> {
+    let mut done = Value::Null;
+    // It is refused while a node is not heard.
+    cluster.until("another authority comes", |cluster| {
+        done = cluster.ask(&["cert", "rotate-ca"])?;
+        Ok(true)
+    })?;
+    match done["rotation"].is_null() {
+        true => cluster.settle(),
+        false => Err(format!("the authority has not changed: {done}")),
+    }
 }
 
 /// Five nodes that have much stored: what changes then has something to send, and to write before it stops.
@@ -153,7 +219,7 @@ fn replace<T: FnMut(Step)>(
     // The kill has a measure of its own; the replacement is compared with the time after it.
     let lost = format!("node {node} and its disk are gone");
     watch.at_once(lost, Kind::Kill, || cluster.destroy(node))?;
-    watch.step(format!("replace node {node}"), || {
+    watch.step(cluster, (&format!("replace node {node}"), &[]), |cluster| {
         let token = cluster.token(&["node", "replace", &node.to_string()])?;
         cluster.join(&token)?;
         gone(cluster, node)
@@ -168,9 +234,9 @@ fn restart_all<T: FnMut(Step)>(
         true => "upgrade every node in turn",
         false => "restart every node in turn",
     };
-    watch.step(name, || {
-        let nodes: Vec<u64> = cluster.sites.iter().map(|site| site.node).collect();
-        for node in nodes {
+    let all = nodes(cluster);
+    watch.step(cluster, (name, &all[..1]), |cluster| {
+        for node in all.iter().copied() {
             cluster.ask(&["node", "drain", &node.to_string()])?;
             leads_nothing(cluster, node)?;
             cluster.stop(node)?;
@@ -208,23 +274,22 @@ fn leader(cluster: &Cluster, shard: &str) -> Result<u64, String> {
 /// Hands shard 1 over from voter to voter, as often as is planned.
 fn hand_over<T: FnMut(Step)>(
     plan: &Lifecycle<'_>,
-    cluster: &Cluster,
+    cluster: &mut Cluster,
     watch: &mut Watch<'_, T>,
 ) -> Result<(), String> {
     cluster.ask(&["shard", "freeze", "1"])?;
     for _ in 0..plan.handovers {
-        // So that what it is compared with is nothing of the last one.
-        rest(watch.calm);
         let shown = cluster.ask(&["shard", "show", "1"])?;
         let voters: Vec<u64> = shown["votersInForce"]
             .as_array()
-            .map(|voters| voters.iter().filter_map(serde_json::Value::as_u64).collect())
+            .map(|voters| voters.iter().filter_map(Value::as_u64).collect())
             .unwrap_or_default();
         let now = leader(cluster, "1")?;
         // In turn, so that each hands over to each other one.
         let next = voters.iter().find(|voter| **voter > now).or(voters.first());
         let to = *next.filter(|to| **to != now).ok_or("nobody to hand over to")?;
-        watch.at_once(format!("node {now} hands over to node {to}"), Kind::Handover, || {
+        let name = format!("node {now} hands over to node {to}");
+        watch.measure(cluster, (&name, &[now, to]), Kind::Handover, |cluster| {
             cluster.ask(&["shard", "transfer", "1", "--to", &to.to_string()])?;
             cluster.until("it leads", |cluster| Ok(leader(cluster, "1")? == to))
         })?;
