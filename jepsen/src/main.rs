@@ -22,6 +22,37 @@ struct Arguments {
 }
 
 #[derive(Debug, Args)]
+struct Life {
+    /// The binary to live with; by default the one beside this program.
+    #[arg(long)]
+    synod: Option<PathBuf>,
+    /// An earlier binary: nodes run it until they are restarted in turn, which is an upgrade then.
+    #[arg(long)]
+    earlier: Option<PathBuf>,
+    /// Seconds before each step that it is compared with.
+    #[arg(long, default_value_t = 5)]
+    seconds: u64,
+    /// Nodes that are killed at the end, one after the other.
+    #[arg(long, default_value_t = 30)]
+    kills: u32,
+    /// Times that an operator hands a shard over.
+    #[arg(long, default_value_t = 20)]
+    handovers: u32,
+    /// Do nothing but this, again and again.
+    #[arg(long)]
+    only: Option<Only>,
+    /// Messages a second; half of what the cluster can take when not said.
+    #[arg(long)]
+    rate: Option<f64>,
+    /// First port.
+    #[arg(long, default_value_t = 7800)]
+    port_base: u16,
+    /// In network namespaces, each step while another node is cut off; needs root.
+    #[arg(long)]
+    partitions: bool,
+}
+
+#[derive(Debug, Args)]
 struct Where {
     /// The binary to break; by default the one beside this program.
     #[arg(long)]
@@ -126,35 +157,7 @@ enum Verb {
         port_base: u16,
     },
     /// Grows, drains, replaces, shrinks and kills a cluster under load, and measures what clients see; needs no root.
-    Lifecycle {
-        /// The binary to live with; by default the one beside this program.
-        #[arg(long)]
-        synod: Option<PathBuf>,
-        /// An earlier binary: nodes run it until they are restarted in turn, which is an upgrade then.
-        #[arg(long)]
-        earlier: Option<PathBuf>,
-        /// Seconds before each step that it is compared with.
-        #[arg(long, default_value_t = 5)]
-        seconds: u64,
-        /// Nodes that are killed at the end, one after the other.
-        #[arg(long, default_value_t = 30)]
-        kills: u32,
-        /// Times that an operator hands a shard over.
-        #[arg(long, default_value_t = 20)]
-        handovers: u32,
-        /// Do nothing but this, again and again.
-        #[arg(long)]
-        only: Option<Only>,
-        /// Messages a second; half of what the cluster can take when not said.
-        #[arg(long)]
-        rate: Option<f64>,
-        /// First port.
-        #[arg(long, default_value_t = 7800)]
-        port_base: u16,
-        /// In network namespaces, each step while another node is cut off; needs root.
-        #[arg(long)]
-        partitions: bool,
-    },
+    Lifecycle(Life),
     /// The process of somebody hostile; started by `lifecycle --only attacks`.
     #[command(hide = true)]
     Hostile {
@@ -236,40 +239,24 @@ fn act(verb: Verb) -> Result<u8, String> {
             println!("{tally}");
             Ok(tally.code())
         }
-        Verb::Lifecycle {
-            synod,
-            earlier,
-            seconds,
-            kills,
-            handovers,
-            only,
-            rate,
-            port_base,
-            partitions,
-        } => {
-            let synod = &binary(synod)?;
-            let earlier = earlier.as_deref();
-            let life = Lifecycle {
-                synod,
-                earlier,
-                seconds,
-                kills,
-                handovers,
-                only,
-                rate,
-                port_base,
-                partitions,
-            };
-            let tale = life.run(|line| println!("{line}"))?;
-            println!("{tale}");
-            Ok(tale.code())
-        }
+        Verb::Lifecycle(life) => live(life),
         Verb::Hostile { nodes, ca, seconds, harmless } => {
             let time = Duration::from_secs(seconds);
             Hostile { nodes, ca, time, harmless }.run().map(|()| 0)
         }
         Verb::Clients { plan } => jepsen::clients::run(&plan).map(|()| 0),
     }
+}
+
+fn live(life: Life) -> Result<u8, String> {
+    let Life { synod, earlier, seconds, kills, handovers, only, rate, port_base, partitions } =
+        life;
+    let (synod, earlier) = (&binary(synod)?, earlier.as_deref());
+    let life =
+        Lifecycle { synod, earlier, seconds, kills, handovers, only, rate, port_base, partitions };
+    let tale = life.run(|line| println!("{line}"))?;
+    println!("{tale}");
+    Ok(tale.code())
 }
 
 fn matrix(at: &Where) -> Result<Matrix, String> {

@@ -146,10 +146,8 @@ async fn run_once(
         why = peers.dismissed() => leave_the_cluster(&running.config, why),
     };
     // Whichever of the two was first to fail, this is why.
-    let ended = ended.map_err(|error| match running.unspoken.get() {
-        Some(unspoken) => Error::Unspoken(unspoken.clone()),
-        None => error,
-    });
+    let unspoken = running.unspoken.get().cloned();
+    let ended = ended.map_err(|error| unspoken.map_or(error, Error::Unspoken));
     if matches!(ended, Ok(()) | Err(Error::Damaged)) {
         running.leave().await;
     }
