@@ -215,7 +215,13 @@ impl State {
     fn decide(&mut self, send: &frames::Send) -> frames::sent::Result {
         let stored = |message: &frames::Message| {
             let (seq, order) = (message.seq, message.order);
-            frames::sent::Result::Stored(frames::Stored { seq, order, at_ms: 1, duplicate: false })
+            frames::sent::Result::Stored(frames::Stored {
+                seq,
+                order,
+                at_ms: 1,
+                duplicate: false,
+                in_turn: false,
+            })
         };
         if let Some(known) = self.messages.iter().find(|m| m.message_id == send.message_id) {
             return stored(known);

@@ -102,7 +102,7 @@ fn store(stored: &Stored, send: frames::Send) -> frames::Sent {
         stored.len() - 1
     });
     let seq = place as u64 + 1;
-    let result = frames::Stored { seq, at_ms: 1, duplicate: false, order: seq };
+    let result = frames::Stored { seq, at_ms: 1, duplicate: false, order: seq, in_turn: false };
     frames::Sent {
         tag: send.tag,
         conversation: Bytes::new(),

@@ -2,8 +2,8 @@
 //! the truth: what is received already is passed over; what jumps ahead waits a moment for what is missing, which is then
 //! read from history.
 //!
-//! A node does not send a message back on the link that it came by, but does so to later links of the same device. This
-//! device's own messages are part of the count and are not handed over: whoever sent them has the receipt.
+//! A node does not send a message back on the link that it came by, but does so to later links of the same device until it is
+//! confirmed. This device's own messages are part of the count and are not handed over: whoever sent them has the receipt.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -104,16 +104,20 @@ impl Delivery {
         is_own.then_some(conversation)
     }
 
-    /// This device's own message has its place.
+    /// This device's own message has its place. `in_turn`: the node has nothing before it to deliver.
     pub(super) fn stored(
         &mut self,
         conversation: ConversationId,
         seq: Seq,
+        in_turn: bool,
         incoming: &mut VecDeque<Incoming>,
     ) {
         let track = self.tracks.entry(conversation).or_default();
         if track.reached.is_some_and(|reached| seq.0 <= reached) {
             return;
+        }
+        if in_turn {
+            track.reached.get_or_insert(seq.0.max(track.handed));
         }
         track.own.insert(seq.0);
         if track.own.len() > OWN_MAX {

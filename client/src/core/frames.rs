@@ -9,7 +9,7 @@ use proto::ProblemCode;
 use proto::frame::{ClientFrame, ServerFrame, VERSION, encode_client_frame};
 use proto::frames::{self, Problem};
 
-use super::limits::TOLD_MAX;
+use super::limits::{OWN_UNCONFIRMED_MAX, TOLD_MAX};
 use super::links::{Asked, Need, Phase};
 use super::{Action, Core, LinkId, Reached, Settled, Word};
 use crate::core::session::Verdict;
@@ -69,9 +69,7 @@ impl Core {
     pub(crate) fn frame(&mut self, now: Duration, id: LinkId, frame: ServerFrame) {
         let Some(link) = self.links.get(id) else { return };
         link.hear(now);
-        if let Some(beside) = self.links.recovered(id) {
-            self.actions.push_back(Action::Close(beside));
-        }
+        self.actions.extend(self.links.recovered(id).into_iter().map(Action::Close));
         let is_main = self.links.main_id() == Some(id);
         match frame {
             ServerFrame::Welcome(welcome) => self.welcomed(now, id, welcome),
@@ -241,14 +239,19 @@ impl Core {
         for message in deliver.messages {
             own.extend(self.delivery.arrived(now, message, &mut self.incoming));
         }
-        // Own messages that a node sends back are behind this device's cursor: it moves past them by itself once the
-        // application has confirmed all that it was handed.
+        // What a node sends back is behind this device's cursor.
         for conversation in own {
-            let handed = self.delivery.handed(conversation);
-            let reached = self.delivery.confirmable(conversation, handed);
-            if self.confirms.delivered(conversation) >= handed {
-                self.confirms.want(conversation, Reached { seq: reached, read: false }, None);
-            }
+            self.confirm_own(conversation, 0);
+        }
+    }
+
+    /// Moves the cursor past own messages, if they are so many at least and the application has confirmed all that it was handed.
+    fn confirm_own(&mut self, conversation: ConversationId, at_least: u64) {
+        let handed = self.delivery.handed(conversation);
+        let seq = self.delivery.confirmable(conversation, handed);
+        let confirmed = self.confirms.delivered(conversation);
+        if confirmed >= handed && seq.0.saturating_sub(confirmed.0) >= at_least {
+            self.confirms.want(conversation, Reached { seq, read: false }, None);
         }
     }
 
@@ -262,7 +265,12 @@ impl Core {
                 self.links.is_useful();
                 let told = ConversationId::from_bytes(&sent.conversation).ok();
                 if let Some(conversation) = self.outbox.home(ticket).or(told) {
-                    self.delivery.stored(conversation, Seq(stored.seq), &mut self.incoming);
+                    // Of the first message no node has to say it, and those of earlier builds do not.
+                    let in_turn = stored.in_turn || stored.seq == 1 && !stored.duplicate;
+                    let in_turn = in_turn && is_main && !self.confirms_are_held();
+                    let seq = Seq(stored.seq);
+                    self.delivery.stored(conversation, seq, in_turn, &mut self.incoming);
+                    self.confirm_own(conversation, OWN_UNCONFIRMED_MAX);
                 }
                 let settled = self.outbox.stored(ticket, &stored);
                 self.note_settled(now, settled);

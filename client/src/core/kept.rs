@@ -139,7 +139,8 @@ impl Core {
         (waits && !held).then_some(self.keeping.confirm_at)
     }
 
-    fn confirms_are_held(&self) -> bool {
+    /// What is held here may be of another history, and what this link delivered may have been passed over for it.
+    pub(super) fn confirms_are_held(&self) -> bool {
         !self.keeping.void.is_empty() || !self.compare.is_settled()
     }
 

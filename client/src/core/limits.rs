@@ -26,6 +26,9 @@ pub(super) const CHANGES_HELD_MAX: usize = 256;
 pub(crate) const WATCHED_MAX: usize = 500;
 /// Places of own messages that are remembered in a conversation that delivered nothing yet.
 pub(super) const OWN_MAX: usize = 1024;
+/// Own messages in a row after which they are confirmed, though nothing came in between. The next link is sent all that is behind
+/// the cursor: a page is nothing, all that a bot said in a day holds up its node and itself.
+pub(super) const OWN_UNCONFIRMED_MAX: u64 = 100;
 /// Confirmations that somebody waits for.
 pub(super) const CONFIRM_TICKETS_MAX: usize = 4096;
 /// What waits for the application before links are no longer read.
@@ -45,6 +48,9 @@ pub(super) const PING_AFTER: Duration = Duration::from_millis(100);
 /// no reset, so that silence is all there is to notice. Far above a disk's sync, far below patience. Twice the way there and back
 /// comes on top of this and of [`STALL_MAX`]: who is far away is not dead.
 pub(super) const SILENCE_MAX: Duration = Duration::from_millis(300);
+/// A node that is to take another's place and does not welcome the client for so long is not waited for alone. It usually takes a
+/// millisecond, and a failover has used up half of its second by then.
+pub(super) const WELCOME_MAX: Duration = Duration::from_millis(100);
 /// A message that a living node leaves unanswered for so long makes the client try another node: this one may be cut off
 /// from its peers.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(1);

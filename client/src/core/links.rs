@@ -1,5 +1,5 @@
-//! Which links there are, which one carries everything, and when to look for another. At most two at a time: the one that
-//! carries, and one that may take its place.
+//! Which links there are, which one carries everything, and when to look for another. At most three at a time: the one that
+//! carries, one that may take its place, and another while that one keeps the client waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,7 +9,8 @@ use chat::ConversationId;
 
 use super::action::Ticket;
 use super::limits::{
-    FAILOVER_PAUSE, FAILOVER_PAUSE_MAX, LINK_DEADLINE, PING_AFTER, SILENCE_MAX, STALL_MAX, TOLD_MAX,
+    FAILOVER_PAUSE, FAILOVER_PAUSE_MAX, LINK_DEADLINE, PING_AFTER, SILENCE_MAX, STALL_MAX,
+    TOLD_MAX, WELCOME_MAX,
 };
 
 /// One link of this client; never used again.
@@ -130,7 +131,7 @@ impl Links {
 
     /// A new link, to the next node in turn that no other link leads to, if there is one.
     pub(super) fn dial(&mut self, now: Duration) -> (LinkId, SocketAddr) {
-        assert!(self.all.len() < 2, "one that carries and one beside it");
+        assert!(self.all.len() < 3, "one that carries and two beside it");
         for _ in 0..self.nodes.len() {
             if self.all.iter().all(|link| link.node != self.nodes[self.turn]) {
                 break;
@@ -156,8 +157,7 @@ impl Links {
 
     /// The link was welcomed: it carries everything from now on. The others are returned, to be closed.
     pub(super) fn promote(&mut self, now: Duration, id: LinkId) -> Vec<LinkId> {
-        let others = self.all.iter().map(|link| link.id).filter(|other| *other != id).collect();
-        self.all.retain(|link| link.id == id);
+        let others = self.keep_only(id);
         let link = self.get(id).expect("promoted by a frame of this link");
         link.phase = Phase::Live;
         link.heard = now;
@@ -168,15 +168,17 @@ impl Links {
         others
     }
 
-    /// The link that carries everything has spoken: one that was begun because of its silence is not needed. It is
+    /// The link that carries everything has spoken: those that were begun because of its silence are not needed. They are
     /// returned, to be closed.
-    pub(super) fn recovered(&mut self, id: LinkId) -> Option<LinkId> {
+    pub(super) fn recovered(&mut self, id: LinkId) -> Vec<LinkId> {
         if self.main != Some(id) || self.leaving {
-            return None;
+            return Vec::new();
         }
-        let beside = self.all.iter().find(|link| link.id != id).map(|link| link.id)?;
-        self.all.retain(|link| link.id == id);
-        Some(beside)
+        self.keep_only(id)
+    }
+
+    fn keep_only(&mut self, id: LinkId) -> Vec<LinkId> {
+        self.all.extract_if(.., |link| link.id != id).map(|link| link.id).collect()
     }
 
     /// The link is over. True: it carried everything.
@@ -240,18 +242,20 @@ impl Links {
     /// The cluster has these nodes, and the present one. False: that is no news.
     pub(super) fn know(&mut self, others: Vec<SocketAddr>) -> bool {
         let here = self.main().map(|link| link.node);
+        let first = others.iter().copied().find(|node| self.configured.contains(node));
         let mut known = each_once(here.into_iter().chain(others));
         known.truncate(TOLD_MAX);
         let all = |nodes: &[SocketAddr]| nodes.iter().copied().collect::<BTreeSet<_>>();
-        if all(&known) == all(&self.known) {
-            return false;
+        let is_news = all(&known) != all(&self.known);
+        if is_news {
+            self.known = known;
+            self.line_up();
         }
-        self.known = known;
-        self.line_up();
-        // On behind the present node, as before.
-        let at = self.nodes.iter().position(|node| Some(*node) == here);
-        self.turn = at.map_or(0, |at| (at + 1) % self.nodes.len());
-        true
+        // A node names another one first to each link. Those who went on behind the node they lose would all meet on the next.
+        let place = |of| self.nodes.iter().position(|node| Some(*node) == of);
+        let behind = place(here).map(|at| (at + 1) % self.nodes.len());
+        self.turn = place(first).filter(|_| here.is_some()).or(behind).unwrap_or(0);
+        is_news
     }
 
     /// Whoever the application named comes before other nodes, for as long as one of them is part of the cluster: they may be in reach
@@ -298,7 +302,7 @@ impl Links {
                 let may_leave = only.phase == Phase::Live && now >= self.dial_at;
                 only.is_silent(now) || (leaving && may_leave)
             }
-            _ => false,
+            _ => self.third_at().is_some_and(|at| now >= at),
         };
         if wants_another && may_dial {
             return Some(Need::Dial);
@@ -309,6 +313,19 @@ impl Links {
             return Some(Need::Ping(main.id));
         }
         None
+    }
+
+    /// When the link that is to take the present one's place has kept the client waiting for too long: its node may be dead, or have
+    /// just started, and welcomes nobody before it has caught up. It keeps its chance, and another node is dialled beside it.
+    fn third_at(&self) -> Option<Duration> {
+        let [main, next] = self.all.as_slice() else { return None };
+        let patience = match next.phase {
+            _ if self.main != Some(main.id) || self.nodes.len() < 3 => return None,
+            // TCP, TLS and the upgrade are a way there and back each.
+            Phase::Dialling => SILENCE_MAX + main.trip * 4,
+            Phase::Greeting | Phase::Live => WELCOME_MAX + main.trip * 2,
+        };
+        Some(self.dial_at.max(next.begun + patience))
     }
 
     /// When [`Links::need`] may have something to say at the latest.
@@ -331,7 +348,8 @@ impl Links {
                 [Some(link.begun + LINK_DEADLINE), alone.then_some(link.silent_at()), None]
             }
         });
-        times.flatten().chain(leaves.then_some(self.dial_at)).min()
+        let third = self.third_at().filter(|_| may_dial);
+        times.flatten().chain(leaves.then_some(self.dial_at)).chain(third).min()
     }
 }
 

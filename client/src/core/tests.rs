@@ -212,7 +212,7 @@ impl Script {
     }
 
     fn stored(&mut self, link: LinkId, send: &frames::Send, seq: u64, order: u64) {
-        let stored = frames::Stored { seq, at_ms: 1, duplicate: false, order };
+        let stored = frames::Stored { seq, at_ms: 1, duplicate: false, order, in_turn: false };
         self.answer(link, send, sent::Result::Stored(stored));
     }
 

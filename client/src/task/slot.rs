@@ -1,10 +1,9 @@
-//! The links that stand, at most two: waiting on both at once, reading and writing.
+//! The links that stand, at most three: waiting on all at once, reading and writing.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use futures::future::{Either, pending, select};
-use std::pin::pin;
+use futures::future::{pending, select_all};
 use transport::{CloseReason, Link, LinkError, LinkReader, LinkWriter};
 
 use crate::core::LinkId;
@@ -67,12 +66,7 @@ impl Slots {
         match self.all.as_mut_slice() {
             [] => pending().await,
             [one] => one.next(reading).await,
-            [one, other, ..] => {
-                let (one, other) = (pin!(one.next(reading)), pin!(other.next(reading)));
-                match select(one, other).await {
-                    Either::Left((happened, _)) | Either::Right((happened, _)) => happened,
-                }
-            }
+            all => select_all(all.iter_mut().map(|slot| Box::pin(slot.next(reading)))).await.0,
         }
     }
 }

@@ -362,6 +362,11 @@ impl Deliveries {
         self.settle(id);
     }
 
+    /// Whether this link has got exactly as far as this message.
+    pub(crate) fn is_at(&self, id: ConversationId, seq: Seq) -> bool {
+        self.tracks.get(&id).is_some_and(|track| track.next == seq.next())
+    }
+
     /// Whether the hint of this message is still to come and would say nothing new. What it would say is known from now on.
     pub(crate) fn foresees(&mut self, id: ConversationId, seq: Seq) -> bool {
         let Some(track) = self.tracks.get_mut(&id) else { return false };

@@ -138,6 +138,8 @@ pub(crate) struct Stored {
     pub(crate) at: Timestamp,
     pub(crate) order: Order,
     pub(crate) duplicate: bool,
+    /// The link has got exactly this far in the conversation.
+    pub(crate) in_turn: bool,
     /// What this link was told or knows already, so that a status never goes back.
     pub(crate) delivered: bool,
     pub(crate) read: bool,

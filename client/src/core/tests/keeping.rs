@@ -42,7 +42,7 @@ impl World {
 
     fn decide(&mut self, send: &frames::Send) -> sent::Result {
         let stored = |seq, order, duplicate| {
-            sent::Result::Stored(frames::Stored { seq, at_ms: 1, duplicate, order })
+            sent::Result::Stored(frames::Stored { seq, at_ms: 1, duplicate, order, in_turn: false })
         };
         let problem = |code| sent::Result::Problem(proto::Problem::of(code).into());
         if self.refused.contains(&send.message_id) {

@@ -106,6 +106,39 @@ fn unavailable_moves_to_the_next_node() {
 }
 
 #[test]
+fn a_node_that_is_to_take_over_and_keeps_the_client_waiting_is_not_waited_for_alone() {
+    for (transport_stands, patience) in [(true, 100), (false, 300)] {
+        let (mut script, link) = Script::connected(4);
+        script.send("a");
+        let send = script.sends(link).remove(0);
+        script.refuse(link, &send, ProblemCode::Unavailable);
+        let (slow, _) = script.dialled.pop_front().expect("the next node");
+        if transport_stands {
+            script.core.dialled(script.now, slow);
+        }
+        script.pass(ms(patience - 1));
+        assert!(script.dialled.is_empty(), "not yet");
+        script.pass(ms(1_000));
+        let dialled: Vec<u16> = script.dialled.iter().map(|(_, node)| *node).collect();
+        assert_eq!(dialled, [2], "one more, and no fourth link");
+        assert!(script.closed.is_empty(), "all have their chance");
+        let next = script.welcome();
+        assert_eq!(script.closed, [link, slow]);
+        assert_eq!(shown(&script.sends(next)), [("a", 0)]);
+    }
+}
+
+#[test]
+fn those_who_lose_one_node_go_where_it_named_first_to_each_and_not_all_to_the_next() {
+    for (named, next) in [([7401, 7402], 1), ([7402, 7401], 2), ([7409, 7402], 2)] {
+        let mut script = Script::new(3);
+        let link = script.welcome_among(named.map(|port| node(port).to_string()).into());
+        script.lose(link);
+        assert_eq!(dials(&mut script, 1), [next], "of those that the application named");
+    }
+}
+
+#[test]
 fn a_pause_that_any_node_would_ask_for_outlasts_the_link() {
     let (mut script, link) = Script::connected(3);
     script.send("a");

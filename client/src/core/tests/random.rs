@@ -19,7 +19,7 @@ struct Cluster {
 impl Cluster {
     fn decide(&mut self, send: &frames::Send) -> sent::Result {
         let stored = |seq, order, duplicate| {
-            sent::Result::Stored(Stored { seq, at_ms: 1, duplicate, order })
+            sent::Result::Stored(Stored { seq, at_ms: 1, duplicate, order, in_turn: false })
         };
         if let Some((seq, order)) = self.orders.get(&send.message_id) {
             return match send.order == 0 || send.order == *order {

@@ -1,5 +1,7 @@
 //! Messages in: each once, in order, gaps closed by history; confirmations out.
 
+use std::ops::Range;
+
 use chat::Seq;
 
 use super::*;
@@ -84,6 +86,42 @@ fn own_messages_that_a_node_sends_back_are_passed_over_and_confirmed() {
     script.say(link, ServerFrame::Deliver(frames::Deliver { messages, catching_up: true }));
     assert!(script.received().is_empty());
     assert_eq!(confirms(&mut script, link)[0].seq, 2, "nobody else would confirm them");
+}
+
+/// Says messages that are given these places, one after the other. What was confirmed meanwhile.
+fn say_own(script: &mut Script, link: LinkId, seqs: Range<u64>, in_turn: bool) -> Vec<u64> {
+    let mut confirmed = Vec::new();
+    for seq in seqs {
+        script.send(&format!("mine-{seq}"));
+        let send = script.sends(link).remove(0);
+        let stored = frames::Stored { seq, order: seq, in_turn, ..Default::default() };
+        script.answer(link, &send, sent::Result::Stored(stored));
+        for frames::Confirm { tag, seq, .. } in confirms(script, link) {
+            let answer = frames::Confirmed { tag, delivered: seq, ..Default::default() };
+            script.say(link, ServerFrame::Confirmed(answer));
+            confirmed.push(seq);
+        }
+    }
+    confirmed
+}
+
+#[test]
+fn whoever_only_sends_confirms_it_now_and_then_so_that_the_next_link_is_not_sent_all_of_it() {
+    let (mut script, link) = Script::connected(2);
+    assert_eq!(say_own(&mut script, link, 1..251, false), [100, 200]);
+    let (mut script, link) = Script::connected(2);
+    assert_eq!(say_own(&mut script, link, 701..851, true), [701, 801], "a new device");
+}
+
+#[test]
+fn own_messages_confirm_nothing_that_is_still_to_come_or_to_be_dealt_with() {
+    let (mut script, link) = Script::connected(2);
+    assert_eq!(say_own(&mut script, link, 2..152, false), [0; 0], "the node has yet to deliver 1");
+    script.say(link, deliver(&[1]));
+    assert_eq!(script.received(), [1]);
+    assert_eq!(say_own(&mut script, link, 152..153, true), [0; 0], "1 is not dealt with");
+    confirm(&mut script, None, 1, false);
+    assert_eq!(confirms(&mut script, link)[0].seq, 152);
 }
 
 #[test]

@@ -248,7 +248,7 @@ fn a_count_that_was_lost_goes_on_above_everything_that_was_stored() {
     script.pass(ms(2_000));
     let again = script.sends(link);
     assert_eq!(shown(&again), [("m2", 0)]);
-    let stored = frames::Stored { seq: 2, at_ms: 1, duplicate: true, order: 2 };
+    let stored = frames::Stored { seq: 2, at_ms: 1, duplicate: true, order: 2, in_turn: false };
     script.answer(link, &again[0], sent::Result::Stored(stored));
     assert_eq!(shown(&script.sends(link)), [("m5", 4), ("m6", 5)], "3 is taken");
 }
@@ -264,7 +264,7 @@ fn who_was_removed_meanwhile_is_told_that_it_was_stored_although_the_count_was_l
     script.lose(link);
     let next = script.welcome();
     let repeated = |seq| {
-        let stored = frames::Stored { seq, at_ms: 1, duplicate: true, order: seq };
+        let stored = frames::Stored { seq, at_ms: 1, duplicate: true, order: seq, in_turn: false };
         sent::Result::Stored(stored)
     };
     let again = script.sends(next);

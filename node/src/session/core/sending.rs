@@ -178,6 +178,7 @@ impl Session {
                 at: place.at,
                 order: place.order,
                 duplicate,
+                in_turn: self.deliveries.is_at(conversation, place.seq),
                 delivered: place.seq <= floors.delivered,
                 read: place.seq <= floors.read,
             }

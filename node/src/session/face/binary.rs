@@ -328,6 +328,7 @@ fn sent(result: Result<Stored, Problem>) -> frames::sent::Result {
     match result {
         Ok(stored) => frames::sent::Result::Stored(frames::Stored {
             seq: stored.seq.0,
+            in_turn: stored.in_turn,
             at_ms: stored.at.0,
             duplicate: stored.duplicate,
             order: stored.order.0,

@@ -177,7 +177,13 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
         message_id: "Pqwnkilsx=".into(),
         result: Some(result),
     };
-    let stored = frames::Stored { seq: 300, at_ms: 1_700_000_000_000, duplicate: true, order: 17 };
+    let stored = frames::Stored {
+        seq: 300,
+        at_ms: 1_700_000_000_000,
+        duplicate: true,
+        order: 17,
+        in_turn: false,
+    };
     vec![
         (
             "welcome",

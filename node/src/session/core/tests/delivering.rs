@@ -52,6 +52,24 @@ async fn what_is_hinted_before_the_positions_are_known_is_looked_at_again() {
 }
 
 #[tokio::test]
+async fn an_own_message_is_in_turn_only_when_all_before_it_was_sent() {
+    let mut script = Script::live(4);
+    let mut is_in_turn = |seq: u64| {
+        let ticket = script.send(seq, &format!("a{seq}"));
+        script.session.handle_outcome(ticket, placed(seq));
+        script.sent(seq).expect("stored").in_turn
+    };
+    assert!(is_in_turn(5));
+    assert!(!is_in_turn(7), "the leader has 6, and this node not yet");
+    assert!(!is_in_turn(2), "a repetition says nothing of where the link is");
+    script.session.handle_hint(hint(from_bob(6)));
+    script.live_message(6);
+    let ticket = script.send(8, "a8");
+    script.session.handle_outcome(ticket, placed(8));
+    assert!(script.sent(8).expect("stored").in_turn);
+}
+
+#[tokio::test]
 async fn a_gap_between_hints_is_closed_from_the_log() {
     let mut script = Script::live(4);
     script.session.handle_hint(hint(from_bob(7)));

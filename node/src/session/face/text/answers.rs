@@ -165,7 +165,7 @@ mod tests {
         for (tag, seq) in tags {
             let (at, order) = (Timestamp(1), Order(1));
             let (duplicate, delivered, read) = (false, false, false);
-            let stored = Stored { seq, at, order, duplicate, delivered, read };
+            let stored = Stored { seq, at, order, duplicate, in_turn: false, delivered, read };
             answers.take(now, tag, Ok((CanonicalId { conversation, seq }, stored)));
         }
         let ready = answers.drain(now).remove(0);
