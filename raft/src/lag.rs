@@ -1,6 +1,6 @@
 //! A replica that catches up by log does so at ease: what it lacks is committed without it, and sent as fast as it can take it,
 //! it takes disks and processors from those who serve. It is left alone for some times what each message took; not when
-//! nothing can be committed without it, and not for ever.
+//! nothing can be committed without it, not for ever, and not while a new leader looks for the end of its log: all look behind then.
 
 use std::time::Duration;
 
@@ -23,8 +23,11 @@ const AT_EASE_MAX: Duration = Duration::from_secs(60);
 /// Whether many entries that were committed without its receiver follow after this message.
 pub(crate) fn is_behind(message: &AppendRequest) -> bool {
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-    let last = message.entries.last().map(|entry| entry.log_id).or(message.prev_log_id);
-    index(message.leader_commit) > index(last) + BEHIND_ENTRIES
+    index(message.leader_commit) > index(end(message)) + BEHIND_ENTRIES
+}
+
+fn end(message: &AppendRequest) -> Option<LogId> {
+    message.entries.last().map(|entry| entry.log_id).or(message.prev_log_id)
 }
 
 /// Whether nothing may be committed without this replica. While the voters change there are two majorities, of which the status
@@ -43,17 +46,32 @@ pub(crate) fn is_needed(
 pub(crate) struct Lag {
     since: Option<Instant>,
     rest: Duration,
+    /// Where the last message ended.
+    sent_to: Option<LogId>,
 }
 
 impl Lag {
-    /// How long the next message is to wait. `is_needed`: nothing can be committed without this replica.
-    pub(crate) fn rest(&mut self, is_behind: bool, is_needed: bool, now: Instant) -> Duration {
+    /// How long this message is to wait. `is_needed`: whether nothing can be committed without this replica.
+    pub(crate) fn before(
+        &mut self,
+        message: &AppendRequest,
+        is_needed: impl FnOnce() -> bool,
+        now: Instant,
+    ) -> Duration {
+        let is_probe = message.prev_log_id != self.sent_to;
+        let is_behind = is_behind(message);
+        let rest = self.rest(is_behind, is_behind && (is_probe || is_needed()), now);
+        self.sent_to = end(message);
+        rest
+    }
+
+    fn rest(&mut self, is_behind: bool, is_urgent: bool, now: Instant) -> Duration {
         if !is_behind {
             *self = Self::default();
             return Duration::ZERO;
         }
         let since = *self.since.get_or_insert(now);
-        match is_needed || now.duration_since(since) > AT_EASE_MAX {
+        match is_urgent || now.duration_since(since) > AT_EASE_MAX {
             true => Duration::ZERO,
             false => self.rest,
         }
@@ -68,6 +86,8 @@ impl Lag {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Position;
+    use crate::types::{Entry, EntryPayload, Vote, log_id};
 
     #[test]
     fn whoever_is_behind_is_left_alone_unless_it_is_needed_or_has_been_behind_for_long() {
@@ -83,6 +103,24 @@ mod tests {
         assert_eq!(lag.rest(false, false, late), Duration::ZERO);
         lag.took(Duration::from_millis(10));
         assert_eq!(lag.rest(true, false, late), Duration::from_millis(50), "another time");
+    }
+
+    #[test]
+    fn a_new_leader_that_looks_for_the_end_of_a_log_does_not_rest() {
+        let id = |index| log_id(Position { term: 1, node: 1, index });
+        let mut lag = Lag::default();
+        let rests = [4_000, 6_000, 7_000, 6_500, 6_501, 6_502].map(|after| {
+            let message = AppendRequest {
+                vote: Vote::new(2, 1),
+                prev_log_id: Some(id(after)),
+                entries: vec![Entry { log_id: id(after + 1), payload: EntryPayload::Blank }],
+                leader_commit: Some(id(8_000)),
+            };
+            let rest = lag.before(&message, || false, Instant::now());
+            lag.took(Duration::from_millis(10));
+            rest.as_millis()
+        });
+        assert_eq!(rests, [0, 0, 0, 0, 50, 50], "this one does lack what follows 6,500");
     }
 
     #[test]

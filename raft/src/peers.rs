@@ -142,10 +142,9 @@ impl RaftNetworkV2<Types> for Peer {
                 return Err(unreachable(&NO_ROOM).into());
             }
         }
-        let is_behind = lag::is_behind(&rpc);
         let alive = |node| node == self.peers.node || self.peers.network.alive(node);
-        let is_needed = is_behind && lag::is_needed(self.to, &self.peers.status.borrow(), alive);
-        let rest = self.lag.rest(is_behind, is_needed, Instant::now());
+        let is_needed = || lag::is_needed(self.to, &self.peers.status.borrow(), alive);
+        let rest = self.lag.before(&rpc, is_needed, Instant::now());
         if !rest.is_zero() {
             sleep(rest).await;
         }
