@@ -29,6 +29,7 @@ pub use interrupt::interrupts;
 pub use node::{End, Node};
 use observe::Ids;
 pub use observe::{Eyes, NodeStatus, SeenNode, ShardStatus};
+pub(crate) use observe::{SNAPSHOTS_RECEIVED, counter, get};
 pub use plan::{
     CLIENT_PORT, DiskKind, Host, NODES_MAX, OPERATIONS_PORT, PEER_PORT, PREFIX, Plan, REHEARSE,
     RUN_ID_CHARS_MAX,

@@ -7,6 +7,7 @@
 
 mod hostile;
 mod load;
+mod looks;
 mod site;
 mod steps;
 mod wires;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 pub use hostile::Hostile;
 use load::Load;
+pub use load::Traffic;
 use site::Cluster;
 use wires::Wires;
 
@@ -29,6 +31,10 @@ pub const STALL_MS_MAX: u64 = 1000;
 pub const HANDOVER_MS_MAX: u64 = 200;
 /// How much longer an acknowledgement may take at its 99th percentile while somebody hostile is there.
 pub const ATTACKED_MAX: f64 = 1.1;
+/// The part of a core that a node may take whom nobody asks for anything.
+pub const IDLE_MAX: f64 = 0.03;
+/// The shards that it has then.
+const IDLE_SHARDS: u32 = 64;
 /// The part of the cluster's capacity that clients ask for: of that of five nodes, the most that ever share the machine.
 const PART: f64 = 0.5;
 /// How long the capacity is measured.
@@ -54,6 +60,8 @@ pub struct Lifecycle<'a> {
     pub only: Option<Only>,
     /// Messages a second; measured when not said.
     pub rate: Option<f64>,
+    /// What the messages are.
+    pub traffic: Traffic,
     /// First port of the first node.
     pub port_base: u16,
     /// Nodes are in network namespaces, and each step begins while one that it is not about is cut off.
@@ -73,6 +81,8 @@ pub enum Only {
     Restarts,
     /// Somebody hostile comes to three nodes, five times.
     Attacks,
+    /// Five nodes with 64 shards do nothing, before clients come.
+    Idle,
 }
 
 /// One step and what clients saw of it.
@@ -141,6 +151,8 @@ pub struct Tale {
     pub differences: Vec<String>,
     /// Messages read back, over all nodes.
     pub read_back: usize,
+    /// The most of a core that an idle node took; 0 when none was watched.
+    pub idle: f64,
 }
 
 impl Tale {
@@ -153,7 +165,8 @@ impl Tale {
             || self.stalls(Kind::Handover, 99) > HANDOVER_MS_MAX;
         let (calm, attacked) = self.attacked();
         let noticed = attacked > ATTACKED_MAX * calm;
-        u8::from(!kept || stalls || noticed || !self.of(Kind::Change).all(Step::holds))
+        let costs = self.idle > IDLE_MAX || !self.of(Kind::Change).all(Step::holds);
+        u8::from(!kept || stalls || noticed || costs)
     }
 
     /// The medians of what attacks were compared with and of the attacks: 99th percentiles, milliseconds.
@@ -250,9 +263,16 @@ impl Lifecycle<'_> {
             None => PART * self.capacity(wires)?,
         };
         let mut cluster = Cluster::form(self, wires.cloned())?;
-        tell(&format!("three nodes; clients ask for {rate:.0} messages a second"));
-        let load = Load::begin(cluster.all_addresses(), cluster.authority()?, rate)?;
-        let mut tale = Tale { rate, ..Tale::default() };
+        let idle = match self.only {
+            Some(Only::Idle) => steps::idle(&mut cluster, &mut tell)?,
+            _ => 0.0,
+        };
+        tell(&format!(
+            "{} nodes; clients ask for {rate:.0} messages a second",
+            cluster.sites.len()
+        ));
+        let load = Load::begin(cluster.all_addresses(), cluster.authority()?, rate, self.traffic)?;
+        let mut tale = Tale { rate, idle, ..Tale::default() };
         let ran = steps::run(self, &mut cluster, &load, |step| {
             tell(&step.to_string());
             tale.steps.push(step);
@@ -308,6 +328,7 @@ mod tests {
             1,
             "who reads nothing has shown nothing"
         );
+        assert_eq!([0.03, 0.031].map(|idle| Tale { idle, ..good() }.code()), [0, 1]);
         let slow = vec![step(Kind::Change, 10.0, 51.0, 60)];
         assert_eq!(Tale { steps: slow, ..good() }.code(), 1);
         let stalled = vec![step(Kind::Kill, 10.0, 10.0, 1001)];

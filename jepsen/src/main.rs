@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use jepsen::campaign::Campaign;
-use jepsen::lifecycle::{Hostile, Lifecycle, Only};
+use jepsen::lifecycle::{Hostile, Lifecycle, Only, Traffic};
 use jepsen::matrix::{Matrix, Place};
 use jepsen::run::Failure;
 use jepsen::scenario::Scenario;
@@ -47,6 +47,9 @@ struct Life {
     /// First port.
     #[arg(long, default_value_t = 7800)]
     port_base: u16,
+    /// What clients send, and to whom.
+    #[arg(long, value_enum, default_value_t = Traffic::Bench)]
+    traffic: Traffic,
     /// In network namespaces, each step while another node is cut off; needs root.
     #[arg(long)]
     partitions: bool,
@@ -249,11 +252,31 @@ fn act(verb: Verb) -> Result<u8, String> {
 }
 
 fn live(life: Life) -> Result<u8, String> {
-    let Life { synod, earlier, seconds, kills, handovers, only, rate, port_base, partitions } =
-        life;
+    let Life {
+        synod,
+        earlier,
+        seconds,
+        kills,
+        handovers,
+        only,
+        rate,
+        traffic,
+        port_base,
+        partitions,
+    } = life;
     let (synod, earlier) = (&binary(synod)?, earlier.as_deref());
-    let life =
-        Lifecycle { synod, earlier, seconds, kills, handovers, only, rate, port_base, partitions };
+    let life = Lifecycle {
+        synod,
+        earlier,
+        seconds,
+        kills,
+        handovers,
+        only,
+        rate,
+        traffic,
+        port_base,
+        partitions,
+    };
     let tale = life.run(|line| println!("{line}"))?;
     println!("{tale}");
     Ok(tale.code())

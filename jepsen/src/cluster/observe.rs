@@ -1,8 +1,8 @@
 //! What a node says of itself: its operations port, asked from inside its own namespace, where no partition reaches.
 
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ use crate::net::Namespace;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// An answer is a page of metrics at most.
 const ANSWER_BYTES_MAX: u64 = 8 << 20;
+/// Counts snapshots that a node took from another.
+pub(crate) const SNAPSHOTS_RECEIVED: &str = "raft_snapshots_received_total";
 
 /// `/status` of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -149,25 +151,32 @@ impl Eyes {
         status.nodes.iter().find(|seen| seen.id == other).map(|seen| seen.alive)
     }
 
-    /// HTTP/1.0: the answer comes whole and the connection ends with it.
     fn ask(&self, node: u8, path: &str) -> Result<(u16, Vec<u8>), Setback> {
         let namespace = self
             .namespaces
             .get(&node)
             .ok_or_else(|| Setback::new(format!("there is no n{node}")))?;
         let address = Host::Node(node).at(OPERATIONS_PORT);
-        let answer = namespace.inside(|| {
-            let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
-            stream.set_write_timeout(Some(PATIENCE))?;
-            write!(stream, "GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n")?;
-            let mut answer = Vec::new();
-            stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-            Ok::<_, std::io::Error>(answer)
-        })?;
-        let answer = answer.doing(format_args!("asking n{node} for {path}"))?;
-        parse(&answer).ok_or_else(|| Setback::new(format!("n{node} did not answer in HTTP")))
+        namespace.inside(|| get(address, path))?.doing(format_args!("asking n{node} for {path}"))
     }
+}
+
+/// Status and body of a page of an operations port. HTTP/1.0: the answer comes whole and the connection ends with it.
+pub(crate) fn get(address: SocketAddr, path: &str) -> io::Result<(u16, Vec<u8>)> {
+    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(PATIENCE))?;
+    write!(stream, "GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n")?;
+    let mut answer = Vec::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
+    parse(&answer).ok_or_else(|| io::Error::other("the answer is not HTTP"))
+}
+
+/// The sum over all labels of a counter on a page of metrics.
+pub(crate) fn counter(page: &str, name: &str) -> f64 {
+    let samples = page.lines().filter_map(|line| line.strip_prefix(name));
+    let samples = samples.filter(|rest| rest.starts_with([' ', '{']));
+    samples.filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
 }
 
 /// Who leads, from what all nodes say.
@@ -210,6 +219,12 @@ fn parse(answer: &[u8]) -> Option<(u16, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_counter_is_summed_over_its_labels_and_no_other_is_taken_for_it() {
+        let page = "# TYPE a_total counter\na_total{group=\"1\"} 2\na_total{group=\"2\"} 3.5\na_total_more 9\n";
+        assert_eq!([counter(page, "a_total"), counter(page, "b_total")], [5.5, 0.0]);
+    }
 
     #[test]
     fn an_answer_is_read_whole_and_garbage_is_not() {

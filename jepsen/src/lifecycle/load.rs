@@ -21,8 +21,12 @@ use tokio::time::{Instant, timeout_at};
 use super::site::Cluster;
 use crate::cluster::time::rest;
 
-/// Clients. Each sends to the next one, so that each conversation has one sender.
+/// Clients. Each conversation has one of them as its only sender.
 const CLIENTS: usize = 64;
+/// Of the readers of `bench send` one in so many is connected.
+const BENCH_SAMPLE: usize = 16;
+/// Bytes of its messages.
+pub(super) const BENCH_BYTES: usize = 300;
 pub(super) const PASSWORD: &str = "correct horse battery";
 /// Messages in a page that is read back.
 const PAGE: u32 = 100;
@@ -32,6 +36,29 @@ const ANSWERED_MAX: Duration = Duration::from_secs(40);
 const LOOK: Duration = Duration::from_millis(20);
 /// Differences that are told in words.
 const DIFFERENCES_MAX: usize = 10;
+
+/// What clients send, and to whom.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Traffic {
+    /// As `synod bench send`, which measures the capacity: 300 bytes, and one reader in 16 is connected.
+    Bench,
+    /// A few bytes, and every message is delivered and confirmed. That is twice the commands: at the same rate, nearly all that a
+    /// cluster takes.
+    Confirmed,
+}
+
+impl Traffic {
+    /// Whom this client writes to: the next one, or somebody whose device is off.
+    fn reader(self, number: usize) -> UserId {
+        let is_away = self == Self::Bench && !number.is_multiple_of(BENCH_SAMPLE);
+        name(if is_away { CLIENTS } else { (number + 1) % CLIENTS })
+    }
+
+    /// Bytes that a text is filled up to.
+    fn bytes(self) -> usize {
+        if self == Self::Bench { BENCH_BYTES } else { 0 }
+    }
+}
 
 /// One acknowledged message: when it was due and how long after that it was acknowledged.
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +87,7 @@ pub(super) struct Load {
 struct Sender {
     credentials: Credentials,
     to: UserId,
+    bytes: usize,
     acked: BTreeMap<Seq, String>,
     /// Nobody knows whether these were stored.
     unknown: Vec<String>,
@@ -84,7 +112,12 @@ pub(super) struct Seen {
 
 impl Load {
     /// Opens the accounts and begins.
-    pub(super) fn begin(nodes: Vec<SocketAddr>, ca: Vec<u8>, rate: f64) -> Result<Self, String> {
+    pub(super) fn begin(
+        nodes: Vec<SocketAddr>,
+        ca: Vec<u8>,
+        rate: f64,
+        traffic: Traffic,
+    ) -> Result<Self, String> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|e| e.to_string())?;
         let (stop, figures) = (Arc::new(AtomicBool::new(false)), Arc::default());
@@ -94,6 +127,7 @@ impl Load {
             for number in 0..CLIENTS {
                 opened.push(open(&config, number).await?);
             }
+            open(&config, CLIENTS).await?;
             Ok::<_, String>(opened)
         })?;
         let pause = Duration::from_secs_f64(CLIENTS as f64 / rate);
@@ -102,9 +136,9 @@ impl Load {
             let mut config = config.clone();
             let nodes = config.nodes.len();
             config.nodes.rotate_left(number % nodes);
-            let to = name((number + 1) % CLIENTS);
+            let sender = Sender::new(credentials, traffic.reader(number), traffic.bytes());
             let begin = pause.mul_f64(number as f64 / CLIENTS as f64);
-            let task = send(config, Sender::new(credentials, to), (begin, pause), &stop, &figures);
+            let task = send(config, sender, (begin, pause), &stop, &figures);
             senders.spawn_on(task, runtime.handle());
         }
         Ok(Self { runtime, stop, figures, senders })
@@ -188,8 +222,8 @@ struct Answer {
 }
 
 impl Sender {
-    fn new(credentials: Credentials, to: UserId) -> Self {
-        Self { credentials, to, acked: BTreeMap::new(), unknown: Vec::new() }
+    fn new(credentials: Credentials, to: UserId, bytes: usize) -> Self {
+        Self { credentials, to, bytes, acked: BTreeMap::new(), unknown: Vec::new() }
     }
 
     /// Notes an answer.
@@ -240,7 +274,7 @@ fn send(
             if stop.load(Ordering::Relaxed) {
                 break;
             }
-            let text = format!("{user}.{number}");
+            let text = format!("{:-<1$}", format!("{user}.{number}"), sender.bytes);
             let sending = client.submit(Outgoing::text(To::User(sender.to.clone()), text.clone()));
             answers.push(async move {
                 let stored = match sending {

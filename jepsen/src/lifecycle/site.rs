@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use tokio::time::Instant;
 
-use super::Lifecycle;
+use super::load::BENCH_BYTES;
 use super::wires::Wires;
-use crate::cluster::Host;
+use super::{IDLE_SHARDS, Lifecycle, Only};
 use crate::cluster::time::within;
+use crate::cluster::{Host, counter, get};
 
 /// Ports that one node has.
 const PORTS_PER_NODE: u16 = 10;
@@ -23,10 +23,10 @@ const PATIENCE: Duration = Duration::from_secs(180);
 const LOOK: Duration = Duration::from_millis(100);
 /// Nodes at the beginning.
 const FOUNDERS: usize = 3;
+/// Shards at the beginning.
+const SHARDS: u32 = 4;
 /// Nodes that there ever are, the ones that are gone included.
 pub(super) const SITES: u8 = 7;
-/// How long `synod health` may take, whatever is the matter.
-const HEALTH_WITHIN: Duration = Duration::from_secs(1);
 /// Bytes of a message that is said to fill disks.
 const STORED_BYTES: u64 = 32_000;
 /// How long they are said before it is looked whether that is enough.
@@ -52,6 +52,7 @@ pub(super) struct Cluster {
     release: PathBuf,
     home: PathBuf,
     port_base: u16,
+    shards: u32,
     pub(super) sites: Vec<Site>,
     made: u8,
     /// Without them all is on loopback.
@@ -65,8 +66,9 @@ impl Cluster {
         let home = std::env::temp_dir().join(format!("synod-lifecycle-{}", std::process::id()));
         fs::create_dir_all(&home).map_err(|e| format!("{}: {e}", home.display()))?;
         let (synod, release) = (synod.to_owned(), earlier.unwrap_or(synod).to_owned());
+        let shards = if plan.only == Some(Only::Idle) { IDLE_SHARDS } else { SHARDS };
         let mut cluster =
-            Self { synod, release, home, port_base, sites: Vec::new(), made: 0, wires };
+            Self { synod, release, home, port_base, shards, sites: Vec::new(), made: 0, wires };
         let mut first = cluster.prepare()?;
         let file = first.file();
         let founded = cluster.json(&["init", "--config", &file, "--json"])?;
@@ -110,6 +112,13 @@ impl Cluster {
         self.wires.as_ref().map_or(Ok(()), |wires| wires.cut(number))
     }
 
+    /// The nodes that there are, by their numbers.
+    pub(super) fn numbers(&self) -> Vec<u64> {
+        let mut nodes: Vec<u64> = self.sites.iter().map(|site| site.node).collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
     /// Where clients reach the nodes that are there.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.sites.iter().map(|site| site.client).collect()
@@ -122,7 +131,7 @@ impl Cluster {
 
     /// Messages a second that it acknowledges to clients who wait for nothing else.
     pub(super) fn capacity(&self, seconds: u64) -> Result<f64, String> {
-        let figures = self.bench(seconds, 300)?;
+        let figures = self.bench(seconds, BENCH_BYTES as u64)?;
         figures["acked_per_s"].as_f64().ok_or_else(|| format!("no rate in {figures}"))
     }
 
@@ -148,26 +157,6 @@ impl Cluster {
             stored += acked * STORED_BYTES as f64;
         }
         Ok(())
-    }
-
-    /// An operator is told within a second that this node is cut off, and what that means to a shard.
-    pub(super) fn must_name(&self, node: u64) -> Result<(), String> {
-        let begun = Instant::now();
-        let health = self.told(&["health"])?;
-        let (took, reasons) = (begun.elapsed(), health["reasons"].to_string());
-        let is_named = reasons.contains(&format!("node {node} runs, and is not heard"));
-        if health["health"] != "degraded" || !is_named || took > HEALTH_WITHIN {
-            return Err(format!(
-                "node {node} is cut off, and health says after {took:?}: {health}"
-            ));
-        }
-        let explained = self.told(&["shard", "explain", "2"])?;
-        match explained["health"] == "degraded" {
-            true => Ok(()),
-            false => {
-                Err(format!("node {node} is cut off, and a shard is explained so: {explained}"))
-            }
-        }
     }
 
     /// Somebody hostile comes for a while, or somebody who only keeps the machine busy: neither takes time from anybody.
@@ -198,9 +187,10 @@ impl Cluster {
         let [client, peer, operations] = [0, 1, 2].map(|port| self.at(number, port));
         // A node that is cut off and another one that is gone are two losses.
         let replication = if self.wires.is_some() { 5 } else { 3 };
+        let shards = self.shards;
         let text = format!(
             "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\noperations = \"{operations}\"\n\
-             [runtime]\nplane_threads = 1\nraft_threads = 1\n[cluster]\nshards = 4\nreplication = {replication}\n\
+             [runtime]\nplane_threads = 1\nraft_threads = 1\n[cluster]\nshards = {shards}\nreplication = {replication}\n\
              [faults]\nenabled = false\n"
         );
         fs::write(folder.join("node.toml"), text).map_err(|e| e.to_string())?;
@@ -268,12 +258,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills a node, and its disk is gone.
+    /// Kills a node, and nobody reads its folder again. That is removed at the end: to free gigabytes holds up the barriers of all who
+    /// share the file system, which a disk that is lost does not.
     pub(super) fn destroy(&mut self, node: u64) -> Result<(), String> {
         self.kill(node)?;
-        let folder = self.site(node)?.folder.clone();
         self.sites.retain(|site| site.node != node);
-        fs::remove_dir_all(&folder).map_err(|e| format!("{}: {e}", folder.display()))
+        Ok(())
     }
 
     /// Asks a node to stop, and waits until it has.
@@ -287,16 +277,27 @@ impl Cluster {
 
     /// Starts a node again and waits until the cluster hears it.
     pub(super) fn revive(&mut self, node: u64) -> Result<(), String> {
-        let place = self.sites.iter().position(|site| site.node == node);
-        let mut site = self.sites.remove(place.ok_or("there is no such node")?);
+        let mut site = self.sites.remove(self.place(node)?);
         let started = self.start(&mut site, None);
         self.sites.insert(0, site);
         started
     }
 
     fn site(&mut self, node: u64) -> Result<&mut Site, String> {
-        let found = self.sites.iter_mut().find(|site| site.node == node);
+        let place = self.place(node)?;
+        Ok(&mut self.sites[place])
+    }
+
+    fn place(&self, node: u64) -> Result<usize, String> {
+        let found = self.sites.iter().position(|site| site.node == node);
         found.ok_or_else(|| format!("there is no node {node}"))
+    }
+
+    /// What a node has counted since it started.
+    pub(super) fn counted(&self, node: u64, name: &str) -> Result<f64, String> {
+        let operations = self.at(self.sites[self.place(node)?].number, 2);
+        let (_, page) = get(operations, "/metrics").map_err(|e| format!("node {node}: {e}"))?;
+        Ok(counter(&String::from_utf8_lossy(&page), name))
     }
 
     /// The nodes, as the cluster lists them.
@@ -333,36 +334,30 @@ impl Cluster {
 
     /// What a verb of operators answers, from any node that lives and is not cut off.
     pub(super) fn ask(&self, args: &[&str]) -> Result<Value, String> {
-        self.at_any(args, |whole| self.json(whole))
-    }
-
-    /// The same, however the verb ends: that says how the cluster is, too.
-    fn told(&self, args: &[&str]) -> Result<Value, String> {
-        self.at_any(args, |whole| {
-            let output = self.output(whole)?;
-            serde_json::from_slice(&output.stdout).map_err(|_| failed(whole, &output))
-        })
-    }
-
-    fn at_any(
-        &self,
-        args: &[&str],
-        run: impl Fn(&[&str]) -> Result<Value, String>,
-    ) -> Result<Value, String> {
         let mut error = "no node runs".to_owned();
-        let ca = self.home.join("ca.pem").display().to_string();
         let cut_off = self.wires.as_ref().and_then(|wires| wires.cut_off());
         let is_there = |site: &&Site| site.child.is_some() && Some(site.number) != cut_off;
         for site in self.sites.iter().filter(is_there) {
-            let address = site.client.to_string();
-            let whole =
-                [args, &["--ctx", CONTEXT, "--addr", &address, "--ca", &ca, "--json"]].concat();
-            match run(&whole) {
+            match self.at_site(site, args, |whole| self.json(whole)) {
                 Ok(answer) => return Ok(answer),
                 Err(why) => error = why,
             }
         }
         Err(error)
+    }
+
+    /// What it answers at this node, however it ends: that says how the cluster is, too.
+    pub(super) fn told(&self, node: u64, args: &[&str]) -> Result<Value, String> {
+        self.at_site(&self.sites[self.place(node)?], args, |whole| {
+            let output = self.output(whole)?;
+            serde_json::from_slice(&output.stdout).map_err(|_| failed(whole, &output))
+        })
+    }
+
+    fn at_site<T>(&self, site: &Site, args: &[&str], run: impl Fn(&[&str]) -> T) -> T {
+        let (address, ca) =
+            (site.client.to_string(), self.home.join("ca.pem").display().to_string());
+        run(&[args, &["--ctx", CONTEXT, "--addr", &address, "--ca", &ca, "--json"]].concat())
     }
 
     fn json(&self, args: &[&str]) -> Result<Value, String> {

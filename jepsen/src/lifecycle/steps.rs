@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::load::Load;
 use super::site::Cluster;
-use super::{FILL_SECONDS, Kind, Lifecycle, Only, Step};
+use super::{FILL_SECONDS, Kind, Lifecycle, Only, Step, looks};
 use crate::cluster::time::rest;
 
 /// How long after a kill sends are watched, and the shortest that any step is.
@@ -16,6 +16,8 @@ const AFTERMATH: Duration = Duration::from_secs(3);
 const CUT_FOR: Duration = Duration::from_secs(3);
 /// What a node has whose replacement is a large one, mebibytes.
 const LARGE_MIB: u64 = 2048;
+/// How long after a change leaderships have gone where they stay.
+const QUIET_AFTER: Duration = Duration::from_secs(12);
 /// Rounds of restarts when nothing else is done.
 const ROUNDS: u32 = 3;
 /// Times that somebody hostile comes: the median of an odd number is one of them.
@@ -54,11 +56,12 @@ impl<T: FnMut(Step)> Watch<'_, T> {
             rest(self.calm);
             return self.at_once(name, kind, || act(cluster));
         };
-        let others: Vec<u64> = nodes(cluster).into_iter().filter(|n| !about.contains(n)).collect();
+        let others: Vec<u64> =
+            cluster.numbers().into_iter().filter(|n| !about.contains(n)).collect();
         let node = others[self.cuts % others.len()];
         self.cuts += 1;
         self.at_once(format!("  node {node} is cut off"), Kind::Cut, || cluster.cut(node))?;
-        cluster.must_name(node)?;
+        looks::cut_off(cluster, node)?;
         rest(self.calm);
         std::thread::scope(|scope| {
             let healed = scope.spawn(|| {
@@ -125,6 +128,10 @@ pub(super) fn run(
             fill(cluster)?;
             return (0..ROUNDS).try_for_each(|_| restart_all(cluster, &mut watch));
         }
+        Some(Only::Idle) => {
+            rest(calm);
+            return Ok(());
+        }
         Some(Only::Attacks) => {
             return (0..ATTACKS).try_for_each(|_| attack(cluster, &mut watch));
         }
@@ -151,24 +158,37 @@ pub(super) fn run(
     })?;
     watch.step(cluster, ("another authority signs", &[]), |cluster| rotate(cluster))?;
     restart_all(cluster, &mut watch)?;
-    for node in nodes(cluster).into_iter().cycle().take(plan.kills as usize) {
+    for node in cluster.numbers().into_iter().cycle().take(plan.kills as usize) {
+        looks::caught_up_by_log(cluster, node)?;
         let name = format!("kill node {node}");
         watch.measure(cluster, (&name, &[node]), Kind::Kill, |cluster| cluster.kill(node))?;
         cluster.revive(node)?;
         back(cluster, node)?;
         cluster.settle()?;
     }
+    cluster.numbers().into_iter().try_for_each(|node| looks::caught_up_by_log(cluster, node))?;
     if plan.partitions {
         decommission(cluster, &mut watch)?;
     }
     Ok(())
 }
 
-/// The nodes that there are, by their numbers.
-fn nodes(cluster: &Cluster) -> Vec<u64> {
-    let mut nodes: Vec<u64> = cluster.sites.iter().map(|site| site.node).collect();
-    nodes.sort_unstable();
-    nodes
+/// Five nodes that nobody asks for anything; where there are wires, also while one is cut off. The most of a core that one took.
+pub(super) fn idle(cluster: &mut Cluster, mut tell: impl FnMut(&str)) -> Result<f64, String> {
+    cluster.grow()?;
+    let mut watch = |cluster: &Cluster, how: &str| {
+        rest(QUIET_AFTER);
+        let busiest = looks::busiest(cluster)?;
+        tell(&format!("five idle nodes, {how}: {:.1} % of a core at most", busiest * 100.0));
+        Ok::<_, String>(busiest)
+    };
+    let whole = watch(cluster, "all heard")?;
+    let Some(wires) = cluster.wires.clone() else { return Ok(whole) };
+    cluster.cut(1)?;
+    let apart = watch(cluster, "one cut off")?;
+    wires.heal()?;
+    back(cluster, 1)?;
+    Ok(whole.max(apart))
 }
 
 fn decommission<T: FnMut(Step)>(
@@ -234,7 +254,7 @@ fn restart_all<T: FnMut(Step)>(
         true => "upgrade every node in turn",
         false => "restart every node in turn",
     };
-    let all = nodes(cluster);
+    let all = cluster.numbers();
     watch.step(cluster, (name, &all[..1]), |cluster| {
         for node in all.iter().copied() {
             cluster.ask(&["node", "drain", &node.to_string()])?;

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::cluster::{CLIENT_PORT, Cluster, Host, Setback, rest, within};
+use crate::cluster::{
+    CLIENT_PORT, Cluster, Host, SNAPSHOTS_RECEIVED, Setback, counter, rest, within,
+};
 use crate::dice::Dice;
 use crate::nemesis::schedule::{Kind, Toll};
 use crate::nemesis::{Fault, Installed, Scope, Skipped};
@@ -21,8 +23,6 @@ const AWAY: Duration = Duration::from_secs(10);
 const COUNTED_WITHIN: Duration = Duration::from_secs(5);
 /// Nodes that are away in one such storm, one after the other.
 const ABSENCES: usize = 2;
-/// Counts snapshots that a node took from another.
-const RECEIVED: &str = "raft_snapshots_received_total";
 
 /// What comes again and again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,8 @@ impl Storm {
             rest(AWAY);
             restart(cluster, node)?;
             // Its process is new, and so are its counters.
-            let count = || eyes.metrics(node).ok().map(|page| counter(&page, RECEIVED));
+            let count =
+                || eyes.metrics(node).ok().map(|page| counter(&page, SNAPSHOTS_RECEIVED) as u64);
             let taken = within(COUNTED_WITHIN, LOOK, || count().filter(|taken| *taken > 0));
             self.taught += usize::from(taken.is_some());
             received.push(format!("{} to n{node}", taken.unwrap_or(0)));
@@ -120,13 +121,6 @@ impl Storm {
             Again::Restart | Again::Leader | Again::Snapshot => Ok(0),
         }
     }
-}
-
-/// The sum over all labels of a counter on a page of metrics.
-fn counter(page: &str, name: &str) -> u64 {
-    let samples = page.lines().filter_map(|line| line.strip_prefix(name));
-    let samples = samples.filter(|rest| rest.starts_with([' ', '{']));
-    samples.filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<u64>().ok()).sum()
 }
 
 impl Fault for Storm {
@@ -195,17 +189,5 @@ impl Fault for Storm {
                 Ok(())
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_counter_is_summed_over_its_labels_and_no_other_is_taken_for_it() {
-        let page = "# TYPE a_total counter\na_total{group=\"1\"} 2\na_total{group=\"2\"} 3\na_total_more 9\n";
-        assert_eq!(counter(page, "a_total"), 5);
-        assert_eq!(counter(page, "b_total"), 0);
     }
 }
