@@ -319,8 +319,9 @@ impl<'a> Live<'a> {
         let (client, own) = (self.client, self.client.user());
         let conversation = thread.to.conversation(own);
         let below = thread.pages.last().copied();
-        let page = client.kept_history(conversation, below, PAGE as usize).await;
+        // In the order in which a message passes them: one that is acknowledged in between is seen twice, and not missed.
         let (waiting, refused) = (client.pending().await, client.refusals().await);
+        let page = client.kept_history(conversation, below, PAGE as usize).await;
         // A client that has stopped says why by itself.
         let (Ok(page), Ok(mut waiting), Ok(mut refused)) = (page, waiting, refused) else { return };
         waiting.retain(|send| send.conversation == conversation);
@@ -332,6 +333,8 @@ impl<'a> Live<'a> {
         if (!waiting.is_empty() || is_encrypted.is_none()) && self.scene.offline.is_none() {
             self.look_at = Some(Instant::now() + AGAIN);
         }
+        let is_placed = |id: &str| page.messages.iter().any(|placed| placed.message_id == id);
+        waiting.retain(|send| !is_placed(send.request.message_id.as_str()));
         let status = self.status.get(&conversation).copied().unwrap_or_default();
         let (messages, is_past) = (page.messages, below.is_some());
         thread.entries = Kept { messages, waiting, refused, status, is_past }.entries(own);
