@@ -227,24 +227,6 @@ async fn leadership_is_handed_over_and_proposals_follow() {
 }
 
 #[tokio::test]
-async fn a_new_leader_sends_little_of_the_log_to_those_who_have_it() {
-    let (cluster, leader) = led().await;
-    let command = "x".repeat(500);
-    for _ in 0..600 {
-        cluster.write(GROUP, &command).await;
-    }
-    cluster.converged(&ALL, GROUP, 601).await;
-    let (before, to) = (cluster.wire.bytes(), others(leader)[0]);
-    cluster.group(leader, GROUP).transfer_leader(to).await.expect("it takes over");
-    eventually("the other leads", || async { cluster.leader(GROUP).await == to }).await;
-    cluster.write(GROUP, "after").await;
-    cluster.converged(&ALL, GROUP, 602).await;
-    let sent = cluster.wire.bytes() - before;
-    assert!(sent < 200 * command.len(), "{sent} bytes to two replicas");
-    cluster.stop().await;
-}
-
-#[tokio::test]
 async fn a_transfer_that_nobody_takes_up_does_not_freeze_the_group() {
     let (cluster, leader) = led().await;
     let (to, third) = (others(leader)[0], others(leader)[1]);

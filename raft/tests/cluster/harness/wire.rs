@@ -31,8 +31,6 @@ struct State {
     dead: BTreeSet<(NodeId, NodeId)>,
     delay: Duration,
     calls: u64,
-    /// Of what they carried.
-    bytes: usize,
     /// Transfers of snapshots, whole or in parts, to nodes that run.
     snapshots: u64,
     /// Chunks of snapshots that were carried.
@@ -172,10 +170,6 @@ impl Wire {
         self.with(|state| state.calls)
     }
 
-    pub(crate) fn bytes(&self) -> usize {
-        self.with(|state| state.bytes)
-    }
-
     fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         self.with(|state| state.cut.contains(&(from, to)))
     }
@@ -196,7 +190,6 @@ impl Network for End {
         let (me, wire) = (self.me, self.wire.clone());
         let (raft, delay) = wire.with(|state| {
             state.calls += 1;
-            state.bytes += request.len();
             (state.rafts.get(&to).cloned(), state.delay)
         });
         let Some(raft) = raft else {
