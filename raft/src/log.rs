@@ -35,8 +35,6 @@ use crate::{
 const READ_BYTES_MAX: usize = 1 << 20;
 /// Entries in one such read: bounds memory when entries are small.
 const READ_ENTRIES_MAX: u64 = 1024;
-/// A probe that is so near the end of the log takes all the rest along: that costs less than to go on halving.
-const PROBE_ENTRIES_MAX: u64 = 64;
 /// Appended bytes between two marks of [`Weights`].
 const MARK_BYTES: u64 = 1 << 20;
 
@@ -134,13 +132,11 @@ impl Weights {
 pub(crate) struct LogStore {
     log: GroupLog,
     facts: Arc<LogFacts>,
-    /// Where the last read for a replica ended. The engine takes a clone for each.
-    read_to: u64,
 }
 
 impl LogStore {
     pub(crate) fn new(log: GroupLog, facts: Arc<LogFacts>) -> Self {
-        Self { log, facts, read_to: 0 }
+        Self { log, facts }
     }
 
     /// Whether the group has never written anything here.
@@ -270,17 +266,12 @@ impl RaftLogReader<Types> for LogStore {
         Ok(entries)
     }
 
-    /// What a replica is sent. A new leader finds out where each one's log ends by halving, and commits nothing before: such a probe
-    /// does not go on where the last read ended, and one entry tells as much as a megabyte that the replica has.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let is_probe = start != self.read_to && end > start + PROBE_ENTRIES_MAX;
-        let entries = self.read_some(start, if is_probe { start + 1 } else { end })?;
-        self.read_to = start + entries.len() as u64;
-        Ok(entries)
+        self.read_some(start, end)
     }
 
     /// In bounded pieces: a machine that is far behind must not load its whole backlog.
@@ -431,16 +422,6 @@ mod tests {
         let journal = Journal::open(disk, JournalConfig::new([1; 16])).expect("an empty disk");
         let facts = LogFacts::new(GroupId(1), Stop::new(), Flushes::default(), Arc::new(NoClock));
         (LogStore::new(journal.group(1), facts.clone()), facts, journal)
-    }
-
-    #[tokio::test]
-    async fn a_probe_is_one_entry_unless_it_is_near_the_end_and_what_follows_it_is_all() {
-        let (mut log, _, _journal) = open();
-        log.blocking_append((0..400).map(entry)).await.expect("appended");
-        for (start, count) in [(200, 1), (300, 1), (350, 50), (100, 1), (101, 299)] {
-            let read = log.limited_get_log_entries(start, 400).await.expect("they are there");
-            assert_eq!((read[0].log_id.index, read.len()), (start, count));
-        }
     }
 
     #[test]

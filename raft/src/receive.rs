@@ -63,7 +63,9 @@ impl Core {
             return Ok(codec::encode_vote(&view.vote));
         }
         if !self.needs(&head).await? {
-            // The answer to an earlier transfer was lost.
+            // The answer to an earlier transfer was lost. What came with that one may not be on the disk yet.
+            drop(chunks);
+            let _installed = self.seat.installing.lock().await;
             return Ok(codec::encode_vote(&view.vote));
         }
         let number = match head.after {

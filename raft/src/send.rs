@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use tokio::{task::yield_now, time::Instant};
+use tokio::task::yield_now;
 
 use crate::{
     Error, Fatal, NetworkError, NodeId, Rows,
@@ -15,10 +15,12 @@ use crate::{
 
 /// Chunks in one part, which is what is kept of a transfer: 8 MiB with chunks of 256 KiB.
 const PART_CHUNKS: usize = 32;
-/// How long a part is sent again and again before the transfer is given up, and another begins from a newer state.
+/// How long a link may be down before the transfer is given up, and another begins from a newer state.
 pub(crate) const LINK_BACK_WITHIN: Duration = Duration::from_secs(10);
 /// From one such attempt to the next.
 const TRY_AGAIN: Duration = Duration::from_millis(250);
+/// Attempts are counted and not timed: the last part is answered when all is installed, which may take minutes.
+const REPEATS_MAX: u128 = LINK_BACK_WITHIN.as_millis() / TRY_AGAIN.as_millis();
 
 /// Some of a view's rows, as they are sent.
 struct Part {
@@ -74,7 +76,7 @@ impl Peers {
         head: &SnapshotHead,
         part: &Part,
     ) -> Result<Bytes, Error> {
-        let since = Instant::now();
+        let mut repeats = 0;
         loop {
             let chunks = stream::iter(part.chunks.clone()).map(Ok).boxed();
             let sent = self.network.send_snapshot(to, codec::encode_head(head), chunks).await;
@@ -82,11 +84,10 @@ impl Peers {
                 Ok(answer) => return Ok(answer),
                 Err(error @ NetworkError::Refused(_)) => return Err(error.into()),
                 // Nothing would be lost by beginning anew, from a newer state.
-                Err(error) if head.after == 0 || since.elapsed() > LINK_BACK_WITHIN => {
-                    return Err(error.into());
-                }
+                Err(error) if head.after == 0 || repeats == REPEATS_MAX => return Err(error.into()),
                 Err(_) => metrics::counter!("raft_snapshot_parts_repeated_total").increment(1),
             }
+            repeats += 1;
             tokio::time::sleep(TRY_AGAIN).await;
         }
     }

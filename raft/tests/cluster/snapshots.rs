@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::{Config, GroupId, NodeId, Place};
 use store::{MemoryDisk, disk::Disk as _};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::harness::{Cluster, eventually, nodes::ALL, table::Step, wire::Wire};
 
@@ -163,6 +163,33 @@ async fn a_snapshot_that_was_installed_unheard_is_not_sent_again() {
     let (repeated, unheard) = catch_up(|wire| wire.lose_answer_at(102)).await;
     assert!(repeated > transfers, "it was not asked again: {repeated} transfers");
     assert!(unheard < whole + 40, "{unheard} chunks instead of {whole}");
+}
+
+#[tokio::test]
+async fn a_link_that_breaks_late_in_a_long_installation_costs_one_part_and_is_answered_at_its_end()
+{
+    /// Longer than a link may be down.
+    const LONG: Duration = Duration::from_secs(11);
+    let mut cluster = Cluster::start(1, eager_on_one_thread).await;
+    let away = leave_behind(&mut cluster, 600).await;
+    let (open, gate) = std::sync::mpsc::channel();
+    let table = cluster.table(away, GROUP);
+    table.hold(Step::Install, gate);
+    cluster.boot(away).await;
+    cluster.notice_back(away);
+    eventually("it installs", || async { !table.waits_to_be_held(Step::Install) }).await;
+    let (answered, whole) = (cluster.wire.snapshots(), cluster.wire.chunks());
+    // Whatever began anew would be of a later state.
+    cluster.write(GROUP, "meanwhile").await;
+    sleep(LONG).await;
+    cluster.wire.hang_up();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(cluster.wire.snapshots(), answered, "it says that it has what it may yet lose");
+    drop(open);
+    cluster.converged(&ALL, GROUP, 601).await;
+    let again = cluster.wire.chunks() - whole;
+    assert!(again < 40, "{again} of {whole} chunks were sent again");
+    cluster.stop().await;
 }
 
 #[tokio::test]

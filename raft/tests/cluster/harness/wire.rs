@@ -15,6 +15,7 @@ use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::BoxStre
 use prost::Message as _;
 use proto::peer::SnapshotHeader;
 use raft::{Condition, Error, Fatal, Network, NetworkError, NodeId, Raft};
+use tokio::sync::Notify;
 
 /// The cables between all nodes.
 #[derive(Default)]
@@ -44,6 +45,8 @@ struct State {
     breaks_at: Option<u64>,
     /// The transfer that carries this chunk arrives whole, and its answer does not.
     unanswered_at: Option<u64>,
+    /// Tells all who wait for the answer to a transfer that their link is gone.
+    hang_up: Arc<Notify>,
     /// Nobody knows what a part of a snapshot is.
     whole_only: bool,
     /// Nobody hears how the others are.
@@ -133,6 +136,11 @@ impl Wire {
     /// The transfer that carries this chunk arrives, and whoever sent it does not hear so.
     pub(crate) fn lose_answer_at(&self, chunk: u64) {
         self.with(|state| state.unanswered_at = Some(chunk));
+    }
+
+    /// Whoever waits for the answer to a transfer now does not get it.
+    pub(crate) fn hang_up(&self) {
+        self.with(|state| state.hang_up.notify_waiters());
     }
 
     /// All nodes take snapshots as those of an older release: parts are no chunk that they know.
@@ -253,7 +261,11 @@ impl Network for End {
                 }
                 chunk
             });
-            let answer = raft.receive_snapshot(me, header, chunks.boxed()).await;
+            let hang_up = wire.with(|state| state.hang_up.clone());
+            let answer = tokio::select! {
+                answer = raft.receive_snapshot(me, header, chunks.boxed()) => answer,
+                () = hang_up.notified() => return Err(NetworkError::Lost),
+            };
             // A node that has just started may not have opened the group yet.
             let is_here = !matches!(answer, Err(Error::NoSuchGroup(_)));
             wire.with(|state| state.snapshots += u64::from(is_here));
