@@ -33,6 +33,7 @@ mod view;
 pub(crate) use applied::{decode_applied, encode_applied, refounded, slots_in_force};
 pub(crate) use cache::share;
 pub(crate) use event::{Audience, Publish, ShardEvent};
+pub(crate) use install::is_installing;
 pub(crate) use machine::ShardMachine;
 pub(crate) use outbox::Outbox;
 pub(crate) use reader::Reader;

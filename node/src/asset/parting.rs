@@ -13,18 +13,20 @@ impl Assets {
     /// have they keep, or leave only when that is elsewhere too.
     pub(crate) async fn needs(&self, node: u64, from: &mut u16) -> bool {
         while *from < SLOTS {
-            if from.is_multiple_of(SLOTS_AT_ONCE) {
-                yield_now().await;
-            }
-            let keepers = (self.ports.placement)(*from);
-            // The same tables serve the shard's machine, which stops the process at its next write.
-            let Ok(assets) = self.ports.replica.assets_of(*from) else { return true };
-            for (id, asset) in &assets {
-                if hangs_by(node, asset, &keepers) && self.may_have(node, *id).await {
-                    return true;
+            yield_now().await;
+            let end = (*from + SLOTS_AT_ONCE).min(SLOTS);
+            for slot in self.ports.replica.in_use(*from..end) {
+                *from = slot;
+                let keepers = (self.ports.placement)(slot);
+                // The same tables serve the shard's machine, which stops the process at its next write.
+                let Ok(assets) = self.ports.replica.assets_of(slot) else { return true };
+                for (id, asset) in &assets {
+                    if hangs_by(node, asset, &keepers) && self.may_have(node, *id).await {
+                        return true;
+                    }
                 }
             }
-            *from += 1;
+            *from = end;
         }
         false
     }

@@ -54,7 +54,7 @@ impl Assets {
         for first in (0..chat::SLOTS).step_by(usize::from(SLOTS_AT_ONCE)) {
             sleep(self.pause()).await;
             let end = first + SLOTS_AT_ONCE;
-            for slot in first..end {
+            for slot in self.ports.replica.in_use(first..end) {
                 count += self.list(slot, &mut granted);
             }
             if count < GRANTS_AT_ONCE && end < chat::SLOTS {

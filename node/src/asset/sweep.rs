@@ -76,7 +76,7 @@ impl Assets {
         loop {
             for first in (0..chat::SLOTS).step_by(usize::from(SLOTS_AT_ONCE)) {
                 sleep(self.pause()).await;
-                for slot in first..first + SLOTS_AT_ONCE {
+                for slot in self.ports.replica.in_use(first..first + SLOTS_AT_ONCE) {
                     self.sweep_slot(slot, &memory).await;
                 }
             }

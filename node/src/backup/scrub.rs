@@ -22,6 +22,7 @@ use super::check::{Found, check_slot};
 use crate::blocking::blocking;
 use crate::clock::Clock;
 use crate::damage::Damages;
+use crate::shard::is_installing;
 
 pub(crate) use journal::scrub_journal;
 
@@ -35,7 +36,7 @@ const ROUND_MIN: Duration = Duration::from_secs(4 * 60 * 60);
 const READING_ONE_IN: u32 = 20;
 /// After so many slots it is noted how far a round has come. Whoever is killed looks at no more of them again.
 const NOTED_EVERY: u16 = 64;
-/// What looks wrong is looked at once more before it is told: a snapshot may be on its way into its place.
+/// What looks wrong is looked at once more before it is told, and not while a snapshot is on its way into its place.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
 const _: () = assert!(ROUND_MIN.as_secs() < ROUND.as_secs() && ROUND.as_secs() < DAY.as_secs());
@@ -122,6 +123,9 @@ pub(super) async fn look_at(
     let (mut looked, mut took) = look().await;
     if is_wrong(&looked) {
         sleep(again).await;
+        while installs(tables).await {
+            sleep(again).await;
+        }
         let (found, again_took) = look().await;
         (looked, took) = (found, took + again_took);
     }
@@ -144,6 +148,12 @@ pub(super) async fn look_at(
         }
     }
     took
+}
+
+/// Tables that cannot say are found out by the next look.
+async fn installs(tables: &Arc<dyn Tables>) -> bool {
+    let tables = Arc::clone(tables);
+    blocking(move || is_installing(&*tables)).await.unwrap_or(false)
 }
 
 fn is_wrong(looked: &Result<Found, StoreError>) -> bool {

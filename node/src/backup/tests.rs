@@ -199,6 +199,23 @@ async fn what_looks_wrong_is_looked_at_once_more() {
     assert!(begun.elapsed() >= std::time::Duration::from_secs(60), "it waited before it told");
 }
 
+#[tokio::test(start_paused = true)]
+async fn nothing_is_called_damaged_however_long_a_snapshot_takes_to_get_into_its_place() {
+    let (tables, damages): (Arc<dyn Tables>, _) = (sound(), Damages::default());
+    let (head, marker) = (keys::head(direct()), keys::installing(raft::GroupId(1)));
+    let row = tables.get(&head).expect("readable").expect("it has a head");
+    remove(&*tables, head.clone());
+    put(&*tables, marker.clone(), Bytes::new());
+    let again = std::time::Duration::from_secs(60);
+    let installed = async {
+        tokio::time::sleep(10 * again).await;
+        put(&*tables, head, row);
+        remove(&*tables, marker);
+    };
+    tokio::join!(super::scrub::look_at(&tables, direct().slot(), again, &damages), installed);
+    assert_eq!(damages.told(), Vec::<String>::new());
+}
+
 #[test]
 fn a_device_that_begins_after_messages_that_are_not_here_is_set_back() {
     let tables = sound();

@@ -1,6 +1,7 @@
 //! What the client side of a node reads of applied state: a port, so that it can be tested without raft.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use chat::{
     Asset, AssetId, Change, ChangeNumber, Conversation, ConversationId, Cursor, Device, DeviceId,
@@ -103,6 +104,8 @@ pub(crate) trait Replica: Send + Sync + 'static {
     fn storage(&self, user: &UserId) -> Result<Storage, StoreError>;
     /// A user's registrations for pushes.
     fn pushes(&self, user: &UserId) -> Result<BTreeMap<PushId, Registration>, StoreError>;
+    /// Those of these slots in which there may be anything, in order: whoever walks over all passes the others by.
+    fn in_use(&self, slots: Range<u16>) -> Vec<u16>;
     /// All conversations of a slot.
     fn conversations(&self, slot: u16) -> Result<Vec<ConversationId>, StoreError>;
     /// The conversations of a slot whose messages are not kept for ever.
@@ -232,6 +235,10 @@ impl Replica for Reader {
 
     fn registered(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
         Self::registered(self, slot)
+    }
+
+    fn in_use(&self, slots: Range<u16>) -> Vec<u16> {
+        Self::in_use(self, slots)
     }
 
     fn conversations(&self, slot: u16) -> Result<Vec<ConversationId>, StoreError> {

@@ -217,7 +217,7 @@ impl Pusher {
             return;
         }
         let end = (self.sweep.slot + WALK_SLOTS).min(SLOTS);
-        for slot in self.sweep.slot..end {
+        for slot in self.service.replica.in_use(self.sweep.slot..end) {
             match self.service.replica.registered(slot) {
                 Ok(users) => users.iter().for_each(|user| self.hints.know(user)),
                 // The same tables serve the shard's machine, which stops the process at its next write.

@@ -153,7 +153,7 @@ impl Worker {
             return;
         }
         let end = (walk.slot + WALK_SLOTS).min(SLOTS);
-        for slot in walk.slot..end {
+        for slot in self.replica.in_use(walk.slot..end) {
             match self.replica.retained(slot) {
                 Ok(found) => found.into_iter().for_each(|id| self.known.found(id)),
                 Err(error) => tracing::error!(%error, "what has expired cannot be found"),

@@ -219,9 +219,12 @@ pub(super) fn look(
             left.insert(*id);
         }
     }
-    let mut slot = round.slots.start;
-    while slot < round.slots.end && work.walk(slot)? {
-        slot += 1;
+    let mut slot = round.slots.end;
+    for used in replica.in_use(round.slots.clone()) {
+        if !work.walk(used)? {
+            slot = used;
+            break;
+        }
     }
     if !work.places.is_empty() {
         index.commit()?;

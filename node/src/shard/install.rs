@@ -21,6 +21,7 @@ use bytes::Bytes;
 use chat::{ConversationId, UserId};
 use proto::keys::{self, Key};
 use raft::{AppliedState, Fatal, GroupId};
+use store::StoreError;
 use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
 
 use super::applied;
@@ -29,6 +30,8 @@ use super::view::View;
 /// Rows in one batch while moving or deleting: large enough that batches cost little, small enough that other shards'
 /// writes find their turn in between. Tests move few rows and want to look between many writes.
 const BATCH_ROWS: usize = if cfg!(test) { 4 } else { 1024 };
+/// Bytes in one such batch: a thousand large messages at once had a node stand still until the others held it for dead.
+pub(super) const BATCH_BYTES: usize = 256 << 10;
 
 /// The one replacement of a shard's state that may be under way.
 pub(super) struct Installation<'a> {
@@ -56,7 +59,7 @@ impl<'a> Installation<'a> {
     }
 
     pub(super) fn stage(&self, rows: Vec<Row>) -> Result<(), Fatal> {
-        let mut batch = Batch::with_capacity(rows.len());
+        let mut writes = Writes::to(self.tables);
         for (key, value) in rows {
             if !self.owns(&key) {
                 return Err(Fatal::new(format!("a snapshot holds a foreign row, {key:?}")));
@@ -65,9 +68,9 @@ impl<'a> Installation<'a> {
             if place && planted::bug(planted::Bug::DedupeNotInSnapshot) {
                 continue;
             }
-            batch.put(keys::staging(self.group, &key), value);
+            writes.put(keys::staging(self.group, &key), value);
         }
-        Ok(self.tables.write(batch)?)
+        writes.write()
     }
 
     pub(super) fn commit(&self, applied: &AppliedState) -> Result<(), Fatal> {
@@ -90,11 +93,13 @@ impl<'a> Installation<'a> {
 
     /// Moves every staged row into its place. May be begun again any number of times.
     fn roll_forward(&self, marker: Bytes) -> Result<(), Fatal> {
+        let slots = applied::decode(&marker)?.slots.unwrap_or_else(|| self.slots.clone());
+        // A new replica has nothing old, and need not read what it has just moved to find that out.
+        let old = if self.has_rows(&slots)? { slots } else { 0..0 };
         if !planted::bug(planted::Bug::HalfSnapshotInstalled) {
             self.move_messages()?;
         }
-        let slots = applied::decode(&marker)?.slots.unwrap_or_else(|| self.slots.clone());
-        self.replace_rest(slots)?;
+        self.replace_rest(old)?;
         let mut batch = Batch::new();
         batch.put(keys::applied(self.group), marker);
         batch.delete(keys::installing(self.group));
@@ -102,18 +107,22 @@ impl<'a> Installation<'a> {
         Ok(self.tables.flush()?)
     }
 
+    fn has_rows(&self, slots: &Range<u16>) -> Result<bool, Fatal> {
+        let range = keys::slot_range(slots.start, slots.end);
+        let range = KeyRange::new(range.start, range.end);
+        Ok(!self.tables.scan(range, Direction::Ascending, 1)?.is_empty())
+    }
+
     fn move_messages(&self) -> Result<(), Fatal> {
         let mut staged = self.staged()?;
-        let mut batch = Batch::new();
+        let mut writes = Writes::to(self.tables);
         while let Some((key, value)) = staged.next()? {
             if is_of_message(&parse(&key)?) {
-                batch.put(key, value);
+                writes.put(key, value);
             }
-            if batch.len() >= BATCH_ROWS {
-                self.tables.write(std::mem::take(&mut batch))?;
-            }
+            writes.write_if_full()?;
         }
-        Ok(self.tables.write(batch)?)
+        writes.write()
     }
 
     /// Walks old and staged rows side by side in the order of their keys: what is only old goes, what is staged is put.
@@ -121,13 +130,13 @@ impl<'a> Installation<'a> {
         let mut old = View::open(self.group, slots, self.tables)?;
         let mut staged = self.staged()?;
         let (mut old_row, mut new_row) = (old.next()?, staged.next()?);
-        let mut batch = Batch::new();
+        let mut writes = Writes::to(self.tables);
         let mut together = None;
         while let Some(key) = least(old_row.as_ref(), new_row.as_ref()) {
             let parsed = parse(&key)?;
             let unit = Unit::of(&parsed);
-            if batch.len() >= BATCH_ROWS && (unit.is_none() || unit != together) {
-                self.tables.write(std::mem::take(&mut batch))?;
+            if unit.is_none() || unit != together {
+                writes.write_if_full()?;
             }
             together = unit;
             let before = old_row.take_if(|(old, _)| *old == key);
@@ -135,9 +144,9 @@ impl<'a> Installation<'a> {
             match (before, &after) {
                 // The applied state is written last, with the marker.
                 _ if matches!(parsed, Key::Applied(_)) => {}
-                (Some(_), None) => batch.delete(key),
+                (Some(_), None) => writes.delete(key),
                 (Some((_, before)), Some((_, after))) if before == *after => {}
-                (_, Some((_, after))) if !is_of_message(&parsed) => batch.put(key, after.clone()),
+                (_, Some((_, after))) if !is_of_message(&parsed) => writes.put(key, after.clone()),
                 _ => {}
             }
             if old_row.is_none() {
@@ -147,21 +156,18 @@ impl<'a> Installation<'a> {
                 new_row = staged.next()?;
             }
         }
-        Ok(self.tables.write(batch)?)
+        writes.write()
     }
 
-    /// Deletes whatever is staged. Goes on where it was: an engine has to pass what was deleted until it is merged away.
+    /// Deletes whatever is staged.
     fn clear(&self) -> Result<(), Fatal> {
-        let range = keys::staging_range(self.group);
-        let mut rest = KeyRange::new(range.start, range.end);
-        loop {
-            let rows = self.tables.scan(rest.clone(), Direction::Ascending, BATCH_ROWS)?;
-            let Some((last, _)) = rows.last() else { return Ok(()) };
-            rest.start = last.clone();
-            let mut batch = Batch::with_capacity(rows.len());
-            rows.into_iter().for_each(|(key, _)| batch.delete(key));
-            self.tables.write(batch)?;
+        let Staged(mut rows) = self.staged()?;
+        let mut writes = Writes::to(self.tables);
+        while let Some((key, _)) = rows.next()? {
+            writes.delete(key);
+            writes.write_if_full()?;
         }
+        writes.write()
     }
 
     fn staged(&self) -> Result<Staged, Fatal> {
@@ -175,6 +181,56 @@ impl<'a> Installation<'a> {
             || within(keys::outbox_range(self.group))
             || *key == *keys::applied(self.group)
     }
+}
+
+/// Many changes, as batches that leave room for those of other shards.
+struct Writes<'a> {
+    tables: &'a dyn Tables,
+    batch: Batch,
+    /// Of the values in it.
+    bytes: usize,
+}
+
+impl<'a> Writes<'a> {
+    fn to(tables: &'a dyn Tables) -> Self {
+        Self { tables, batch: Batch::new(), bytes: 0 }
+    }
+
+    fn put(&mut self, key: Bytes, value: Bytes) {
+        self.bytes += value.len();
+        self.batch.put(key, value);
+    }
+
+    fn delete(&mut self, key: Bytes) {
+        self.batch.delete(key);
+    }
+
+    fn write_if_full(&mut self) -> Result<(), Fatal> {
+        let is_full = self.batch.len() >= BATCH_ROWS || self.bytes >= BATCH_BYTES;
+        if is_full { self.write() } else { Ok(()) }
+    }
+
+    /// Waits for the disk before anybody has to: whoever finds the tables' buffer full may be the thread that sends heartbeats.
+    fn write(&mut self) -> Result<(), Fatal> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.bytes = 0;
+        self.tables.write(std::mem::take(&mut self.batch))?;
+        if self.tables.would_wait() {
+            self.tables.flush()?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a foreign state is being moved into its place, of any group: its slots do not fit together then.
+///
+/// # Errors
+/// When the tables cannot be read.
+pub(crate) fn is_installing(tables: &dyn Tables) -> Result<bool, StoreError> {
+    let markers = KeyRange::new(keys::installing(GroupId(0)), keys::installing(GroupId(u32::MAX)));
+    Ok(!tables.scan(markers, Direction::Ascending, 1)?.is_empty())
 }
 
 /// Staged rows under their future keys.

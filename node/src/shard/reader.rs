@@ -2,6 +2,7 @@
 //! enough is for the caller to settle before, with a linearizable read of the shard's group.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use chat::{
@@ -245,6 +246,25 @@ impl Reader {
     pub(crate) fn registered(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
         let rows = load::all(&*self.tables, keys::registered_range(slot))?;
         rows.iter().map(|(key, _)| keys::decode_registered(key).map_err(damaged)).collect()
+    }
+
+    /// Those of these slots that have rows. Costs a look-up for each of them and none for the others. Where the disk fails, all
+    /// from there on: whoever reads them hears why.
+    pub(crate) fn in_use(&self, slots: Range<u16>) -> Vec<u16> {
+        let (mut from, mut found) = (slots.start, Vec::new());
+        while from < slots.end {
+            let rest = keys::slot_range(from, slots.end);
+            let rest = KeyRange::new(rest.start, rest.end);
+            let Ok(next) = self.tables.scan(rest, Direction::Ascending, 1) else {
+                found.extend(from..slots.end);
+                break;
+            };
+            let Some(slot) = next.first().and_then(|(key, _)| key.first_chunk()) else { break };
+            let slot = u16::from_be_bytes(*slot);
+            found.push(slot);
+            from = slot + 1;
+        }
+        found
     }
 
     /// All conversations of a slot. Costs a look-up for each: what lies between two heads is passed over.

@@ -147,6 +147,10 @@ impl Replica for Fake {
         Ok(state.users.get(user).map(|user| user.pushes.clone()).unwrap_or_default())
     }
 
+    fn in_use(&self, slots: std::ops::Range<u16>) -> Vec<u16> {
+        slots.collect()
+    }
+
     fn conversations(&self, slot: u16) -> Result<Vec<ConversationId>, StoreError> {
         let state = self.state.lock();
         let of_slot = state.conversations.keys().filter(|id| id.slot() == slot);

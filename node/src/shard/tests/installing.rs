@@ -10,6 +10,7 @@ use store::tables::{Batch, RowView};
 
 use super::*;
 use crate::history::{self, Consistency, Cut, Of, Query};
+use crate::shard::install::BATCH_BYTES;
 
 const ENTRIES: usize = 60;
 const BEHIND: usize = 20;
@@ -285,6 +286,62 @@ fn a_removed_member_reads_nothing_more_while_the_state_arrives() {
     let tables = Mortal { inner, left: AtomicUsize::new(usize::MAX), watch };
     let mut behind = Shard::open(Arc::new(tables));
     transfer(&ahead, &mut behind).expect("nobody dies");
+}
+
+/// Tables whose buffer counts as nearly full from two batches on.
+#[derive(Default)]
+struct Narrow {
+    inner: MemoryTables,
+    /// Bytes of values since the last flush, and the most that there ever were.
+    waiting: Mutex<(usize, usize)>,
+}
+
+impl Tables for Narrow {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.inner.get(key)
+    }
+    fn scan(
+        &self,
+        range: KeyRange,
+        direction: Direction,
+        rows_max: usize,
+    ) -> Result<Vec<Row>, StoreError> {
+        self.inner.scan(range, direction, rows_max)
+    }
+    fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        let values = batch.changes().iter().filter_map(|change| change.value.as_ref());
+        let (now, most) = &mut *self.waiting.lock();
+        *now += values.map(Bytes::len).sum::<usize>();
+        *most = (*now).max(*most);
+        self.inner.write(batch)
+    }
+    fn flush(&self) -> Result<(), StoreError> {
+        self.waiting.lock().0 = 0;
+        self.inner.flush()
+    }
+    fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
+        self.inner.view(range)
+    }
+    fn would_wait(&self) -> bool {
+        self.waiting.lock().0 >= 2 * BATCH_BYTES
+    }
+}
+
+#[test]
+fn large_rows_are_installed_in_steps_that_leave_room_in_the_tables_buffer() {
+    let mut ahead = Shard::new();
+    ahead.run(&[say("alice", "bob", 1, "first", None)]);
+    let mut large = Batch::new();
+    for seq in 2..20 {
+        large.put(keys::message(direct("alice", "bob"), Seq(seq)), vec![0; BATCH_BYTES]);
+    }
+    ahead.tables.write(large).expect("sound");
+    let tables = Arc::new(Narrow::default());
+    let mut behind = Shard::open(Arc::clone(&tables) as Arc<dyn Tables>);
+    transfer(&ahead, &mut behind).expect("sound");
+    assert!(behind.rows() == ahead.rows());
+    let most = tables.waiting.lock().1;
+    assert!(most < 3 * BATCH_BYTES, "{most} bytes waited");
 }
 
 fn is_aside(key: &[u8]) -> bool {

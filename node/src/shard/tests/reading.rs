@@ -144,3 +144,19 @@ fn registrations_are_read_as_they_were_decided_and_found_by_their_slot() {
 fn keys_of(user: &UserId) -> Bytes {
     proto::keys::user_range(user).start
 }
+
+#[test]
+fn a_walk_is_told_every_slot_that_has_rows_and_no_other() {
+    let shard = Shard::new();
+    let mut batch = store::tables::Batch::new();
+    let last = chat::SLOTS - 1;
+    for (slot, kind) in [(0, 0x10), (1, 0xa0), (700, 0x10), (700, 0x20), (last, 0x60)] {
+        batch.put([&u16::to_be_bytes(slot)[..], &[kind]].concat(), Bytes::new());
+    }
+    batch.put(proto::keys::scrub(), Bytes::new());
+    shard.tables.write(batch).expect("sound");
+    let reader = shard.reader();
+    assert_eq!(reader.in_use(0..chat::SLOTS), [0, 1, 700, last]);
+    assert_eq!(reader.in_use(1..700), [1]);
+    assert_eq!(reader.in_use(701..last), [0; 0]);
+}
