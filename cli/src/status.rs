@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
     address::Address,
@@ -24,6 +24,11 @@ const LOOK_AT_NETWORK: &str = "synod doctor --config FILE, on that node";
 
 /// How long nodes may take that others hear, after those were asked: with [`operations::GLANCE`] less than a second.
 const SECOND_GLANCE: Duration = Duration::from_millis(150);
+
+/// How long a group may be without a leader while it is handed over, or its voters elect one.
+const ELECTED_WITHIN: Duration = Duration::from_millis(200);
+/// No second look is waited for beyond this, from the beginning of the first.
+const LOOKS_WITHIN: Duration = Duration::from_millis(900);
 
 /// Every node that was asked, and what it said.
 pub(crate) struct Answers {
@@ -70,8 +75,34 @@ pub(crate) fn ports(args: &Operations) -> Result<Option<Vec<Address>>, Failure> 
     Ok(Some(place.operations).filter(|ports| !ports.is_empty()))
 }
 
-/// Asks the operations ports that are named. Where none are, those of the context, and as an operator whoever else is there.
+/// What the nodes say, and not of the moment in which a leadership changes hands.
 async fn look(args: &Operations) -> Result<Answers, Failure> {
+    past_an_election(async || look_once(args).await).await
+}
+
+/// Looks a second time if the first look may have met an election: nobody is to be woken for a handover.
+async fn past_an_election(
+    look: impl AsyncFn() -> Result<Answers, Failure>,
+) -> Result<Answers, Failure> {
+    let until = Instant::now() + LOOKS_WITHIN;
+    let first = look().await?;
+    if first.headless() == 0 || !first.living().any(hears_most) {
+        return Ok(first);
+    }
+    let again = async {
+        sleep(ELECTED_WITHIN).await;
+        look().await
+    };
+    timeout_at(until, again).await.unwrap_or(Ok(first))
+}
+
+/// Whether a node hears half of the cluster at least.
+fn hears_most(node: &NodeStatus) -> bool {
+    node.nodes.iter().filter(|other| other.alive).count() * 2 >= node.nodes.len()
+}
+
+/// Asks the operations ports that are named. Where none are, those of the context, and as an operator whoever else is there.
+async fn look_once(args: &Operations) -> Result<Answers, Failure> {
     Ok(match ports(args)? {
         Some(ports) => {
             let told = join_all(ports.iter().map(operations::glance)).await;
@@ -165,11 +196,7 @@ impl Answers {
     /// How many groups nobody leads who answers, or is heard by somebody who does. One node can tell for all; but a leader that
     /// less than half of the cluster hears commits nothing, and the others may have another by now.
     fn headless(&self) -> usize {
-        let hears = |node: &&NodeStatus| {
-            let heard = node.nodes.iter().filter(|other| other.alive).count();
-            heard * 2 >= node.nodes.len()
-        };
-        let heard = self.living().filter(hears).flat_map(|node| {
+        let heard = self.living().filter(|node| hears_most(node)).flat_map(|node| {
             let others = node.nodes.iter().filter(|other| other.alive);
             others.map(|other| other.id).chain([node.node])
         });
@@ -497,6 +524,24 @@ mod tests {
         assert_eq!(told(Some(2), [true, true, false]), Health::Degraded);
         // It led before it was cut off, and does not know of another.
         assert_eq!(told(Some(1), [true, false, false]), Health::Unhealthy);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_handover_is_no_illness_and_a_second_look_is_not_waited_for_beyond_a_second() {
+        let health = async |led_after_ms, look_takes_ms| {
+            let begun = Instant::now();
+            let look = async || {
+                let leader = (begun.elapsed().as_millis() >= led_after_ms).then_some(1);
+                sleep(Duration::from_millis(look_takes_ms)).await;
+                Ok(answers(vec![node(1, &[(0, 1, leader)], true)], false))
+            };
+            let told = past_an_election(look).await.expect("it answers");
+            assert!(begun.elapsed() < Duration::from_secs(1));
+            told.health()
+        };
+        assert_eq!(health(50, 10).await, Health::Healthy);
+        assert_eq!(health(5_000, 10).await, Health::Unhealthy);
+        assert_eq!(health(50, 800).await, Health::Unhealthy);
     }
 
     #[test]
