@@ -13,7 +13,7 @@ mod steps;
 mod wires;
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,27 +44,34 @@ const CAPACITY_SECONDS: u64 = 10;
 const FILL_SECONDS: u64 = 30;
 
 /// What to do.
-#[derive(Debug, Clone)]
-pub struct Lifecycle<'a> {
-    /// The binary `synod`.
-    pub synod: &'a Path,
-    /// What nodes run until they are restarted in turn, if that is another one.
-    pub earlier: Option<&'a Path>,
-    /// How long each step is compared with what was before it, seconds.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Lifecycle {
+    /// An earlier binary: nodes run it until they are restarted in turn, which is an upgrade then.
+    #[arg(long)]
+    pub earlier: Option<PathBuf>,
+    /// Seconds before each step that it is compared with.
+    #[arg(long, default_value_t = 5)]
     pub seconds: u64,
-    /// Nodes that are killed, one after the other.
+    /// Nodes that are killed at the end, one after the other.
+    #[arg(long, default_value_t = 30)]
     pub kills: u32,
     /// Times that an operator hands a shard over.
+    #[arg(long, default_value_t = 20)]
     pub handovers: u32,
-    /// Nothing else happens to the cluster.
+    /// Do nothing but this, again and again.
+    #[arg(long)]
     pub only: Option<Only>,
-    /// Messages a second; measured when not said.
+    /// Messages a second; half of what the cluster can take when not said.
+    #[arg(long)]
     pub rate: Option<f64>,
-    /// What the messages are.
-    pub traffic: Traffic,
-    /// First port of the first node.
+    /// First port.
+    #[arg(long, default_value_t = 7800)]
     pub port_base: u16,
-    /// Nodes are in network namespaces, and each step begins while one that it is not about is cut off.
+    /// What clients send, and to whom.
+    #[arg(long, value_enum, default_value_t = Traffic::Bench)]
+    pub traffic: Traffic,
+    /// In network namespaces, each step while another node is cut off; needs root.
+    #[arg(long)]
     pub partitions: bool,
 }
 
@@ -242,27 +249,32 @@ impl fmt::Display for Tale {
     }
 }
 
-impl Lifecycle<'_> {
-    /// Lives it; `tell` hears of every step.
+impl Lifecycle {
+    /// Lives it with the binary `synod`; `tell` hears of every step.
     ///
     /// # Errors
     /// When the cluster does not do what it is told, in words.
-    pub fn run(&self, tell: impl FnMut(&str) + Send) -> Result<Tale, String> {
+    pub fn run(&self, synod: &Path, tell: impl FnMut(&str) + Send) -> Result<Tale, String> {
         if !self.partitions {
-            return self.live(None, tell);
+            return self.live(synod, None, tell);
         }
-        let wires = Arc::new(Wires::lay(self.synod)?);
+        let wires = Arc::new(Wires::lay(synod)?);
         // Threads and programs that are begun in there stay there.
-        let lived = wires.clients().inside(|| self.live(Some(&wires), tell));
+        let lived = wires.clients().inside(|| self.live(synod, Some(&wires), tell));
         lived.map_err(|setback| setback.to_string())?
     }
 
-    fn live(&self, wires: Option<&Arc<Wires>>, mut tell: impl FnMut(&str)) -> Result<Tale, String> {
+    fn live(
+        &self,
+        synod: &Path,
+        wires: Option<&Arc<Wires>>,
+        mut tell: impl FnMut(&str),
+    ) -> Result<Tale, String> {
         let rate = match self.rate {
             Some(rate) => rate,
-            None => PART * self.capacity(wires)?,
+            None => PART * self.capacity(synod, wires)?,
         };
-        let mut cluster = Cluster::form(self, wires.cloned())?;
+        let mut cluster = Cluster::form(self, synod, wires.cloned())?;
         let idle = match self.only {
             Some(Only::Idle) => steps::idle(&mut cluster, &mut tell)?,
             _ => 0.0,
@@ -285,8 +297,8 @@ impl Lifecycle<'_> {
     }
 
     /// What a cluster of five goes on taking that has nothing else to do, messages a second.
-    fn capacity(&self, wires: Option<&Arc<Wires>>) -> Result<f64, String> {
-        let mut cluster = Cluster::form(self, wires.cloned())?;
+    fn capacity(&self, synod: &Path, wires: Option<&Arc<Wires>>) -> Result<f64, String> {
+        let mut cluster = Cluster::form(self, synod, wires.cloned())?;
         cluster.grow()?;
         cluster.capacity(FILL_SECONDS)?;
         cluster.capacity(CAPACITY_SECONDS)

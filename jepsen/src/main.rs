@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use jepsen::campaign::Campaign;
-use jepsen::lifecycle::{Hostile, Lifecycle, Only, Traffic};
+use jepsen::lifecycle::{Hostile, Lifecycle};
 use jepsen::matrix::{Matrix, Place};
 use jepsen::run::Failure;
 use jepsen::scenario::Scenario;
@@ -19,40 +19,6 @@ use jepsen::{canary, ledger, page, verdict};
 struct Arguments {
     #[command(subcommand)]
     verb: Verb,
-}
-
-#[derive(Debug, Args)]
-struct Life {
-    /// The binary to live with; by default the one beside this program.
-    #[arg(long)]
-    synod: Option<PathBuf>,
-    /// An earlier binary: nodes run it until they are restarted in turn, which is an upgrade then.
-    #[arg(long)]
-    earlier: Option<PathBuf>,
-    /// Seconds before each step that it is compared with.
-    #[arg(long, default_value_t = 5)]
-    seconds: u64,
-    /// Nodes that are killed at the end, one after the other.
-    #[arg(long, default_value_t = 30)]
-    kills: u32,
-    /// Times that an operator hands a shard over.
-    #[arg(long, default_value_t = 20)]
-    handovers: u32,
-    /// Do nothing but this, again and again.
-    #[arg(long)]
-    only: Option<Only>,
-    /// Messages a second; half of what the cluster can take when not said.
-    #[arg(long)]
-    rate: Option<f64>,
-    /// First port.
-    #[arg(long, default_value_t = 7800)]
-    port_base: u16,
-    /// What clients send, and to whom.
-    #[arg(long, value_enum, default_value_t = Traffic::Bench)]
-    traffic: Traffic,
-    /// In network namespaces, each step while another node is cut off; needs root.
-    #[arg(long)]
-    partitions: bool,
 }
 
 #[derive(Debug, Args)]
@@ -160,7 +126,13 @@ enum Verb {
         port_base: u16,
     },
     /// Grows, drains, replaces, shrinks and kills a cluster under load, and measures what clients see; needs no root.
-    Lifecycle(Life),
+    Lifecycle {
+        /// The binary to live with; by default the one beside this program.
+        #[arg(long)]
+        synod: Option<PathBuf>,
+        #[command(flatten)]
+        life: Lifecycle,
+    },
     /// The process of somebody hostile; started by `lifecycle --only attacks`.
     #[command(hide = true)]
     Hostile {
@@ -242,44 +214,17 @@ fn act(verb: Verb) -> Result<u8, String> {
             println!("{tally}");
             Ok(tally.code())
         }
-        Verb::Lifecycle(life) => live(life),
+        Verb::Lifecycle { synod, life } => {
+            let tale = life.run(&binary(synod)?, |line| println!("{line}"))?;
+            println!("{tale}");
+            Ok(tale.code())
+        }
         Verb::Hostile { nodes, ca, seconds, harmless } => {
             let time = Duration::from_secs(seconds);
             Hostile { nodes, ca, time, harmless }.run().map(|()| 0)
         }
         Verb::Clients { plan } => jepsen::clients::run(&plan).map(|()| 0),
     }
-}
-
-fn live(life: Life) -> Result<u8, String> {
-    let Life {
-        synod,
-        earlier,
-        seconds,
-        kills,
-        handovers,
-        only,
-        rate,
-        traffic,
-        port_base,
-        partitions,
-    } = life;
-    let (synod, earlier) = (&binary(synod)?, earlier.as_deref());
-    let life = Lifecycle {
-        synod,
-        earlier,
-        seconds,
-        kills,
-        handovers,
-        only,
-        rate,
-        traffic,
-        port_base,
-        partitions,
-    };
-    let tale = life.run(|line| println!("{line}"))?;
-    println!("{tale}");
-    Ok(tale.code())
 }
 
 fn matrix(at: &Where) -> Result<Matrix, String> {

@@ -17,33 +17,38 @@ const IDLE_FOR: Duration = Duration::from_secs(20);
 pub(super) fn cut_off(cluster: &Cluster, node: u64) -> Result<(), String> {
     let other = cluster.numbers().into_iter().find(|other| *other != node).ok_or("one node")?;
     for (at, shard) in [(other, "degraded"), (node, "down")] {
-        // A look may meet the milliseconds in which a shard is handed over and has no leader: the next one does not.
-        let look = || amiss(cluster, node, (at, shard));
-        if look()?.is_some()
-            && let Some(what) = look()?
-        {
-            return Err(format!("node {node} is cut off, and at node {at} {what}"));
+        let wrong = |what| format!("node {node} is cut off, and at node {at} {what}");
+        let begun = Instant::now();
+        let health = cluster.told(at, &["health"])?;
+        if begun.elapsed() > HEALTH_WITHIN {
+            return Err(wrong(format!("health took {:?}", begun.elapsed())));
+        }
+        let named = format!("node {node} runs, and is not heard");
+        if health["health"] != "degraded" || !health["reasons"].to_string().contains(&named) {
+            return Err(wrong(format!("health says {health}")));
+        }
+        // It tells of one moment, which may be that of a handover: the next one is not.
+        let explain = || cluster.told(at, &["shard", "explain", "2"]);
+        if explain()?["health"] != shard {
+            let explained = explain()?;
+            if explained["health"] != shard {
+                return Err(wrong(format!("a shard is explained so: {explained}")));
+            }
         }
     }
     Ok(())
 }
 
-/// What is not told as it should be by the node that is asked, which calls a shard so.
-///
-/// # Errors
-/// When `health` takes too long.
-fn amiss(cluster: &Cluster, node: u64, (at, shard): (u64, &str)) -> Result<Option<String>, String> {
-    let begun = Instant::now();
-    let health = cluster.told(at, &["health"])?;
-    if begun.elapsed() > HEALTH_WITHIN {
-        return Err(format!("health took {:?} at node {at}", begun.elapsed()));
+/// Waits until a node has applied all that any other one had when this was called.
+pub(super) fn caught_up(cluster: &Cluster, node: u64) -> Result<(), String> {
+    let mut goal = Vec::new();
+    for other in cluster.numbers().into_iter().filter(|other| *other != node) {
+        goal.extend(cluster.applied(other)?);
     }
-    let named = format!("node {node} runs, and is not heard");
-    if health["health"] != "degraded" || !health["reasons"].to_string().contains(&named) {
-        return Ok(Some(format!("health says {health}")));
-    }
-    let explained = cluster.told(at, &["shard", "explain", "2"])?;
-    Ok((explained["health"] != shard).then(|| format!("a shard is explained so: {explained}")))
+    cluster.until("the node has caught up", |cluster| {
+        let applied = cluster.applied(node)?;
+        Ok(goal.iter().all(|(group, index)| applied.get(group) >= Some(index)))
+    })
 }
 
 /// A node that was restarted has been sent nothing but the log since.

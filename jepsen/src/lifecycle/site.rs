@@ -1,8 +1,9 @@
 //! The cluster of a lifecycle: nodes as processes with a file and a folder each, and an operator who uses `synod`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +62,12 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Founds with one node, lets two join, and waits until all is at rest.
-    pub(super) fn form(plan: &Lifecycle<'_>, wires: Option<Arc<Wires>>) -> Result<Self, String> {
-        let Lifecycle { synod, earlier, port_base, .. } = *plan;
+    pub(super) fn form(
+        plan: &Lifecycle,
+        synod: &Path,
+        wires: Option<Arc<Wires>>,
+    ) -> Result<Self, String> {
+        let (earlier, port_base) = (plan.earlier.as_deref(), plan.port_base);
         let home = std::env::temp_dir().join(format!("synod-lifecycle-{}", std::process::id()));
         fs::create_dir_all(&home).map_err(|e| format!("{}: {e}", home.display()))?;
         let (synod, release) = (synod.to_owned(), earlier.unwrap_or(synod).to_owned());
@@ -295,9 +300,22 @@ impl Cluster {
 
     /// What a node has counted since it started.
     pub(super) fn counted(&self, node: u64, name: &str) -> Result<f64, String> {
+        Ok(counter(&String::from_utf8_lossy(&self.page(node, "/metrics")?), name))
+    }
+
+    /// The last index that a node has applied, by group.
+    pub(super) fn applied(&self, node: u64) -> Result<BTreeMap<u64, u64>, String> {
+        let status = serde_json::from_slice::<Value>(&self.page(node, "/status")?);
+        let status = status.map_err(|e| format!("node {node}: {e}"))?;
+        let shards = status["shards"].as_array().ok_or(format!("no shards in {status}"))?;
+        let of = |shard: &Value| shard["group"].as_u64().zip(shard["applied"].as_u64());
+        shards.iter().map(|shard| of(shard).ok_or(format!("no index in {shard}"))).collect()
+    }
+
+    /// What a node's operations port answers.
+    fn page(&self, node: u64, path: &str) -> Result<Vec<u8>, String> {
         let operations = self.at(self.sites[self.place(node)?].number, 2);
-        let (_, page) = get(operations, "/metrics").map_err(|e| format!("node {node}: {e}"))?;
-        Ok(counter(&String::from_utf8_lossy(&page), name))
+        get(operations, path).map(|(_, page)| page).map_err(|e| format!("node {node}: {e}"))
     }
 
     /// The nodes, as the cluster lists them.

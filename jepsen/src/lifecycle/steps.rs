@@ -105,7 +105,7 @@ impl<T: FnMut(Step)> Watch<'_, T> {
 
 /// The whole life. `tell` is given each step when it is over.
 pub(super) fn run(
-    plan: &Lifecycle<'_>,
+    plan: &Lifecycle,
     cluster: &mut Cluster,
     load: &Load,
     tell: impl FnMut(Step),
@@ -164,6 +164,7 @@ pub(super) fn run(
         watch.measure(cluster, (&name, &[node]), Kind::Kill, |cluster| cluster.kill(node))?;
         cluster.revive(node)?;
         back(cluster, node)?;
+        looks::caught_up(cluster, node)?;
         cluster.settle()?;
     }
     cluster.numbers().into_iter().try_for_each(|node| looks::caught_up_by_log(cluster, node))?;
@@ -293,7 +294,7 @@ fn leader(cluster: &Cluster, shard: &str) -> Result<u64, String> {
 
 /// Hands shard 1 over from voter to voter, as often as is planned.
 fn hand_over<T: FnMut(Step)>(
-    plan: &Lifecycle<'_>,
+    plan: &Lifecycle,
     cluster: &mut Cluster,
     watch: &mut Watch<'_, T>,
 ) -> Result<(), String> {
