@@ -9,20 +9,23 @@
 //! ```
 //!
 //! On opening, a marker means: roll forward again from the beginning, which is harmless; staged rows without a marker mean:
-//! delete them.
+//! delete them. A replica that has no state yet has a shorter way, see `first`.
 //!
 //! Others read while rows are being moved. They never see half a conversation or half a user: messages come first, because
 //! nobody misses the ones that no head speaks of yet, and the rows that are read together are written together. Both states
 //! are prefixes of one log, so each conversation only ever moves forwards.
 
+mod first;
+
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ConversationId, UserId};
+use cluster_config::SHARDS_MAX;
 use proto::keys::{self, Key};
 use raft::{AppliedState, Fatal, GroupId};
 use store::StoreError;
-use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
+use store::tables::{Batch, KeyRange, Row, RowView, Tables};
 
 use super::applied;
 use super::view::View;
@@ -55,20 +58,21 @@ impl<'a> Installation<'a> {
     }
 
     pub(super) fn begin(&self) -> Result<(), Fatal> {
-        self.clear()
+        self.clear()?;
+        self.mark_if_first()
     }
 
     pub(super) fn stage(&self, rows: Vec<Row>) -> Result<(), Fatal> {
-        let mut writes = Writes::to(self.tables);
+        let (is_first, mut writes) = (self.is_first()?, Writes::to(self.tables));
         for (key, value) in rows {
             if !self.owns(&key) {
                 return Err(Fatal::new(format!("a snapshot holds a foreign row, {key:?}")));
             }
-            let place = matches!(keys::parse(&key), Ok(Key::MessageRef(..)));
-            if place && planted::bug(planted::Bug::DedupeNotInSnapshot) {
-                continue;
+            match keys::parse(&key) {
+                Ok(Key::MessageRef(..)) if planted::bug(planted::Bug::DedupeNotInSnapshot) => {}
+                Ok(Key::Message(..)) if is_first => writes.put(key, value),
+                _ => writes.put(keys::staging(self.group, &key), value),
             }
-            writes.put(keys::staging(self.group, &key), value);
         }
         writes.write()
     }
@@ -82,11 +86,13 @@ impl<'a> Installation<'a> {
         // Of its slots, not of those that this replica had: they may have become fewer.
         let slots = slots.unwrap_or_else(|| self.slots.clone());
         let marker = applied::encode(applied, counters, Some(&slots));
-        let mut batch = Batch::new();
-        batch.put(keys::installing(self.group), marker.clone());
-        self.tables.write(batch)?;
-        // The point of no return: staged rows and marker, or at least not the marker, are on the disk.
-        self.tables.flush()?;
+        if !self.is_first()? {
+            let mut batch = Batch::new();
+            batch.put(keys::installing(self.group), marker.clone());
+            self.tables.write(batch)?;
+            // The point of no return: staged rows and marker, or at least not the marker, are on the disk.
+            self.tables.flush()?;
+        }
         self.roll_forward(marker)?;
         self.clear()
     }
@@ -94,8 +100,8 @@ impl<'a> Installation<'a> {
     /// Moves every staged row into its place. May be begun again any number of times.
     fn roll_forward(&self, marker: Bytes) -> Result<(), Fatal> {
         let slots = applied::decode(&marker)?.slots.unwrap_or_else(|| self.slots.clone());
-        // A new replica has nothing old, and need not read what it has just moved to find that out.
-        let old = if self.has_rows(&slots)? { slots } else { 0..0 };
+        // What lies in the slots of a first state is not old: it has come with it.
+        let old = if self.is_first()? { 0..0 } else { slots };
         if !planted::bug(planted::Bug::HalfSnapshotInstalled) {
             self.move_messages()?;
         }
@@ -103,14 +109,9 @@ impl<'a> Installation<'a> {
         let mut batch = Batch::new();
         batch.put(keys::applied(self.group), marker);
         batch.delete(keys::installing(self.group));
+        batch.delete(first::mark(self.group));
         self.tables.write(batch)?;
         Ok(self.tables.flush()?)
-    }
-
-    fn has_rows(&self, slots: &Range<u16>) -> Result<bool, Fatal> {
-        let range = keys::slot_range(slots.start, slots.end);
-        let range = KeyRange::new(range.start, range.end);
-        Ok(!self.tables.scan(range, Direction::Ascending, 1)?.is_empty())
     }
 
     fn move_messages(&self) -> Result<(), Fatal> {
@@ -142,8 +143,8 @@ impl<'a> Installation<'a> {
             let before = old_row.take_if(|(old, _)| *old == key);
             let after = new_row.take_if(|(new, _)| *new == key);
             match (before, &after) {
-                // The applied state is written last, with the marker.
-                _ if matches!(parsed, Key::Applied(_)) => {}
+                // The applied state is written last, and the marks go with that.
+                _ if matches!(parsed, Key::Applied(_) | Key::Installing(_)) => {}
                 (Some(_), None) => writes.delete(key),
                 (Some((_, before)), Some((_, after))) if before == *after => {}
                 (_, Some((_, after))) if !is_of_message(&parsed) => writes.put(key, after.clone()),
@@ -159,8 +160,9 @@ impl<'a> Installation<'a> {
         writes.write()
     }
 
-    /// Deletes whatever is staged.
+    /// Deletes whatever has come of a state that is not installed.
     fn clear(&self) -> Result<(), Fatal> {
+        self.take_back(|writes, key, _| writes.delete(key))?;
         let Staged(mut rows) = self.staged()?;
         let mut writes = Writes::to(self.tables);
         while let Some((key, _)) = rows.next()? {
@@ -229,8 +231,12 @@ impl<'a> Writes<'a> {
 /// # Errors
 /// When the tables cannot be read.
 pub(crate) fn is_installing(tables: &dyn Tables) -> Result<bool, StoreError> {
-    let markers = KeyRange::new(keys::installing(GroupId(0)), keys::installing(GroupId(u32::MAX)));
-    Ok(!tables.scan(markers, Direction::Ascending, 1)?.is_empty())
+    for group in (1..=SHARDS_MAX).map(GroupId) {
+        if tables.get(&keys::installing(group))?.or(tables.get(&first::mark(group))?).is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Staged rows under their future keys.

@@ -168,7 +168,8 @@ impl Machine for ShardMachine {
     }
 
     fn would_wait(&self) -> bool {
-        self.tables.would_wait()
+        // The first entries may find a whole state in their way.
+        self.tables.would_wait() || self.applied.position.is_none()
     }
 
     fn applied(&self) -> Result<AppliedState, Fatal> {
@@ -178,6 +179,9 @@ impl Machine for ShardMachine {
     fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, Fatal> {
         if entries.is_empty() {
             return Ok(Vec::new());
+        }
+        if self.applied.position.is_none() {
+            self.installation().make_way()?;
         }
         let mut draft = Draft::default();
         let mut outcomes = Vec::with_capacity(entries.len());
@@ -201,7 +205,9 @@ impl Machine for ShardMachine {
     }
 
     fn view(&self) -> Result<Box<dyn Rows>, Fatal> {
-        Ok(Box::new(View::open(self.group, self.decider.slots.clone(), &*self.tables)?))
+        let is_nothing = self.applied.position.is_none() && self.installation().is_first()?;
+        let slots = if is_nothing { 0..0 } else { self.decider.slots.clone() };
+        Ok(Box::new(View::open(self.group, slots, &*self.tables)?))
     }
 
     fn begin_install(&mut self) -> Result<(), Fatal> {

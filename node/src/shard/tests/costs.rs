@@ -120,7 +120,8 @@ fn rows_that_were_staged_and_deleted_are_not_passed_again() {
     shard.machine.stage(rows.expect("there are rows")).expect("sound");
     tables.starts.lock().clear();
     shard.machine.begin_install().expect("sound");
-    let starts = std::mem::take(&mut *tables.starts.lock());
+    let mut starts = std::mem::take(&mut *tables.starts.lock());
+    starts.retain(|start| proto::keys::staging_range(GROUP).contains(start));
     assert!(!starts.is_empty() && starts.is_sorted_by(|one, next| one < next), "{starts:?}");
 }
 

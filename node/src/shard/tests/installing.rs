@@ -139,6 +139,60 @@ fn a_newer_staging_drops_the_older_one() {
     assert_eq!(behind.rows(), ahead.rows());
 }
 
+/// A shard that has nothing, to which the first half of another's state has come; and the other half.
+fn half_come(from: &Shard, tables: Arc<dyn Tables>) -> (Shard, Vec<Row>) {
+    let (mut shard, mut first) = (Shard::open(tables), from.rows());
+    let is_message = |(key, _): &Row| matches!(keys::parse(key), Ok(Key::Message(..)));
+    let messages: Vec<usize> = (0..first.len()).filter(|at| is_message(&first[*at])).collect();
+    let rest = first.split_off(messages[messages.len() / 2]);
+    shard.machine.begin_install().expect("sound");
+    shard.machine.stage(first).expect("sound");
+    assert!(shard.rows().iter().any(is_message), "messages of a first state are written once");
+    (shard, rest)
+}
+
+#[test]
+fn a_first_state_is_nothing_until_it_is_whole_and_a_newer_one_drops_it() {
+    let (ahead, _, _) = ahead_and_behind(7);
+    let (mut new, _) = half_come(&ahead, Arc::new(MemoryTables::new()));
+    assert_eq!(new.machine.view().expect("sound").next_chunk(1).expect("sound"), None);
+    assert!(crate::shard::is_installing(&*new.tables).expect("sound"));
+    let (other, _, _) = ahead_and_behind(8);
+    transfer(&other, &mut new).expect("sound");
+    assert_eq!(new.rows(), other.rows());
+    assert!(!crate::shard::is_installing(&*new.tables).expect("sound"));
+}
+
+#[test]
+fn entries_that_overtake_a_first_state_find_nothing_of_it_and_it_can_still_be_installed() {
+    let (ahead, behind, entries) = ahead_and_behind(9);
+    let (mut new, rest) = half_come(&ahead, Arc::new(MemoryTables::new()));
+    new.apply(&entries[..BEHIND]).expect("sound");
+    let in_place: Vec<Row> = new.rows().into_iter().filter(|(key, _)| !is_aside(key)).collect();
+    assert_eq!(in_place, rows(&behind));
+    new.machine.stage(rest).expect("sound");
+    new.machine.install(ahead.machine.applied().expect("sound")).expect("sound");
+    assert_eq!(new.rows(), ahead.rows());
+}
+
+#[test]
+fn a_crash_while_a_first_state_makes_way_leaves_nothing_of_it() {
+    let (ahead, behind, entries) = ahead_and_behind(9);
+    for point in 0.. {
+        let (inner, left) = (MemoryTables::new(), AtomicUsize::new(usize::MAX));
+        let mortal = Arc::new(Mortal { inner, left, watch: |_: &MemoryTables| {} });
+        let (mut new, _) = half_come(&ahead, mortal.clone());
+        mortal.left.store(point, Ordering::Relaxed);
+        let is_applied = new.apply(&entries[..BEHIND]).is_ok();
+        let after = Shard::open(Arc::new(mortal.inner.crash(mortal.inner.unflushed()))).rows();
+        assert_eq!(after, if is_applied { rows(&behind) } else { Vec::new() }, "at {point}");
+        if is_applied {
+            assert!(point > 2, "making way takes a few writes");
+            break;
+        }
+    }
+}
+
 #[test]
 fn a_foreign_row_is_not_staged() {
     let mut shard = Shard::new();
@@ -155,6 +209,15 @@ fn a_foreign_row_is_not_staged() {
 
 #[test]
 fn a_crash_at_any_point_leaves_the_old_state_or_the_new_one() {
+    crash_at_every_point(|seed| ahead_and_behind(seed).1);
+}
+
+#[test]
+fn a_crash_at_any_point_of_a_first_state_leaves_all_of_it_or_nothing() {
+    crash_at_every_point(|_| MemoryTables::new());
+}
+
+fn crash_at_every_point(behind: fn(u64) -> MemoryTables) {
     for seed in [1, 2, 3] {
         let (ahead, _, _) = ahead_and_behind(seed);
         let new = ahead.rows();
@@ -163,7 +226,7 @@ fn a_crash_at_any_point_leaves_the_old_state_or_the_new_one() {
         loop {
             let mut outcomes = Vec::new();
             for share in [0, 1, 2] {
-                let (_, tables, _) = ahead_and_behind(seed);
+                let tables = behind(seed);
                 let old = rows(&tables);
                 let (inner, left) = (tables.clone(), AtomicUsize::new(point));
                 let mortal = Mortal { inner, left, watch: |_: &MemoryTables| {} };
@@ -231,8 +294,9 @@ fn a_crash_while_recovering_is_recovered_from() {
 /// After every single write of an installation, each conversation is whole and has all its messages.
 #[test]
 fn whoever_reads_meanwhile_sees_whole_conversations() {
-    for seed in 0..10 {
-        let (ahead, inner, _) = ahead_and_behind(seed);
+    for seed in 0..20 {
+        let (ahead, behind, _) = ahead_and_behind(seed);
+        let inner = if seed < 10 { behind } else { MemoryTables::new() };
         let seen = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&seen);
         let watch = move |tables: &MemoryTables| {
@@ -338,6 +402,7 @@ fn large_rows_are_installed_in_steps_that_leave_room_in_the_tables_buffer() {
     ahead.tables.write(large).expect("sound");
     let tables = Arc::new(Narrow::default());
     let mut behind = Shard::open(Arc::clone(&tables) as Arc<dyn Tables>);
+    behind.run(&[say("alice", "bob", 1, "first", None)]);
     transfer(&ahead, &mut behind).expect("sound");
     assert!(behind.rows() == ahead.rows());
     let most = tables.waiting.lock().1;
