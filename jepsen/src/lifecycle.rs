@@ -29,6 +29,8 @@ pub const SLOWER_MAX: f64 = 5.0;
 pub const STALL_MS_MAX: u64 = 1000;
 /// The longest that sends may stall when an operator hands a shard over, milliseconds.
 pub const HANDOVER_MS_MAX: u64 = 200;
+/// The longest that a node with 2 GiB may take to be replaced by one that votes.
+pub const LARGE_WITHIN: Duration = Duration::from_secs(120);
 /// How much longer an acknowledgement may take at its 99th percentile while somebody hostile is there.
 pub const ATTACKED_MAX: f64 = 1.1;
 /// The part of a core that a node may take whom nobody asks for anything.
@@ -120,6 +122,8 @@ pub struct Step {
 pub enum Kind {
     /// Acknowledgements may take somewhat longer.
     Change,
+    /// Gigabytes are copied as fast as the one disk of all nodes takes them: it is to be over in time.
+    Large,
     /// A node was killed: sends may stall while it is noticed.
     Kill,
     /// A node was cut off, or is heard again: the same.
@@ -138,6 +142,7 @@ impl Step {
             Kind::Kill | Kind::Cut => self.longest_ms <= STALL_MS_MAX,
             Kind::Handover => self.longest_ms <= HANDOVER_MS_MAX,
             Kind::Change => self.during_ms <= SLOWER_MAX * self.before_ms,
+            Kind::Large => self.took <= LARGE_WITHIN,
             Kind::Attack => true,
         }
     }
@@ -172,7 +177,8 @@ impl Tale {
             || self.stalls(Kind::Handover, 99) > HANDOVER_MS_MAX;
         let (calm, attacked) = self.attacked();
         let noticed = attacked > ATTACKED_MAX * calm;
-        let costs = self.idle > IDLE_MAX || !self.of(Kind::Change).all(Step::holds);
+        let mut changes = self.of(Kind::Change).chain(self.of(Kind::Large));
+        let costs = self.idle > IDLE_MAX || !changes.all(Step::holds);
         u8::from(!kept || stalls || noticed || costs)
     }
 
@@ -343,6 +349,11 @@ mod tests {
         assert_eq!([0.03, 0.031].map(|idle| Tale { idle, ..good() }.code()), [0, 1]);
         let slow = vec![step(Kind::Change, 10.0, 51.0, 60)];
         assert_eq!(Tale { steps: slow, ..good() }.code(), 1);
+        let large = |seconds| {
+            let took = Duration::from_secs(seconds);
+            Tale { steps: vec![Step { took, ..step(Kind::Large, 1.0, 9.0, 9) }], ..good() }.code()
+        };
+        assert_eq!([120, 121].map(large), [0, 1]);
         let stalled = vec![step(Kind::Kill, 10.0, 10.0, 1001)];
         assert_eq!(Tale { steps: stalled, ..good() }.code(), 1);
         let cut = vec![step(Kind::Cut, 10.0, 10.0, 1001)];

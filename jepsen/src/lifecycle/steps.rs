@@ -117,12 +117,14 @@ pub(super) fn run(
         Some(Only::Handovers) => return hand_over(plan, cluster, &mut watch),
         Some(Only::Replacements) => {
             fill(cluster)?;
-            return [3, 2].into_iter().try_for_each(|node| replace(cluster, &mut watch, node));
+            return [3, 2]
+                .into_iter()
+                .try_for_each(|node| replace(cluster, &mut watch, node, Kind::Change));
         }
         Some(Only::LargeReplacement) => {
             cluster.grow()?;
             cluster.store(LARGE_MIB)?;
-            return replace(cluster, &mut watch, 3);
+            return replace(cluster, &mut watch, 3, Kind::Large);
         }
         Some(Only::Restarts) => {
             fill(cluster)?;
@@ -143,7 +145,7 @@ pub(super) fn run(
         cluster.ask(&["node", "undrain", "1"])?;
         cluster.settle()
     })?;
-    replace(cluster, &mut watch, 3)?;
+    replace(cluster, &mut watch, 3, Kind::Change)?;
     // Four nodes do not survive that one is cut off while another one is away.
     if !plan.partitions {
         decommission(cluster, &mut watch)?;
@@ -236,11 +238,12 @@ fn replace<T: FnMut(Step)>(
     cluster: &mut Cluster,
     watch: &mut Watch<'_, T>,
     node: u64,
+    kind: Kind,
 ) -> Result<(), String> {
     // The kill has a measure of its own; the replacement is compared with the time after it.
     let lost = format!("node {node} and its disk are gone");
     watch.at_once(lost, Kind::Kill, || cluster.destroy(node))?;
-    watch.step(cluster, (&format!("replace node {node}"), &[]), |cluster| {
+    watch.measure(cluster, (&format!("replace node {node}"), &[]), kind, |cluster| {
         let token = cluster.token(&["node", "replace", &node.to_string()])?;
         cluster.join(&token)?;
         gone(cluster, node)
