@@ -268,6 +268,8 @@ fn restart_all<T: FnMut(Step)>(
             back(cluster, node)?;
             cluster.ask(&["node", "undrain", &node.to_string()])?;
             cluster.settle()?;
+            // The clients of the next one go to the others.
+            all.iter().try_for_each(|node| looks::caught_up(cluster, *node))?;
         }
         Ok(())
     })
