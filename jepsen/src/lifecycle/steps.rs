@@ -160,16 +160,7 @@ pub(super) fn run(
     })?;
     watch.step(cluster, ("another authority signs", &[]), |cluster| rotate(cluster))?;
     restart_all(cluster, &mut watch)?;
-    for node in cluster.numbers().into_iter().cycle().take(plan.kills as usize) {
-        looks::caught_up_by_log(cluster, node)?;
-        let name = format!("kill node {node}");
-        watch.measure(cluster, (&name, &[node]), Kind::Kill, |cluster| cluster.kill(node))?;
-        cluster.revive(node)?;
-        back(cluster, node)?;
-        looks::caught_up(cluster, node)?;
-        cluster.settle()?;
-    }
-    cluster.numbers().into_iter().try_for_each(|node| looks::caught_up_by_log(cluster, node))?;
+    kill_in_turn(plan, cluster, &mut watch)?;
     if plan.partitions {
         decommission(cluster, &mut watch)?;
     }
@@ -192,6 +183,24 @@ pub(super) fn idle(cluster: &mut Cluster, mut tell: impl FnMut(&str)) -> Result<
     wires.heal()?;
     back(cluster, 1)?;
     Ok(whole.max(apart))
+}
+
+/// Each node that is killed is started again, and catches up by log before the next fault.
+fn kill_in_turn<T: FnMut(Step)>(
+    plan: &Lifecycle,
+    cluster: &mut Cluster,
+    watch: &mut Watch<'_, T>,
+) -> Result<(), String> {
+    for node in cluster.numbers().into_iter().cycle().take(plan.kills as usize) {
+        looks::caught_up_by_log(cluster, node)?;
+        let name = format!("kill node {node}");
+        watch.measure(cluster, (&name, &[node]), Kind::Kill, |cluster| cluster.kill(node))?;
+        cluster.revive(node)?;
+        back(cluster, node)?;
+        looks::caught_up(cluster, node)?;
+        cluster.settle()?;
+    }
+    cluster.numbers().into_iter().try_for_each(|node| looks::caught_up_by_log(cluster, node))
 }
 
 fn decommission<T: FnMut(Step)>(
