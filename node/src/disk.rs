@@ -192,7 +192,8 @@ fn journal(home: &Home<'_>, sealer: &Arc<Sealer>) -> Result<Journal, StoreError>
 }
 
 fn tables(home: &Home<'_>, sealer: &Arc<Sealer>) -> Result<Arc<dyn Tables>, StoreError> {
-    let options = TablesOptions { sealer: Some(sealer.clone()), ..TablesOptions::default() };
+    let options = TablesOptions::of_node(home.node);
+    let options = TablesOptions { sealer: Some(sealer.clone()), ..options };
     open_tables(engine(home.storage.engine), home.folder.join(TABLES), &options)
 }
 

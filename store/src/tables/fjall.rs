@@ -10,6 +10,8 @@
 //! is written out in the background: that raises the visible sequence past the batch. So writers
 //! take turns, and each takes the snapshot that everyone reads from, when no batch is under way.
 
+mod pace;
+
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
@@ -21,6 +23,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rustix::io::Errno;
 
+use self::pace::MergePace;
 use super::marker::Folder;
 use super::{
     Batch, Direction, KeyRange, Row, RowView, Tables, TablesOptions, assert_bounds, suspect,
@@ -56,6 +59,7 @@ struct Inner {
     written: RwLock<Arc<Snapshot>>,
     /// Held while a batch is applied, until `written` shows it.
     turn: Mutex<()>,
+    pace: MergePace,
     rows: Keyspace,
     database: Database,
     folder: Folder,
@@ -64,12 +68,22 @@ struct Inner {
 impl FjallTables {
     /// Opens or makes the database in `folder`.
     pub(super) fn open(folder: Folder, options: &TablesOptions) -> Result<Self, StoreError> {
+        Self::open_at(folder, options, MergePace::new(options.memtable_bytes))
+    }
+
+    fn open_at(
+        folder: Folder,
+        options: &TablesOptions,
+        pace: MergePace,
+    ) -> Result<Self, StoreError> {
+        let paced = Arc::new(pace.clone());
         let opened = (|| {
             let database = Database::builder(folder.data())
                 .cache_size(options.cache_bytes)
                 .max_journaling_size(JOURNALS_BYTES_MAX)
                 .worker_threads(WORKERS)
                 .max_cached_files(Some(OPEN_FILES_MAX))
+                .with_compaction_filter_factories(Arc::new(move |_| Some(paced.clone())))
                 .open()?;
             let memtable = options.memtable_bytes;
             let rows = database.keyspace(KEYSPACE, || {
@@ -87,7 +101,7 @@ impl FjallTables {
         folder.sync()?;
         let written = RwLock::new(Arc::new(database.snapshot()));
         Ok(Self {
-            inner: Arc::new(Inner { written, turn: Mutex::new(()), rows, database, folder }),
+            inner: Arc::new(Inner { written, turn: Mutex::new(()), pace, rows, database, folder }),
         })
     }
 }
@@ -97,11 +111,12 @@ impl Inner {
         Arc::clone(&self.written.read())
     }
 
-    /// Shows readers all that was written. The caller has the turn, so no batch is under way.
+    /// Shows readers all that was written, and tells the pace of it. The caller has the turn, so no batch is under way.
     fn show(&self) {
         let now = Arc::new(self.database.snapshot());
         let before = std::mem::replace(&mut *self.written.write(), now);
         drop(before);
+        self.pace.written(self.database.write_buffer_size());
     }
 
     fn failed(&self, error: ::fjall::Error) -> StoreError {
@@ -114,6 +129,12 @@ impl Inner {
             _ => {}
         }
         failed
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.pace.awaited();
     }
 }
 
@@ -213,6 +234,7 @@ impl Tables for FjallTables {
             }
         }
         let _turn = inner.turn.lock();
+        inner.pace.awaited();
         writes.commit().map_err(|error| inner.failed(error))?;
         inner.show();
         Ok(())

@@ -31,6 +31,17 @@ impl Default for TablesOptions {
     }
 }
 
+impl TablesOptions {
+    /// The default, with a memtable of 26 to 38 MiB by the node's number. Replicas have the same rows: with one size all of them
+    /// would write out and merge in the same moment, and no quorum would be left that does not. A folder keeps its first size.
+    #[must_use]
+    pub fn of_node(node: u64) -> Self {
+        // Numbers that follow each other lie far apart.
+        let step = node % 7 * 3 % 7;
+        Self { memtable_bytes: (26 + 2 * step) << 20, ..Self::default() }
+    }
+}
+
 /// Opens the tables in the folder `path`, which is made when absent. [`Engine::Memory`] begins empty
 /// and ignores the folder.
 ///
@@ -87,5 +98,23 @@ fn sealed(tables: impl Tables, options: &TablesOptions) -> Arc<dyn Tables> {
     match &options.sealer {
         Some(sealer) => Arc::new(Sealed::new(tables, Arc::clone(sealer))),
         None => Arc::new(tables),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn seven_nodes_in_a_row_have_seven_memtables_around_the_default() {
+        for first in [0, 1, 40, u64::MAX - 6] {
+            let nodes = first..=first + 6;
+            let sizes: BTreeSet<u64> =
+                nodes.map(|node| TablesOptions::of_node(node).memtable_bytes).collect();
+            assert_eq!(sizes.len(), 7);
+            assert_eq!(sizes.iter().sum::<u64>() / 7, TablesOptions::default().memtable_bytes);
+        }
     }
 }
