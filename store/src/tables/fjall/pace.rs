@@ -185,4 +185,20 @@ mod tests {
         let again = Watched::open(folder.path());
         assert_eq!(again.rests(|| again.tables.inner.pace.awaited()), 1);
     }
+
+    #[test]
+    fn merges_are_awaited_for_as_long_as_a_write_is_held_up() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let watched = Watched::open(folder.path());
+        let inner = &watched.tables.inner;
+        std::thread::scope(|scope| {
+            let _held = inner.written.read();
+            let write = scope.spawn(|| watched.write(1, 1));
+            while !inner.written.is_locked_exclusive() && !write.is_finished() {
+                std::thread::yield_now();
+            }
+            assert!(inner.pace.haste.is_awaited.load(Relaxed));
+        });
+        assert!(!inner.pace.haste.is_awaited.load(Relaxed));
+    }
 }
