@@ -27,6 +27,7 @@ mod result;
 mod tests;
 
 pub(crate) use gather::Beat;
+use gather::Crowd;
 use result::Verdict;
 
 /// When room in the line is likely again: a few rounds of a busy group.
@@ -97,6 +98,7 @@ struct State {
     flight: Option<Flight>,
     /// The next entry gathers commands until then.
     gather_until: Option<Instant>,
+    crowd: Crowd,
     orphans: Vec<Flight>,
     flights: u64,
 }
@@ -157,6 +159,7 @@ impl Line {
             held: (0, 0),
             flight: None,
             gather_until: None,
+            crowd: Crowd::default(),
             orphans: Vec::new(),
             flights: 0,
         });
@@ -290,11 +293,14 @@ impl Line {
         tell(farewell);
     }
 
-    /// Holds the next entry back for a moment when the last one shows that many write at once. Without a runtime
+    /// Holds the next entry back for a moment when the last ones show that many write at once. Without a runtime
     /// to wake it, nothing is held back.
     fn gather(self: &Arc<Self>, state: &mut State, commands: usize, took: Duration) {
-        let until = self.beat.gather_until(Instant::now(), commands, took);
-        let Some(until) = until else { return };
+        let now = Instant::now();
+        if !state.crowd.shown_by(now, commands, took) {
+            return;
+        }
+        let until = self.beat.gather_until(now, took);
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         state.gather_until = Some(until);
         let line = Arc::clone(self);

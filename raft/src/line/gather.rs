@@ -1,5 +1,5 @@
-//! Under load entries gather: when the last entry shows that many write at once, the next one is held back for about
-//! a round, and until the node's next beat. A lone writer is never held back.
+//! Under load entries gather: when the last entries show that many write at once, the next one is held back for about
+//! a round, and until the node's next beat. A lone writer is never held back, and nobody for one burst of somebody else.
 //!
 //! A round costs every replica a barrier, calls and a dozen wake-ups, whatever it carries. Gathering makes rounds
 //! fewer; beating makes them meet: the entries of all groups that a node leads leave at the same moments, so that
@@ -9,13 +9,28 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Commands in one entry that show that many write at once.
+/// Commands that make an entry crowded.
 const COMMANDS_MIN: usize = 4;
+/// Many write at once when a crowded entry leaves within so long after another was done: some gatherings, and less than the turns of
+/// whoever floods are apart (decision 0042).
+const CROWDED_WITHIN: Duration = Duration::from_millis(50);
 /// The longest that an entry is held back for its group's sake, well below what a person notices.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// From one beat to the next. Measured with 256 writers on 16 groups: 13.5 commands in an entry instead of 9.9, and a
 /// twelfth less CPU for a message, than with half a round and no beat.
 const BEAT: Duration = Duration::from_millis(8);
+
+/// When one group's last crowded entry was done.
+#[derive(Debug, Default)]
+pub(super) struct Crowd(Option<Instant>);
+
+impl Crowd {
+    /// An entry of so many `commands` is done, and `took` so long. Whether many write at once.
+    pub(super) fn shown_by(&mut self, now: Instant, commands: usize, took: Duration) -> bool {
+        commands >= COMMANDS_MIN
+            && self.0.replace(now).is_some_and(|last| now <= last + CROWDED_WITHIN + took)
+    }
+}
 
 /// The moments at which a node's gathered entries leave: every [`BEAT`] since its start.
 #[derive(Clone, Copy, Debug)]
@@ -29,20 +44,12 @@ impl Beat {
         Self { start: Instant::now() }
     }
 
-    /// Until when the entry after one of `commands` that took `took` gathers, if it does.
-    pub(super) fn gather_until(
-        &self,
-        now: Instant,
-        commands: usize,
-        took: Duration,
-    ) -> Option<Instant> {
-        if commands < COMMANDS_MIN {
-            return None;
-        }
+    /// Until when the entry after one that took `took` gathers.
+    pub(super) fn gather_until(&self, now: Instant, took: Duration) -> Instant {
         let least = now + took.min(PAUSE_MAX) - self.start;
         let beats = least.as_nanos().div_ceil(BEAT.as_nanos());
         // A node that beats for longer than it takes to count to 2^32 (a year) lets entries leave at once.
-        Some(u32::try_from(beats).map_or(now, |beats| self.start + BEAT * beats))
+        u32::try_from(beats).map_or(now, |beats| self.start + BEAT * beats)
     }
 }
 
@@ -55,17 +62,22 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_writer_is_never_held_back() {
-        let beat = Beat::new();
-        assert_eq!(beat.gather_until(beat.start + ms(3), COMMANDS_MIN - 1, ms(9)), None);
+    fn only_crowded_entries_that_follow_each_other_show_that_many_write() {
+        let (mut crowd, start) = (Crowd::default(), Instant::now());
+        let mut shown = |at, commands, took| crowd.shown_by(start + ms(at), commands, ms(took));
+        assert!((0..9).all(|at| !shown(at, COMMANDS_MIN - 1, 1)), "a lone writer");
+        assert!((1..9).all(|turn| !shown(turn * 125, 9, 2)), "bursts");
+        assert!(shown(1020, COMMANDS_MIN, 2));
+        assert!(!shown(1021, 1, 1));
+        assert!(shown(1500, 9, 470), "however long it took");
     }
 
     #[test]
     fn gathered_entries_leave_on_a_beat_and_in_bounded_time() {
         let beat = Beat::new();
         for (now, took, leaves) in [(0, 3, 8), (1, 7, 8), (1, 8, 16), (5, 900, 16), (16, 0, 16)] {
-            let until = beat.gather_until(beat.start + ms(now), COMMANDS_MIN, ms(took));
-            assert_eq!(until, Some(beat.start + ms(leaves)), "at {now} ms after a round of {took}");
+            let until = beat.gather_until(beat.start + ms(now), ms(took));
+            assert_eq!(until, beat.start + ms(leaves), "at {now} ms after a round of {took}");
             assert!(leaves - now <= (PAUSE_MAX + BEAT).as_millis() as u64);
         }
     }
@@ -73,7 +85,7 @@ mod tests {
     #[test]
     fn groups_that_finish_at_different_moments_leave_together() {
         let beat = Beat::new();
-        let until = |now| beat.gather_until(beat.start + ms(now), 9, ms(4));
+        let until = |now| beat.gather_until(beat.start + ms(now), ms(4));
         assert_eq!(until(5), until(11));
         assert_ne!(until(5), until(13));
     }
@@ -82,6 +94,6 @@ mod tests {
     fn a_beat_of_a_year_holds_nothing_back() {
         let beat = Beat::new();
         let late = beat.start + Duration::from_secs(3 * 366 * 24 * 3600);
-        assert_eq!(beat.gather_until(late, 9, ms(1)), Some(late));
+        assert_eq!(beat.gather_until(late, ms(1)), late);
     }
 }

@@ -258,12 +258,16 @@ async fn a_machine_that_miscounts_is_fatal() {
 #[tokio::test(start_paused = true)]
 async fn when_many_write_the_next_entry_gathers_and_leaves_by_itself() {
     let (line, handed) = open(|_| ());
-    let _many = ["a", "b", "c", "d", "e"].map(|text| submit(&line, text));
+    let _burst = ["a", "w", "x", "y", "z"].map(|text| submit(&line, text));
     assert_eq!(land(&handed), ["a"]);
+    let _many = ["b", "c", "d", "e"].map(|text| submit(&line, text));
+    tokio::time::advance(Duration::from_millis(1)).await;
+    assert_eq!(land(&handed), ["w", "x", "y", "z"]);
+    assert!(!handed.lock().is_empty(), "one burst holds nobody back");
     let _next = submit(&line, "f");
     tokio::time::advance(Duration::from_millis(6)).await;
     assert_eq!(land(&handed), ["b", "c", "d", "e"]);
-    assert!(handed.lock().is_empty(), "the entry after one of four commands is held back");
+    assert!(handed.lock().is_empty(), "the entry after two of four commands is held back");
     let _late = submit(&line, "g");
     assert!(handed.lock().is_empty(), "also when one more comes");
     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -276,8 +280,9 @@ async fn when_many_write_the_next_entry_gathers_and_leaves_by_itself() {
 #[tokio::test(start_paused = true)]
 async fn a_full_entry_does_not_wait_for_more() {
     let (line, handed) = open(|config| config.entry_commands_max = 4);
-    let _many = ["a", "b", "c", "d", "e"].map(|text| submit(&line, text));
+    let _many = ["a", "w", "x", "y", "z", "b", "c", "d", "e"].map(|text| submit(&line, text));
     assert_eq!(land(&handed), ["a"]);
+    assert_eq!(land(&handed), ["w", "x", "y", "z"]);
     let _next = ["f", "g", "h"].map(|text| submit(&line, text));
     tokio::time::advance(Duration::from_millis(1)).await;
     assert_eq!(land(&handed), ["b", "c", "d", "e"]);
