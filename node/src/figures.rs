@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use chat::Outcome;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
+use crate::gateway::limits::Spender;
 use crate::router::RouteError;
 use crate::session::NoOutcome;
 use crate::shard::ShardEvent;
@@ -67,6 +68,20 @@ pub(crate) fn sends(result: &Result<Outcome, NoOutcome>) -> &'static Counter {
         Err(NoOutcome::NotProposed(_)) => 8,
     };
     &SENDS[at]
+}
+
+static HELD_BACK: LazyLock<[Counter; 3]> = LazyLock::new(|| {
+    ["user", "refused", "guessing"].map(|who| counter!("synod_held_back_total", "who" => who))
+});
+
+/// One counter for whoever has to wait for having taken more than a fair share.
+pub(crate) fn held_back(who: &Spender) -> &'static Counter {
+    let at = match who {
+        Spender::User(_) => 0,
+        Spender::Refused(_) => 1,
+        Spender::Guessing(_) => 2,
+    };
+    &HELD_BACK[at]
 }
 
 static FANNED_OUT: LazyLock<[Counter; 5]> = LazyLock::new(|| {

@@ -333,14 +333,15 @@ pub(crate) fn router(parts: Arc<Parts>) -> Router {
     });
     // One call to whoever counts, whatever its files are called.
     let metered = (Arc::clone(&parts), Class::Read, Arc::new(CallFigures::of("GET /")));
+    let stray = middleware::from_fn_with_state(Arc::clone(&parts), meter::stray);
     web::routes()
         .into_iter()
         .fold(calls, |router, (path, handler)| {
             let meter = middleware::from_fn_with_state(metered.clone(), meter::meter);
             router.route(&path, handler.route_layer(meter))
         })
-        .method_not_allowed_fallback(wrong_method)
-        .fallback(wrong_path)
+        .method_not_allowed_fallback(wrong_method.layer(stray.clone()))
+        .fallback(wrong_path.layer(stray))
         .layer(middleware::from_fn(origins::open))
         .with_state(parts)
 }

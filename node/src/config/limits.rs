@@ -1,4 +1,5 @@
-//! How fast is too fast. Generous on purpose: limits stop a runaway client, not a busy one.
+//! How fast is too fast. Generous on purpose: limits stop a runaway client, not a busy one. Only the fair share is a
+//! person's size, and it delays.
 
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -51,6 +52,9 @@ pub struct Limits {
     pub write: Quota,
     /// Calls that bring files.
     pub upload: Quota,
+    /// What one user may take of this node while others chat on it, in calls; eight messages that come together count as one.
+    /// Whoever takes more is answered later, at a quarter of this rate, until they have kept to that for a minute.
+    pub fair_share: Rate,
 }
 
 impl Default for Limits {
@@ -75,6 +79,8 @@ impl Default for Limits {
                 user: Rate::of(200, 1_000),
                 device: Rate::of(100, 500),
             },
+            // Some twenty-fifth of a core, and what a device asks when it is new.
+            fair_share: Rate::of(40, 500),
         }
     }
 }
@@ -94,6 +100,7 @@ struct Said {
     read: SaidQuota,
     write: SaidQuota,
     upload: SaidQuota,
+    fair_share: SaidRate,
 }
 
 #[derive(Default, Deserialize)]
@@ -140,15 +147,21 @@ impl<'de> Deserialize<'de> for Limits {
             read: said.read.over(all.read),
             write: said.write.over(all.write),
             upload: said.upload.over(all.upload),
+            fair_share: said.fair_share.over(all.fair_share),
         })
     }
 }
 
 impl Limits {
     pub(super) fn check(&self) -> Result<(), String> {
-        let Self { sends, sign_in, register, read, write, upload } = self;
+        let Self { sends, sign_in, register, read, write, upload, fair_share } = self;
         let quotas = [("read", read), ("write", write), ("upload", upload)];
-        let single = [("sends", sends), ("sign_in", sign_in), ("register", register)];
+        let single = [
+            ("sends", sends),
+            ("sign_in", sign_in),
+            ("register", register),
+            ("fair_share", fair_share),
+        ];
         let of_quotas = quotas.iter().flat_map(|(name, quota)| {
             [(*name, &quota.address), (*name, &quota.user), (*name, &quota.device)]
         });

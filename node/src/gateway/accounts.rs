@@ -121,6 +121,8 @@ pub(super) async fn login(
     let device_name = body.optional_text("deviceName")?.unwrap_or_default();
     let wrong = || Problem::of(ProblemCode::WrongCredentials);
     let user = UserId::parse(&name).map_err(|_| wrong())?;
+    // Whoever must wait costs the other nodes nothing.
+    parts.limits.may_guess(Instant::now(), address).map_err(Problem::from)?;
     // One path for all: a fresh look, then one hash, whether the user exists or not.
     parts.router.linearize(user.slot()).await.map_err(|error| problems::of_route(&error))?;
     let account = parts.replica.user(&user).map_err(|error| problems::of_store(&error))?;

@@ -29,7 +29,7 @@ impl FromRequestParts<Arc<Parts>> for Caller {
         parts.settle(&claimed).await?;
         let who = claimed.who().clone();
         if let Some(meter) = request.extensions.get::<Meter>() {
-            meter.caller(parts, &who)?;
+            meter.caller(parts, &who).await?;
         }
         Ok(Self(who))
     }

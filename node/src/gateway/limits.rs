@@ -2,24 +2,29 @@
 //!
 //! Generous on purpose: they stop a runaway client, not a busy one; real backpressure is the credit of a session
 //! and the permits of a shard. Monotonic time, so that a jumping wall clock neither locks out nor lets through. Each
-//! node counts for itself; a restart forgives.
+//! node counts for itself; a restart forgives. What keeps a busy client from disturbing others is its fair share.
 
 mod bucket;
 mod guesses;
+mod shares;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chat::UserId;
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::time::Instant;
 
 use self::bucket::Keyed;
 pub(crate) use self::bucket::{Bucket, Left};
 use self::guesses::Guesses;
+use self::shares::Shares;
+pub(crate) use self::shares::{Cost, Spender};
 use super::tokens::Identity;
 use crate::config::{self, Rate};
+use crate::figures;
 
 /// Keys remembered per limit; the least recently used is forgotten, which can only be in its favour.
 const KEYS_MAX: usize = 65_536;
@@ -83,6 +88,7 @@ pub(crate) struct Limits {
     upload: Quota,
     guesses: Guesses,
     wrong: Keyed<Option<IpAddr>>,
+    shares: Mutex<Shares>,
 }
 
 impl Limits {
@@ -98,12 +104,14 @@ impl Limits {
             upload: Quota::new(["upload-address", "upload-user", "upload-device"], limits.upload),
             guesses: Guesses::default(),
             wrong: Keyed::new("wrong-passwords", wrong(limits.sign_in)),
+            shares: Mutex::new(Shares::new(limits.fair_share)),
         }
     }
 
     /// Goes on at other rates. What was spent stays spent; whoever links to this node now is held to the new ones as well.
     pub(crate) fn change(&self, to: &config::Limits) {
         self.sends.change(to.sends);
+        self.shares.lock().change(to.fair_share);
         self.sign_in.address.change(to.sign_in);
         self.wrong.change(wrong(to.sign_in));
         self.register.address.change(to.register);
@@ -146,6 +154,32 @@ impl Limits {
         [user, device.map(|keyed| keyed.take(now, who.clone()))]
     }
 
+    /// When `who` has its next turn, which may be now. Only those take turns who took more than their fair share, while others chat here.
+    pub(crate) fn turn(&self, now: Instant, who: &Spender) -> Option<Instant> {
+        self.shares.lock().turn(now, who)
+    }
+
+    /// Takes that turn, for something that costs so much, and answers when it is.
+    pub(crate) fn spend(&self, now: Instant, who: &Spender, cost: Cost) -> Option<Instant> {
+        let turn = self.shares.lock().spend(now, who, cost);
+        turn.inspect(|_| figures::held_back(who).increment(1))
+    }
+
+    /// `who` has sent a message, and may be somebody for whom others wait.
+    pub(crate) fn spoke(&self, now: Instant, who: &Spender) {
+        self.shares.lock().spoke(now, who);
+    }
+
+    /// Whether any password is looked at that comes from this address.
+    ///
+    /// # Errors
+    /// [`TooFast`] when it was wrong too often.
+    pub(crate) fn may_guess(&self, now: Instant, address: Option<IpAddr>) -> Result<(), TooFast> {
+        self.wrong.bucket(address).look(now)?;
+        let turn = self.turn(now, &Spender::Guessing(address)).filter(|turn| *turn > now);
+        turn.map_or(Ok(()), |turn| Err(TooFast { retry_after: turn - now }))
+    }
+
     /// Begins a guess at the password of `user`. Whoever guesses wrong again and again from one address waits longer
     /// and longer; others, and other addresses, do not. An address that was wrong too often at any accounts waits for all.
     ///
@@ -157,7 +191,12 @@ impl Limits {
         user: &UserId,
         address: Option<IpAddr>,
     ) -> Result<(), TooFast> {
-        self.wrong.bucket(address).look(now)?;
+        self.may_guess(now, address)?;
+        let who = Spender::Guessing(address);
+        if self.turn(now, &who).is_some() {
+            // Until it is known what this one was, no other begins.
+            self.spend(now, &who, Cost::CALL);
+        }
         self.guesses.begin(now, user, address)
     }
 
@@ -173,6 +212,7 @@ impl Limits {
             Some(true) => self.guesses.right(user, address),
             Some(false) => {
                 self.wrong.take(now, address);
+                self.spend(now, &Spender::Guessing(address), Cost::PASSWORD);
             }
             None => self.guesses.take_back(user, address),
         }

@@ -17,6 +17,7 @@ use super::*;
 mod lists;
 mod removed;
 mod shared;
+mod shares;
 
 struct Answer {
     status: StatusCode,

@@ -10,20 +10,24 @@ mod going;
 mod handing;
 mod hearing;
 mod interrupts;
+mod listening;
 mod reading;
 mod resuming;
+mod sharing;
 mod watching;
 
 use flight::Flight;
 pub(super) use going::Ways;
+use sharing::Pace;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use chat::{Command, ConversationId, Fence, Outcome, UserId};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use proto::{Problem, ProblemCode};
+use proto::Problem;
 use store::StoreError;
 use tokio::time::{Instant, sleep_until};
 use transport::{CloseReason, Encoding, Link, LinkError, LinkReader, LinkWriter};
@@ -43,8 +47,6 @@ use crate::presence::{Told, Watching};
 use crate::resume::{Bookmark, Stand};
 use crate::router::{RouteError, Turns};
 
-/// Frames taken in one turn, so that a fast sender does not keep what it is owed waiting.
-const FRAMES_PER_TURN: usize = 64;
 /// Hints taken at once.
 const HINTS_PER_TURN: usize = 256;
 /// Bytes gathered before they are written, so that a long catch-up does not pile up here.
@@ -67,12 +69,16 @@ enum Done {
     Others(Others),
     /// The device's session has ended.
     Ended,
+    /// The user's turn has come.
+    Waited,
     Nothing,
 }
 
 /// What a turn waits for.
 enum Event {
-    Frame(Result<Option<bytes::Bytes>, LinkError>),
+    Frame(Result<Option<Bytes>, LinkError>),
+    /// Those of a frame that the last turn had no room for.
+    Asks,
     Hints,
     Outcome(Ticket, Result<Outcome, RouteError>),
     Done(Done),
@@ -129,6 +135,7 @@ struct Driver {
     line: Line,
     /// What was proposed keeps its order.
     turns: Turns,
+    pace: Pace,
     out: Out,
     asks: Vec<Ask>,
     hints: Vec<Hint>,
@@ -203,6 +210,7 @@ impl Driver {
             rest,
             line: Line::default(),
             turns: Turns::default(),
+            pace: Pace::Free,
             out: Out::default(),
             asks: Vec::new(),
             hints: Vec::new(),
@@ -233,33 +241,36 @@ impl Driver {
                 return End::Close(reason);
             }
             let event = self.wait(reader, more).await;
-            match event {
-                Event::Frame(Ok(None)) => return End::Left,
+            let end = match event {
+                Event::Frame(Ok(None)) => Some(End::Left),
+                Event::Frame(Ok(frame)) => self.listen(frame, reader),
+                Event::Frame(Err(error)) => self.unreadable(error),
+                Event::Asks => self.listen(None, reader),
                 Event::Done(Done::Stop) => {
                     let resume = self.bookmark();
                     self.session.handle_stop((ways.elsewhere)(), resume);
+                    None
                 }
-                Event::Time => {
-                    self.go(ways);
-                    self.take(Event::Time);
-                }
-                Event::Frame(Err(error)) => {
-                    if let Some(end) = self.unreadable(error) {
-                        return end;
+                event => {
+                    if matches!(event, Event::Time) {
+                        self.go(ways);
                     }
+                    self.take(event);
+                    None
                 }
-                Event::Frame(Ok(Some(frame))) => {
-                    if let Some(end) = self.hear(frame, reader) {
-                        return end;
-                    }
-                }
-                event => self.take(event),
+            };
+            if let Some(end) = end {
+                return end;
             }
             self.take_ready(more);
         }
     }
 
     async fn wait(&mut self, reader: &mut LinkReader, more: bool) -> Event {
+        let listens = self.pace != Pace::Waiting && self.session.wants_frames();
+        if listens && !self.asks.is_empty() {
+            return Event::Asks;
+        }
         let timeouts = [
             self.session.poll_timeout(),
             self.face.poll_timeout(),
@@ -286,7 +297,7 @@ impl Driver {
         tokio::select! {
             Some((ticket, result)) = self.outcomes.next() => Event::Outcome(ticket, result),
             _ = hints, if has_mailbox => Event::Hints,
-            frame = reader.next(), if self.session.wants_frames() => Event::Frame(frame),
+            frame = reader.next(), if listens => Event::Frame(frame),
             Some(done) = self.rest.next() => Event::Done(done),
             news = presence => Event::Presence(news),
             () = time => Event::Time,
@@ -307,7 +318,7 @@ impl Driver {
                 self.session.handle_timeout(Instant::now());
                 self.bookmark_again();
             }
-            Event::More | Event::Frame(_) => {}
+            Event::More | Event::Frame(_) | Event::Asks => {}
         }
     }
 
@@ -324,50 +335,6 @@ impl Driver {
         }
     }
 
-    /// Takes a frame and those that are there already, while there is credit.
-    fn hear(&mut self, first: bytes::Bytes, reader: &mut LinkReader) -> Option<End> {
-        let mut frame = first;
-        let mut taken = 0;
-        loop {
-            taken += 1;
-            if let Err(problem) = self.face.hear(frame, &mut self.asks) {
-                self.session.fail(problem, CloseReason::Protocol);
-                return None;
-            }
-            let now = Instant::now();
-            let span = tracing::debug_span!("converse").entered();
-            for ask in self.asks.drain(..) {
-                self.session.handle_ask(now, ask);
-            }
-            drop(span);
-            if !self.session.wants_frames() || taken == FRAMES_PER_TURN {
-                return None;
-            }
-            frame = match reader.try_next()? {
-                Ok(Some(frame)) => frame,
-                Ok(None) => return Some(End::Left),
-                Err(error) => return self.unreadable(error),
-            };
-        }
-    }
-
-    /// Nothing more can be read. Whoever sent what is no frame is told so before the link ends.
-    fn unreadable(&mut self, error: LinkError) -> Option<End> {
-        let problem = match error {
-            LinkError::Protocol(_) | LinkError::NotText => {
-                Problem::new(ProblemCode::BadFrame, error.to_string())
-            }
-            LinkError::TooLarge { limit } => {
-                let problem = Problem::new(ProblemCode::FrameTooLarge, error.to_string());
-                problem.expecting(limit as u64)
-            }
-            LinkError::Crowded => Problem::new(ProblemCode::Overloaded, error.to_string()),
-            _ => return Some(End::Gone(error)),
-        };
-        self.session.fail(problem, error.close_reason());
-        None
-    }
-
     fn done(&mut self, done: Done) {
         match done {
             Done::Admitted(Ok(Admission { admitted, mailbox, begin, said, wants_bookmarks })) => {
@@ -380,6 +347,7 @@ impl Driver {
                     self.session.skip_old_changes();
                 }
                 self.who = Some(admitted.who.clone());
+                self.join_line();
                 self.session.handle_admitted(Ok(admitted));
             }
             Done::Admitted(Err(problem)) => self.session.handle_admitted(Err(problem)),
@@ -398,6 +366,7 @@ impl Driver {
                 self.rest.push(interrupts::others(others));
             }
             Done::Ended => self.session.handle_ended(),
+            Done::Waited => self.pace = Pace::Held,
             Done::Stop | Done::Nothing => {}
         }
     }

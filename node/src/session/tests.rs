@@ -27,6 +27,7 @@ use crate::router::{Route, RouteError, Routed, Router};
 mod assets;
 mod membership;
 mod resume;
+mod shares;
 
 /// Virtual time passes at once when nothing else can happen, so this is patience and not a delay.
 const PATIENCE: Duration = Duration::from_secs(60);

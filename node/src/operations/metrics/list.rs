@@ -95,6 +95,8 @@ const ADMIT: &[Metric] = &[
             ("call", "method and pattern of the path, a closed list"),
             ("status", "`1xx` to `5xx`"),
         ]),
+    counter("synod_held_back_total", "Turns of those who took more than their fair share.")
+        .by(&[("who", "`user`; of an address `refused`, `guessing`")]),
     histogram("synod_request_seconds", "From a call's head to its answer's head."),
     counter("synod_problems_total", "Calls answered with a problem.")
         .by(&[("code", "the codes of docs/protocol.md")]),

@@ -1,0 +1,94 @@
+//! What a link takes of its user's fair share. While the user waits for a turn no frame is read, so that a flood stays in its own
+//! socket; the link is told everything as before.
+
+use futures::FutureExt as _;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Done, Driver};
+use crate::gateway::limits::{Cost, Spender};
+use crate::session::words::Ask;
+
+/// Asks in one turn of a user who has to take turns: everybody's messages wait while the entry that they become is applied.
+const HELD_ASKS_MAX: usize = 2;
+
+/// Whether a link is listened to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    Free,
+    Waiting,
+    /// Its turn has come.
+    Held,
+}
+
+/// What was heard in one turn.
+#[derive(Default)]
+pub(super) struct Bill {
+    cost: Cost,
+    asks: usize,
+    /// Something of it goes to the other nodes, all of it in one round.
+    travels: bool,
+    /// A message is among it.
+    speaks: bool,
+}
+
+impl Bill {
+    /// How many more asks this turn takes.
+    pub(super) fn room(&self, pace: Pace) -> usize {
+        if pace == Pace::Free { usize::MAX } else { HELD_ASKS_MAX.saturating_sub(self.asks) }
+    }
+
+    /// A frame of so many bytes, which says so many things.
+    pub(super) fn frame(&mut self, bytes: usize, asks: usize) {
+        self.cost += Cost::of_bytes(bytes);
+        if asks == 0 {
+            self.cost += Cost::ITEM;
+        }
+    }
+
+    pub(super) fn ask(&mut self, ask: &Ask) {
+        self.asks += 1;
+        self.travels |= matches!(ask, Ask::Send(_) | Ask::Change(_));
+        self.speaks |= matches!(ask, Ask::Send(_));
+        self.cost += match ask {
+            Ask::Send(_) | Ask::Change(_) => Cost::ITEM,
+            // Each by itself.
+            Ask::ReadHistory { .. } | Ask::Watch(_) | Ask::Typing { .. } | Ask::TypingTo { .. } => {
+                Cost::CALL
+            }
+            // Whoever is sent much confirms much: it is others who give cause for it.
+            Ask::Confirm { .. } | Ask::ConfirmChanges { .. } => Cost::ITEM,
+            Ask::Hello { .. } | Ask::Ping { .. } | Ask::Invalid(_) => Cost::ITEM,
+        };
+    }
+}
+
+impl Driver {
+    /// Pays for what was heard, with a wait before more is.
+    pub(super) fn pay(&mut self, Bill { mut cost, travels, speaks, .. }: Bill) {
+        let Some(who) = self.spender() else { return };
+        if travels {
+            cost += if self.pace == Pace::Free { Cost::CALL } else { Cost::GREEDY_ROUND };
+        }
+        let (limits, now) = (&self.parts.limits, Instant::now());
+        let turn = limits.spend(now, &who, cost);
+        if speaks {
+            limits.spoke(now, &who);
+        }
+        self.wait_for(turn);
+    }
+
+    /// A link that begins has no turn before the user's others.
+    pub(super) fn join_line(&mut self) {
+        let turn = self.spender().and_then(|who| self.parts.limits.turn(Instant::now(), &who));
+        self.wait_for(turn);
+    }
+
+    fn spender(&self) -> Option<Spender> {
+        Some(Spender::User(self.who.as_ref()?.user.clone()))
+    }
+
+    fn wait_for(&mut self, turn: Option<Instant>) {
+        self.pace = if turn.is_some() { Pace::Waiting } else { Pace::Free };
+        self.rest.extend(turn.map(|turn| sleep_until(turn).map(|()| Done::Waited).boxed()));
+    }
+}

@@ -1,0 +1,101 @@
+//! A flood on a link while somebody else chats.
+
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::gateway::limits::{Cost, Spender};
+
+/// Messages of a flood: 1,000 more than the largest burst.
+const FLOOD: u64 = 5000;
+/// Of them without an answer.
+const UNDER_WAY: u64 = 32;
+
+/// Answers how long it took.
+async fn flood(link: &mut Client) -> Duration {
+    let begun = Instant::now();
+    for tag in 1..=FLOOD + UNDER_WAY {
+        if tag <= FLOOD {
+            link.send(tag, "carol", &format!("m{tag}")).await;
+        }
+        if let Some(oldest) = tag.checked_sub(UNDER_WAY).filter(|oldest| *oldest > 0) {
+            assert_eq!(link.stored(oldest).await.seq, oldest, "late, but neither lost nor refused");
+        }
+    }
+    begun.elapsed()
+}
+
+/// Says something after each pause, and never waits for the answer.
+async fn chat(link: &mut Client, pause: Duration, tags: std::ops::Range<u64>) {
+    for tag in tags {
+        sleep(pause).await;
+        let begun = Instant::now();
+        link.send(tag, "carol", &format!("m{tag}")).await;
+        link.stored(tag).await;
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+    }
+}
+
+/// How long bob's flood takes while alice says something after each pause, and then how long a new link of his waits to be heard.
+async fn flood_beside(pause: Duration) -> (Duration, Duration) {
+    let (fake, parts, alice, bob) = people();
+    fake.join("carol", 3);
+    let ((mut hers, _), (mut his, _)) =
+        (caught_up(&parts, &alice).await, caught_up(&parts, &bob).await);
+    chat(&mut hers, pause, 1..10).await;
+    let floods = async {
+        let took = flood(&mut his).await;
+        let begun = Instant::now();
+        caught_up(&parts, &bob).await.0.until_pong().await;
+        (took, begun.elapsed())
+    };
+    tokio::select! {
+        took = floods => took,
+        () = chat(&mut hers, pause, 10..u64::MAX) => unreachable!("she goes on"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_waits_for_those_who_chat_and_loses_nothing() {
+    let (took, next_link) = flood_beside(Duration::from_millis(100)).await;
+    // Two messages in each of two turns a second.
+    assert!(took > Duration::from_secs(1000 / 4), "{took:?}");
+    assert!(next_link > Duration::ZERO, "another link is no way around it");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_that_disturbs_hardly_anybody_waits_for_nothing() {
+    assert_eq!(flood_beside(Duration::from_secs(1)).await, (Duration::ZERO, Duration::ZERO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_messages_in_one_frame_are_no_way_around_it() {
+    let (fake, parts, alice, bob) = people();
+    fake.join("carol", 3);
+    let (mut hers, _) = caught_up(&parts, &alice).await;
+    chat(&mut hers, Duration::from_millis(100), 1..10).await;
+    for _ in 0..=500 {
+        parts.limits.spend(Instant::now(), &Spender::User(bob.user.clone()), Cost::CALL);
+    }
+    let stop = CancellationToken::new();
+    let mut his = link(&parts, Encoding::Text, Some(token(&parts, &bob)), &stop);
+    let item =
+        |n| json!({ "receiverId": "carol", "messageId": format!("m{n}"), "messageText": "x" });
+    let frame = json!({ "payload": (1..=20).map(item).collect::<Vec<_>>() });
+    let answered = async {
+        his.frame().await;
+        his.write(frame.to_string().into()).await;
+        let (begun, mut places) = (Instant::now(), Vec::new());
+        while places.len() < 20 {
+            let frame: Value = serde_json::from_slice(&his.frame().await).expect("JSON");
+            let items = frame["payload"].as_array().into_iter().flatten();
+            places.extend(items.map(|item| item["sequence"].as_u64().expect("it is stored")));
+        }
+        assert_eq!(places, (1..=20).collect::<Vec<_>>());
+        begun.elapsed()
+    };
+    tokio::select! {
+        took = answered => assert!(took >= Duration::from_secs(4), "{took:?}"),
+        () = chat(&mut hers, Duration::from_millis(100), 10..u64::MAX) => unreachable!("she goes on"),
+    }
+}
