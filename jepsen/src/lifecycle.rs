@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use hostile::Hostile;
+pub use hostile::{Attack, Hostile};
 use load::Load;
 pub use load::Traffic;
 use site::Cluster;
@@ -63,6 +63,9 @@ pub struct Lifecycle {
     /// Do nothing but this, again and again.
     #[arg(long)]
     pub only: Option<Only>,
+    /// What somebody hostile does, with `--only attacks`; everything at once when not said.
+    #[arg(long = "attack", value_delimiter = ',')]
+    pub attacks: Vec<Attack>,
     /// Messages a second; half of what the cluster can take when not said.
     #[arg(long)]
     pub rate: Option<f64>,
@@ -88,7 +91,7 @@ pub enum Only {
     LargeReplacement,
     /// Three times all five nodes are restarted in turn.
     Restarts,
-    /// Somebody hostile comes to three nodes, five times.
+    /// Somebody hostile comes to three nodes, fifteen times.
     Attacks,
     /// Five nodes with 64 shards do nothing, before clients come.
     Idle,

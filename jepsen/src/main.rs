@@ -1,10 +1,8 @@
 //! `cargo run --release -p jepsen -- …`: the black box from the command line. Exit 0 valid, 1 violated, 2 unknown,
 //! 3 the harness failed. What each verb does is said in the library; here are only words.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use jepsen::campaign::Campaign;
@@ -136,18 +134,8 @@ enum Verb {
     /// The process of somebody hostile; started by `lifecycle --only attacks`.
     #[command(hide = true)]
     Hostile {
-        /// Where the nodes are.
-        #[arg(long = "addr", required = true)]
-        nodes: Vec<SocketAddr>,
-        /// Whom it trusts, PEM.
-        #[arg(long)]
-        ca: PathBuf,
-        /// For how long.
-        #[arg(long)]
-        seconds: u64,
-        /// Keep the machine busy, and nothing else.
-        #[arg(long)]
-        harmless: bool,
+        /// What it is to do.
+        plan: PathBuf,
     },
     /// The process of the clients; started by a run.
     #[command(hide = true)]
@@ -219,10 +207,7 @@ fn act(verb: Verb) -> Result<u8, String> {
             println!("{tale}");
             Ok(tale.code())
         }
-        Verb::Hostile { nodes, ca, seconds, harmless } => {
-            let time = Duration::from_secs(seconds);
-            Hostile { nodes, ca, time, harmless }.run().map(|()| 0)
-        }
+        Verb::Hostile { plan } => Hostile::run(&plan).map(|()| 0),
         Verb::Clients { plan } => jepsen::clients::run(&plan).map(|()| 0),
     }
 }

@@ -51,7 +51,7 @@ impl Traffic {
     /// Whom this client writes to: the next one, or somebody whose device is off.
     fn reader(self, number: usize) -> UserId {
         let is_away = self == Self::Bench && !number.is_multiple_of(BENCH_SAMPLE);
-        name(if is_away { CLIENTS } else { (number + 1) % CLIENTS })
+        if is_away { absent() } else { name((number + 1) % CLIENTS) }
     }
 
     /// Bytes that a text is filled up to.
@@ -203,8 +203,13 @@ impl Load {
 }
 
 /// Who sends.
-pub(super) fn name(number: usize) -> UserId {
+fn name(number: usize) -> UserId {
     UserId::parse(&format!("life-{number}")).expect("a legal name")
+}
+
+/// Somebody whose device is off.
+pub(super) fn absent() -> UserId {
+    name(CLIENTS)
 }
 
 async fn open(config: &Config, number: usize) -> Result<Credentials, String> {

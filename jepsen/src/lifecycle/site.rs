@@ -10,12 +10,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::hostile::{Attack, Hostile};
 use super::load::BENCH_BYTES;
 use super::wires::Wires;
 use super::{IDLE_SHARDS, Lifecycle, Only};
 use crate::cluster::time::within;
 use crate::cluster::{Host, counter, get};
 
+/// What somebody hostile is to do, beside the nodes' folders.
+const PLOT: &str = "hostile.json";
 /// Ports that one node has.
 const PORTS_PER_NODE: u16 = 10;
 /// How long the cluster may take to do what it was told.
@@ -164,17 +167,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Somebody hostile comes for a while, or somebody who only keeps the machine busy: neither takes time from anybody.
-    pub(super) fn disturb(&self, harmless: bool, time: Duration) -> Result<(), String> {
+    /// Somebody hostile opens accounts, and writes down what to do for so long.
+    pub(super) fn plot(&self, attacks: &[Attack], time: Duration) -> Result<(), String> {
+        let plan = Hostile::prepare(self.addresses(), self.home.join("ca.pem"), time, attacks)?;
+        let plan = serde_json::to_vec(&plan).map_err(|e| e.to_string())?;
+        fs::write(self.home.join(PLOT), plan).map_err(|e| format!("{PLOT}: {e}"))
+    }
+
+    /// And does it, in time that nobody else wants.
+    pub(super) fn attack(&self) -> Result<(), String> {
         let mut command = Command::new("chrt");
         // This very program, as the kernel has it.
         command.args(["--idle", "0", &format!("/proc/{}/exe", std::process::id()), "hostile"]);
-        command.args(["--seconds", &time.as_secs().to_string()]);
-        command.arg("--ca").arg(self.home.join("ca.pem"));
-        for address in self.addresses() {
-            command.args(["--addr", &address.to_string()]);
-        }
-        command.args(harmless.then_some("--harmless"));
+        command.arg(self.home.join(PLOT));
         match command.stdin(Stdio::null()).status() {
             Ok(ended) if ended.success() => Ok(()),
             Ok(ended) => Err(format!("somebody hostile gave up: {ended}")),

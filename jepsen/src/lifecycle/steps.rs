@@ -20,8 +20,8 @@ const LARGE_MIB: u64 = 2048;
 const QUIET_AFTER: Duration = Duration::from_secs(12);
 /// Rounds of restarts when nothing else is done.
 const ROUNDS: u32 = 3;
-/// Times that somebody hostile comes: the median of an odd number is one of them.
-const ATTACKS: u32 = 5;
+/// Times that somebody hostile comes: the median of an odd number is one of them, and that of five differs by more than is asked.
+const ATTACKS: u32 = 15;
 
 /// Measures one step after the other.
 struct Watch<'a, T: FnMut(Step)> {
@@ -135,7 +135,11 @@ pub(super) fn run(
             return Ok(());
         }
         Some(Only::Attacks) => {
-            return (0..ATTACKS).try_for_each(|_| attack(cluster, &mut watch));
+            cluster.plot(&plan.attacks, calm)?;
+            let attack = |cluster: &mut Cluster| cluster.attack();
+            let name = ("somebody hostile", &[][..]);
+            return (0..ATTACKS)
+                .try_for_each(|_| watch.measure(cluster, name, Kind::Attack, attack));
         }
     }
     watch.step(cluster, ("grow from three to five", &[]), Cluster::grow)?;
@@ -233,13 +237,6 @@ fn rotate(cluster: &Cluster) -> Result<(), String> {
 fn fill(cluster: &mut Cluster) -> Result<(), String> {
     cluster.grow()?;
     cluster.capacity(FILL_SECONDS).map(drop)
-}
-
-/// Somebody hostile comes. What it is compared with: the same cores are as busy, and nobody is asked for anything.
-fn attack<T: FnMut(Step)>(cluster: &Cluster, watch: &mut Watch<'_, T>) -> Result<(), String> {
-    let time = watch.calm;
-    cluster.disturb(true, time)?;
-    watch.at_once("somebody hostile", Kind::Attack, || cluster.disturb(false, time))
 }
 
 /// A node and its disk are lost, and another one takes its place.
