@@ -40,6 +40,8 @@ pub(crate) async fn ids(node: &Process) {
 
 /// Passwords, by many at once: every answer is typed, and none is a session.
 pub(crate) async fn passwords(node: &Process) {
+    // Before the guesses, after which this address has to wait for a few seconds.
+    let mallory = Stranger::arrive(node.plain(), "mallory").await;
     let guesses = (0..60).map(async |n| {
         let login =
             json!({ "userId": "alice", "password": format!("guess {n}"), "deviceName": "x" });
@@ -52,7 +54,6 @@ pub(crate) async fn passwords(node: &Process) {
     });
     join_all(guesses).await;
     // A made-up refresh token of somebody else's device ends nobody's session.
-    let mallory = Stranger::arrive(node.plain(), "mallory").await;
     let guesses = (0..AT_ONCE).map(async |n| {
         let real: Vec<&str> = mallory.refresh.split('.').collect();
         let guess = format!("{}.{}.{:A>43}", real[0], real[1], n);

@@ -114,7 +114,9 @@ impl Shares {
         let spent = self.spent.get_or_insert_mut_ref(who, fresh);
         let full_at = spent.full_at.max(now) + time;
         spent.full_at = full_at.min(now + burst);
-        spent.turn_at = (turn.unwrap_or(now) + time * GREEDY_PART).min(now + FORGIVEN_AFTER);
+        // Passwords that were under way together do not add up: everybody at their address would wait for all of them.
+        let begins = turn.filter(|_| !matches!(who, Spender::Guessing(_)));
+        spent.turn_at = (begins.unwrap_or(now) + time * GREEDY_PART).min(now + FORGIVEN_AFTER);
         if turn > Some(now) || full_at > spent.full_at {
             spent.greedy_until = now + FORGIVEN_AFTER;
         }
@@ -250,6 +252,17 @@ mod tests {
         }
         node.run(61, 50, &[]);
         assert!(node.run(1, 50, &["flood"]) >= RATE.burst);
+    }
+
+    #[tokio::test]
+    async fn many_wrong_passwords_at_once_keep_an_address_out_no_longer_than_one() {
+        let mut node = Node::new();
+        node.run(1, 50, &[]);
+        let (now, office) = (node.now, Spender::Guessing(None));
+        for _ in 0..100 {
+            node.shares.spend(now, &office, Cost::PASSWORD);
+        }
+        assert_eq!(node.shares.turn(now, &office), Some(now + 3200 * MS));
     }
 
     #[tokio::test]
