@@ -133,7 +133,9 @@ pub enum Kind {
     Cut,
     /// A leadership was handed over: sends may stall for a moment.
     Handover,
-    /// Somebody hostile was there: nobody else should notice. One time says little, all of them are judged together.
+    /// Somebody hostile came, and no node knew yet. What that costs is told, and not judged.
+    Onset,
+    /// Somebody hostile stayed: nobody else should notice. One time says little, all of them are judged together.
     Attack,
 }
 
@@ -146,7 +148,7 @@ impl Step {
             Kind::Handover => self.longest_ms <= HANDOVER_MS_MAX,
             Kind::Change => self.during_ms <= SLOWER_MAX * self.before_ms,
             Kind::Large => self.took <= LARGE_WITHIN,
-            Kind::Attack => true,
+            Kind::Onset | Kind::Attack => true,
         }
     }
 }
@@ -178,18 +180,18 @@ impl Tale {
         let stalls = self.stalls(Kind::Kill, 99) > STALL_MS_MAX
             || self.stalls(Kind::Cut, 99) > STALL_MS_MAX
             || self.stalls(Kind::Handover, 99) > HANDOVER_MS_MAX;
-        let (calm, attacked) = self.attacked();
+        let (calm, attacked) = self.medians(Kind::Attack);
         let noticed = attacked > ATTACKED_MAX * calm;
         let mut changes = self.of(Kind::Change).chain(self.of(Kind::Large));
         let costs = self.idle > IDLE_MAX || !changes.all(Step::holds);
         u8::from(!kept || stalls || noticed || costs)
     }
 
-    /// The medians of what attacks were compared with and of the attacks: 99th percentiles, milliseconds.
+    /// The medians of what such steps were compared with and of the steps: 99th percentiles, milliseconds.
     #[must_use]
-    pub fn attacked(&self) -> (f64, f64) {
+    pub fn medians(&self, kind: Kind) -> (f64, f64) {
         let median = |figure: fn(&Step) -> f64| {
-            let mut all: Vec<f64> = self.of(Kind::Attack).map(figure).collect();
+            let mut all: Vec<f64> = self.of(kind).map(figure).collect();
             all.sort_unstable_by(f64::total_cmp);
             all.get(all.len() / 2).copied().unwrap_or_default()
         };
@@ -247,8 +249,10 @@ impl fmt::Display for Tale {
             self.stalls(Kind::Handover, 99)
         )?;
         if self.of(Kind::Attack).next().is_some() {
-            let (calm, attacked) = self.attacked();
-            writeln!(f, "attacks, median of p99 {calm:.1} -> {attacked:.1} ms")?;
+            let ((calm, attacked), (_, onset)) =
+                (self.medians(Kind::Attack), self.medians(Kind::Onset));
+            let told = format!("{calm:.2} -> {attacked:.2} ms; at their onset {onset:.2} ms");
+            writeln!(f, "attacks, median of p99 {told}")?;
         }
         if let cuts @ 1.. = self.of(Kind::Cut).count() {
             let stall = self.stalls(Kind::Cut, 99);
@@ -373,7 +377,7 @@ mod tests {
             let steps = during.map(|during_ms| step(Kind::Attack, 4.0, during_ms, 900));
             Tale { steps: steps.into(), ..good() }
         };
-        assert_eq!(of([4.3, 20.0, 3.0]).attacked(), (4.0, 4.3));
+        assert_eq!(of([4.3, 20.0, 3.0]).medians(Kind::Attack), (4.0, 4.3));
         assert_eq!((of([4.3, 20.0, 3.0]).code(), of([4.5, 20.0, 3.0]).code()), (0, 1));
     }
 

@@ -1,13 +1,20 @@
-//! Rate limits at the door: what is told with every answer, what comes of being too fast, and wrong passwords.
+//! Rate limits at the door: what is told with every answer, what comes of being too fast, fair shares, and wrong passwords.
 
 use std::time::Duration;
 
+use chat::UserId;
+use client::{Client, Config, Incoming, Outgoing, To, login, register};
+use futures::stream::{StreamExt as _, repeat_with};
 use serde_json::{Value, json};
 use tests::{Cluster, PASSWORD, Shape, Stranger, http, problem};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 /// Attempts at a password before the first wait.
 const FREE: usize = 30;
+/// Longer than a client bears a silence that it was not told of, shorter than a turn of the test below.
+const BETWEEN_TURNS: Duration = Duration::from_millis(700);
+/// For some turns in a row on one link, while other tests run.
+const TURNS_WITHIN: Duration = Duration::from_secs(90);
 
 async fn limited(limits: &str) -> Cluster {
     let mut cluster = Cluster::prepare(Shape { nodes: 1, shards: 1, ..Shape::default() });
@@ -90,7 +97,7 @@ async fn an_address_that_guesses_waits_for_the_account_that_it_guesses_at() {
             if answer.status == 429 {
                 waits.push(told["retry_after_ms"].as_u64().expect("a hint"));
                 let wait = Duration::from_millis(waits[waits.len() - 1]);
-                tokio::time::sleep(wait).await;
+                sleep(wait).await;
             }
         }
         assert!(waits.is_sorted(), "{name}: {waits:?}");
@@ -100,6 +107,50 @@ async fn an_address_that_guesses_waits_for_the_account_that_it_guesses_at() {
     Stranger::arrive(node, "not-guessed-at").await;
     let body = json!({ "userId": "not-guessed-at", "password": PASSWORD });
     assert_eq!(http::json(node, "POST", "/v1/sessions", None, Some(&body)).await.0, 201);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_has_to_take_turns_keeps_its_link_and_is_answered_in_each() {
+    // A turn takes a second. Alice stays within her share.
+    let cluster = limited("[limits]\nfair_share = { per_second = 20, burst = 20 }\n").await;
+    let mut hers = Stranger::arrive(cluster.plain_address(1), "alice").await.chat().await;
+    let config = Config::new(cluster.client_addresses(), cluster.ca_pem());
+    let [alice, bob] = ["alice", "bob"].map(|name| UserId::parse(name).expect("a legal name"));
+    register(&config, &bob, PASSWORD).await.expect("an account");
+    Stranger::arrive(cluster.plain_address(1), "carol").await;
+    let his = login(&config, &bob, PASSWORD, "bot").await.expect("a session");
+    let config = Config { send_patience: TURNS_WITHIN, ..config };
+    let (client, mut inbox) = Client::connect(config, his).expect("a client");
+    let chats = async {
+        for number in 0.. {
+            hers.stored("carol", &format!("m{number}"), "are you there?").await;
+            sleep(Duration::from_millis(75)).await;
+        }
+    };
+    let floods = async {
+        let one = || client.submit(Outgoing::text(To::User(alice.clone()), "x")).expect("room");
+        let mut answers = repeat_with(one).buffered(16);
+        let (mut turns, mut answered) = (0, Instant::now());
+        while turns < 3 {
+            tokio::select! {
+                Some(answer) = answers.next() => {
+                    answer.expect("late, but stored");
+                    turns += u32::from(answered.elapsed() > BETWEEN_TURNS);
+                    answered = Instant::now();
+                }
+                // A busy machine may cost it a link, but not each turn.
+                Some(incoming) = inbox.next() => if matches!(incoming, Incoming::LinkUp { .. }) {
+                    turns = 0;
+                },
+            }
+        }
+    };
+    tokio::select! {
+        held = timeout(TURNS_WITHIN, floods) => held.expect("three turns on one link"),
+        () = chats => unreachable!("she goes on"),
+    }
+    client.stop().await;
     cluster.stop().await;
 }
 

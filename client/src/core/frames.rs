@@ -69,13 +69,16 @@ impl Core {
     pub(crate) fn frame(&mut self, now: Duration, id: LinkId, frame: ServerFrame) {
         let Some(link) = self.links.get(id) else { return };
         link.hear(now);
+        if let ServerFrame::Held(held) = &frame {
+            link.hold(now, Duration::from_millis(held.for_ms));
+        }
         self.actions.extend(self.links.recovered(id).into_iter().map(Action::Close));
         let is_main = self.links.main_id() == Some(id);
         match frame {
             ServerFrame::Welcome(welcome) => self.welcomed(now, id, welcome),
             ServerFrame::Sent(sent) => self.sent(now, id, sent),
             ServerFrame::Problem(problem) => self.link_problem(now, id, problem),
-            ServerFrame::Pong(_) => {}
+            ServerFrame::Pong(_) | ServerFrame::Held(_) => {}
             // What follows is taken from the link that carries everything, and is repeated by the next one if it is lost.
             _ if !is_main => {}
             ServerFrame::Deliver(deliver) => self.deliver(now, deliver),

@@ -54,6 +54,8 @@ pub(super) const WELCOME_MAX: Duration = Duration::from_millis(100);
 /// A message that a living node leaves unanswered for so long makes the client try another node: this one may be cut off
 /// from its peers.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(1);
+/// For so long at most it is believed that a link waits for its turn. A node says it again every two seconds.
+pub(super) const HELD_MAX: Duration = Duration::from_secs(5);
 /// Least time between two changes of node that no dead link demanded, doubled while they do not help: a cluster that is
 /// merely slow must not be made slower.
 pub(super) const FAILOVER_PAUSE: Duration = Duration::from_secs(1);

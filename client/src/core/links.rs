@@ -9,8 +9,8 @@ use chat::ConversationId;
 
 use super::action::Ticket;
 use super::limits::{
-    FAILOVER_PAUSE, FAILOVER_PAUSE_MAX, LINK_DEADLINE, PING_AFTER, SILENCE_MAX, STALL_MAX,
-    TOLD_MAX, WELCOME_MAX,
+    FAILOVER_PAUSE, FAILOVER_PAUSE_MAX, HELD_MAX, LINK_DEADLINE, PING_AFTER, SILENCE_MAX,
+    STALL_MAX, TOLD_MAX, WELCOME_MAX,
 };
 
 /// One link of this client; never used again.
@@ -51,7 +51,7 @@ pub(super) struct Link {
     heard: Duration,
     /// A sign of life was asked for since then.
     pinged: bool,
-    /// Until when nothing was read, so that what is unanswered since before is no fault of the node.
+    /// Until when one side reads nothing, so that neither silence nor what is unanswered until then is a fault of the node.
     excused: Duration,
     /// What is unanswered, by tag, with when it was written. Tags rise, so that the first is the oldest.
     asked: BTreeMap<u64, (Asked, Duration)>,
@@ -338,7 +338,7 @@ impl Links {
         let times = self.all.iter().flat_map(|link| match link.phase {
             Phase::Live if congested || link.asked.is_empty() => [None, None, None],
             Phase::Live => [
-                (!link.pinged).then_some(link.heard + PING_AFTER),
+                (!link.pinged).then_some(link.quiet_since() + PING_AFTER),
                 alone.then_some(link.silent_at()),
                 (alone && !self.leaving && self.nodes.len() > 1)
                     .then(|| link.stalls_at().map(|at| at.max(self.failover_at)))
@@ -375,7 +375,17 @@ impl Link {
     /// Nothing is read for now: silence is this side's own.
     pub(super) fn excuse(&mut self, now: Duration) {
         self.hear(now);
-        self.excused = now;
+        self.excused = self.excused.max(now);
+    }
+
+    /// The node says that it reads nothing for so long: it is this user's turn then.
+    pub(super) fn hold(&mut self, now: Duration, time: Duration) {
+        self.excused = now + time.min(HELD_MAX);
+    }
+
+    /// Since when the node could have said something, and has not.
+    fn quiet_since(&self) -> Duration {
+        self.heard.max(self.excused)
     }
 
     /// A question is written.
@@ -399,7 +409,7 @@ impl Link {
     }
 
     fn wants_ping(&self, now: Duration) -> bool {
-        !self.asked.is_empty() && !self.pinged && now >= self.heard + PING_AFTER
+        !self.asked.is_empty() && !self.pinged && now >= self.quiet_since() + PING_AFTER
     }
 
     /// Nothing is heard of a link that owes an answer, or that does not come about.
@@ -409,7 +419,7 @@ impl Link {
 
     /// When it would have been silent for too long.
     fn silent_at(&self) -> Duration {
-        let since = if self.phase == Phase::Live { self.heard } else { self.begun };
+        let since = if self.phase == Phase::Live { self.quiet_since() } else { self.begun };
         since + SILENCE_MAX + self.trip * 2
     }
 

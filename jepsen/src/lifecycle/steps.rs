@@ -1,5 +1,6 @@
 //! What happens to the cluster, in order. Each step ends when the cluster is at rest again.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -22,6 +23,10 @@ const QUIET_AFTER: Duration = Duration::from_secs(12);
 const ROUNDS: u32 = 3;
 /// Times that somebody hostile comes: the median of an odd number is one of them, and that of five differs by more than is asked.
 const ATTACKS: u32 = 15;
+/// In which somebody hostile makes connections and spends a fair share: until then a node cannot tell them from anybody else.
+const ONSET: Duration = Duration::from_secs(2);
+/// In which the connections of somebody who has gone are closed: that is no calm yet.
+const EBB: Duration = Duration::from_secs(1);
 
 /// Measures one step after the other.
 struct Watch<'a, T: FnMut(Step)> {
@@ -84,12 +89,32 @@ impl<T: FnMut(Step)> Watch<'_, T> {
         act()?;
         let took = begun.elapsed();
         rest(AFTERMATH.saturating_sub(took));
+        self.compare((name.into(), kind), (begun, took), begun..begun + took.max(AFTERMATH))
+    }
+
+    /// Somebody hostile comes, and stays after the onset for as long as it was calm.
+    fn attack(&mut self, cluster: &Cluster) -> Result<(), String> {
+        rest(EBB + self.calm);
+        let begun = Instant::now();
+        cluster.attack()?;
+        let stays = begun + ONSET;
+        self.compare(("somebody hostile comes".into(), Kind::Onset), (begun, ONSET), begun..stays)?;
+        let lasting = stays..stays + self.calm;
+        self.compare(("  and stays".into(), Kind::Attack), (begun, self.calm), lasting)
+    }
+
+    /// Tells how messages fared that were due `during` a step, beside those of the calm before it had `begun`.
+    fn compare(
+        &mut self,
+        (name, kind): (String, Kind),
+        (begun, took): (Instant, Duration),
+        during: Range<Instant>,
+    ) -> Result<(), String> {
         let before = self.load.seen(begun - self.calm, begun);
-        let end = begun + took.max(AFTERMATH);
-        self.load.answered(end)?;
-        let during = self.load.seen(begun, end);
+        self.load.answered(during.end)?;
+        let during = self.load.seen(during.start, during.end);
         (self.tell)(Step {
-            name: name.into(),
+            name,
             took,
             acknowledged: during.acknowledged,
             before_ms: before.p99_ms,
@@ -135,11 +160,8 @@ pub(super) fn run(
             return Ok(());
         }
         Some(Only::Attacks) => {
-            cluster.plot(&plan.attacks, calm)?;
-            let attack = |cluster: &mut Cluster| cluster.attack();
-            let name = ("somebody hostile", &[][..]);
-            return (0..ATTACKS)
-                .try_for_each(|_| watch.measure(cluster, name, Kind::Attack, attack));
+            cluster.plot(&plan.attacks, ONSET + calm)?;
+            return (0..ATTACKS).try_for_each(|_| watch.attack(cluster));
         }
     }
     watch.step(cluster, ("grow from three to five", &[]), Cluster::grow)?;

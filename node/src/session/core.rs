@@ -262,6 +262,13 @@ impl Session {
         }
     }
 
+    /// Nothing is read for so long. A client that is not told takes the silence for the node's death.
+    pub(crate) fn handle_held(&mut self, time: Duration) {
+        if matches!(self.phase, Phase::Open { .. }) {
+            self.say(Say::Held(time));
+        }
+    }
+
     /// Other nodes came or went, or are in another place.
     pub(crate) fn handle_others(&mut self) {
         if matches!(self.phase, Phase::Open { .. }) {

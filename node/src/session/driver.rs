@@ -69,8 +69,8 @@ enum Done {
     Others(Others),
     /// The device's session has ended.
     Ended,
-    /// The user's turn has come.
-    Waited,
+    /// This turn of the user is nearer, or has come.
+    Waited(Instant),
     Nothing,
 }
 
@@ -347,8 +347,8 @@ impl Driver {
                     self.session.skip_old_changes();
                 }
                 self.who = Some(admitted.who.clone());
-                self.join_line();
                 self.session.handle_admitted(Ok(admitted));
+                self.join_line();
             }
             Done::Admitted(Err(problem)) => self.session.handle_admitted(Err(problem)),
             Done::Opened(Ok(opened)) => self.begin_from(opened),
@@ -366,7 +366,7 @@ impl Driver {
                 self.rest.push(interrupts::others(others));
             }
             Done::Ended => self.session.handle_ended(),
-            Done::Waited => self.pace = Pace::Held,
+            Done::Waited(turn) => self.wait_on(turn),
             Done::Stop | Done::Nothing => {}
         }
     }

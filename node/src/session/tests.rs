@@ -121,7 +121,7 @@ impl Client {
                     assert_eq!(sent.tag, tag);
                     return sent.result.expect("a result");
                 }
-                ServerFrame::Status(_) => {}
+                ServerFrame::Status(_) | ServerFrame::Held(_) => {}
                 other => panic!("expected an answer, got {other:?}"),
             }
         }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use chat::{
     Change, ChangeNumber, Command, ConversationId, Kind, Message, MessageId, Order, Overlay, Seq,
@@ -125,6 +126,8 @@ pub(crate) enum Say {
     Failed(Problem),
     /// Yes.
     Pong { tag: u64 },
+    /// The link waits for its user's turn, and is not read for so long.
+    Held(Duration),
     /// This node is leaving; others are at these addresses.
     GoAway { addresses: Vec<String>, resume: Option<String> },
     /// Where the others are has changed since the link began; for clients that asked for it.

@@ -263,6 +263,7 @@ impl Native {
                 server_frame::Frame::Deliver(_)
                 | server_frame::Frame::Status(_)
                 | server_frame::Frame::GoAway(_)
+                | server_frame::Frame::Held(_)
                 | server_frame::Frame::Left(_)
                 | server_frame::Frame::Nodes(_)
                 | server_frame::Frame::Changes(_)

@@ -276,6 +276,17 @@ describe('the link', () => {
     expect(core.take({ kind: 'tick' }, 5_600)).toContainEqual({ do: 'hangUp' })
   })
 
+  test('a link that waits for its turn is left in peace for as long as the node says', () => {
+    const { core } = linked(outgoing('one', 1))
+    for (let now = 0; now < 30_000; now += 2_000) {
+      expect(core.take({ kind: 'heard', word: { say: 'held', for: 2_000 } }, now)).toEqual([])
+      core.take({ kind: 'heard', word: { say: 'other' } }, now + 1)
+      expect(core.wakeAt).toBe(now + 3_500)
+    }
+    expect(said(core.take({ kind: 'tick' }, 31_500))).toMatchObject([{ say: 'ping' }])
+    expect(core.take({ kind: 'tick' }, 34_000)).toContainEqual({ do: 'hangUp' })
+  })
+
   test('where answers take long a link is left once, and then they are waited for', () => {
     const { core } = linked()
     core.take({ kind: 'tick' }, 8_000)

@@ -87,6 +87,8 @@ const PATIENCE_MAX = 4
 /** So long may a link be silent before it is asked for a sign of life: while an answer is due, and while nothing is. */
 const SILENCE_DUE_MS = 1_500
 const SILENCE_MS = 8_000
+/** For so long at most it is believed that a link waits for its turn. A node says it again every two seconds. */
+const HELD_MS_MAX = 5_000
 const PAUSE_MS = 250
 const PAUSE_MS_MAX = 30_000
 /** A page that did not bring what was missing is not asked for again and again. */
@@ -118,6 +120,7 @@ export class Core {
   #dialling = false
   #attempts = 0
   #retryAt = 0
+  /** When the node last spoke, or will read this link again. */
   #heardAt = 0
   /** How many times longer than usual an answer is waited for. */
   #patience = 1
@@ -274,7 +277,7 @@ export class Core {
   }
 
   #heard(word: NodeWord, now: number): void {
-    this.#heardAt = now
+    this.#heardAt = Math.max(this.#heardAt, now)
     const asked = 'tag' in word ? this.#asked.get(word.tag) : undefined
     if ('tag' in word) this.#asked.delete(word.tag)
     switch (word.say) {
@@ -306,8 +309,15 @@ export class Core {
         for (const conversation of this.#reads.keys()) this.#tellRead(conversation, now)
         break
       case 'pong': if (asked && now - asked.at < PROMPT_MS) this.#patience = 1; break
+      case 'held': this.#held(now + Math.min(word.for, HELD_MS_MAX)); break
       case 'other': break
     }
+  }
+
+  /** Until then the node owes no answer, and another link would wait as well. */
+  #held(until: number): void {
+    this.#heardAt = until
+    for (const asked of this.#asked.values()) asked.at = until
   }
 
   /** The old link serves until the new one is there. */

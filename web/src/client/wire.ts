@@ -41,6 +41,8 @@ export type NodeWord =
   /** Some of the others came or went, or are in another place. */
   | { say: 'nodes'; nodes: string[] }
   | { say: 'pong'; tag: number }
+  /** The link waits for its user's turn, and is not read for so many milliseconds. */
+  | { say: 'held'; for: number }
   | { say: 'problem'; problem: Problem }
   /** Something that needs no answer, or a kind of a newer node. */
   | { say: 'other' }
@@ -155,6 +157,7 @@ export function decode(bytes: Uint8Array): NodeWord {
     case 'goAway': return { say: 'goAway', resume: frame.value.resume, nodes: frame.value.addresses }
     case 'nodes': return { say: 'nodes', nodes: frame.value.addresses }
     case 'pong': return { say: 'pong', tag: Number(frame.value.tag) }
+    case 'held': return { say: 'held', for: Number(frame.value.forMs) }
     case 'problem': return { say: 'problem', problem: problem(frame.value) }
     default: return { say: 'other' }
   }

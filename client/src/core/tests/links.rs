@@ -56,6 +56,23 @@ fn a_link_that_speaks_again_in_time_is_kept() {
 }
 
 #[test]
+fn a_link_that_waits_for_its_turn_is_left_in_peace_for_as_long_as_the_node_says() {
+    for (for_ms, believed) in [(2_000, 2_000), (u64::MAX, 5_000)] {
+        let (mut script, link) = Script::connected(3);
+        script.send("a");
+        script.sends(link);
+        script.say(link, ServerFrame::Held(frames::Held { for_ms }));
+        // What the last turn asked for is answered after it.
+        script.say(link, ServerFrame::Pong(frames::Pong { tag: 0 }));
+        script.pass(ms(believed + 99));
+        assert!(!script.written.contains_key(&link), "a ping would take a turn");
+        assert!(script.dialled.is_empty(), "another link would wait as well");
+        script.pass(ms(202));
+        assert_eq!(script.dialled.len(), 1, "the node may have died meanwhile");
+    }
+}
+
+#[test]
 fn an_idle_link_may_be_silent() {
     let (mut script, link) = Script::connected(3);
     script.pass(ms(60_000));

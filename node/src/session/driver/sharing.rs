@@ -1,8 +1,10 @@
 //! What a link takes of its user's fair share. While the user waits for a turn no frame is read, so that a flood stays in its own
-//! socket; the link is told everything as before.
+//! socket; the link is told for how long, and everything else as before.
+
+use std::time::Duration;
 
 use futures::FutureExt as _;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::{Done, Driver};
 use crate::gateway::limits::{Cost, Spender};
@@ -10,6 +12,8 @@ use crate::session::words::Ask;
 
 /// Asks in one turn of a user who has to take turns: everybody's messages wait while the entry that they become is applied.
 const HELD_ASKS_MAX: usize = 2;
+/// A longer wait is told in pieces: a link that is not read is not pinged either, and its client gives it up after 5 s of silence.
+const HELD_AT_ONCE_MAX: Duration = Duration::from_secs(2);
 
 /// Whether a link is listened to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +92,19 @@ impl Driver {
     }
 
     fn wait_for(&mut self, turn: Option<Instant>) {
-        self.pace = if turn.is_some() { Pace::Waiting } else { Pace::Free };
-        self.rest.extend(turn.map(|turn| sleep_until(turn).map(|()| Done::Waited).boxed()));
+        match turn {
+            Some(turn) => self.wait_on(turn),
+            None => self.pace = Pace::Free,
+        }
+    }
+
+    /// Waits some more for this turn, unless it has come.
+    pub(super) fn wait_on(&mut self, turn: Instant) {
+        let time = turn.saturating_duration_since(Instant::now()).min(HELD_AT_ONCE_MAX);
+        self.pace = if time.is_zero() { Pace::Held } else { Pace::Waiting };
+        if self.pace == Pace::Waiting {
+            self.session.handle_held(time);
+            self.rest.push(sleep(time).map(move |()| Done::Waited(turn)).boxed());
+        }
     }
 }

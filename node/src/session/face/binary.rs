@@ -132,6 +132,7 @@ impl Binary {
             Say::Page { tag, result } => ServerFrame::HistoryPage(page_frame(tag, result)),
             Say::Failed(problem) => ServerFrame::Problem(problem.into()),
             Say::Pong { tag } => ServerFrame::Pong(frames::Pong { tag }),
+            Say::Held(time) => ServerFrame::Held(frames::Held { for_ms: time.as_millis() as u64 }),
             Say::GoAway { addresses, resume } => {
                 let resume = resume.unwrap_or_default();
                 ServerFrame::GoAway(frames::GoAway { addresses, after_ms: 0, resume })

@@ -195,6 +195,7 @@ impl Text {
             | Say::Left(_)
             | Say::Page { .. }
             | Say::Pong { .. }
+            | Say::Held(_)
             | Say::NotWatched { .. }
             | Say::Others => {}
             Say::Live(_) | Say::Status(_) => unreachable!("these were taken above"),

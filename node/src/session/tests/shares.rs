@@ -46,7 +46,7 @@ async fn flood_beside(pause: Duration) -> (Duration, Duration) {
     let floods = async {
         let took = flood(&mut his).await;
         let begun = Instant::now();
-        caught_up(&parts, &bob).await.0.until_pong().await;
+        connect(&parts, &bob).await.until_pong().await;
         (took, begun.elapsed())
     };
     tokio::select! {
@@ -60,6 +60,7 @@ async fn a_flood_waits_for_those_who_chat_and_loses_nothing() {
     let (took, next_link) = flood_beside(Duration::from_millis(100)).await;
     // Two messages in each of two turns a second.
     assert!(took > Duration::from_secs(1000 / 4), "{took:?}");
+    assert!(took < Duration::from_secs(FLOOD / 4), "and no fewer: {took:?}");
     assert!(next_link > Duration::ZERO, "another link is no way around it");
 }
 
@@ -98,4 +99,24 @@ async fn many_messages_in_one_frame_are_no_way_around_it() {
         took = answered => assert!(took >= Duration::from_secs(4), "{took:?}"),
         () = chat(&mut hers, Duration::from_millis(100), 10..u64::MAX) => unreachable!("she goes on"),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_waits_is_told_so_again_before_its_client_would_give_it_up() {
+    let (fake, parts, alice, bob) = people();
+    fake.join("carol", 3);
+    let (mut hers, _) = caught_up(&parts, &alice).await;
+    chat(&mut hers, Duration::from_millis(100), 1..10).await;
+    // His burst, and fifty turns of a tenth of a second.
+    for _ in 0..=550 {
+        parts.limits.spend(Instant::now(), &Spender::User(bob.user.clone()), Cost::CALL);
+    }
+    let begun = Instant::now();
+    let frames = connect(&parts, &bob).await.until_pong().await;
+    let held = frames.iter().filter_map(|frame| match frame {
+        ServerFrame::Held(held) => Some(held.for_ms),
+        _ => None,
+    });
+    assert_eq!(held.collect::<Vec<_>>(), [2000, 2000, 1100]);
+    assert_eq!(begun.elapsed(), Duration::from_millis(5100));
 }

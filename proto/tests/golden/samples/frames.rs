@@ -256,6 +256,7 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
             }),
         ),
         ("pong", ServerFrame::Pong(frames::Pong { tag: 7 })),
+        ("held", ServerFrame::Held(frames::Held { for_ms: 500 })),
         (
             "left",
             ServerFrame::Left(frames::Left {

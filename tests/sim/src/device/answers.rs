@@ -41,6 +41,8 @@ impl Device {
             }
             // The link is about to end; where to next is drawn anyway.
             ServerFrame::Problem(_) | ServerFrame::Pong(_) | ServerFrame::GoAway(_) => {}
+            // A device that leaves too soon is one more case.
+            ServerFrame::Held(_) => {}
             ServerFrame::Changed(changed) => self.changed(changed, around),
             ServerFrame::Changes(changes) => self.changes(&changes, around),
             // Nobody here types, watches, waits for what was confirmed of changes, comes back by a token, or keeps a list.
