@@ -22,6 +22,7 @@ pub(crate) use leaving::{Leaving, STAY_MAX};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use transport::{Encoding, Link, OnLink};
@@ -76,14 +77,10 @@ impl Sessions {
     /// What the client plane does with each link. The future ends when the link has.
     pub(crate) fn on_link(&self) -> OnLink {
         let sessions = self.clone();
-        Arc::new(move |link| {
-            let sessions = sessions.clone();
-            let bell = sessions.bell.clone();
-            Box::pin(bell.gather(async move { sessions.serve(link).await }))
-        })
+        Arc::new(move |link| Box::pin(sessions.bell.gather(sessions.serve(link))))
     }
 
-    async fn serve(&self, link: Link) {
+    fn serve(&self, link: Link) -> impl Future<Output = ()> + use<> {
         let links = metrics::gauge!("synod_links", "kind" => link.kind.name());
         links.increment(1.0);
         let parts = Arc::clone(&self.parts);
@@ -93,8 +90,7 @@ impl Sessions {
             leaving: self.leaving.clone(),
             stop: self.stop.clone(),
         };
-        driver::run(link, parts, ways).await;
-        links.decrement(1.0);
+        driver::run(link, parts, ways).map(move |()| links.decrement(1.0))
     }
 }
 

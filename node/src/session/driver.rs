@@ -142,15 +142,30 @@ struct Driver {
 }
 
 /// Serves one link until it ends.
-pub(super) async fn run(link: Link, parts: Arc<Parts>, ways: Ways) {
+///
+/// An idle link keeps this future, which has room for the largest thing that it may ever wait for. So what is rare is boxed, and this
+/// is no `async fn`, which would have room for its arguments twice.
+pub(super) fn run(link: Link, parts: Arc<Parts>, ways: Ways) -> impl Future<Output = ()> {
     let Link { mut reader, mut writer, encoding, bearer, resume, .. } = link;
     // It is among the rarer things that this task waits for.
     reader.ignore_stop();
     let greeting = bearer.map(|token| (token, resume));
-    let mut driver = Driver::new(Arc::clone(&parts), encoding, greeting, &ways);
-    let end = driver.serve(&mut reader, &mut writer, &ways).await;
+    let mut driver = Driver::new(parts, encoding, greeting, &ways);
+    async move {
+        let end = driver.serve(&mut reader, &mut writer, &ways).await;
+        Box::pin(close(driver, (reader, writer), end, ways)).await;
+    }
+}
+
+/// Says farewell, and notes when the device was last seen.
+async fn close(
+    mut driver: Driver,
+    (reader, mut writer): (LinkReader, LinkWriter),
+    end: End,
+    ways: Ways,
+) {
     // Nobody is here any more: a farewell that is not heard must not keep them online.
-    let who = driver.who.take();
+    let (who, parts) = (driver.who.take(), Arc::clone(&driver.parts));
     drop(driver);
     // What is left to write keeps no connection open.
     let farewell = async move {
@@ -421,7 +436,8 @@ impl Driver {
         let id = proposal.conversation;
         if let Command::Send(message) = &proposal.command
             && let Some(receiver) = &proposal.begins_with
-            && let Err(problem) = self.parts.may_begin(id, &message.sender, receiver).await
+            && let Err(problem) =
+                Box::pin(self.parts.may_begin(id, &message.sender, receiver)).await
         {
             return self.outcome(ticket, Err(NoOutcome::NotProposed(problem)));
         }

@@ -219,6 +219,15 @@ fn people() -> (Arc<Fake>, Arc<Parts>, Identity, Identity) {
     (fake, parts, alice, bob)
 }
 
+/// Of the 20 KiB that an idle WebSocket may cost, TLS and the transport take 12. Beyond 3 KiB the allocator rounds up to halves of one.
+#[tokio::test]
+async fn what_an_idle_link_may_wait_for_takes_three_kibibytes_at_most() {
+    let (leaving, stop) = (watch::channel(None).1, CancellationToken::new());
+    let sessions = Sessions::new(world().1, Bell::default(), others(), leaving, stop);
+    let bytes = size_of_val(&sessions.serve(memory_link().0));
+    assert!(bytes <= 3 << 10, "{bytes} bytes");
+}
+
 fn direct() -> ConversationId {
     ConversationId::direct(&user("alice"), &user("bob"))
 }
