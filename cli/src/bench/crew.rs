@@ -4,6 +4,7 @@
 use std::{rc::Rc, sync::mpsc, thread::JoinHandle};
 
 use tokio::{sync::watch, task::LocalSet};
+use transport::LinkReader;
 
 use super::{
     driver::{self, ConnectError, Load, Seat},
@@ -93,40 +94,70 @@ fn join<T>(thread: JoinHandle<Result<T, ConnectError>>) -> Result<T, Failure> {
 async fn thread<W: Work>(
     work: W,
     seats: Vec<Seat>,
-    mut told: Go,
+    told: Go,
     ready: mpsc::Sender<()>,
 ) -> Result<W::Tally, ConnectError> {
     use futures::{StreamExt as _, TryStreamExt as _};
     let load = Rc::new(work.load());
     let dialled: Result<Vec<_>, ConnectError> = futures::stream::iter(seats)
         .map(|seat| {
-            let load = load.clone();
+            let (load, told) = (load.clone(), told.clone());
             async move {
-                let link = driver::connect(&load, &seat.account, seat.account.node).await?;
-                Ok((seat, link))
+                let mut link = driver::connect(&load, &seat.account, seat.account.node).await?;
+                Ok(tokio::task::spawn_local(async move {
+                    if let Some(window) = stand_by(&mut link.reader, told).await {
+                        W::drive(load, seat, link, window).await;
+                    }
+                }))
             }
         })
         .buffered(DIALS)
         .try_collect()
         .await;
-    let dialled = dialled?;
-    // Whoever started the threads waits for each; if it gave up, there is nobody to work for.
+    let tasks = dialled?;
+    // Whoever started the threads waits for each, unless it gave up.
     let _ = ready.send(());
     drop(ready);
-    let Ok(window) = told.wait_for(Option::is_some).await.map(|window| *window) else {
-        return Ok(W::tally(unshared(load)));
-    };
-    let window = window.expect("waited for");
-    let tasks: Vec<_> = dialled
-        .into_iter()
-        .map(|(seat, link)| tokio::task::spawn_local(W::drive(load.clone(), seat, link, window)))
-        .collect();
     for task in tasks {
         task.await.expect("no connection panics or is aborted");
     }
     Ok(W::tally(unshared(load)))
 }
 
+/// Waits until all connections stand; `None` when one did not come about. The link is read meanwhile: one that answers no ping for
+/// five seconds is closed, and thousands take longer than that.
+async fn stand_by(reader: &mut LinkReader, mut told: Go) -> Option<Window> {
+    let listen = async {
+        while let Ok(Some(_)) = reader.next().await {}
+        // That it has ended is for the benchmark to count.
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        window = told.wait_for(Option::is_some) => *window.ok()?,
+        never = listen => never,
+    }
+}
+
 fn unshared(load: Rc<Load>) -> Load {
     Rc::into_inner(load).expect("every task that shared it has ended")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_is_read_while_the_others_are_dialled() {
+        let ((mut node, mut link), (go, told)) = (transport::memory_link(), watch::channel(None));
+        let dials = async {
+            node.writer.send(&mut ["early".into()].into()).await.expect("the link lives");
+            tokio::time::sleep(Duration::from_secs(9)).await;
+            go.send_replace(Some(Window::starting_in(Duration::ZERO, Duration::ZERO)));
+        };
+        let (window, ()) = tokio::join!(stand_by(&mut link.reader, told), dials);
+        assert!(window.is_some() && link.reader.try_next().is_none());
+    }
 }
