@@ -339,7 +339,8 @@ impl Cluster {
 /// A node as a process, until it ends or is to stop.
 async fn process(program: OsString, file: PathBuf, stop: CancellationToken) -> Result<(), String> {
     let mut command = Command::new(program);
-    let child = command.arg(file).stdin(Stdio::piped()).kill_on_drop(true).spawn();
+    let child =
+        command.arg(file).arg("--cheap-passwords").stdin(Stdio::piped()).kill_on_drop(true).spawn();
     let mut child = child.map_err(|error| error.to_string())?;
     // It ends when its standard input does.
     let input = child.stdin.take();

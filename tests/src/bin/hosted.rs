@@ -1,5 +1,5 @@
 //! One node as a process of its own, as the product's binary runs it, for tests that look at what a process costs.
-//! `hosted <node.toml>`; it ends when its standard input does.
+//! `hosted <node.toml> [--cheap-passwords]`; it ends when its standard input does.
 
 use std::os::fd::AsFd as _;
 use std::path::Path;
@@ -16,8 +16,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let Some(path) = std::env::args().nth(1) else { return ExitCode::FAILURE };
+    let cheap_passwords = std::env::args().any(|argument| argument == "--cheap-passwords");
     let config = match Config::load(Path::new(&path)) {
-        Ok(config) => config,
+        Ok(config) => Config { cheap_passwords, ..config },
         Err(error) => return failed(&error),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
