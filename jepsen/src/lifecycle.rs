@@ -133,7 +133,7 @@ pub enum Kind {
     Cut,
     /// A leadership was handed over: sends may stall for a moment.
     Handover,
-    /// Somebody hostile came, and no node knew yet. What that costs is told, and not judged.
+    /// Somebody hostile came, and no node knew yet. Judged like what follows, and apart from it.
     Onset,
     /// Somebody hostile stayed: nobody else should notice. One time says little, all of them are judged together.
     Attack,
@@ -180,8 +180,8 @@ impl Tale {
         let stalls = self.stalls(Kind::Kill, 99) > STALL_MS_MAX
             || self.stalls(Kind::Cut, 99) > STALL_MS_MAX
             || self.stalls(Kind::Handover, 99) > HANDOVER_MS_MAX;
-        let (calm, attacked) = self.medians(Kind::Attack);
-        let noticed = attacked > ATTACKED_MAX * calm;
+        let attacks = [Kind::Onset, Kind::Attack].map(|kind| self.medians(kind));
+        let noticed = attacks.iter().any(|(calm, attacked)| *attacked > ATTACKED_MAX * calm);
         let mut changes = self.of(Kind::Change).chain(self.of(Kind::Large));
         let costs = self.idle > IDLE_MAX || !changes.all(Step::holds);
         u8::from(!kept || stalls || noticed || costs)
@@ -379,6 +379,8 @@ mod tests {
         };
         assert_eq!(of([4.3, 20.0, 3.0]).medians(Kind::Attack), (4.0, 4.3));
         assert_eq!((of([4.3, 20.0, 3.0]).code(), of([4.5, 20.0, 3.0]).code()), (0, 1));
+        let steps = vec![step(Kind::Onset, 4.0, 4.5, 900), step(Kind::Attack, 4.0, 4.0, 900)];
+        assert_eq!(Tale { steps, ..good() }.code(), 1, "their onset counts as well");
     }
 
     #[test]
