@@ -69,15 +69,21 @@ async fn a_flood_that_disturbs_hardly_anybody_waits_for_nothing() {
     assert_eq!(flood_beside(Duration::from_secs(1)).await, (Duration::ZERO, Duration::ZERO));
 }
 
-#[tokio::test(start_paused = true)]
-async fn many_messages_in_one_frame_are_no_way_around_it() {
+/// A node where alice has just chatted, her link, and bob, who has made so many calls and one more.
+async fn bob_has_spent(calls: u32) -> (Arc<Parts>, Client, Identity) {
     let (fake, parts, alice, bob) = people();
     fake.join("carol", 3);
     let (mut hers, _) = caught_up(&parts, &alice).await;
     chat(&mut hers, Duration::from_millis(100), 1..10).await;
-    for _ in 0..=500 {
+    for _ in 0..=calls {
         parts.limits.spend(Instant::now(), &Spender::User(bob.user.clone()), Cost::CALL);
     }
+    (parts, hers, bob)
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_messages_in_one_frame_are_no_way_around_it() {
+    let (parts, mut hers, bob) = bob_has_spent(500).await;
     let stop = CancellationToken::new();
     let mut his = link(&parts, Encoding::Text, Some(token(&parts, &bob)), &stop);
     let item =
@@ -103,14 +109,8 @@ async fn many_messages_in_one_frame_are_no_way_around_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_link_that_waits_is_told_so_again_before_its_client_would_give_it_up() {
-    let (fake, parts, alice, bob) = people();
-    fake.join("carol", 3);
-    let (mut hers, _) = caught_up(&parts, &alice).await;
-    chat(&mut hers, Duration::from_millis(100), 1..10).await;
     // His burst, and fifty turns of a tenth of a second.
-    for _ in 0..=550 {
-        parts.limits.spend(Instant::now(), &Spender::User(bob.user.clone()), Cost::CALL);
-    }
+    let (parts, _hers, bob) = bob_has_spent(550).await;
     let begun = Instant::now();
     let frames = connect(&parts, &bob).await.until_pong().await;
     let held = frames.iter().filter_map(|frame| match frame {
