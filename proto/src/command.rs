@@ -14,6 +14,7 @@ use chat::{
 };
 use cluster_config::GroupId;
 use prost::Message as _;
+use prost::encoding::{WireType, decode_key, decode_varint};
 
 use crate::{DecodeError, log, read};
 
@@ -157,6 +158,19 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
         log::command::Command::OutboxDone(done) => Ok(Command::OutboxDone(done.up_to)),
         log::command::Command::Split(split) => read_split(split),
     }
+}
+
+/// The id of the conversation, user or asset that these bytes of a command are about, found without decoding the rest. Of other
+/// commands and of what is none, all bytes.
+pub fn subject_of_command(bytes: &[u8]) -> &[u8] {
+    first_field(bytes).and_then(first_field).unwrap_or(bytes)
+}
+
+/// What the first field of a message holds, unless that is a number.
+fn first_field(mut message: &[u8]) -> Option<&[u8]> {
+    let (_, WireType::LengthDelimited) = decode_key(&mut message).ok()? else { return None };
+    let length = decode_varint(&mut message).ok()?;
+    message.get(..usize::try_from(length).ok()?)
 }
 
 #[cfg(test)]

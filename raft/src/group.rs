@@ -67,7 +67,7 @@ impl Group {
     }
 
     /// Takes a permit and a place in line now: the order of calls is the order of proposals. A command
-    /// that finds the line empty is proposed before this returns.
+    /// that finds the line empty is proposed as soon as the group's thread gets to it, with all that came by then.
     ///
     /// # Errors
     /// All definite, nothing was written: this replica does not lead, too much waits, no quorum is

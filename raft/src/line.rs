@@ -1,6 +1,7 @@
 //! Station 5: propose. One line of waiting commands for each group. A permit first (bounded in
 //! commands and bytes), then a place: the order of `submit` is the order of proposals. Whatever waits
-//! when the entry in flight is done becomes the next entry; exactly one is in flight.
+//! when the entry in flight is done becomes the next entry; exactly one is in flight. What comes to
+//! an idle line leaves a moment later, so that commands that were said in one breath share a round.
 //!
 //! Laws: `NotLeader`, `Overloaded`, `NoRoom`, `Unavailable` and `Stopped` are said only of commands that were
 //! never appended; everything that may yet commit and has no outcome is `Unknown`.
@@ -13,10 +14,10 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 
 use crate::{
-    Clock, Config, Fatal, NodeId, ProposeError, UsesReserve, figures,
+    Clock, Config, Fatal, NodeId, ProposeError, SubjectOf, UsesReserve, figures,
     stop::Stop,
     types::{Completion, Data, WriteResult},
 };
@@ -27,7 +28,7 @@ mod result;
 mod tests;
 
 pub(crate) use gather::Beat;
-use gather::Crowd;
+use gather::{Crowd, is_crowded};
 use result::Verdict;
 
 /// When room in the line is likely again: a few rounds of a busy group.
@@ -40,6 +41,13 @@ pub(crate) type AnswerSender = oneshot::Sender<Result<Bytes, ProposeError>>;
 pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Bytes, ProposeError>>;
 /// Hands an entry to the engine, to be appended only under our leadership of the given term.
 pub(crate) type Propose = Box<dyn Fn(u64, Data, Completion<WriteResult>) + Send + Sync>;
+/// Has [`Line::leave`] called soon, but not by whoever is submitting now.
+pub(crate) type Soon = Box<dyn Fn(Arc<Line>) + Send + Sync>;
+
+/// By a task on the group's runtime, which has to wake for the entry anyway.
+pub(crate) fn soon_on(runtime: Handle) -> Soon {
+    Box::new(move |line| drop(runtime.spawn(async move { line.leave() })))
+}
 
 /// What this replica is, for those who propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,10 +75,11 @@ pub(crate) enum Room {
 pub(crate) struct Line {
     limits: Limits,
     uses_reserve: UsesReserve,
+    subject_of: SubjectOf,
     clock: Arc<dyn Clock>,
     beat: Beat,
     stop: Stop,
-    propose: OnceLock<Propose>,
+    engine: OnceLock<(Propose, Soon)>,
     state: Mutex<State>,
 }
 
@@ -112,6 +121,7 @@ struct Waiting {
 struct Flight {
     number: u64,
     since: Instant,
+    crowded: bool,
     load: Arc<Load>,
 }
 
@@ -140,6 +150,7 @@ impl Line {
         beat: Beat,
         stop: Stop,
         uses_reserve: UsesReserve,
+        subject_of: SubjectOf,
     ) -> Arc<Self> {
         let limits = Limits {
             commands_max: config.propose_commands_max,
@@ -163,13 +174,17 @@ impl Line {
             orphans: Vec::new(),
             flights: 0,
         });
-        let propose = OnceLock::new();
-        Arc::new(Self { limits, uses_reserve, clock, beat, stop, propose, state })
+        let engine = OnceLock::new();
+        Arc::new(Self { limits, uses_reserve, subject_of, clock, beat, stop, engine, state })
     }
 
     /// Says how entries reach the engine. Once, before the engine runs.
-    pub(crate) fn connect(&self, propose: Propose) {
-        assert!(self.propose.set(propose).is_ok(), "a line is connected once");
+    pub(crate) fn connect(&self, propose: Propose, soon: Soon) {
+        assert!(self.engine.set((propose, soon)).is_ok(), "a line is connected once");
+    }
+
+    fn engine(&self) -> &(Propose, Soon) {
+        self.engine.get().expect("a line leads only after it was connected")
     }
 
     /// Takes a permit and a place.
@@ -180,10 +195,21 @@ impl Line {
         state.held.0 += 1;
         state.held.1 += command.len();
         state.waiting.push_back(Waiting { command, answer });
-        let departure = self.next(&mut state);
+        // For those between, somebody will come: who lands, who opens, who has gathered, or who was asked for the first.
+        let is_first_or_last = [1, self.limits.entry_commands_max].contains(&state.waiting.len());
+        let may_leave = is_first_or_last && state.flight.is_none();
         drop(state);
-        self.depart(departure);
+        if may_leave {
+            let (_, soon) = self.engine();
+            soon(Arc::clone(self));
+        }
         Ok(outcome)
+    }
+
+    /// What waits leaves, if it may.
+    pub(crate) fn leave(self: &Arc<Self>) {
+        let departure = self.next(&mut self.state.lock());
+        self.depart(departure);
     }
 
     fn admit(&self, state: &State, command: &[u8]) -> Result<(), ProposeError> {
@@ -242,7 +268,8 @@ impl Line {
         state.flights += 1;
         let number = state.flights;
         let load = Arc::new(Load { answers: Mutex::new(answers), bytes });
-        state.flight = Some(Flight { number, since: Instant::now(), load: load.clone() });
+        let crowded = is_crowded(commands.iter().map(|command| (self.subject_of)(command)));
+        state.flight = Some(Flight { number, since: Instant::now(), crowded, load: load.clone() });
         Some(Departure { term, number, commands, load })
     }
 
@@ -255,7 +282,7 @@ impl Line {
         let data = Data(proto::encode_entry(self.clock.now_ms(), &commands));
         let line = self.clone();
         let done = Completion::new(move |result| line.landed(number, &load, result));
-        let propose = self.propose.get().expect("a line leads only after it was connected");
+        let (propose, _) = self.engine();
         propose(term, data, done);
     }
 
@@ -276,7 +303,9 @@ impl Line {
             state.stuck = false;
             let took = flight.since.elapsed();
             figures::COMMIT_SECONDS.record(took.as_secs_f64());
-            self.gather(&mut state, answers.len(), took);
+            if flight.crowded {
+                self.gather(&mut state, took);
+            }
         }
         state.orphans.retain(|flight| flight.number != number);
         if matches!(verdict, Verdict::EngineGone) {
@@ -293,21 +322,20 @@ impl Line {
         tell(farewell);
     }
 
-    /// Holds the next entry back for a moment when the last ones show that many write at once. Without a runtime
-    /// to wake it, nothing is held back.
-    fn gather(self: &Arc<Self>, state: &mut State, commands: usize, took: Duration) {
+    /// After a crowded entry: holds the next one back for a moment when the last ones show that many write at once. Without a
+    /// runtime to wake it, nothing is held back.
+    fn gather(self: &Arc<Self>, state: &mut State, took: Duration) {
         let now = Instant::now();
-        if !state.crowd.shown_by(now, commands, took) {
+        if !state.crowd.shown_by(now, took) {
             return;
         }
         let until = self.beat.gather_until(now, took);
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let Ok(runtime) = Handle::try_current() else { return };
         state.gather_until = Some(until);
         let line = Arc::clone(self);
         runtime.spawn(async move {
             tokio::time::sleep_until(until).await;
-            let departure = line.next(&mut line.state.lock());
-            line.depart(departure);
+            line.leave();
         });
     }
 

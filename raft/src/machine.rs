@@ -13,6 +13,9 @@ pub type Flush = Arc<dyn Fn() -> Result<(), Fatal> + Send + Sync>;
 /// Tells the commands that are taken although little of the disk is free: those that free or end something, or are few and small.
 pub type UsesReserve = fn(&[u8]) -> bool;
 
+/// The part of a command that says what it is about. However many commands are about one thing, they do not show that many write.
+pub type SubjectOf = fn(&[u8]) -> &[u8];
+
 /// A place in a group's log. `(term, node)` names the leader that wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
@@ -63,6 +66,11 @@ pub trait Machine: Send + 'static {
     /// Which commands may use what is kept of a disk. Asked of bytes that may be no command.
     fn uses_reserve(&self) -> UsesReserve {
         |_| false
+    }
+
+    /// What commands are about. Asked of bytes that may be no command.
+    fn subject_of(&self) -> SubjectOf {
+        |command| command
     }
 
     /// The machine's barrier. It is used while entries are applied.

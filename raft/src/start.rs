@@ -19,7 +19,7 @@ use crate::{
     driver::Driver,
     eager,
     lead::Lead,
-    line::{Line, Propose},
+    line::{Line, Propose, soon_on},
     log::{LogFacts, LogStore},
     peers::Peers,
     raft::Inner,
@@ -48,7 +48,7 @@ impl Start {
         let (clock, flushes) = (inner.clock.clone(), inner.threads.flushes(group));
         let log = LogFacts::new(group, inner.stop.clone(), flushes, clock);
         let store = LogStore::new(inner.journal.group(group.0), log.clone());
-        let uses_reserve = self.machine.uses_reserve();
+        let (uses_reserve, subject_of) = (self.machine.uses_reserve(), self.machine.subject_of());
         let (stop, threaded) = (inner.stop.clone(), config.place != Place::Alone);
         let seat = Seat::open(group, self.machine, log.clone(), stop, threaded).await?;
         match store.is_new() {
@@ -56,7 +56,7 @@ impl Start {
             false => rebuild::go_together(inner, group, &seat, &store).await?,
         }
         let (clock, stop) = (inner.clock.clone(), inner.stop.clone());
-        let line = Line::new(&config, clock, inner.beat, stop, uses_reserve);
+        let line = Line::new(&config, clock, inner.beat, stop, uses_reserve, subject_of);
         let driver = Driver::open(&config, seat.clone(), log.clone(), line.clone())?;
         let status = watch::Sender::new(GroupStatus::default());
         let peers = Peers {
@@ -70,7 +70,8 @@ impl Start {
         let engine =
             Engine::build(config.node.0, inner.engine_config.clone(), peers, store, driver).await;
         let engine = engine.map_err(|e| Fatal::new(format!("group {group}: {e}")))?;
-        line.connect(propose(engine.clone(), config.node.0, self.runtime.clone()));
+        let soon = soon_on(self.runtime.clone());
+        line.connect(propose(engine.clone(), config.node.0, self.runtime.clone()), soon);
         let core = Arc::new(Core {
             id: group,
             node: config.node,
@@ -146,7 +147,7 @@ fn first_entry(members: &BTreeSet<NodeId>) -> Result<Entry, Error> {
     Ok(Entry { log_id: log_id(FOUNDING), payload: EntryPayload::Membership(membership) })
 }
 
-/// How the line reaches the engine: on the submitter's thread, unless the engine's queue is full.
+/// How the line reaches the engine: on the caller's thread, unless the engine's queue is full.
 fn propose(engine: Engine, node: u64, runtime: Handle) -> Propose {
     Box::new(move |term, data, done| {
         let engine = engine.clone();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proto::keys;
 use raft::{
     AppliedState, CommittedEntry, Fatal, Flush, GroupId, Machine, Payload, Position, Rows,
-    UsesReserve,
+    SubjectOf, UsesReserve,
 };
 use store::tables::Tables;
 
@@ -155,6 +155,10 @@ impl ShardMachine {
 impl Machine for ShardMachine {
     fn uses_reserve(&self) -> UsesReserve {
         |command| proto::decode_command(command).is_ok_and(|command| !command.needs_room())
+    }
+
+    fn subject_of(&self) -> SubjectOf {
+        proto::subject_of_command
     }
 
     fn flusher(&self) -> Flush {

@@ -193,8 +193,18 @@ proptest! {
     }
 
     #[test]
+    fn the_subject_of_all_commands_to_a_conversation_is_that_conversation(
+        ids in (conversation(), conversation()), commands in (chat_command(), chat_command()),
+    ) {
+        let subject = |id, command| subject_of_command(&encode_conversation_command(id, command)).to_vec();
+        prop_assert_eq!(subject(ids.0, &commands.0), subject(ids.0, &commands.1));
+        prop_assert_eq!(subject(ids.0, &commands.0) == subject(ids.1, &commands.0), ids.0 == ids.1);
+    }
+
+    #[test]
     fn damage_never_panics(command in command(), place in any::<usize>(), with in any::<u8>()) {
         for bytes in damage(&command.encode(), place, with) {
+            subject_of_command(&bytes);
             if let Ok(command) = decode_command(&bytes) {
                 prop_assert_eq!(decode_command(&command.encode()), Ok(command));
             }

@@ -1,5 +1,5 @@
 //! Under load entries gather: when the last entries show that many write at once, the next one is held back for about
-//! a round, and until the node's next beat. A lone writer is never held back, and nobody for one burst of somebody else.
+//! a round, and until the node's next beat. However much is written to one conversation, nobody is held back for it; nor for one burst.
 //!
 //! A round costs every replica a barrier, calls and a dozen wake-ups, whatever it carries. Gathering makes rounds
 //! fewer; beating makes them meet: the entries of all groups that a node leads leave at the same moments, so that
@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Commands that make an entry crowded.
-const COMMANDS_MIN: usize = 4;
+/// Subjects of its commands that make an entry crowded.
+const SUBJECTS_MIN: usize = 4;
 /// Many write at once when a crowded entry leaves within so long after another was done: some gatherings, and less than the turns of
 /// whoever floods are apart (decision 0042).
 const CROWDED_WITHIN: Duration = Duration::from_millis(50);
@@ -20,15 +20,23 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// twelfth less CPU for a message, than with half a round and no beat.
 const BEAT: Duration = Duration::from_millis(8);
 
+/// Whether an entry is crowded whose commands are about these.
+pub(super) fn is_crowded<'a>(mut subjects: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut seen = [None; SUBJECTS_MIN];
+    (0..SUBJECTS_MIN).all(|place| {
+        seen[place] = subjects.find(|subject| !seen.contains(&Some(*subject)));
+        seen[place].is_some()
+    })
+}
+
 /// When one group's last crowded entry was done.
 #[derive(Debug, Default)]
 pub(super) struct Crowd(Option<Instant>);
 
 impl Crowd {
-    /// An entry of so many `commands` is done, and `took` so long. Whether many write at once.
-    pub(super) fn shown_by(&mut self, now: Instant, commands: usize, took: Duration) -> bool {
-        commands >= COMMANDS_MIN
-            && self.0.replace(now).is_some_and(|last| now <= last + CROWDED_WITHIN + took)
+    /// A crowded entry is done, and `took` so long. Whether many write at once.
+    pub(super) fn shown_by(&mut self, now: Instant, took: Duration) -> bool {
+        self.0.replace(now).is_some_and(|last| now <= last + CROWDED_WITHIN + took)
     }
 }
 
@@ -64,12 +72,17 @@ mod tests {
     #[test]
     fn only_crowded_entries_that_follow_each_other_show_that_many_write() {
         let (mut crowd, start) = (Crowd::default(), Instant::now());
-        let mut shown = |at, commands, took| crowd.shown_by(start + ms(at), commands, ms(took));
-        assert!((0..9).all(|at| !shown(at, COMMANDS_MIN - 1, 1)), "a lone writer");
-        assert!((1..9).all(|turn| !shown(turn * 125, 9, 2)), "bursts");
-        assert!(shown(1020, COMMANDS_MIN, 2));
-        assert!(!shown(1021, 1, 1));
-        assert!(shown(1500, 9, 470), "however long it took");
+        let mut shown = |at, took| crowd.shown_by(start + ms(at), ms(took));
+        assert!((1..9).all(|turn| !shown(turn * 125, 2)), "bursts");
+        assert!(shown(1020, 2));
+        assert!(shown(1500, 470), "however long it took");
+    }
+
+    #[test]
+    fn an_entry_is_crowded_by_its_subjects_and_not_by_its_commands() {
+        let crowded = |subjects: &str| is_crowded(subjects.as_bytes().chunks(1));
+        assert!(crowded("abcd") && crowded("aabacbbad"));
+        assert!(!crowded("") && !crowded("aaaaaaaaa") && !crowded("abcabcabc"));
     }
 
     #[test]

@@ -25,13 +25,18 @@ type Handed = Arc<Mutex<VecDeque<(u64, Data, Completion<WriteResult>)>>>;
 
 /// A line whose entries pile up instead of reaching an engine.
 fn line(adjust: fn(&mut Config)) -> (Arc<Line>, Handed, Stop) {
+    line_with(adjust, Box::new(|line| line.leave()))
+}
+
+fn line_with(adjust: fn(&mut Config), soon: Soon) -> (Arc<Line>, Handed, Stop) {
     let mut config = Config::new(NodeId(1));
     adjust(&mut config);
     let (stop, handed) = (Stop::new(), Handed::default());
     let frees = |command: &[u8]| command.starts_with(b"free");
-    let line = Line::new(&config, Arc::new(NoClock), Beat::new(), stop.clone(), frees);
+    let initial: SubjectOf = |command| command.get(..1).unwrap_or_default();
+    let line = Line::new(&config, Arc::new(NoClock), Beat::new(), stop.clone(), frees, initial);
     let pile = handed.clone();
-    line.connect(Box::new(move |term, data, done| pile.lock().push_back((term, data, done))));
+    line.connect(Box::new(move |term, data, done| pile.lock().push_back((term, data, done))), soon);
     (line, handed, stop)
 }
 
@@ -72,10 +77,10 @@ fn now_or_never(answer: AnswerReceiver) -> Option<Result<Bytes, ProposeError>> {
 }
 
 #[test]
-fn an_idle_line_proposes_within_submit_and_a_busy_one_collects() {
+fn an_idle_line_proposes_at_once_and_a_busy_one_collects() {
     let (line, handed) = open(|_| ());
     let first = submit(&line, "a");
-    assert_eq!(handed.lock().len(), 1, "handed over before submit returned");
+    assert_eq!(handed.lock().len(), 1, "it waits for nothing");
     let rest = [submit(&line, "b"), submit(&line, "c")];
     assert_eq!(handed.lock().len(), 1, "one entry in flight");
     assert_eq!(land(&handed), ["a"]);
@@ -84,6 +89,18 @@ fn an_idle_line_proposes_within_submit_and_a_busy_one_collects() {
     assert_eq!(land(&handed), ["b", "c"]);
     let rest: Vec<_> = rest.into_iter().map(now_or_never).collect();
     assert_eq!(rest, [Some(Ok("b".into())), Some(Ok("c".into()))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_comes_to_an_idle_line_in_one_breath_is_one_entry() {
+    let (line, handed, _) = line_with(|_| (), soon_on(Handle::current()));
+    line.set_role(Role::Leading { term: 5 });
+    line.opened(5);
+    for _ in 0..3 {
+        let _together = ["a1", "a2", "a3"].map(|text| submit(&line, text));
+        tokio::task::yield_now().await;
+        assert_eq!(land(&handed), ["a1", "a2", "a3"]);
+    }
 }
 
 #[test]
@@ -275,6 +292,18 @@ async fn when_many_write_the_next_entry_gathers_and_leaves_by_itself() {
     let lone = submit(&line, "h");
     assert_eq!(land(&handed), ["h"], "few write: nothing is held back");
     assert_eq!(now_or_never(lone), Some(Ok("h".into())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn however_much_is_written_about_one_subject_nothing_is_held_back() {
+    let (line, handed) = open(|_| ());
+    let _first = submit(&line, "a");
+    for _ in 0..5 {
+        let _much = ["a1", "a2", "a3", "a4", "a5", "other"].map(|text| submit(&line, text));
+        tokio::time::advance(Duration::from_millis(1)).await;
+        land(&handed);
+        assert!(!handed.lock().is_empty(), "the next entry has left");
+    }
 }
 
 #[tokio::test(start_paused = true)]

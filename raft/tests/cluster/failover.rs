@@ -134,6 +134,8 @@ async fn a_cut_off_leader_claims_nothing_and_the_others_go_on() {
     let group = cluster.group(old, GROUP);
     cluster.isolate(old);
     let orphan = group.submit("orphan".into()).expect("it still believes to lead");
+    // The group runs on this thread, and now has its turn.
+    tokio::task::yield_now().await;
     let waiting = group.submit("waiting".into()).expect("it waits behind the first");
     assert_eq!(orphan.await, Err(ProposeError::Unknown), "it was appended and not committed");
     assert_eq!(waiting.await, Err(ProposeError::Unavailable), "it was never appended");
