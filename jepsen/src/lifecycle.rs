@@ -66,6 +66,9 @@ pub struct Lifecycle {
     /// What somebody hostile does, with `--only attacks`; everything at once when not said.
     #[arg(long = "attack", value_delimiter = ',')]
     pub attacks: Vec<Attack>,
+    /// Each time it is somebody else, who has spent nothing yet of a fair share.
+    #[arg(long)]
+    pub afresh: bool,
     /// Messages a second; half of what the cluster can take when not said.
     #[arg(long)]
     pub rate: Option<f64>,

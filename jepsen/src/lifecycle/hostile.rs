@@ -123,17 +123,19 @@ impl Session {
 }
 
 impl Hostile {
-    /// Opens its accounts, for these attacks; for all when none is named.
+    /// Opens the accounts of this `number`, for these attacks; for all when none is named.
     pub(super) fn prepare(
         nodes: Vec<SocketAddr>,
         ca: PathBuf,
+        number: u32,
         time: Duration,
         attacks: &[Attack],
     ) -> Result<Self, String> {
         let attacks = if attacks.is_empty() { Attack::value_variants() } else { attacks }.to_vec();
         let config = Config::new(nodes.clone(), read(&ca)?);
         runtime()?.block_on(async {
-            let users = ["reader", "sender"].map(|name| UserId::parse(name).expect("a legal name"));
+            let user = |name| UserId::parse(&format!("{name}-{number}")).expect("a legal name");
+            let users = ["reader", "sender"].map(user);
             for user in &users {
                 register(&config, user, PASSWORD).await.map_err(|e| e.to_string())?;
             }

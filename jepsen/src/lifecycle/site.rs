@@ -167,15 +167,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// Somebody hostile opens accounts, and writes down what to do for so long.
-    pub(super) fn plot(&self, attacks: &[Attack], time: Duration) -> Result<(), String> {
-        let plan = Hostile::prepare(self.addresses(), self.home.join("ca.pem"), time, attacks)?;
-        let plan = serde_json::to_vec(&plan).map_err(|e| e.to_string())?;
-        fs::write(self.home.join(PLOT), plan).map_err(|e| format!("{PLOT}: {e}"))
+    /// Somebody hostile opens accounts, and plans what to do for so long.
+    pub(super) fn plot(
+        &self,
+        number: u32,
+        attacks: &[Attack],
+        time: Duration,
+    ) -> Result<Hostile, String> {
+        Hostile::prepare(self.addresses(), self.home.join("ca.pem"), number, time, attacks)
     }
 
     /// And does it, in time that nobody else wants.
-    pub(super) fn attack(&self) -> Result<(), String> {
+    pub(super) fn attack(&self, plan: &Hostile) -> Result<(), String> {
+        let plan = serde_json::to_vec(plan).map_err(|e| e.to_string())?;
+        fs::write(self.home.join(PLOT), plan).map_err(|e| format!("{PLOT}: {e}"))?;
         let mut command = Command::new("chrt");
         // This very program, as the kernel has it.
         command.args(["--idle", "0", &format!("/proc/{}/exe", std::process::id()), "hostile"]);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::load::Load;
 use super::site::Cluster;
-use super::{FILL_SECONDS, Kind, Lifecycle, Only, Step, looks};
+use super::{FILL_SECONDS, Hostile, Kind, Lifecycle, Only, Step, looks};
 use crate::cluster::time::rest;
 
 /// How long after a kill sends are watched, and the shortest that any step is.
@@ -23,7 +23,7 @@ const QUIET_AFTER: Duration = Duration::from_secs(12);
 const ROUNDS: u32 = 3;
 /// Times that somebody hostile comes: the median of an odd number is one of them, and that of five differs by more than is asked.
 const ATTACKS: u32 = 15;
-/// In which somebody hostile makes connections and spends a fair share: until then a node cannot tell them from anybody else.
+/// In which somebody hostile makes connections and begins to spend a fair share: until then a node cannot tell them from anybody else.
 const ONSET: Duration = Duration::from_secs(2);
 /// In which the connections of somebody who has gone are closed: that is no calm yet.
 const EBB: Duration = Duration::from_secs(1);
@@ -93,10 +93,10 @@ impl<T: FnMut(Step)> Watch<'_, T> {
     }
 
     /// Somebody hostile comes, and stays after the onset for as long as it was calm.
-    fn attack(&mut self, cluster: &Cluster) -> Result<(), String> {
+    fn attack(&mut self, cluster: &Cluster, who: &Hostile) -> Result<(), String> {
         rest(EBB + self.calm);
         let begun = Instant::now();
-        cluster.attack()?;
+        cluster.attack(who)?;
         let stays = begun + ONSET;
         self.compare(("somebody hostile comes".into(), Kind::Onset), (begun, ONSET), begun..stays)?;
         let lasting = stays..stays + self.calm;
@@ -160,8 +160,11 @@ pub(super) fn run(
             return Ok(());
         }
         Some(Only::Attacks) => {
-            cluster.plot(&plan.attacks, ONSET + calm)?;
-            return (0..ATTACKS).try_for_each(|_| watch.attack(cluster));
+            let plot = |number| cluster.plot(number, &plan.attacks, ONSET + calm);
+            let attackers = if plan.afresh { ATTACKS } else { 1 };
+            let all: Vec<Hostile> = (0..attackers).map(plot).collect::<Result<_, _>>()?;
+            let mut turns = all.iter().cycle().zip(0..ATTACKS);
+            return turns.try_for_each(|(who, _)| watch.attack(cluster, who));
         }
     }
     watch.step(cluster, ("grow from three to five", &[]), Cluster::grow)?;
