@@ -52,8 +52,8 @@ pub struct Limits {
     pub write: Quota,
     /// Calls that bring files.
     pub upload: Quota,
-    /// What one user may take of this node while others chat on it, in calls; eight messages that come together count as one.
-    /// Whoever takes more is answered later, at a quarter of this rate, until they have kept to that for a minute.
+    /// What one user may take of this node while others chat on it, in calls; eight messages that come together count as two.
+    /// The burst is spent at twice this rate. Whoever takes more is answered later, at a quarter of this rate, until they have kept to that for a minute.
     pub fair_share: Rate,
 }
 

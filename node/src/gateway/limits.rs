@@ -21,7 +21,7 @@ use self::bucket::Keyed;
 pub(crate) use self::bucket::{Bucket, Left};
 use self::guesses::Guesses;
 use self::shares::Shares;
-pub(crate) use self::shares::{Cost, Spender};
+pub(crate) use self::shares::{Cost, Spender, Turn};
 use super::tokens::Identity;
 use crate::config::{self, Rate};
 use crate::figures;
@@ -154,13 +154,14 @@ impl Limits {
         [user, device.map(|keyed| keyed.take(now, who.clone()))]
     }
 
-    /// When `who` has its next turn, which may be now. Only those take turns who took more than their fair share, while others chat here.
-    pub(crate) fn turn(&self, now: Instant, who: &Spender) -> Option<Instant> {
+    /// When `who` has its next turn, which may be now. Only those take turns who took more than their fair share, or much
+    /// of it at once, while others chat here.
+    pub(crate) fn turn(&self, now: Instant, who: &Spender) -> Option<Turn> {
         self.shares.lock().turn(now, who)
     }
 
     /// Takes that turn, for something that costs so much, and answers when it is.
-    pub(crate) fn spend(&self, now: Instant, who: &Spender, cost: Cost) -> Option<Instant> {
+    pub(crate) fn spend(&self, now: Instant, who: &Spender, cost: Cost) -> Option<Turn> {
         let turn = self.shares.lock().spend(now, who, cost);
         turn.inspect(|_| figures::held_back(who).increment(1))
     }
@@ -176,8 +177,8 @@ impl Limits {
     /// [`TooFast`] when it was wrong too often.
     pub(crate) fn may_guess(&self, now: Instant, address: Option<IpAddr>) -> Result<(), TooFast> {
         self.wrong.bucket(address).look(now)?;
-        let turn = self.turn(now, &Spender::Guessing(address)).filter(|turn| *turn > now);
-        turn.map_or(Ok(()), |turn| Err(TooFast { retry_after: turn - now }))
+        let turn = self.turn(now, &Spender::Guessing(address)).filter(|turn| turn.at > now);
+        turn.map_or(Ok(()), |turn| Err(TooFast { retry_after: turn.at - now }))
     }
 
     /// Begins a guess at the password of `user`. Whoever guesses wrong again and again from one address waits longer

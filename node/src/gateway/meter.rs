@@ -58,11 +58,11 @@ impl Meter {
 /// Waits until `who` may have one more call.
 async fn take_turn(parts: &Parts, who: &Spender) -> Result<(), TooFast> {
     let now = Instant::now();
-    if let Some(turn) = parts.limits.turn(now, who).filter(|turn| *turn > now + WAIT_MAX) {
-        return Err(TooFast { retry_after: turn - now });
+    if let Some(turn) = parts.limits.turn(now, who).filter(|turn| turn.at > now + WAIT_MAX) {
+        return Err(TooFast { retry_after: turn.at - now });
     }
     if let Some(turn) = parts.limits.spend(now, who, Cost::CALL) {
-        sleep_until(turn).await;
+        sleep_until(turn.at).await;
     }
     Ok(())
 }

@@ -22,6 +22,11 @@ const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
 /// The part of their rate that the greedy are left with. The rate is what an honest program may need; what is left is so little
 /// that nobody notices it, even where all nodes share two cores.
 const GREEDY_PART: u32 = 4;
+/// So many times the rate is the peak rate, at which a burst is spent where others chat. It is not how much somebody takes that
+/// others notice, but how much at once.
+const PEAK_TIMES: u32 = 2;
+/// How far anybody may be ahead of the peak rate: 16 calls where the file says nothing, more than one touch of a person makes.
+const AHEAD_MAX: Duration = Duration::from_millis(200);
 /// A node is lively while so many messages of modest users came within so long. Fewer cannot be told from the beginning of a flood,
 /// and are not worth keeping a node from an import or a benchmark.
 const LIVELY_MESSAGES: usize = 8;
@@ -69,6 +74,14 @@ pub(crate) enum Spender {
     Guessing(Option<IpAddr>),
 }
 
+/// When somebody who takes turns may go on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Turn {
+    pub(crate) at: Instant,
+    /// It has spent its whole burst, and is not only in a hurry.
+    pub(crate) greedy: bool,
+}
+
 /// What one of them has spent.
 struct Spent {
     /// When the whole burst is there again (GCRA).
@@ -77,6 +90,23 @@ struct Spent {
     greedy_until: Instant,
     /// When what it was let do last is paid for, should it be greedy.
     turn_at: Instant,
+    /// When all that it has taken would be done at the peak rate (GCRA again).
+    peak_at: Instant,
+}
+
+impl Spent {
+    fn nothing(now: Instant) -> Self {
+        Self { full_at: now, greedy_until: now, turn_at: now, peak_at: now }
+    }
+
+    /// The next turn, where others chat.
+    fn turn(&self, now: Instant) -> Option<Turn> {
+        if self.greedy_until > now {
+            return Some(Turn { at: self.turn_at.max(now), greedy: true });
+        }
+        let wait = self.peak_at.saturating_duration_since(now).checked_sub(AHEAD_MAX)?;
+        Some(Turn { at: now + wait, greedy: false })
+    }
 }
 
 /// The shares of one node.
@@ -101,24 +131,27 @@ impl Shares {
     }
 
     /// When `who` has its next turn, which may be now; `None` for whoever need not take turns.
-    pub(super) fn turn(&self, now: Instant, who: &Spender) -> Option<Instant> {
-        let spent = self.spent.peek(who).filter(|spent| spent.greedy_until > now)?;
-        self.is_lively(now).then_some(spent.turn_at.max(now))
+    pub(super) fn turn(&self, now: Instant, who: &Spender) -> Option<Turn> {
+        self.spent.peek(who)?.turn(now).filter(|_| self.is_lively(now))
     }
 
     /// Takes that turn, for something that costs so much, and answers when it is.
-    pub(super) fn spend(&mut self, now: Instant, who: &Spender, cost: Cost) -> Option<Instant> {
+    pub(super) fn spend(&mut self, now: Instant, who: &Spender, cost: Cost) -> Option<Turn> {
         let turn = self.turn(now, who);
         let (time, burst) = (self.time(cost), self.burst());
-        let fresh = || Spent { full_at: now, greedy_until: now, turn_at: now };
-        let spent = self.spent.get_or_insert_mut_ref(who, fresh);
-        let full_at = spent.full_at.max(now) + time;
-        spent.full_at = full_at.min(now + burst);
+        let spent = self.spent.get_or_insert_mut_ref(who, || Spent::nothing(now));
         // Passwords that were under way together do not add up: everybody at their address would wait for all of them.
-        let begins = turn.filter(|_| !matches!(who, Spender::Guessing(_)));
-        spent.turn_at = (begins.unwrap_or(now) + time * GREEDY_PART).min(now + FORGIVEN_AFTER);
-        if turn > Some(now) || full_at > spent.full_at {
-            spent.greedy_until = now + FORGIVEN_AFTER;
+        let adds_up = !matches!(who, Spender::Guessing(_));
+        let begins = turn.filter(|_| adds_up).map_or(now, |turn| turn.at);
+        let at_peak = if adds_up { time / PEAK_TIMES } else { Duration::ZERO };
+        let latest = now + FORGIVEN_AFTER;
+        spent.peak_at = (spent.peak_at.clamp(now, begins + AHEAD_MAX) + at_peak).min(latest);
+        spent.turn_at = (begins + time * GREEDY_PART).min(latest);
+        // Nothing comes back in the time that somebody was made to take: a burst is no larger for being slower.
+        let full_at = spent.full_at.max(now) + time + turn.map_or(Duration::ZERO, |_| at_peak);
+        spent.full_at = full_at.min(now + burst);
+        if turn.is_some_and(|turn| turn.greedy && turn.at > now) || full_at > spent.full_at {
+            spent.greedy_until = latest;
         }
         if self.spent.len() > KEYS_MAX {
             self.spent.pop_lru();
@@ -142,10 +175,13 @@ impl Shares {
         self.messages.iter().filter(counts).take(LIVELY_MESSAGES).count() == LIVELY_MESSAGES
     }
 
-    /// Has half of its burst left.
+    /// Has half of its burst left, and half of what it may take at once.
     fn is_modest(&self, now: Instant, who: &Spender) -> bool {
-        let modest =
-            |spent: &Spent| spent.greedy_until <= now && spent.full_at <= now + self.burst() / 2;
+        let modest = |spent: &Spent| {
+            spent.greedy_until <= now
+                && spent.full_at <= now + self.burst() / 2
+                && spent.peak_at <= now + AHEAD_MAX / 2
+        };
         self.spent.peek(who).is_none_or(modest)
     }
 
@@ -166,6 +202,7 @@ mod tests {
 
     const RATE: Rate = Rate { per_second: 40, burst: 500 };
     const HELD_RATE: u32 = RATE.per_second / GREEDY_PART;
+    const PEAK_RATE: u32 = RATE.per_second * PEAK_TIMES;
     const MS: Duration = Duration::from_millis(1);
 
     fn user(name: &str) -> Spender {
@@ -186,7 +223,7 @@ mod tests {
         fn send(&mut self, who: &Spender) -> Option<Instant> {
             let turn = self.shares.spend(self.now, who, Cost::CALL);
             self.shares.spoke(self.now, who);
-            turn
+            turn.map(|turn| turn.at)
         }
 
         /// For so many seconds each of `floods` sends every millisecond unless it has to wait, and a person every `pause_ms`.
@@ -213,16 +250,36 @@ mod tests {
     #[tokio::test]
     async fn among_people_a_flood_has_its_burst_and_then_a_part_of_its_rate() {
         let mut node = Node::new();
-        let first = node.run(5, 50, &["flood"]);
-        assert!((RATE.burst..2 * RATE.burst).contains(&first), "{first}");
+        node.run(1, 50, &[]);
+        let first = node.run(7, 50, &["flood"]);
+        assert!(first.abs_diff(RATE.burst) <= 2 * HELD_RATE, "{first}");
         let later = node.run(100, 50, &["flood"]);
         assert!(later.abs_diff(100 * HELD_RATE) <= 2, "{later}");
     }
 
     #[tokio::test]
+    async fn among_people_a_burst_is_spent_at_the_peak_rate() {
+        let mut node = Node::new();
+        node.run(1, 50, &[]);
+        assert_eq!(node.run(1, 50, &["outbox"]), 16 + 1 + PEAK_RATE, "ahead, under way, in turns");
+        assert!(node.run(2, 50, &["outbox"]).abs_diff(2 * PEAK_RATE) <= 1);
+        node.run(1, 50, &[]);
+        let now = node.now;
+        assert_eq!(node.shares.turn(now, &user("outbox")), None, "a hurry is no greed");
+    }
+
+    #[tokio::test]
+    async fn what_was_taken_of_a_quiet_node_is_no_debt_when_people_come() {
+        let (mut node, import) = (Node::new(), user("import"));
+        (0..400).for_each(|_| assert_eq!(node.send(&import), None));
+        node.run(1, 50, &[]);
+        assert_eq!(node.send(&import), None);
+    }
+
+    #[tokio::test]
     async fn the_links_of_a_user_have_one_share() {
         let mut node = Node::new();
-        node.run(5, 50, &["flood"; 9]);
+        node.run(9, 50, &["flood"; 9]);
         let later = node.run(100, 50, &["flood"; 9]);
         assert!(later.abs_diff(100 * HELD_RATE) <= 9, "{later}");
     }
@@ -245,13 +302,13 @@ mod tests {
     #[tokio::test]
     async fn a_pause_gives_no_new_burst_but_a_minute_does() {
         let mut node = Node::new();
-        node.run(5, 50, &["flood"]);
+        node.run(9, 50, &["flood"]);
         for _ in 0..5 {
             node.run(30, 50, &[]);
             assert!(node.run(1, 50, &["flood"]) <= HELD_RATE + 2);
         }
         node.run(61, 50, &[]);
-        assert!(node.run(1, 50, &["flood"]) >= RATE.burst);
+        assert!(node.run(7, 50, &["flood"]) >= RATE.burst);
     }
 
     #[tokio::test]
@@ -262,7 +319,7 @@ mod tests {
         for _ in 0..100 {
             node.shares.spend(now, &office, Cost::PASSWORD);
         }
-        assert_eq!(node.shares.turn(now, &office), Some(now + 3200 * MS));
+        assert_eq!(node.shares.turn(now, &office).map(|turn| turn.at), Some(now + 3200 * MS));
     }
 
     #[tokio::test]
@@ -271,7 +328,7 @@ mod tests {
         node.run(1, 50, &[]);
         let (now, flood) = (node.now, user("flood"));
         node.shares.spend(now, &flood, Cost::of_bytes(usize::MAX));
-        assert_eq!(node.shares.turn(now, &flood), Some(now + FORGIVEN_AFTER));
+        assert_eq!(node.shares.turn(now, &flood).map(|turn| turn.at), Some(now + FORGIVEN_AFTER));
         for number in (0..).take(KEYS_MAX + 1) {
             let address = IpAddr::from(u32::to_be_bytes(number));
             node.shares.spend(now, &Spender::Refused(Some(address)), Cost::CALL);

@@ -8,9 +8,10 @@ use tokio::time::{Instant, sleep};
 use super::*;
 use crate::gateway::limits::Spender;
 
-/// Calls that use up a burst.
-const BURST: usize = 501;
-/// From one call to the next after that.
+/// From one call of a burst to the next, but for the first so many.
+const HURRIED: Duration = Duration::from_micros(12_500);
+const AT_ONCE: usize = 17;
+/// And after a burst.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Somebody says ten things a second, from some time before this ends.
@@ -32,14 +33,26 @@ async fn get(parts: &Arc<Parts>, path: &str, token: &str) -> (u16, Duration) {
     (answer.status.as_u16(), begun.elapsed())
 }
 
+/// Calls again and again, always with this answer, until a burst is spent and a turn of the greedy has just come.
+async fn spend_burst(parts: &Arc<Parts>, path: &str, token: &str, status: u16) {
+    let mut waits = Vec::new();
+    while waits.last() != Some(&INTERVAL) {
+        let (answer, waited) = get(parts, path, token).await;
+        assert!(answer == status && waits.len() < 600, "{answer} after {waits:?}");
+        waits.push(waited);
+    }
+    assert_eq!(waits[..AT_ONCE], [Duration::ZERO; AT_ONCE]);
+    // Timers know whole milliseconds.
+    let is_hurried = |waited: &Duration| waited.abs_diff(HURRIED) < Duration::from_millis(1);
+    assert!(waits[AT_ONCE..500].iter().all(is_hurried), "{waits:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn calls_beyond_a_fair_share_wait_in_line_and_then_are_told_to_come_back() {
     let (fake, parts, _, hers) = people();
     let his = token(&parts, &fake.join("carol", 3));
     chat(&parts).await;
-    for _ in 0..BURST {
-        assert_eq!(get(&parts, "/v1/conversations", &hers).await, (200, Duration::ZERO));
-    }
+    spend_burst(&parts, "/v1/conversations", &hers, 200).await;
     let (flood, other) = tokio::join!(
         join_all((0..100).map(|_| get(&parts, "/v1/conversations", &hers))),
         get(&parts, "/v1/conversations", &his),
@@ -58,9 +71,7 @@ async fn an_address_that_is_refused_without_end_waits_for_refusals_and_for_nothi
     for (path, status) in [("/v1/conversations", 401), ("/nowhere", 404), ("/v1/users", 405)] {
         let (_fake, parts, _, token) = people();
         chat(&parts).await;
-        for _ in 0..BURST {
-            assert_eq!(get(&parts, path, "forged").await, (status, Duration::ZERO));
-        }
+        spend_burst(&parts, path, "forged", status).await;
         assert_eq!(get(&parts, path, "forged").await, (status, INTERVAL));
         assert_eq!(get(&parts, "/v1/conversations", &token).await, (200, Duration::ZERO));
         assert_eq!(get(&parts, "/v1/users/nobody", &token).await, (404, Duration::ZERO));

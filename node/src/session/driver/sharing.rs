@@ -7,10 +7,12 @@ use futures::FutureExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::{Done, Driver};
-use crate::gateway::limits::{Cost, Spender};
+use crate::gateway::limits::{Cost, Spender, Turn};
 use crate::session::words::Ask;
 
-/// Asks in one turn of a user who has to take turns: everybody's messages wait while the entry that they become is applied.
+/// Asks in one turn, after which they are paid for: everybody's messages wait while the entry that they become is applied.
+const ASKS_MAX: usize = 8;
+/// And of a greedy user.
 const HELD_ASKS_MAX: usize = 2;
 /// A longer wait is told in pieces: a link that is not read is not pinged either, and its client gives it up after 5 s of silence.
 const HELD_AT_ONCE_MAX: Duration = Duration::from_secs(2);
@@ -20,7 +22,7 @@ const HELD_AT_ONCE_MAX: Duration = Duration::from_secs(2);
 pub(super) enum Pace {
     Free,
     Waiting,
-    /// Its turn has come.
+    /// Its user is greedy, and its turn has come.
     Held,
 }
 
@@ -38,7 +40,8 @@ pub(super) struct Bill {
 impl Bill {
     /// How many more asks this turn takes.
     pub(super) fn room(&self, pace: Pace) -> usize {
-        if pace == Pace::Free { usize::MAX } else { HELD_ASKS_MAX.saturating_sub(self.asks) }
+        let most = if pace == Pace::Free { ASKS_MAX } else { HELD_ASKS_MAX };
+        most.saturating_sub(self.asks)
     }
 
     /// A frame of so many bytes, which says so many things.
@@ -91,7 +94,7 @@ impl Driver {
         Some(Spender::User(self.who.as_ref()?.user.clone()))
     }
 
-    fn wait_for(&mut self, turn: Option<Instant>) {
+    fn wait_for(&mut self, turn: Option<Turn>) {
         match turn {
             Some(turn) => self.wait_on(turn),
             None => self.pace = Pace::Free,
@@ -99,9 +102,13 @@ impl Driver {
     }
 
     /// Waits some more for this turn, unless it has come.
-    pub(super) fn wait_on(&mut self, turn: Instant) {
-        let time = turn.saturating_duration_since(Instant::now()).min(HELD_AT_ONCE_MAX);
-        self.pace = if time.is_zero() { Pace::Held } else { Pace::Waiting };
+    pub(super) fn wait_on(&mut self, turn: Turn) {
+        let time = turn.at.saturating_duration_since(Instant::now()).min(HELD_AT_ONCE_MAX);
+        self.pace = match (time.is_zero(), turn.greedy) {
+            (false, _) => Pace::Waiting,
+            (true, false) => Pace::Free,
+            (true, true) => Pace::Held,
+        };
         if self.pace == Pace::Waiting {
             self.session.handle_held(time);
             self.rest.push(sleep(time).map(move |()| Done::Waited(turn)).boxed());

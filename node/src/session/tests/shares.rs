@@ -7,15 +7,15 @@ use super::*;
 use crate::gateway::limits::{Cost, Spender};
 
 /// Messages of a flood: 1,000 more than the largest burst.
-const FLOOD: u64 = 5000;
+const FLOOD: u64 = 3100;
 /// Of them without an answer.
 const UNDER_WAY: u64 = 32;
 
 /// Answers how long it took.
-async fn flood(link: &mut Client) -> Duration {
+async fn flood(link: &mut Client, messages: u64) -> Duration {
     let begun = Instant::now();
-    for tag in 1..=FLOOD + UNDER_WAY {
-        if tag <= FLOOD {
+    for tag in 1..=messages + UNDER_WAY {
+        if tag <= messages {
             link.send(tag, "carol", &format!("m{tag}")).await;
         }
         if let Some(oldest) = tag.checked_sub(UNDER_WAY).filter(|oldest| *oldest > 0) {
@@ -37,14 +37,14 @@ async fn chat(link: &mut Client, pause: Duration, tags: std::ops::Range<u64>) {
 }
 
 /// How long bob's flood takes while alice says something after each pause, and then how long a new link of his waits to be heard.
-async fn flood_beside(pause: Duration) -> (Duration, Duration) {
+async fn flood_beside(pause: Duration, messages: u64) -> (Duration, Duration) {
     let (fake, parts, alice, bob) = people();
     fake.join("carol", 3);
     let ((mut hers, _), (mut his, _)) =
         (caught_up(&parts, &alice).await, caught_up(&parts, &bob).await);
     chat(&mut hers, pause, 1..10).await;
     let floods = async {
-        let took = flood(&mut his).await;
+        let took = flood(&mut his, messages).await;
         let begun = Instant::now();
         connect(&parts, &bob).await.until_pong().await;
         (took, begun.elapsed())
@@ -57,7 +57,7 @@ async fn flood_beside(pause: Duration) -> (Duration, Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_waits_for_those_who_chat_and_loses_nothing() {
-    let (took, next_link) = flood_beside(Duration::from_millis(100)).await;
+    let (took, next_link) = flood_beside(Duration::from_millis(100), FLOOD).await;
     // Two messages in each of two turns a second.
     assert!(took > Duration::from_secs(1000 / 4), "{took:?}");
     assert!(took < Duration::from_secs(FLOOD / 4), "and no fewer: {took:?}");
@@ -65,25 +65,36 @@ async fn a_flood_waits_for_those_who_chat_and_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_that_disturbs_hardly_anybody_waits_for_nothing() {
-    assert_eq!(flood_beside(Duration::from_secs(1)).await, (Duration::ZERO, Duration::ZERO));
+async fn a_full_outbox_is_spread_over_a_moment_and_a_small_one_is_not() {
+    let took = async |messages| flood_beside(Duration::from_millis(100), messages).await.0;
+    assert_eq!(took(12).await, Duration::ZERO);
+    // 320 a second, but for the first 80.
+    let full = took(400).await;
+    assert!((900..1500).contains(&full.as_millis()), "{full:?}");
 }
 
-/// A node where alice has just chatted, her link, and bob, who has made so many calls and one more.
+#[tokio::test(start_paused = true)]
+async fn a_flood_that_disturbs_hardly_anybody_waits_for_nothing() {
+    assert_eq!(flood_beside(Duration::from_secs(1), FLOOD).await, (Duration::ZERO, Duration::ZERO));
+}
+
+/// A node where alice has just chatted, her link, and bob, who spent his burst before and has just made so many calls.
 async fn bob_has_spent(calls: u32) -> (Arc<Parts>, Client, Identity) {
     let (fake, parts, alice, bob) = people();
     fake.join("carol", 3);
     let (mut hers, _) = caught_up(&parts, &alice).await;
-    chat(&mut hers, Duration::from_millis(100), 1..10).await;
-    for _ in 0..=calls {
+    let call = |_| {
         parts.limits.spend(Instant::now(), &Spender::User(bob.user.clone()), Cost::CALL);
-    }
+    };
+    (0..=500).for_each(call);
+    chat(&mut hers, Duration::from_millis(100), 1..10).await;
+    (0..calls).for_each(call);
     (parts, hers, bob)
 }
 
 #[tokio::test(start_paused = true)]
 async fn many_messages_in_one_frame_are_no_way_around_it() {
-    let (parts, mut hers, bob) = bob_has_spent(500).await;
+    let (parts, mut hers, bob) = bob_has_spent(1).await;
     let stop = CancellationToken::new();
     let mut his = link(&parts, Encoding::Text, Some(token(&parts, &bob)), &stop);
     let item =
@@ -109,8 +120,8 @@ async fn many_messages_in_one_frame_are_no_way_around_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_link_that_waits_is_told_so_again_before_its_client_would_give_it_up() {
-    // His burst, and fifty turns of a tenth of a second.
-    let (parts, _hers, bob) = bob_has_spent(550).await;
+    // Turns of a tenth of a second.
+    let (parts, _hers, bob) = bob_has_spent(51).await;
     let begun = Instant::now();
     let frames = connect(&parts, &bob).await.until_pong().await;
     let held = frames.iter().filter_map(|frame| match frame {
