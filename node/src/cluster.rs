@@ -10,7 +10,8 @@ use prost::Message as _;
 use proto::cluster::ClusterCommand;
 use proto::keys;
 use raft::{
-    AppliedState, CommittedEntry, Fatal, Flush, GroupId, Machine, Payload, Rows, UsesReserve,
+    AppliedState, CommittedEntry, Fatal, Flush, GroupId, Machine, OriginOf, Payload, Rows,
+    UsesReserve,
 };
 use store::tables::{Batch, Tables};
 use tokio::sync::watch;
@@ -99,6 +100,11 @@ impl Machine for ClusterMachine {
     /// What operators need to make room, and little besides.
     fn uses_reserve(&self) -> UsesReserve {
         |_| true
+    }
+
+    /// Operators are no crowd.
+    fn origin_of(&self) -> OriginOf {
+        |_| None
     }
 
     fn flusher(&self) -> Flush {

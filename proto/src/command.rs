@@ -3,6 +3,7 @@
 
 mod asset;
 mod conversation;
+mod origin;
 mod push;
 mod user;
 
@@ -14,12 +15,12 @@ use chat::{
 };
 use cluster_config::GroupId;
 use prost::Message as _;
-use prost::encoding::{WireType, decode_key, decode_varint};
 
 use crate::{DecodeError, log, read};
 
 pub use asset::{encode_asset_command, encode_raise_fence, encode_storage_command};
 pub use conversation::encode_conversation_command;
+pub use origin::{Origin, origin_of_command};
 pub use user::encode_user_command;
 
 /// One command of a shard.
@@ -158,19 +159,6 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
         log::command::Command::OutboxDone(done) => Ok(Command::OutboxDone(done.up_to)),
         log::command::Command::Split(split) => read_split(split),
     }
-}
-
-/// The id of the conversation, user or asset that these bytes of a command are about, found without decoding the rest. Of other
-/// commands and of what is none, all bytes.
-pub fn subject_of_command(bytes: &[u8]) -> &[u8] {
-    first_field(bytes).and_then(first_field).unwrap_or(bytes)
-}
-
-/// What the first field of a message holds, unless that is a number.
-fn first_field(mut message: &[u8]) -> Option<&[u8]> {
-    let (_, WireType::LengthDelimited) = decode_key(&mut message).ok()? else { return None };
-    let length = decode_varint(&mut message).ok()?;
-    message.get(..usize::try_from(length).ok()?)
 }
 
 #[cfg(test)]

@@ -32,9 +32,9 @@ mod wire;
 
 pub use addressee::Addressee;
 pub use command::{
-    Command, decode_command, encode_asset_command, encode_conversation_command, encode_outbox_done,
-    encode_raise_fence, encode_split, encode_storage_command, encode_user_command,
-    subject_of_command,
+    Command, Origin, decode_command, encode_asset_command, encode_conversation_command,
+    encode_outbox_done, encode_raise_fence, encode_split, encode_storage_command,
+    encode_user_command, origin_of_command,
 };
 pub use entry::{decode_entry, encode_entry};
 pub use error::DecodeError;

@@ -65,7 +65,7 @@ pub use error::{
 };
 pub use group::{Group, GroupStatus, Pending};
 pub use machine::{
-    AppliedState, CommittedEntry, Flush, Machine, Payload, Position, Rows, SubjectOf, UsesReserve,
+    AppliedState, CommittedEntry, Flush, Machine, OriginOf, Payload, Position, Rows, UsesReserve,
 };
 pub use members::{Founding, Progress, Wish};
 pub use network::{Condition, Network};

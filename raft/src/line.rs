@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 
 use crate::{
-    Clock, Config, Fatal, NodeId, ProposeError, SubjectOf, UsesReserve, figures,
+    Clock, Config, Fatal, NodeId, OriginOf, ProposeError, UsesReserve, figures,
     stop::Stop,
     types::{Completion, Data, WriteResult},
 };
@@ -75,7 +75,7 @@ pub(crate) enum Room {
 pub(crate) struct Line {
     limits: Limits,
     uses_reserve: UsesReserve,
-    subject_of: SubjectOf,
+    origin_of: OriginOf,
     clock: Arc<dyn Clock>,
     beat: Beat,
     stop: Stop,
@@ -150,7 +150,7 @@ impl Line {
         beat: Beat,
         stop: Stop,
         uses_reserve: UsesReserve,
-        subject_of: SubjectOf,
+        origin_of: OriginOf,
     ) -> Arc<Self> {
         let limits = Limits {
             commands_max: config.propose_commands_max,
@@ -175,7 +175,7 @@ impl Line {
             flights: 0,
         });
         let engine = OnceLock::new();
-        Arc::new(Self { limits, uses_reserve, subject_of, clock, beat, stop, engine, state })
+        Arc::new(Self { limits, uses_reserve, origin_of, clock, beat, stop, engine, state })
     }
 
     /// Says how entries reach the engine. Once, before the engine runs.
@@ -268,7 +268,7 @@ impl Line {
         state.flights += 1;
         let number = state.flights;
         let load = Arc::new(Load { answers: Mutex::new(answers), bytes });
-        let crowded = is_crowded(commands.iter().map(|command| (self.subject_of)(command)));
+        let crowded = is_crowded(commands.iter().filter_map(|command| (self.origin_of)(command)));
         state.flight = Some(Flight { number, since: Instant::now(), crowded, load: load.clone() });
         Some(Departure { term, number, commands, load })
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use proto::Origin;
 
 use crate::Fatal;
 
@@ -13,8 +14,8 @@ pub type Flush = Arc<dyn Fn() -> Result<(), Fatal> + Send + Sync>;
 /// Tells the commands that are taken although little of the disk is free: those that free or end something, or are few and small.
 pub type UsesReserve = fn(&[u8]) -> bool;
 
-/// The part of a command that says what it is about. However many commands are about one thing, they do not show that many write.
-pub type SubjectOf = fn(&[u8]) -> &[u8];
+/// Who caused a command and where, if it may show that many write at once: then entries gather (decision 0008).
+pub type OriginOf = fn(&[u8]) -> Option<Origin<'_>>;
 
 /// A place in a group's log. `(term, node)` names the leader that wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,10 +69,8 @@ pub trait Machine: Send + 'static {
         |_| false
     }
 
-    /// What commands are about. Asked of bytes that may be no command.
-    fn subject_of(&self) -> SubjectOf {
-        |command| command
-    }
+    /// Where commands come from. Asked of bytes that may be no command.
+    fn origin_of(&self) -> OriginOf;
 
     /// The machine's barrier. It is used while entries are applied.
     ///

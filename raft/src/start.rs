@@ -48,7 +48,7 @@ impl Start {
         let (clock, flushes) = (inner.clock.clone(), inner.threads.flushes(group));
         let log = LogFacts::new(group, inner.stop.clone(), flushes, clock);
         let store = LogStore::new(inner.journal.group(group.0), log.clone());
-        let (uses_reserve, subject_of) = (self.machine.uses_reserve(), self.machine.subject_of());
+        let (uses_reserve, origin_of) = (self.machine.uses_reserve(), self.machine.origin_of());
         let (stop, threaded) = (inner.stop.clone(), config.place != Place::Alone);
         let seat = Seat::open(group, self.machine, log.clone(), stop, threaded).await?;
         match store.is_new() {
@@ -56,7 +56,7 @@ impl Start {
             false => rebuild::go_together(inner, group, &seat, &store).await?,
         }
         let (clock, stop) = (inner.clock.clone(), inner.stop.clone());
-        let line = Line::new(&config, clock, inner.beat, stop, uses_reserve, subject_of);
+        let line = Line::new(&config, clock, inner.beat, stop, uses_reserve, origin_of);
         let driver = Driver::open(&config, seat.clone(), log.clone(), line.clone())?;
         let status = watch::Sender::new(GroupStatus::default());
         let peers = Peers {

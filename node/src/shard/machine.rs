@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::keys;
 use raft::{
-    AppliedState, CommittedEntry, Fatal, Flush, GroupId, Machine, Payload, Position, Rows,
-    SubjectOf, UsesReserve,
+    AppliedState, CommittedEntry, Fatal, Flush, GroupId, Machine, OriginOf, Payload, Position,
+    Rows, UsesReserve,
 };
 use store::tables::Tables;
 
@@ -157,8 +157,8 @@ impl Machine for ShardMachine {
         |command| proto::decode_command(command).is_ok_and(|command| !command.needs_room())
     }
 
-    fn subject_of(&self) -> SubjectOf {
-        proto::subject_of_command
+    fn origin_of(&self) -> OriginOf {
+        proto::origin_of_command
     }
 
     fn flusher(&self) -> Flush {

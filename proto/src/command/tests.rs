@@ -193,18 +193,25 @@ proptest! {
     }
 
     #[test]
-    fn the_subject_of_all_commands_to_a_conversation_is_that_conversation(
-        ids in (conversation(), conversation()), commands in (chat_command(), chat_command()),
-    ) {
-        let subject = |id, command| subject_of_command(&encode_conversation_command(id, command)).to_vec();
-        prop_assert_eq!(subject(ids.0, &commands.0), subject(ids.0, &commands.1));
-        prop_assert_eq!(subject(ids.0, &commands.0) == subject(ids.1, &commands.0), ids.0 == ids.1);
+    fn the_origin_of_chat_is_its_user_and_conversation_and_nothing_else_has_one(command in command()) {
+        let expected = match &command {
+            Command::Conversation {
+                id,
+                command: Chat::Send(SendMessage { sender: user, .. })
+                    | Chat::Change(ChangeMessage { by: user, .. })
+                    | Chat::Confirm { user, .. }
+                    | Chat::ConfirmChanges { user, .. },
+            } => Some(Origin { user: user.as_str().as_bytes(), conversation: id.as_bytes() }),
+            _ => None,
+        };
+        let bytes = command.encode();
+        prop_assert_eq!(origin_of_command(&bytes), expected);
     }
 
     #[test]
     fn damage_never_panics(command in command(), place in any::<usize>(), with in any::<u8>()) {
         for bytes in damage(&command.encode(), place, with) {
-            subject_of_command(&bytes);
+            origin_of_command(&bytes);
             if let Ok(command) = decode_command(&bytes) {
                 prop_assert_eq!(decode_command(&command.encode()), Ok(command));
             }

@@ -1,5 +1,6 @@
 //! Under load entries gather: when the last entries show that many write at once, the next one is held back for about
-//! a round, and until the node's next beat. However much is written to one conversation, nobody is held back for it; nor for one burst.
+//! a round, and until the node's next beat. However much one user writes, or is written to one conversation, nobody is held back
+//! for it; nor for one burst.
 //!
 //! A round costs every replica a barrier, calls and a dozen wake-ups, whatever it carries. Gathering makes rounds
 //! fewer; beating makes them meet: the entries of all groups that a node leads leave at the same moments, so that
@@ -7,10 +8,11 @@
 
 use std::time::Duration;
 
+use proto::Origin;
 use tokio::time::Instant;
 
-/// Subjects of its commands that make an entry crowded.
-const SUBJECTS_MIN: usize = 4;
+/// Users, each in another conversation, whose commands make an entry crowded.
+const CROWD_MIN: usize = 4;
 /// Many write at once when a crowded entry leaves within so long after another was done: some gatherings, and less than the turns of
 /// whoever floods are apart (decision 0042).
 const CROWDED_WITHIN: Duration = Duration::from_millis(50);
@@ -20,12 +22,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// twelfth less CPU for a message, than with half a round and no beat.
 const BEAT: Duration = Duration::from_millis(8);
 
-/// Whether an entry is crowded whose commands are about these.
-pub(super) fn is_crowded<'a>(mut subjects: impl Iterator<Item = &'a [u8]>) -> bool {
-    let mut seen = [None; SUBJECTS_MIN];
-    (0..SUBJECTS_MIN).all(|place| {
-        seen[place] = subjects.find(|subject| !seen.contains(&Some(*subject)));
-        seen[place].is_some()
+/// Whether an entry is crowded whose commands come from these. Each user counts where it writes first.
+pub(super) fn is_crowded<'a>(mut origins: impl Iterator<Item = Origin<'a>>) -> bool {
+    let differ =
+        |a: &Origin<'_>, b: &Origin<'_>| a.user != b.user && a.conversation != b.conversation;
+    let mut crowd = [None; CROWD_MIN];
+    (0..CROWD_MIN).all(|place| {
+        crowd[place] = origins.find(|new| crowd.iter().flatten().all(|old| differ(new, old)));
+        crowd[place].is_some()
     })
 }
 
@@ -79,10 +83,15 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_crowded_by_its_subjects_and_not_by_its_commands() {
-        let crowded = |subjects: &str| is_crowded(subjects.as_bytes().chunks(1));
-        assert!(crowded("abcd") && crowded("aabacbbad"));
-        assert!(!crowded("") && !crowded("aaaaaaaaa") && !crowded("abcabcabc"));
+    fn an_entry_is_crowded_by_four_users_in_four_conversations() {
+        let crowded = |commands: &str| {
+            let origins = commands.split_whitespace().map(|command| command.as_bytes().split_at(1));
+            is_crowded(origins.map(|(user, conversation)| Origin { user, conversation }))
+        };
+        assert!(crowded("a1 b2 c3 d4") && crowded("a1 a1 a5 b2 e2 c3 a6 d4"));
+        assert!(!crowded("") && !crowded("a1 b2 c3 a1 b2 c3"));
+        assert!(!crowded("a1 b1 c1 d1 e1 f2 g3"), "many in one conversation");
+        assert!(!crowded("a1 a2 a3 a4 a5 b6 c7"), "one in many conversations");
     }
 
     #[test]

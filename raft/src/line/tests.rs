@@ -33,8 +33,12 @@ fn line_with(adjust: fn(&mut Config), soon: Soon) -> (Arc<Line>, Handed, Stop) {
     adjust(&mut config);
     let (stop, handed) = (Stop::new(), Handed::default());
     let frees = |command: &[u8]| command.starts_with(b"free");
-    let initial: SubjectOf = |command| command.get(..1).unwrap_or_default();
-    let line = Line::new(&config, Arc::new(NoClock), Beat::new(), stop.clone(), frees, initial);
+    // The first letter is who writes, the last one where.
+    let origin_of: OriginOf = |command| {
+        let (user, conversation) = (command.get(..1)?, &command[command.len() - 1..]);
+        Some(proto::Origin { user, conversation })
+    };
+    let line = Line::new(&config, Arc::new(NoClock), Beat::new(), stop.clone(), frees, origin_of);
     let pile = handed.clone();
     line.connect(Box::new(move |term, data, done| pile.lock().push_back((term, data, done))), soon);
     (line, handed, stop)
@@ -295,14 +299,16 @@ async fn when_many_write_the_next_entry_gathers_and_leaves_by_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn however_much_is_written_about_one_subject_nothing_is_held_back() {
-    let (line, handed) = open(|_| ());
-    let _first = submit(&line, "a");
-    for _ in 0..5 {
-        let _much = ["a1", "a2", "a3", "a4", "a5", "other"].map(|text| submit(&line, text));
-        tokio::time::advance(Duration::from_millis(1)).await;
-        land(&handed);
-        assert!(!handed.lock().is_empty(), "the next entry has left");
+async fn however_much_one_user_or_one_conversation_writes_nothing_is_held_back() {
+    for much in [["a1", "a2", "a3", "a4", "other"], ["a1", "b1", "c1", "d1", "other"]] {
+        let (line, handed) = open(|_| ());
+        let _first = submit(&line, "a");
+        for _ in 0..5 {
+            let _much = much.map(|text| submit(&line, text));
+            tokio::time::advance(Duration::from_millis(1)).await;
+            land(&handed);
+            assert!(!handed.lock().is_empty(), "the next entry has left");
+        }
     }
 }
 

@@ -60,6 +60,20 @@ async fn submit_order_is_apply_order_and_waiting_commands_share_entries() {
 }
 
 #[tokio::test]
+async fn what_is_submitted_in_one_breath_costs_one_round() {
+    let cluster = Cluster::start(1, |config| config.place = Place::Shared).await;
+    cluster.write(GROUP, "first").await;
+    let group = cluster.group(cluster.leader(GROUP).await, GROUP);
+    let before = group.status().last_index.expect("one entry at least");
+    for pending in [0, 1, 2].map(|number| group.submit(text(number)).expect("room for them")) {
+        pending.await.expect("applied");
+    }
+    eventually("the entry is told", || async { group.status().last_index > Some(before) }).await;
+    assert_eq!(group.status().last_index, Some(before + 1));
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn a_follower_names_the_leader_and_writes_nothing() {
     let cluster = Cluster::start(1, |_| ()).await;
     cluster.write(GROUP, "only").await;

@@ -13,7 +13,9 @@ use std::{
 
 use bytes::Bytes;
 use prost::Message as _;
-use raft::{AppliedState, CommittedEntry, Fatal, Flush, Machine, Payload, Rows, UsesReserve};
+use raft::{
+    AppliedState, CommittedEntry, Fatal, Flush, Machine, OriginOf, Payload, Rows, UsesReserve,
+};
 
 /// The state of a list machine.
 #[derive(Clone, Default)]
@@ -98,6 +100,11 @@ struct ListMachine {
 impl Machine for ListMachine {
     fn uses_reserve(&self) -> UsesReserve {
         |command| command.starts_with(b"free")
+    }
+
+    /// Each is somebody else's.
+    fn origin_of(&self) -> OriginOf {
+        |command| Some(proto::Origin { user: command, conversation: command })
     }
 
     fn flusher(&self) -> Flush {
