@@ -21,7 +21,7 @@ use self::bucket::Keyed;
 pub(crate) use self::bucket::{Bucket, Left};
 use self::guesses::Guesses;
 use self::shares::Shares;
-pub(crate) use self::shares::{Cost, Spender, Turn};
+pub(crate) use self::shares::{Cost, NextTurn, Spender};
 use super::tokens::Identity;
 use crate::config::{self, Rate};
 use crate::figures;
@@ -156,12 +156,12 @@ impl Limits {
 
     /// When `who` has its next turn, which may be now. Only those take turns who took more than their fair share, or much
     /// of it at once, while others chat here.
-    pub(crate) fn turn(&self, now: Instant, who: &Spender) -> Option<Turn> {
+    pub(crate) fn turn(&self, now: Instant, who: &Spender) -> Option<NextTurn> {
         self.shares.lock().turn(now, who)
     }
 
     /// Takes that turn, for something that costs so much, and answers when it is.
-    pub(crate) fn spend(&self, now: Instant, who: &Spender, cost: Cost) -> Option<Turn> {
+    pub(crate) fn spend(&self, now: Instant, who: &Spender, cost: Cost) -> Option<NextTurn> {
         let turn = self.shares.lock().spend(now, who, cost);
         turn.inspect(|_| figures::held_back(who).increment(1))
     }

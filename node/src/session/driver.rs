@@ -40,7 +40,7 @@ use super::line::Line;
 use super::open::{self, Admission, Opened};
 use super::words::{Action, Ask, Proposal, Ticket};
 use crate::fanout::{Hint, Mailbox};
-use crate::gateway::limits::Turn;
+use crate::gateway::limits::NextTurn;
 use crate::gateway::tokens::Identity;
 use crate::gateway::{Parts, problems};
 use crate::history::{Page, Stretches};
@@ -71,7 +71,7 @@ enum Done {
     /// The device's session has ended.
     Ended,
     /// This turn of the user is nearer, or has come.
-    Waited(Turn),
+    Waited(NextTurn),
     Nothing,
 }
 

@@ -76,7 +76,7 @@ pub(crate) enum Spender {
 
 /// When somebody who takes turns may go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Turn {
+pub(crate) struct NextTurn {
     pub(crate) at: Instant,
     /// It has spent its whole burst, and is not only in a hurry.
     pub(crate) greedy: bool,
@@ -100,12 +100,12 @@ impl Spent {
     }
 
     /// The next turn, where others chat.
-    fn turn(&self, now: Instant) -> Option<Turn> {
+    fn turn(&self, now: Instant) -> Option<NextTurn> {
         if self.greedy_until > now {
-            return Some(Turn { at: self.turn_at.max(now), greedy: true });
+            return Some(NextTurn { at: self.turn_at.max(now), greedy: true });
         }
         let wait = self.peak_at.saturating_duration_since(now).checked_sub(AHEAD_MAX)?;
-        Some(Turn { at: now + wait, greedy: false })
+        Some(NextTurn { at: now + wait, greedy: false })
     }
 }
 
@@ -131,12 +131,12 @@ impl Shares {
     }
 
     /// When `who` has its next turn, which may be now; `None` for whoever need not take turns.
-    pub(super) fn turn(&self, now: Instant, who: &Spender) -> Option<Turn> {
+    pub(super) fn turn(&self, now: Instant, who: &Spender) -> Option<NextTurn> {
         self.spent.peek(who)?.turn(now).filter(|_| self.is_lively(now))
     }
 
     /// Takes that turn, for something that costs so much, and answers when it is.
-    pub(super) fn spend(&mut self, now: Instant, who: &Spender, cost: Cost) -> Option<Turn> {
+    pub(super) fn spend(&mut self, now: Instant, who: &Spender, cost: Cost) -> Option<NextTurn> {
         let turn = self.turn(now, who);
         let (time, burst) = (self.time(cost), self.burst());
         let spent = self.spent.get_or_insert_mut_ref(who, || Spent::nothing(now));

@@ -67,6 +67,15 @@ async fn calls_beyond_a_fair_share_wait_in_line_and_then_are_told_to_come_back()
 }
 
 #[tokio::test(start_paused = true)]
+async fn of_calls_at_one_moment_those_are_answered_that_the_peak_rate_reaches_in_two_seconds() {
+    let (_fake, parts, _, token) = people();
+    chat(&parts).await;
+    let all = join_all((0..300).map(|_| get(&parts, "/v1/conversations", &token))).await;
+    let count = |status| all.iter().filter(|(answer, _)| *answer == status).count();
+    assert_eq!((count(200), count(429)), (AT_ONCE + 160, 300 - AT_ONCE - 160));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_address_that_is_refused_without_end_waits_for_refusals_and_for_nothing_else() {
     for (path, status) in [("/v1/conversations", 401), ("/nowhere", 404), ("/v1/users", 405)] {
         let (_fake, parts, _, token) = people();

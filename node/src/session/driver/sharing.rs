@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::{Done, Driver};
-use crate::gateway::limits::{Cost, Spender, Turn};
+use crate::gateway::limits::{Cost, NextTurn, Spender};
 use crate::session::words::Ask;
 
 /// Asks in one turn, after which they are paid for: everybody's messages wait while the entry that they become is applied.
@@ -94,7 +94,7 @@ impl Driver {
         Some(Spender::User(self.who.as_ref()?.user.clone()))
     }
 
-    fn wait_for(&mut self, turn: Option<Turn>) {
+    fn wait_for(&mut self, turn: Option<NextTurn>) {
         match turn {
             Some(turn) => self.wait_on(turn),
             None => self.pace = Pace::Free,
@@ -102,7 +102,7 @@ impl Driver {
     }
 
     /// Waits some more for this turn, unless it has come.
-    pub(super) fn wait_on(&mut self, turn: Turn) {
+    pub(super) fn wait_on(&mut self, turn: NextTurn) {
         let time = turn.at.saturating_duration_since(Instant::now()).min(HELD_AT_ONCE_MAX);
         self.pace = match (time.is_zero(), turn.greedy) {
             (false, _) => Pace::Waiting,

@@ -67,7 +67,7 @@ async fn a_flood_waits_for_those_who_chat_and_loses_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_full_outbox_is_spread_over_a_moment_and_a_small_one_is_not() {
     let took = async |messages| flood_beside(Duration::from_millis(100), messages).await.0;
-    assert_eq!(took(12).await, Duration::ZERO);
+    assert_eq!(took(60).await, Duration::ZERO);
     // 320 a second, but for the first 80.
     let full = took(400).await;
     assert!((900..1500).contains(&full.as_millis()), "{full:?}");
