@@ -12,7 +12,7 @@ mod reactions;
 mod reads;
 mod sealed;
 mod stranger;
-mod wire;
+pub(crate) mod wire;
 mod world;
 
 use std::io::BufRead as _;

@@ -47,6 +47,7 @@ const FILL_SECONDS: u64 = 30;
 
 /// What to do.
 #[derive(Debug, Clone, clap::Args)]
+#[group(skip)]
 pub struct Lifecycle {
     /// An earlier binary: nodes run it until they are restarted in turn, which is an upgrade then.
     #[arg(long)]
@@ -66,7 +67,7 @@ pub struct Lifecycle {
     /// What somebody hostile does, with `--only attacks`; everything at once when not said.
     #[arg(long = "attack", value_delimiter = ',')]
     pub attacks: Vec<Attack>,
-    /// Each time it is somebody else, who has spent nothing yet of a fair share.
+    /// Each time it is somebody else, who has spent nothing yet of a user's fair share. The address, and its share, are the same.
     #[arg(long)]
     pub afresh: bool,
     /// Messages a second; half of what the cluster can take when not said.
@@ -140,6 +141,8 @@ pub enum Kind {
     Onset,
     /// Somebody hostile stayed: nobody else should notice. One time says little, all of them are judged together.
     Attack,
+    /// Both together, from the first byte of somebody hostile to the last.
+    Visit,
 }
 
 impl Step {
@@ -151,7 +154,7 @@ impl Step {
             Kind::Handover => self.longest_ms <= HANDOVER_MS_MAX,
             Kind::Change => self.during_ms <= SLOWER_MAX * self.before_ms,
             Kind::Large => self.took <= LARGE_WITHIN,
-            Kind::Onset | Kind::Attack => true,
+            Kind::Onset | Kind::Attack | Kind::Visit => true,
         }
     }
 }
@@ -183,7 +186,7 @@ impl Tale {
         let stalls = self.stalls(Kind::Kill, 99) > STALL_MS_MAX
             || self.stalls(Kind::Cut, 99) > STALL_MS_MAX
             || self.stalls(Kind::Handover, 99) > HANDOVER_MS_MAX;
-        let attacks = [Kind::Onset, Kind::Attack].map(|kind| self.medians(kind));
+        let attacks = [Kind::Onset, Kind::Attack, Kind::Visit].map(|kind| self.medians(kind));
         let noticed = attacks.iter().any(|(calm, attacked)| *attacked > ATTACKED_MAX * calm);
         let mut changes = self.of(Kind::Change).chain(self.of(Kind::Large));
         let costs = self.idle > IDLE_MAX || !changes.all(Step::holds);
@@ -252,10 +255,10 @@ impl fmt::Display for Tale {
             self.stalls(Kind::Handover, 99)
         )?;
         if self.of(Kind::Attack).next().is_some() {
-            let ((calm, attacked), (_, onset)) =
-                (self.medians(Kind::Attack), self.medians(Kind::Onset));
+            let [(calm, attacked), (_, onset), (_, whole)] =
+                [Kind::Attack, Kind::Onset, Kind::Visit].map(|kind| self.medians(kind));
             let told = format!("{calm:.2} -> {attacked:.2} ms; at their onset {onset:.2} ms");
-            writeln!(f, "attacks, median of p99 {told}")?;
+            writeln!(f, "attacks, median of p99 {told}; from first to last {whole:.2} ms")?;
         }
         if let cuts @ 1.. = self.of(Kind::Cut).count() {
             let stall = self.stalls(Kind::Cut, 99);
@@ -384,6 +387,7 @@ mod tests {
         assert_eq!((of([4.3, 20.0, 3.0]).code(), of([4.5, 20.0, 3.0]).code()), (0, 1));
         let steps = vec![step(Kind::Onset, 4.0, 4.5, 900), step(Kind::Attack, 4.0, 4.0, 900)];
         assert_eq!(Tale { steps, ..good() }.code(), 1, "their onset counts as well");
+        assert_eq!(Tale { steps: vec![step(Kind::Visit, 4.0, 4.5, 900)], ..good() }.code(), 1);
     }
 
     #[test]

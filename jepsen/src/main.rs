@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use jepsen::campaign::Campaign;
+use jepsen::fanout::Fanout;
 use jepsen::lifecycle::{Hostile, Lifecycle};
 use jepsen::matrix::{Matrix, Place};
 use jepsen::run::Failure;
@@ -131,6 +132,14 @@ enum Verb {
         #[command(flatten)]
         life: Lifecycle,
     },
+    /// Measures one sender and a group, in turn with a topic of the same width on mosquitto; needs no root.
+    Fanout {
+        /// The binary to measure; by default the one beside this program.
+        #[arg(long)]
+        synod: Option<PathBuf>,
+        #[command(flatten)]
+        fanout: Fanout,
+    },
     /// The process of somebody hostile; started by `lifecycle --only attacks`.
     #[command(hide = true)]
     Hostile {
@@ -206,6 +215,9 @@ fn act(verb: Verb) -> Result<u8, String> {
             let tale = life.run(&binary(synod)?, |line| println!("{line}"))?;
             println!("{tale}");
             Ok(tale.code())
+        }
+        Verb::Fanout { synod, fanout } => {
+            fanout.run(&binary(synod)?, |line| println!("{line}")).map(|()| 0)
         }
         Verb::Hostile { plan } => Hostile::run(&plan).map(|()| 0),
         Verb::Clients { plan } => jepsen::clients::run(&plan).map(|()| 0),
@@ -297,4 +309,14 @@ fn doctor() -> u8 {
         }
     }
     0
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    #[test]
+    fn the_words_of_every_verb_are_unambiguous() {
+        super::Arguments::command().debug_assert();
+    }
 }

@@ -48,6 +48,13 @@ impl Trust {
             .with_no_client_auth();
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
+
+    /// TLS to whoever is at this address.
+    pub(crate) async fn connect(&self, to: SocketAddr) -> std::io::Result<TlsStream<TcpStream>> {
+        let tcp = TcpStream::connect(to).await?;
+        tcp.set_nodelay(true)?;
+        self.0.connect(ServerName::from(to.ip()), tcp).await
+    }
 }
 
 /// An open chat.
@@ -66,10 +73,7 @@ impl Wire {
     }
 
     async fn open_slowly(trust: &Trust, node: SocketAddr, token: &str) -> Result<Self, String> {
-        let tcp = TcpStream::connect(node).await.map_err(|error| error.to_string())?;
-        tcp.set_nodelay(true).map_err(|error| error.to_string())?;
-        let name = ServerName::from(node.ip());
-        let tls = trust.0.connect(name, tcp).await.map_err(|error| error.to_string())?;
+        let tls = trust.connect(node).await.map_err(|error| error.to_string())?;
         let url = format!("wss://{node}/chat?encoding=text");
         let mut request = url.into_client_request().map_err(|error| error.to_string())?;
         let bearer = format!("Bearer {token}").parse().map_err(|_| "no token".to_owned())?;

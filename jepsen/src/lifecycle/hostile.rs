@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chat::{DeviceId, UserId};
+use chat::{ConversationId, DeviceId, UserId};
 use clap::ValueEnum as _;
 use client::{Config, Credentials, Outgoing, To, Transport, login, register};
 use futures::StreamExt as _;
 use futures::future::{join_all, ready};
-use futures::stream::{repeat_with, unfold};
+use futures::stream::{iter, unfold};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -27,7 +27,7 @@ use tokio::time::{interval, sleep, timeout};
 use transport::ClientTls;
 use transport::http::{Client, Method};
 
-use super::load::{BENCH_BYTES, PASSWORD, absent};
+use super::load::{BENCH_BYTES, PASSWORD, absent, everybody};
 
 /// Wrong passwords, forged tokens and made-up ids, of each so many a second.
 const GUESSES: u32 = 100;
@@ -52,18 +52,24 @@ const FIRST: [u8; 18] = [0xc3, 0, 0, 0, 1, 8, 1, 2, 3, 4, 5, 6, 7, 8, 0, 0, 0x44
 
 /// Messages of one link without an answer: all that a node takes.
 const UNANSWERED: usize = 256;
+/// People who are sent spam: each message of a turn goes to another one.
+const SPAMMED: usize = 8;
 /// Messages of a page.
 const PAGE: usize = 50;
 
 /// One way to be hostile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub enum Attack {
+    /// The process comes and does nothing: by how much the measure differs when nothing does.
+    Nothing,
     /// Connections on which nothing is said.
     Silent,
     /// Handshakes that come byte by byte.
     Slow,
     /// Messages, as many as each node takes.
     Messages,
+    /// The same to eight people, whose conversations are on one shard.
+    Spam,
     /// Pages of history.
     Pages,
     /// Datagrams that look like the beginning of a handshake.
@@ -141,7 +147,10 @@ impl Hostile {
             }
             let reader = Session::open(&config, &users[0]).await?;
             let link = reader.link(config.clone())?;
-            join_all((0..PAGE).map(|_| send(&link))).await.into_iter().try_for_each(|sent| sent)?;
+            join_all((0..PAGE).map(|_| send(&link, absent())))
+                .await
+                .into_iter()
+                .try_for_each(|sent| sent)?;
             link.stop().await;
             let senders = join_all(nodes.iter().map(|_| Session::open(&config, &users[1]))).await;
             let senders = senders.into_iter().collect::<Result<_, _>>()?;
@@ -186,8 +195,8 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(file).map_err(|e| format!("{}: {e}", file.display()))
 }
 
-async fn send(link: &client::Client) -> Result<(), String> {
-    let message = Outgoing::text(To::User(absent()), "-".repeat(BENCH_BYTES));
+async fn send(link: &client::Client, to: UserId) -> Result<(), String> {
+    let message = Outgoing::text(To::User(to), "-".repeat(BENCH_BYTES));
     let sending = link.submit(message).map_err(|e| e.to_string())?;
     sending.await.map(drop).map_err(|e| e.to_string())
 }
@@ -212,10 +221,19 @@ impl Somebody<'_> {
         let get = |path: String, token: &str| (Method::GET, path, Some(token.to_owned()), None);
         let post = |path: &str, body: Bytes| (Method::POST, path.to_owned(), None, Some(body));
         match self.attack {
+            Attack::Nothing => {
+                self.count(true);
+                std::future::pending().await
+            }
             Attack::Silent => drop(join_all((0..SILENT).map(|n| self.connect(n, &[]))).await),
             Attack::Slow => drop(join_all((0..SLOW).map(|n| self.connect(n, &HELLO))).await),
-            Attack::Messages => {
-                join_all((0..self.plan.senders.len()).map(|number| self.send(number))).await;
+            Attack::Messages => self.send(&[absent()]).await,
+            Attack::Spam => {
+                let Ok(me) = UserId::parse(&self.plan.senders[0].user) else { return };
+                // A shard has slots that lie together.
+                let mut people: Vec<UserId> = everybody().collect();
+                people.sort_by_key(|other| ConversationId::direct(&me, other).slot());
+                self.send(&people[..SPAMMED]).await;
             }
             Attack::Pages => {
                 let path = format!("/messages/{}?limit={PAGE}", absent());
@@ -246,12 +264,17 @@ impl Somebody<'_> {
         self.done.fetch_add(usize::from(done), Ordering::Relaxed);
     }
 
-    /// Sends as much as this node takes.
-    async fn send(&self, number: usize) {
+    /// Sends to these in turn, as much as each node takes.
+    async fn send(&self, to: &[UserId]) {
+        join_all((0..self.plan.senders.len()).map(|number| self.send_at(number, to))).await;
+    }
+
+    async fn send_at(&self, number: usize, to: &[UserId]) {
         let config = Config::new(vec![self.node(number)], self.ca.to_vec());
         let config = Config { transport: Transport::WebSocket, follow: false, ..config };
         let Ok(link) = self.plan.senders[number].link(config) else { return };
-        let answers = repeat_with(|| send(&link)).buffer_unordered(UNANSWERED);
+        let answers =
+            iter(to.iter().cycle()).map(|to| send(&link, to.clone())).buffer_unordered(UNANSWERED);
         answers.map(|sent| self.count(sent.is_ok())).for_each(ready).await;
     }
 

@@ -207,6 +207,11 @@ fn name(number: usize) -> UserId {
     UserId::parse(&format!("life-{number}")).expect("a legal name")
 }
 
+/// All who send.
+pub(super) fn everybody() -> impl Iterator<Item = UserId> {
+    (0..CLIENTS).map(name)
+}
+
 /// Somebody whose device is off.
 pub(super) fn absent() -> UserId {
     name(CLIENTS)

@@ -100,7 +100,13 @@ impl<T: FnMut(Step)> Watch<'_, T> {
         let stays = begun + ONSET;
         self.compare(("somebody hostile comes".into(), Kind::Onset), (begun, ONSET), begun..stays)?;
         let lasting = stays..stays + self.calm;
-        self.compare(("  and stays".into(), Kind::Attack), (begun, self.calm), lasting)
+        self.compare(("  and stays".into(), Kind::Attack), (begun, self.calm), lasting)?;
+        let whole = ONSET + self.calm;
+        self.compare(
+            ("  from first to last".into(), Kind::Visit),
+            (begun, whole),
+            begun..begun + whole,
+        )
     }
 
     /// Tells how messages fared that were due `during` a step, beside those of the calm before it had `begun`.
