@@ -33,7 +33,7 @@ impl Broker {
         let issued = authority.issue_client_plane(&[]).map_err(|e| e.to_string())?;
         // Begun by root it would become somebody who may not read its key. For all others `user` means nothing.
         let settings = format!(
-            "user root\nlog_type error\nallow_anonymous true\nset_tcp_nodelay true\nmax_inflight_messages 0\n\
+            "user root\nlog_dest none\nallow_anonymous true\nset_tcp_nodelay true\nmax_inflight_messages 0\n\
              listener {port} 127.0.0.1\nlistener {} 127.0.0.1\ncertfile broker.pem\nkeyfile broker.key\n",
             tls.port()
         );
