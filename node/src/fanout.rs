@@ -7,11 +7,12 @@
 mod delivery;
 mod directory;
 mod mailbox;
+mod moved;
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use chat::{Change, ConversationId, DeviceId, Floors, Seq, UserEvent, UserId};
+use chat::{Change, ConversationId, UserEvent, UserId};
 
 pub(crate) use delivery::Delivery;
 #[cfg(test)]
@@ -19,9 +20,10 @@ pub(crate) use directory::HINTS_MAX;
 pub use directory::Mailboxes;
 pub(crate) use directory::{Directory, Mailbox};
 pub(crate) use mailbox::Lag;
+pub(crate) use moved::Moved;
 
 use crate::figures;
-use crate::shard::{Publish, ShardEvent};
+use crate::shard::{Audience, Publish, ShardEvent};
 
 /// Something a session should know. Losing one is never losing a message.
 #[derive(Debug, Clone)]
@@ -65,27 +67,6 @@ pub(crate) struct Typing {
     pub(crate) on: bool,
 }
 
-/// A user got further in a conversation.
-#[derive(Debug)]
-pub(crate) struct Moved {
-    /// Where.
-    pub(crate) conversation: ConversationId,
-    /// Who.
-    pub(crate) user: UserId,
-    /// How far everything since they came is delivered to the user's best device, before and after.
-    pub(crate) delivered: (Seq, Seq),
-    /// How far the user has read since they came, before and after.
-    pub(crate) read: (Seq, Seq),
-    /// On which device they have read further, and up to where: for their other devices.
-    pub(crate) read_on: Option<(DeviceId, Seq)>,
-    /// How many take part.
-    pub(crate) members: usize,
-    /// The user is none of them any more: it is news what all others have, and nothing else.
-    pub(crate) left: bool,
-    /// How far everybody has got.
-    pub(crate) floors: Arc<Floors>,
-}
-
 /// Turns events into hints.
 #[derive(Clone)]
 pub(crate) struct Fanout {
@@ -122,7 +103,7 @@ impl Fanout {
                 let read = audience.counted(&user, read);
                 let moved =
                     Moved { conversation, user, delivered, read, read_on, members, left, floors };
-                self.directory.post_all(&audience.members, &Hint::Moved(Arc::new(moved)));
+                self.moved(&Arc::new(moved), &audience);
             }
             ShardEvent::Members { conversation, added, removed } => {
                 for user in &added {
@@ -135,6 +116,14 @@ impl Fanout {
                 }
             }
             ShardEvent::User { user, event } => self.user(&user, &event),
+        }
+    }
+
+    fn moved(&self, moved: &Arc<Moved>, audience: &Audience) {
+        let hint = Hint::Moved(Arc::clone(moved));
+        match moved.concerns_only() {
+            Some(users) => users.into_iter().for_each(|user| self.directory.post(user, &hint)),
+            None => self.directory.post_all(&audience.members, &hint),
         }
     }
 

@@ -70,7 +70,7 @@ impl Directory {
     pub(crate) fn enter_bounded(&self, who: &Identity, hints_max: usize) -> Mailbox {
         let number = self.0.numbers.fetch_add(1, Ordering::Relaxed);
         let mailboxes = Mailboxes { hints_max, ..self.0.mailboxes };
-        let post = Arc::new(Post::new(number, who.device, mailboxes));
+        let post = Arc::new(Post::new(number, who, mailboxes));
         let mut part = self.part(&who.user).write();
         let posts = part.entry(who.user.clone()).or_default();
         if posts.is_empty() {
@@ -80,7 +80,7 @@ impl Directory {
         self.0.sessions.fetch_add(1, Ordering::Relaxed);
         // With the one in `is_empty`: either that sees this session, or the session reads what was written before it.
         fence(Ordering::SeqCst);
-        Mailbox { directory: self.clone(), user: who.user.clone(), post }
+        Mailbox { directory: self.clone(), post }
     }
 
     /// Whether the user has a session here.
@@ -165,7 +165,6 @@ impl Directory {
 /// A session's end of the fan-out.
 pub(crate) struct Mailbox {
     directory: Directory,
-    user: UserId,
     post: Arc<Post>,
 }
 
@@ -186,6 +185,11 @@ impl Mailbox {
         self.post.pass(conversation, seq);
     }
 
+    /// The session's client is told whether all members have a message, and not how many: it is woken for no other step any more.
+    pub(crate) fn skip_counts(&self) {
+        self.post.skip_counts();
+    }
+
     /// What was dropped since the last call. Ask after every receipt.
     pub(crate) fn take_lag(&self) -> Option<Lag> {
         self.post.take_lag()
@@ -199,6 +203,6 @@ impl Mailbox {
 
 impl Drop for Mailbox {
     fn drop(&mut self) {
-        self.directory.leave(&self.user, self.post.number);
+        self.directory.leave(&self.post.user, self.post.number);
     }
 }

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
-use chat::{ConversationId, DeviceId, Seq};
+use chat::{ConversationId, DeviceId, Seq, UserId};
 use parking_lot::Mutex;
 
 use super::Hint;
 use super::directory::Mailboxes;
 use crate::figures;
+use crate::gateway::tokens::Identity;
 
 /// Conversations noted one by one as lagging; beyond it the session looks at all of its own.
 const LAGGING_MAX: usize = 128;
@@ -29,8 +31,11 @@ pub(crate) enum Lag {
 /// One live session as the fan-out sees it.
 pub(super) struct Post {
     pub(super) number: u64,
+    pub(super) user: UserId,
     pub(super) device: DeviceId,
     mailboxes: Mailboxes,
+    /// Its client may be told how many members have a message, and not only whether all have.
+    counts: AtomicBool,
     waiting: Mutex<Waiting>,
 }
 
@@ -50,11 +55,17 @@ struct Waiting {
 }
 
 impl Post {
-    pub(super) fn new(number: u64, device: DeviceId, mailboxes: Mailboxes) -> Self {
-        Self { number, device, mailboxes, waiting: Mutex::default() }
+    pub(super) fn new(number: u64, who: &Identity, mailboxes: Mailboxes) -> Self {
+        let (user, device, counts) = (who.user.clone(), who.device, AtomicBool::new(true));
+        Self { number, user, device, mailboxes, counts, waiting: Mutex::default() }
     }
 
     pub(super) fn send(&self, hint: &Hint) {
+        if let Hint::Moved(moved) = hint
+            && !moved.is_news_to(&self.user, self.counts.load(Ordering::Relaxed))
+        {
+            return;
+        }
         let room = self.mailboxes.hints_max;
         self.change(|waiting| {
             if waiting.has_passed(hint) {
@@ -77,6 +88,10 @@ impl Post {
     /// The session is past this message, and all before it.
     pub(super) fn pass(&self, conversation: ConversationId, seq: Seq) {
         self.waiting.lock().passed = Some((conversation, seq));
+    }
+
+    pub(super) fn skip_counts(&self) {
+        self.counts.store(false, Ordering::Relaxed);
     }
 
     /// The device's session was ended.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chat::{DeviceId, GroupId, History, Kind};
+use chat::{DeviceId, GroupId, History, Kind, Seq};
 use futures::FutureExt as _;
 use tokio::time::{Instant, timeout};
 

@@ -79,6 +79,8 @@ pub(crate) struct Fake {
     pub(crate) commands: Mutex<usize>,
     /// How often somebody's list of conversations was read.
     pub(crate) lists_read: AtomicU64,
+    /// And a conversation with all its members and their cursors.
+    pub(crate) conversations_read: AtomicU64,
     pub(crate) clock: Arc<ManualClock>,
     /// What operators say for all nodes.
     pub(crate) settings: Mutex<Settings>,
@@ -127,6 +129,7 @@ pub(crate) fn world() -> (Arc<Fake>, Arc<Parts>) {
         mute: AtomicBool::new(false),
         commands: Mutex::new(0),
         lists_read: AtomicU64::new(0),
+        conversations_read: AtomicU64::new(0),
         clock: Arc::new(ManualClock::at(1_700_000_000_000)),
         settings: Mutex::default(),
         removal: Mutex::default(),

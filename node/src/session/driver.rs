@@ -356,6 +356,9 @@ impl Driver {
             Done::Admitted(Ok(Admission { admitted, mailbox, begin, said, wants_bookmarks })) => {
                 self.rest.extend(self.leaving.take().map(interrupts::leave));
                 self.rest.extend(self.others.take().map(interrupts::others));
+                if self.binary {
+                    mailbox.skip_counts();
+                }
                 self.mailbox = Some(mailbox);
                 (self.begin, self.said, self.wants_bookmarks) = (begin, said, wants_bookmarks);
                 self.begin_telling();

@@ -16,6 +16,7 @@ use crate::history::{Direction, Place, Replica, Span};
 
 impl Replica for Fake {
     fn conversation(&self, id: ConversationId) -> Result<Option<Conversation>, StoreError> {
+        self.conversations_read.fetch_add(1, Ordering::Relaxed);
         let conversation = self.state.lock().conversations.get(&id).cloned();
         self.overtake();
         Ok(conversation)

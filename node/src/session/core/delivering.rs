@@ -12,9 +12,6 @@ use crate::session::deliveries::{Batch, Pile, Position, Step};
 use crate::session::sends::Sends;
 use crate::session::words::{Action, Marks, News, Say};
 
-/// Groups up to this size tell of every member's progress; larger ones when the last member has got there.
-const PROGRESS_MEMBERS_MAX: usize = 64;
-
 /// Conversations that a link does not know yet, and in which others got further meanwhile. With more, it looks at all.
 const EARLY_MAX: usize = 256;
 
@@ -262,7 +259,7 @@ impl Session {
         let id = moved.conversation;
         let floors =
             Marks { delivered: moved.floors.delivered(user), read: moved.floors.read(user) };
-        let touched = touched_by(moved, floors);
+        let touched = moved.touched(user);
         if self.deliveries.kind(id).is_none() {
             self.moved_early(id, &touched);
         } else if self.deliveries.has_floors(id) {
@@ -352,15 +349,4 @@ impl Session {
 /// Whether this link sent the message and waits for its answer.
 fn is_own(sends: &Sends, device: DeviceId, message: &Message) -> bool {
     message.device == device && sends.is_waiting(message.conversation, &message.message_id)
-}
-
-/// The messages whose status reads otherwise because of a step: of large groups, and when somebody left, only those that
-/// everybody has now.
-fn touched_by(moved: &Moved, floors: Marks) -> Stretches {
-    let few = moved.members <= PROGRESS_MEMBERS_MAX && !moved.left;
-    let reached = |to: Seq, floor: Seq| if few { to } else { to.min(floor) };
-    let mut touched = Stretches::default();
-    touched.add(moved.delivered.0, reached(moved.delivered.1, floors.delivered));
-    touched.add(moved.read.0, reached(moved.read.1, floors.read));
-    touched
 }

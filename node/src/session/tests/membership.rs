@@ -124,3 +124,25 @@ async fn who_is_removed_while_the_log_is_read_is_sent_nothing_from_after_that() 
         assert_eq!(bobs.until_pong().await, [left(id)]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_link_of_frames_hears_nothing_until_the_last_member_has_a_message() {
+    let (fake, parts, alice, bob) = people();
+    let carol = fake.join("carol", 3);
+    let group = GroupId::parse("team").expect("legal");
+    let id = ConversationId::group(&group);
+    let (mut alices, _) = caught_up(&parts, &alice).await;
+    let (name, owner, history) = (String::new(), alice.user.clone(), History::All);
+    let members = [bob.user.clone(), carol.user.clone()].into();
+    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history });
+    let seq = fake.say_in(id, &alice, None, "one");
+    assert_eq!(alices.texts(1).await, ["one"]);
+    let confirm = |Identity { user, device }| {
+        fake.apply(id, &Command::Confirm { user, device, seq, read: false, hidden: false });
+    };
+    confirm(bob);
+    assert_eq!(alices.until_pong().await, []);
+    confirm(carol);
+    let told = alices.next().await;
+    assert!(matches!(told, ServerFrame::Status(frames::Status { delivered: 1, .. })), "{told:?}");
+}

@@ -90,25 +90,27 @@ impl Text {
         limit: usize,
         out: &mut Out,
     ) -> Result<usize, StoreError> {
-        let conversation = self.replica.conversation(news.conversation)?;
-        let visible_from = conversation.as_ref().and_then(|this| own_from(this, news));
-        let (Some(visible_from), Some((from, to))) = (visible_from, news.touched.newest()) else {
-            news.touched = Stretches::default();
-            return Ok(0);
-        };
-        let span = Span {
-            after: from.max(Seq(visible_from.0 - 1)),
-            before: Some(to.next()),
-            limit,
-            direction: Direction::NewestFirst,
-        };
+        let Some((from, to)) = news.touched.newest() else { return Ok(0) };
+        let (before, direction) = (Some(to.next()), Direction::NewestFirst);
+        let span = Span { after: from, before, limit, direction };
         let messages = self.replica.messages(news.conversation, span)?;
         // A page that is not full is the rest of its stretch.
         let oldest = messages.last().filter(|_| messages.len() == limit);
         news.touched.end_at(oldest.map_or(from, |oldest| Seq(oldest.seq.0 - 1)));
+        let own = messages.iter().rev().filter(|message| message.sender == news.user);
+        // So it is for all members but one, and a look at the conversation costs each of them a row for each other.
+        if oldest.is_none() && own.clone().next().is_none() {
+            return Ok(messages.len());
+        }
+        let conversation = self.replica.conversation(news.conversation)?;
+        let visible_from = conversation.as_ref().and_then(|this| own_from(this, news));
+        let visible = |seq: Seq| visible_from.is_some_and(|first| first <= seq);
+        if !news.touched.newest().is_some_and(|(_, to)| visible(to)) {
+            news.touched = Stretches::default();
+        }
         let standings = Standings::new(conversation);
         let mut payload = Payload::new(&self.connection_id);
-        for message in messages.iter().rev().filter(|message| message.sender == news.user) {
+        for message in own.filter(|message| visible(message.seq)) {
             let mut standing = standings.of(message);
             standing.delivered |= message.seq <= news.floors.delivered;
             standing.read |= message.seq <= news.floors.read;

@@ -564,6 +564,41 @@ async fn one_step_is_told_for_each_message_that_it_covers_and_nobody_waits_for_t
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_step_over_messages_of_others_costs_no_look_at_all_members() {
+    let (fake, parts, alice, bob) = people();
+    said(&fake, &alice, 1);
+    let mut receiver = Talk::begin(&parts, &bob).await;
+    receiver.next().await;
+    let mut looks = Vec::new();
+    for seq in 2..=4 {
+        fake.say(&alice, "bob", &format!("a{seq}"));
+        read(&fake, &alice, seq);
+        assert_eq!(receiver.items().await[0]["sequence"], seq);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        looks.push(fake.conversations_read.swap(0, Ordering::Relaxed));
+    }
+    assert_eq!(looks[1..], [0, 0], "but for the first, to learn how far everybody is");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_told_of_own_messages_that_are_hidden_since_their_sender_left_and_came_back() {
+    let (fake, parts, alice, bob) = people();
+    let group = GroupId::parse("team").expect("legal");
+    let (id, members) = (ConversationId::group(&group), BTreeSet::from([alice.user.clone()]));
+    let (name, owner, history) = (String::new(), bob.user.clone(), History::SinceJoin);
+    fake.apply(id, &Command::CreateGroup { group, name, owner, members: members.clone(), history });
+    fake.say_in(id, &alice, None, "before");
+    fake.apply(id, &Command::RemoveMember { by: bob.user.clone(), member: alice.user.clone() });
+    fake.apply(id, &Command::AddMembers { by: bob.user.clone(), members });
+    let seq = fake.say_in(id, &alice, None, "after");
+    let (mut sender, ..) = Talk::resume(&parts, &alice, "").await;
+    let (user, device) = (bob.user.clone(), bob.device);
+    fake.apply(id, &Command::Confirm { user, device, seq, read: true, hidden: false });
+    let told = sender.items().await;
+    assert_eq!(told.iter().map(|item| &item["sequence"]).collect::<Vec<_>>(), [seq.0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn steps_whose_hints_found_no_room_are_told_all_the_same_and_once() {
     let (fake, parts, alice, bob) = people();
     let many = HINTS_MAX as u64 + 200;
