@@ -113,7 +113,7 @@ impl LowestTwo {
     ) {
         let next = self.second.as_ref().and_then(|(level, second)| {
             let mut later = members.range::<UserId, _>((Bound::Excluded(second), Bound::Unbounded));
-            later.find(|(user, member)| !self.holds(user) && mark(user, member) == *level)
+            later.find(|(user, member)| mark(user, member) == *level)
         });
         let Some(next) = next else { return *self = Self::among(members, mark) };
         let holders = [&self.lowest, &self.second].into_iter().flatten();

@@ -126,7 +126,7 @@ async fn who_is_removed_while_the_log_is_read_is_sent_nothing_from_after_that() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_of_frames_hears_nothing_until_the_last_member_has_a_message() {
+async fn a_link_of_frames_has_nothing_to_do_until_the_last_member_has_a_message() {
     let (fake, parts, alice, bob) = people();
     let carol = fake.join("carol", 3);
     let group = GroupId::parse("team").expect("legal");
@@ -140,8 +140,14 @@ async fn a_link_of_frames_hears_nothing_until_the_last_member_has_a_message() {
     let confirm = |Identity { user, device }| {
         fake.apply(id, &Command::Confirm { user, device, seq, read: false, hidden: false });
     };
+    let looks = fake.conversations_read.load(Ordering::Relaxed);
     confirm(bob);
-    assert_eq!(alices.until_pong().await, []);
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    assert_eq!(
+        fake.conversations_read.load(Ordering::Relaxed),
+        looks,
+        "a first step makes it look"
+    );
     confirm(carol);
     let told = alices.next().await;
     assert!(matches!(told, ServerFrame::Status(frames::Status { delivered: 1, .. })), "{told:?}");
