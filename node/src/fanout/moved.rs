@@ -1,7 +1,7 @@
 //! A step of one member, and to whom it is news.
 //!
 //! Every member confirms every message. Were each step posted to all, a message to a thousand would cost a million hints, of which
-//! a thousand say something. Law: a link is posted a step if, and only if, its client may be told something because of it.
+//! a thousand say something. Law D18: a link is posted a step only if its client may be told something because of it, and always then.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
