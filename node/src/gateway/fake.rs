@@ -2,6 +2,7 @@
 //!
 //! Decides, stores and publishes at once; what one shard owes another is carried out on the spot. Trouble is scripted.
 
+mod events;
 mod files;
 mod meeting;
 mod reading;
@@ -14,8 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use chat::{
     Asset, AssetId, Change, ChangeNumber, Conversation, ConversationId, DeviceId, Digest, Earlier,
-    EarlierChange, Event, Fence, Kept, Kind, Known, Message, MessageId, Outcome, Overlay, Owed,
-    Recorded, Seq, Storage, Subject, Timestamp, User, UserCommand, UserId, What,
+    EarlierChange, Fence, Kept, Known, Message, MessageId, Outcome, Overlay, Owed, Recorded, Seq,
+    Storage, Subject, Timestamp, User, UserCommand, UserId,
 };
 use cluster_config::{FeatureLevel, Settings};
 use futures::future::BoxFuture;
@@ -297,7 +298,7 @@ impl Fake {
                 members: conversation.members.clone(),
             });
             events.extend(
-                applied.event.into_iter().flat_map(|event| translate(id, event, &audience)),
+                applied.event.into_iter().flat_map(|event| events::translate(id, event, &audience)),
             );
             state.conversations.insert(id, conversation);
         }
@@ -452,48 +453,6 @@ impl State {
         self.earlier.insert(key, Earlier { seq, at, order, digest });
         self.messages.insert((id, seq), message.clone());
     }
-}
-
-fn translate(
-    conversation: ConversationId,
-    event: Event,
-    audience: &Arc<Audience>,
-) -> Vec<ShardEvent> {
-    let audience = Arc::clone(audience);
-    let members = |added, removed| ShardEvent::Members { conversation, added, removed };
-    vec![match event {
-        Event::Changed(change) => {
-            let members = match &change.what {
-                What::Added { members: added } => {
-                    Some(members(added.iter().cloned().collect(), Vec::new()))
-                }
-                _ => None,
-            };
-            let change = ShardEvent::Change { change, audience };
-            return members.into_iter().chain([change]).collect();
-        }
-        Event::Left(left) => {
-            let released = ShardEvent::released(conversation, &left, &audience);
-            let members = members(Vec::new(), vec![left.user.clone()]);
-            let change = ShardEvent::Change { change: left.change, audience };
-            return [members, change].into_iter().chain(released).collect();
-        }
-        Event::MessageSent(message) => ShardEvent::Message { message, audience },
-        Event::CursorMoved { user, device, best_before, best_after, floors, .. } => {
-            let delivered = (best_before.delivered, best_after.delivered);
-            let read = (best_before.shown, best_after.shown);
-            let read_on = (best_before.read < best_after.read).then_some((device, best_after.read));
-            let floors = Arc::new(floors);
-            ShardEvent::Cursors { conversation, user, delivered, read, read_on, audience, floors }
-        }
-        Event::GroupCreated => {
-            let added = match audience.kind {
-                Kind::Group { .. } => audience.members.keys().cloned().collect(),
-                Kind::Direct { .. } => Vec::new(),
-            };
-            members(added, Vec::new())
-        }
-    }]
 }
 
 /// A moment of the fake's clock, for comparing.
