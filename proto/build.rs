@@ -1,4 +1,5 @@
-//! Generates the wire types from `schema/` with a protobuf compiler written in Rust: no protoc needed.
+//! Generates the protobuf types from `schema/`. Uses `protox`, a compiler written in Rust, so the
+//! build does not need `protoc`.
 
 use std::{env, fs, path::PathBuf};
 

@@ -1,33 +1,48 @@
-// One page, one script, one sheet. The service worker is a file of its own in public/.
+// Builds the single-page app. The service worker is a separate file in public/.
+import { readFileSync } from 'node:fs'
 import { svelte } from '@sveltejs/vite-plugin-svelte'
 import type { Plugin } from 'vite'
 import { defineConfig } from 'vitest/config'
-import { mended } from './mending.ts'
+import { patchTsMls } from './patch-ts-mls.ts'
 
 const node = process.env.SYNOD_URL ?? 'https://127.0.0.1:7400'
 const proxied = { target: node, secure: false, ws: true }
 
-/** While developing, styles are put into the page by a script, which its policy forbids. */
-const unguarded: Plugin = {
-  name: 'unguarded', apply: 'serve',
+/** The dev server injects styles from a script, which the content security policy forbids. */
+const stripCspInDev: Plugin = {
+  name: 'strip-csp-in-dev', apply: 'serve',
   transformIndexHtml: (page) => page.replace(/<meta http-equiv="Content-Security-Policy"[^>]*>/, ''),
 }
 
-/** What is fetched later is named in the page, for the service worker to keep it: browsers pass over a relation that they do not know. */
-const named: Plugin = {
-  name: 'named', apply: 'build',
+/**
+ * Lists lazily loaded chunks in the page, so that the service worker caches them. Browsers ignore
+ * the unknown link relation.
+ */
+const listLazyChunks: Plugin = {
+  name: 'list-lazy-chunks', apply: 'build',
   transformIndexHtml: {
     order: 'post',
-    handler: (page, { bundle = {} }) => Object.keys(bundle).filter((name) => name.endsWith('.js') && !page.includes(name)).sort()
+    handler: (page, { bundle = {} }) => Object.keys(bundle).filter((name) => /^assets\/.*\.js$/.test(name) && !page.includes(name)).sort()
       .map((name) => ({ tag: 'link', attrs: { rel: 'kept', href: `/${name}` }, injectTo: 'head' as const })),
   },
 }
 
+/** Copies RapiDoc, the viewer that a node serves at /docs, and its licences into the output. */
+const copyApiViewer: Plugin = {
+  name: 'copy-api-viewer', apply: 'build',
+  generateBundle() {
+    for (const path of ['dist/rapidoc-min.js', 'dist/rapidoc-min.js.LICENSE.txt', 'LICENSE.txt']) {
+      const source = readFileSync(new URL(`node_modules/rapidoc/${path}`, import.meta.url))
+      this.emitFile({ type: 'asset', fileName: `rapidoc/${path.replace('dist/', '')}`, source })
+    }
+  },
+}
+
 export default defineConfig({
-  plugins: [svelte(), mended, named, unguarded],
+  plugins: [svelte(), patchTsMls, listLazyChunks, copyApiViewer, stripCspInDev],
   build: { target: 'es2022', assetsInlineLimit: 0, modulePreload: false, reportCompressedSize: true },
   server: { proxy: { '/v1': proxied, '/v1.0': proxied, '/asset': proxied, '/chat': proxied, '/messages': proxied } },
-  // What is mended must not be bundled before.
+  // Pre-bundling would bypass the patch.
   optimizeDeps: { exclude: ['ts-mls'] },
   test: { include: ['src/**/*.test.ts'], testTimeout: 60_000, server: { deps: { inline: [/ts-mls/] } } },
 })

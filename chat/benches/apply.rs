@@ -1,7 +1,8 @@
-//! What a decision costs: one message into a conversation that exists. Station 8, without tables, wire or log.
+//! Benchmarks `chat::apply` for one message sent to an existing conversation, without storage,
+//! encoding or the Raft log.
 
 use chat::{
-    Body, Command, Conversation, ConversationId, DeviceId, Fence, Known, MessageId, Order,
+    Body, Command, Conversation, ConversationId, DeviceId, Fence, MessageId, Order, PrefetchedRows,
     SendMessage, Timestamp, UserId, apply,
 };
 
@@ -10,23 +11,24 @@ fn main() {
 }
 
 fn send(order: u64) -> Command {
-    let user = |name: &str| UserId::parse(name).expect("a good name");
+    let user = |name: &str| UserId::parse(name).expect("valid user id");
     Command::Send(SendMessage {
         sender: user("alice"),
         device: DeviceId(7),
         receiver: Some(user("bob")),
         order: Some(Order(order)),
-        message_id: MessageId::parse(&format!("m{order}")).expect("a good id"),
+        predecessor: None,
+        message_id: MessageId::parse(&format!("m{order}")).expect("valid message id"),
         body: Body { text: "x".repeat(300), ..Body::default() },
         fence: Fence::default(),
     })
 }
 
 #[divan::bench]
-fn a_message_of_300_bytes(bencher: divan::Bencher<'_, '_>) {
-    let alice = UserId::parse("alice").expect("a good name");
-    let id = ConversationId::direct(&alice, &UserId::parse("bob").expect("a good name"));
-    let known = Known::default();
+fn send_300_byte_message(bencher: divan::Bencher<'_, '_>) {
+    let alice = UserId::parse("alice").expect("valid user id");
+    let id = ConversationId::direct(&alice, &UserId::parse("bob").expect("valid user id"));
+    let prefetched = PrefetchedRows::default();
     let mut conversation: Option<Conversation> = None;
     let mut order = 0;
     bencher
@@ -35,6 +37,6 @@ fn a_message_of_300_bytes(bencher: divan::Bencher<'_, '_>) {
             send(order)
         })
         .bench_local_values(|command| {
-            apply(&mut conversation, id, Timestamp(1_700_000_000_000), command, &known)
+            apply(&mut conversation, id, Timestamp(1_700_000_000_000), command, &prefetched)
         });
 }

@@ -1,9 +1,13 @@
-//! The asset machines: what is known of a file that messages refer to, and how much of such a user keeps.
+//! State machines for asset metadata and per-user storage quotas. An asset is a file that messages
+//! refer to.
 //!
-//! The bytes themselves never come in here. A record says whose they are, how they hash, which holders have them on
-//! stable storage, and to which conversations the asset was sent; who may read it follows from that and from the
-//! membership of those conversations at the moment of reading. A record lives in the shard of its own id, and what a
-//! user keeps in the user's shard, so a quota is reserved there before a record is made here.
+//! The file's bytes never pass through here. An asset record holds the owner, the hash, the holders
+//! that have the bytes on stable storage, and the conversations the asset was granted to. Read
+//! access follows from the grants and from the membership of those conversations at the time of the
+//! read.
+//!
+//! The record lives in the shard of the asset id, while storage usage lives in the user's shard, so
+//! quota is reserved there before the record is created.
 
 mod fence;
 mod storage;
@@ -13,47 +17,47 @@ use std::fmt;
 use std::str::FromStr;
 
 pub use fence::raise_fence;
-pub use storage::{Kept, Storage, StorageCommand, apply_storage};
+pub use storage::{AssetCharge, StorageCommand, StorageUsage, apply_storage};
 
 use crate::chain::Digest;
 use crate::hex;
 use crate::id::{IdError, UserId};
 use crate::limits::{GRANTS_MAX, HOLDERS_MAX, MEDIA_TYPE_BYTES_MAX};
 use crate::number::{Fence, Timestamp};
-use crate::outcome::{Conflict, Outcome, Place, Refusal};
+use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::{ConversationId, slot_of};
 
-/// The id of an asset: 128 random bits, 32 lowercase hexadecimal digits as text. Nobody can guess one.
+/// An asset id: 128 unguessable random bits, written as 32 lowercase hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AssetId([u8; 16]);
 
 impl AssetId {
-    /// The id of these bytes; every 16 bytes are one.
+    /// Creates an id from raw bytes. Any 16 bytes are valid.
     pub fn new(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
 
-    /// The slot of its record.
+    /// Returns the slot of the asset's record.
     pub fn slot(&self) -> u16 {
         slot_of(&self.0)
     }
 
-    /// Its bytes.
+    /// Returns the raw bytes.
     pub fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
 
-    /// The id in the path under which the cluster serves an asset, `/v1.0/asset/{id}` or `/asset/{id}`. `None` when it is no
-    /// such path, an error when it claims to be one and cannot be.
-    pub fn in_path(path: &str) -> Option<Result<Self, IdError>> {
+    /// Parses the id from an asset path, `/v1.0/asset/{id}` or `/asset/{id}`. Returns `None` if the
+    /// path has neither prefix, and an error if it has the prefix but a malformed id.
+    pub fn from_path(path: &str) -> Option<Result<Self, IdError>> {
         let id = path.strip_prefix("/v1.0/asset/").or_else(|| path.strip_prefix("/asset/"))?;
         Some(id.parse())
     }
 
-    /// Reads back what [`AssetId::as_bytes`] gave.
+    /// Creates an id from the output of [`AssetId::as_bytes`].
     ///
     /// # Errors
-    /// When these are not 16 bytes.
+    /// If `bytes` is not 16 bytes long.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, IdError> {
         bytes.try_into().map(Self).map_err(|_| IdError::NotHex)
     }
@@ -79,95 +83,101 @@ impl FromStr for AssetId {
     }
 }
 
-/// Somewhere that has the bytes on stable storage. What it is, is not known here.
+/// Identifies a node, or the object store, that has an asset's bytes on stable storage. Opaque to
+/// this crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Holder(pub u64);
 
 impl Holder {
-    /// The object store that all nodes share. No node has this number.
+    /// The object store shared by all nodes. No node has this id.
     pub const STORE: Self = Self(0);
 }
 
-/// What is known of an asset.
+/// The metadata record of an asset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Asset {
-    /// Who uploaded it.
+    /// The user who uploaded it.
     pub owner: UserId,
-    /// How many bytes it has.
+    /// Size in bytes.
     pub size: u64,
-    /// SHA-256 of its bytes.
+    /// SHA-256 of the content.
     pub sha256: Digest,
-    /// The type that its owner declared.
+    /// The media type declared by the owner.
     pub media_type: String,
-    /// When the record was made.
+    /// When the record was created.
     pub created_at: Timestamp,
-    /// Who has the bytes.
+    /// The holders that store the bytes.
     pub holders: BTreeSet<Holder>,
-    /// The conversations that it was sent to, each with its fence as it was known when the asset was granted last.
+    /// The conversations the asset is granted to, each with the highest fence that a grant to it
+    /// carried.
     pub grants: BTreeMap<ConversationId, Fence>,
 }
 
-/// One request to the record of an asset.
+/// A command to an asset record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AssetCommand {
-    /// Make the record; the bytes are on the stable storage of all `holders`.
+    /// Creates the record. All `holders` already have the bytes on stable storage.
     Create {
-        /// Whose it is.
+        /// The user who uploaded the asset.
         owner: UserId,
-        /// How many bytes.
+        /// Size in bytes.
         size: u64,
-        /// Their SHA-256.
+        /// SHA-256 of the content.
         sha256: Digest,
-        /// The declared type.
+        /// The declared media type.
         media_type: String,
-        /// Who has them.
+        /// The holders that store the bytes.
         holders: BTreeSet<Holder>,
     },
-    /// It is about to be sent to a conversation by somebody who may read it, which was settled before.
+    /// Grants a conversation access, before a message that refers to the asset is sent there. The
+    /// proposer has already checked that `by` may read the asset.
     Grant {
-        /// Where to.
+        /// The conversation that gains access.
         conversation: ConversationId,
-        /// By whom.
+        /// The user who shares the asset.
         by: UserId,
-        /// That conversation's fence, as whoever grants knows it.
+        /// The conversation's fence, as last seen by the proposer.
         fence: Fence,
     },
-    /// No message of a conversation names it: take the grant back, unless it was renewed since.
+    /// Revokes the grant of a conversation in which no message refers to the asset, unless the
+    /// grant has been renewed since.
     Revoke {
-        /// Where it was sent to.
+        /// The conversation that loses access.
         conversation: ConversationId,
-        /// That conversation's fence. It was raised to here before its messages were read.
+        /// Only a grant with a lower fence is revoked. The conversation's fence was raised to this
+        /// value before its messages were scanned.
         below: Fence,
     },
-    /// One more has the bytes.
+    /// Records an additional holder of the bytes.
     AddHolder {
-        /// Who.
+        /// The new holder.
         holder: Holder,
     },
-    /// Nobody refers to it: take the record away if it is older than this.
+    /// Deletes the record if it has no grants and is old enough.
     Delete {
-        /// Only what was made before.
+        /// The record must have been created before this time.
         created_before: Timestamp,
     },
 }
 
-/// A decision about an asset.
+/// The result of applying an [`AssetCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AppliedAsset {
-    /// For whoever asked.
+pub struct AssetApplyResult {
+    /// The response to the proposer.
     pub outcome: Outcome,
-    /// Whether the record differs from before; one that is absent now has its row deleted.
+    /// Whether the record changed. If it no longer exists, its row must be deleted.
     pub changed: bool,
 }
 
-/// Decides one command about an asset. Total, like [`apply`](crate::apply). `this` is `None` while there is no record.
+/// Applies one command to an asset record. Like [`apply`](crate::apply), it never fails. `state` is
+/// `None` while there is no record.
 pub fn apply_asset(
-    this: &mut Option<Asset>,
+    state: &mut Option<Asset>,
     at: Timestamp,
     command: &AssetCommand,
-) -> AppliedAsset {
-    let before = this.clone();
-    let outcome = match (this.as_mut(), command) {
+) -> AssetApplyResult {
+    let before = state.clone();
+    let outcome = match (state.as_mut(), command) {
         (existing, AssetCommand::Create { owner, size, sha256, media_type, holders }) => {
             let new = Asset {
                 owner: owner.clone(),
@@ -179,8 +189,8 @@ pub fn apply_asset(
                 grants: BTreeMap::new(),
             };
             match existing {
-                Some(existing) => again(existing, &new),
-                None => create(this, new),
+                Some(existing) => duplicate_or_conflict(existing, &new),
+                None => create(state, new),
             }
         }
         (None, _) => Outcome::Refused(Refusal::NoSuchAsset),
@@ -194,26 +204,29 @@ pub fn apply_asset(
         (Some(asset), AssetCommand::Delete { created_before }) => {
             let deletable = asset.grants.is_empty() && asset.created_at < *created_before;
             if deletable {
-                *this = None;
+                *state = None;
                 accepted(at)
             } else {
                 Outcome::Refused(Refusal::NotAllowed)
             }
         }
     };
-    let changed = before != *this;
+    let changed = before != *state;
     let is_accepted = matches!(outcome, Outcome::Accepted(_));
-    assert!(is_accepted || !changed, "only the accepted is written");
-    if let (Some(before), Some(after)) = (&before, &this) {
-        let is_kept = |id: &ConversationId| after.grants.contains_key(id);
+    assert!(is_accepted || !changed, "only accepted commands change state");
+    if let (Some(before), Some(after)) = (&before, &state) {
+        let is_retained = |id: &ConversationId| after.grants.contains_key(id);
         let revokes = matches!(command, AssetCommand::Revoke { .. });
-        assert!(revokes || before.grants.keys().all(is_kept), "only a revocation takes one back");
-        assert!(before.sha256 == after.sha256 && before.owner == after.owner, "bytes never change");
+        assert!(revokes || before.grants.keys().all(is_retained), "only Revoke removes a grant");
+        assert!(
+            before.sha256 == after.sha256 && before.owner == after.owner,
+            "hash and owner never change"
+        );
     }
-    AppliedAsset { outcome, changed }
+    AssetApplyResult { outcome, changed }
 }
 
-fn create(this: &mut Option<Asset>, new: Asset) -> Outcome {
+fn create(state: &mut Option<Asset>, new: Asset) -> Outcome {
     if new.media_type.len() > MEDIA_TYPE_BYTES_MAX {
         return Outcome::Refused(Refusal::TooLarge { limit: MEDIA_TYPE_BYTES_MAX as u64 });
     }
@@ -221,61 +234,63 @@ fn create(this: &mut Option<Asset>, new: Asset) -> Outcome {
         return Outcome::Refused(Refusal::NotAllowed);
     }
     let at = new.created_at;
-    *this = Some(new);
+    *state = Some(new);
     accepted(at)
 }
 
-/// The same creation twice is one creation; another one under the same id is somebody else's.
-fn again(existing: &Asset, new: &Asset) -> Outcome {
+/// Handles `Create` for an existing record: an identical request is a duplicate, any other is a
+/// conflict.
+fn duplicate_or_conflict(existing: &Asset, new: &Asset) -> Outcome {
     let same = existing.owner == new.owner
         && existing.size == new.size
         && existing.sha256 == new.sha256
         && existing.media_type == new.media_type;
     match same {
-        true => Outcome::Duplicate(Place { at: existing.created_at, ..Place::default() }),
+        true => Outcome::Duplicate(CommitInfo { at: existing.created_at, ..CommitInfo::default() }),
         false => Outcome::Conflict(Conflict::MessageIdUsed),
     }
 }
 
 fn grant(
-    this: &mut Asset,
+    asset: &mut Asset,
     at: Timestamp,
     (id, fence): (ConversationId, Fence),
     by: &UserId,
 ) -> Outcome {
-    if this.grants.is_empty() && *by != this.owner {
-        // Nobody else can have had the right to hand on.
+    if asset.grants.is_empty() && *by != asset.owner {
+        // Without a grant only the owner can read the asset, so only the owner can share it.
         return Outcome::Refused(Refusal::AssetNotAccessible);
     }
-    if let Some(granted) = this.grants.get_mut(&id) {
+    if let Some(granted) = asset.grants.get_mut(&id) {
         *granted = fence.max(*granted);
         return accepted(at);
     }
-    if this.grants.len() >= GRANTS_MAX {
+    if asset.grants.len() >= GRANTS_MAX {
         return Outcome::Refused(Refusal::TooManyGrants { limit: GRANTS_MAX as u64 });
     }
-    this.grants.insert(id, fence);
+    asset.grants.insert(id, fence);
     accepted(at)
 }
 
-/// What was renewed behind the fence stays: a message may rely on it that nobody has read.
-fn revoke(this: &mut Asset, at: Timestamp, id: ConversationId, below: Fence) -> Outcome {
-    if this.grants.get(&id).is_some_and(|granted| *granted < below) {
-        this.grants.remove(&id);
+/// Removes the grant unless it was renewed at or above `below`: a message that the scan did not see
+/// may rely on a renewed grant.
+fn revoke(asset: &mut Asset, at: Timestamp, id: ConversationId, below: Fence) -> Outcome {
+    if asset.grants.get(&id).is_some_and(|granted| *granted < below) {
+        asset.grants.remove(&id);
     }
     accepted(at)
 }
 
-fn add_holder(this: &mut Asset, at: Timestamp, holder: Holder) -> Outcome {
-    if this.holders.len() >= HOLDERS_MAX && !this.holders.contains(&holder) {
+fn add_holder(asset: &mut Asset, at: Timestamp, holder: Holder) -> Outcome {
+    if asset.holders.len() >= HOLDERS_MAX && !asset.holders.contains(&holder) {
         return Outcome::Refused(Refusal::NotAllowed);
     }
-    this.holders.insert(holder);
+    asset.holders.insert(holder);
     accepted(at)
 }
 
 fn accepted(at: Timestamp) -> Outcome {
-    Outcome::Accepted(Place { at, ..Place::default() })
+    Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
 }
 
 #[cfg(test)]

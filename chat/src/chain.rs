@@ -1,145 +1,170 @@
-//! The hash chain of a conversation: each message's chain value covers that message and, through
-//! the value before it, every earlier one. A client that remembers one value can prove that history
-//! was not rewritten, and two replicas that disagree about one have found a diverged disk.
+//! The hash chain of a conversation. Each message's chain value covers that message and, through
+//! the previous value, every earlier one. A client that stores one value can verify that history
+//! was not rewritten, and two replicas that disagree about a value have diverged.
 //!
-//! The canonical form. All integers are big-endian; `str(x)` is the length of `x` in bytes as a
-//! `u64`, then its bytes, in UTF-8 if it is text.
+//! The canonical form follows. All integers are big-endian; `str(x)` is the length of `x` in bytes
+//! as a `u64`, then its bytes, in UTF-8 if it is text.
 //!
 //! ```text
-//! said(body)   = str(text) u8(attachment) u64(number of uris) str(uri)*
-//! digest(body) = SHA-256( "synod/body/1" said(body) )
-//! digest(body) = SHA-256( "synod/body/2" said(body) u64(reply to) u64(thread) u64(number of mentions)
-//!                         str(mention)* )                     if it refers to anything or anybody
-//! digest(body) = SHA-256( "synod/body/3" said(body) u64(epoch) u8(1) str(message) )
-//!                                                             if it is sealed
-//! digest(body) = SHA-256( "synod/body/3" said(body) u64(epoch) u8(2) str(commit) str(welcome)
-//!                         str(group info) u64(change) )       if it changes the keys
+//! common(body) = str(text) u8(attachment) u64(number of uris) str(uri)*
+//! hash(body)   = SHA-256( "synod/body/1" common(body) )
+//! hash(body)   = SHA-256( "synod/body/2" common(body) u64(reply to) u64(thread)
+//!                         u64(number of mentions) str(mention)* )
+//!                                                      if it has a reply, thread or mention
+//! hash(body)   = SHA-256( "synod/body/3" common(body) u64(epoch) u8(1) str(message) )
+//!                                                      if it is an encrypted message
+//! hash(body)   = SHA-256( "synod/body/3" common(body) u64(epoch) u8(2) str(commit) str(welcome)
+//!                         str(group info) u64(change) )
+//!                                                      if it is a handshake
+//! digest(body) = SHA-256( "synod/salted/1" salt[16] hash(body)[32] )
 //! chain(0)     = 32 bytes of zero
-//! chain(seq)   = SHA-256( "synod/chain/1" chain(seq - 1) conversation[16] u64(seq) str(sender)
+//! chain(seq)   = SHA-256( "synod/chain/2" chain(seq - 1) conversation[16] u64(seq) str(sender)
 //!                         u64(device) u64(order) str(message_id) u64(at) str(client_timestamp)
 //!                         digest(body)[32] )
 //! ```
 //!
-//! The client's own time stamp is not part of the digest, because the digest decides whether a
-//! message is the same one once more, and a client may stamp its repetition anew.
+//! The digest and the chain value outlive the content. The random [`Salt`] is erased with the
+//! content, so neither can be used to confirm a guess at it (decision 0050). The unsalted hash is
+//! never served: it identifies retries, and is erased with the content too. It excludes the
+//! client's timestamp, because a retry may carry a new one.
 //!
-//! Every field stands behind its length or has a fixed one, so that two different messages never
-//! have the same form. The form may never change; a new one would get a new first word.
+//! Every field is length-prefixed or has a fixed length, so two different messages never have the
+//! same form. The form must never change; a new form needs a new domain prefix.
 
 use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::change::Wish;
+use crate::change::MessageOp;
 use crate::hex;
 use crate::message::{Body, Message};
+use crate::mls::{EncryptedPayload, MlsContent};
 use crate::number::Seq;
-use crate::sealed::{Sealed, Secret};
 
 /// A value of the hash chain. All zero before the first message.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Chain(pub [u8; 32]);
 
-/// A SHA-256 digest: of a message's body, or of a secret that is compared and not kept.
+/// A SHA-256 digest, for example of a message body or of a secret that is compared but not stored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub [u8; 32]);
 
+/// 128 random bits that hide a message's content in its digest. All zero means absent: not yet
+/// assigned, erased, or withheld.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Salt(pub [u8; 16]);
+
 impl Chain {
-    /// The value after `message`, when `self` is the value before it. The message's own `chain`
-    /// field is not looked at.
+    /// Returns the chain value after `message`, given that `self` is the value before it. The
+    /// message's own `chain` field is ignored.
     #[must_use]
     pub fn extend(&self, message: &Message) -> Self {
-        self.extend_by(message, &message.digest())
+        self.extend_with_digest(message, &message.digest())
     }
 
-    /// Likewise, when the digest of the body is known: the text is the one long part, hashed once.
-    pub(crate) fn extend_by(&self, message: &Message, digest: &Digest) -> Self {
+    /// Like [`Chain::extend`], but takes the salted digest so that the body is hashed only once.
+    pub(crate) fn extend_with_digest(&self, message: &Message, digest: &Digest) -> Self {
         let mut hash = Sha256::new();
-        hash.update(b"synod/chain/1");
+        hash.update(b"synod/chain/2");
         hash.update(self.0);
         hash.update(message.conversation.as_bytes());
         hash.update(message.seq.0.to_be_bytes());
-        text(&mut hash, message.sender.as_str());
+        hash_str(&mut hash, message.sender.as_str());
         hash.update(message.device.0.to_be_bytes());
         hash.update(message.order.0.to_be_bytes());
-        text(&mut hash, message.message_id.as_str());
+        hash_str(&mut hash, message.message_id.as_str());
         hash.update(message.at.0.to_be_bytes());
-        text(&mut hash, &message.body.client_timestamp);
+        hash_str(&mut hash, &message.body.client_timestamp);
         hash.update(digest.0);
         Self(hash.finalize().into())
     }
 }
 
 impl Digest {
-    /// The digest of a body, in the canonical form above.
-    pub fn of_body(body: &Body) -> Self {
-        let refers = body.reply_to.is_some() || body.thread.is_some() || !body.mentions.is_empty();
+    /// Combines an unsalted hash with `salt`: `digest(body)` in the canonical form above.
+    #[must_use]
+    pub fn salted(&self, salt: &Salt) -> Self {
+        let hash = Sha256::new().chain_update(b"synod/salted/1").chain_update(salt.0);
+        Self(hash.chain_update(self.0).finalize().into())
+    }
+
+    /// The salted digest of an edit's text.
+    pub(crate) fn from_edit(text: &str, salt: &Salt) -> Self {
+        let hash = Sha256::new().chain_update(b"synod/edit/1").chain_update(text);
+        Self(hash.finalize().into()).salted(salt)
+    }
+
+    /// Computes the unsalted hash of a body: `hash(body)` in the canonical form.
+    pub fn from_body(body: &Body) -> Self {
+        let has_references =
+            body.reply_to.is_some() || body.thread.is_some() || !body.mentions.is_empty();
         let mut hash = Sha256::new();
-        hash.update(match (&body.sealed, refers) {
+        hash.update(match (&body.encrypted, has_references) {
             (Some(_), _) => b"synod/body/3",
             (None, true) => b"synod/body/2",
             (None, false) => b"synod/body/1",
         });
-        text(&mut hash, &body.text);
+        hash_str(&mut hash, &body.text);
         hash.update([u8::from(body.attachment)]);
         hash.update((body.attachment_uris.len() as u64).to_be_bytes());
         for uri in &body.attachment_uris {
-            text(&mut hash, uri);
+            hash_str(&mut hash, uri);
         }
-        if let Some(sealed) = &body.sealed {
-            secret(&mut hash, sealed);
-        } else if refers {
+        if let Some(payload) = &body.encrypted {
+            hash_encrypted(&mut hash, payload);
+        } else if has_references {
             hash.update(body.reply_to.unwrap_or_default().0.to_be_bytes());
             hash.update(body.thread.unwrap_or_default().0.to_be_bytes());
             hash.update((body.mentions.len() as u64).to_be_bytes());
-            body.mentions.iter().for_each(|mention| text(&mut hash, mention.as_str()));
+            body.mentions.iter().for_each(|mention| hash_str(&mut hash, mention.as_str()));
         }
         Self(hash.finalize().into())
     }
 
-    /// The digest of a wish to change a message: equal ones are the same wish once more.
-    pub(crate) fn of_wish(seq: Seq, wish: &Wish) -> Self {
-        let (kind, said) = match wish {
-            Wish::Edit(said) => (1, said.as_str()),
-            Wish::Delete => (2, ""),
-            Wish::React(said) => (3, said.as_str()),
+    /// Computes the digest that identifies retries of an edit, deletion or reaction. It outlives
+    /// the message, so it excludes the text of an edit: see [`Digest::from_edit`].
+    pub(crate) fn from_op(seq: Seq, op: &MessageOp) -> Self {
+        let (kind, reaction) = match op {
+            MessageOp::Edit(_) => (1, ""),
+            MessageOp::Delete => (2, ""),
+            MessageOp::React(reaction) => (3, reaction.as_str()),
         };
         let mut hash = Sha256::new();
         hash.update(b"synod/wish/1");
         hash.update(seq.0.to_be_bytes());
         hash.update([kind]);
-        text(&mut hash, said);
+        hash_str(&mut hash, reaction);
         Self(hash.finalize().into())
     }
 }
 
-fn secret(hash: &mut Sha256, sealed: &Sealed) {
-    hash.update(sealed.epoch.0.to_be_bytes());
-    match &sealed.what {
-        Secret::Message(message) => {
+fn hash_encrypted(hash: &mut Sha256, payload: &EncryptedPayload) {
+    hash.update(payload.epoch.0.to_be_bytes());
+    match &payload.content {
+        MlsContent::Message(message) => {
             hash.update([1]);
-            bytes(hash, message);
+            hash_bytes(hash, message);
         }
-        Secret::Handshake(handshake) => {
+        MlsContent::Handshake(handshake) => {
             hash.update([2]);
-            bytes(hash, &handshake.commit);
-            bytes(hash, &handshake.welcome);
-            bytes(hash, &handshake.group_info);
+            hash_bytes(hash, &handshake.commit);
+            hash_bytes(hash, &handshake.welcome);
+            hash_bytes(hash, &handshake.group_info);
             hash.update(handshake.change.0.to_be_bytes());
         }
     }
 }
 
-fn text(hash: &mut Sha256, text: &str) {
-    bytes(hash, text.as_bytes());
+fn hash_str(hash: &mut Sha256, text: &str) {
+    hash_bytes(hash, text.as_bytes());
 }
 
-fn bytes(hash: &mut Sha256, bytes: &[u8]) {
+fn hash_bytes(hash: &mut Sha256, bytes: &[u8]) {
     hash.update((bytes.len() as u64).to_be_bytes());
     hash.update(bytes);
 }
 
-macro_rules! shown_in_hex {
+macro_rules! impl_hex_fmt {
     ($name:ident) => {
         impl fmt::Display for $name {
             fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -155,8 +180,8 @@ macro_rules! shown_in_hex {
     };
 }
 
-shown_in_hex!(Chain);
-shown_in_hex!(Digest);
+impl_hex_fmt!(Chain);
+impl_hex_fmt!(Digest);
 
 #[cfg(test)]
 mod tests {
@@ -169,20 +194,21 @@ mod tests {
     };
 
     fn message() -> Message {
-        let user = |name| UserId::parse(name).expect("legal");
+        let user = |name| UserId::parse(name).expect("valid");
         Message {
             conversation: ConversationId::direct(&user("alice"), &user("bob")),
             seq: Seq(1),
             sender: user("alice"),
             device: DeviceId(7),
             order: Order(1),
-            message_id: MessageId::parse("m1").expect("legal"),
+            message_id: MessageId::parse("m1").expect("valid"),
             at: Timestamp(1000),
             body: Body {
                 text: "hello".to_owned(),
                 client_timestamp: "10:00".to_owned(),
                 attachment: true,
                 attachment_uris: vec!["/a".to_owned(), "/b".to_owned()],
+                salt: Salt([9; 16]),
                 ..Body::default()
             },
             chain: Chain::default(),
@@ -190,22 +216,24 @@ mod tests {
         }
     }
 
-    /// Computed by a second implementation from the canonical form above. Clients verify histories
-    /// with it, so it may never change.
+    /// The expected values were computed by an independent implementation of the canonical form.
+    /// Clients verify histories with it, so it must never change.
     #[test]
-    fn the_canonical_form_is_what_it_always_was() {
+    fn canonical_form_matches_golden_values() {
         let message = message();
         let digest = "c68d19d08506857b83503897525340d9d9d4cd19d397eaacb5f8269c83ef3ad6";
-        let chain = "db0d958a2b482a68f4b859e1283145d632b6167a01e142240fb6f771302dba07";
+        let chain = "33c3befabadae1c4ff20c3e7ebc6c3e274b046c6fa528f9ec81e743252c447b9";
+        let salted = "d07e4d493eac169da3b3119843d27e3211511db6b8ef37f60239c53a9726e32e";
         assert_eq!(message.body.digest().to_string(), digest);
+        assert_eq!(message.digest().to_string(), salted);
         assert_eq!(Chain::default().extend(&message).to_string(), chain);
     }
 
     #[test]
-    fn the_canonical_form_of_what_is_sealed_is_what_it_always_was() {
-        let digest = |what| {
-            let sealed = Some(Arc::new(Sealed { epoch: Epoch(3), what }));
-            Body { sealed, ..Body::default() }.digest().to_string()
+    fn encrypted_canonical_form_matches_golden_values() {
+        let digest = |content| {
+            let encrypted = Some(Arc::new(EncryptedPayload { epoch: Epoch(3), content }));
+            Body { encrypted, ..Body::default() }.digest().to_string()
         };
         let handshake = Handshake {
             commit: b"commit".to_vec(),
@@ -215,21 +243,22 @@ mod tests {
         };
         let message = "ea76ebf427dd678aede67fceaa2114d48131f30d5798f72cb5658c6867d085a5";
         let keys = "39ac4a9b9f7c8bda6811de9f0009f18908ffbddeea8a5899040ca32764e99c5f";
-        assert_eq!(digest(Secret::Message(b"secret".to_vec())), message);
-        assert_eq!(digest(Secret::Handshake(handshake)), keys);
+        assert_eq!(digest(MlsContent::Message(b"secret".to_vec())), message);
+        assert_eq!(digest(MlsContent::Handshake(handshake)), keys);
     }
 
     #[test]
-    fn a_repetition_may_be_stamped_anew() {
-        let mut again = message().body;
-        again.client_timestamp = "10:01".to_owned();
-        assert_eq!(again.digest(), message().body.digest());
-        again.text.push('!');
-        assert_ne!(again.digest(), message().body.digest());
+    fn body_digest_ignores_client_timestamp_and_salt() {
+        let mut retry = message().body;
+        retry.client_timestamp = "10:01".to_owned();
+        retry.salt = Salt([8; 16]);
+        assert_eq!(retry.digest(), message().body.digest());
+        retry.text.push('!');
+        assert_ne!(retry.digest(), message().body.digest());
     }
 
     #[test]
-    fn a_message_whose_content_is_gone_extends_the_chain_as_before() {
+    fn erasing_a_message_preserves_its_chain_value() {
         let (message, mut erased) = (message(), message());
         erased.erased = Some(message.digest());
         erased.body =
@@ -238,27 +267,28 @@ mod tests {
     }
 
     #[test]
-    fn every_field_is_covered() {
+    fn chain_covers_every_field() {
         let chain = Chain::default().extend(&message());
-        let changes: [fn(&mut Message); 17] = [
+        let changes: [fn(&mut Message); 18] = [
             |m| m.conversation = ConversationId::direct(&m.sender, &m.sender),
             |m| m.seq = Seq(2),
-            |m| m.sender = UserId::parse("bob").expect("legal"),
+            |m| m.sender = UserId::parse("bob").expect("valid"),
             |m| m.device = DeviceId(8),
             |m| m.order = Order(2),
-            |m| m.message_id = MessageId::parse("m2").expect("legal"),
+            |m| m.message_id = MessageId::parse("m2").expect("valid"),
             |m| m.at = Timestamp(1001),
             |m| m.body.text.push('!'),
             |m| m.body.client_timestamp.push('!'),
             |m| m.body.attachment = false,
+            |m| m.body.salt = Salt([8; 16]),
             |m| m.body.attachment_uris = vec!["/a/b".to_owned()],
             |m| m.body.attachment_uris = vec!["/a".to_owned(), "/".to_owned(), "b".to_owned()],
             |m| m.body.reply_to = Some(Seq(1)),
             |m| m.body.thread = Some(Seq(1)),
             |m| m.body.mentions = [m.sender.clone()].into(),
             |m| {
-                let what = Secret::Message(Vec::new());
-                m.body.sealed = Some(Arc::new(Sealed { epoch: Epoch(0), what }));
+                let content = MlsContent::Message(Vec::new());
+                m.body.encrypted = Some(Arc::new(EncryptedPayload { epoch: Epoch(0), content }));
             },
             |m| m.erased = Some(Digest([0; 32])),
         ];
@@ -267,6 +297,6 @@ mod tests {
             change(&mut other);
             assert_ne!(Chain::default().extend(&other), chain, "change {number}");
         }
-        assert_ne!(chain.extend(&message()), chain, "the value before is covered");
+        assert_ne!(chain.extend(&message()), chain, "the previous chain value is covered");
     }
 }

@@ -1,10 +1,10 @@
-//! What becomes of a conversation after something was said: messages are edited, deleted, reacted
-//! to; groups are renamed, roles given, members come and go.
+//! The change log of a conversation: edits, deletions, reactions, renames, role and membership
+//! changes, and retention settings.
 //!
-//! Changes are numbered 1, 2, 3 … per conversation in an order of their own. They take no sequence
-//! and leave the hash chain alone: a message keeps its place and its chain value for ever, and its
-//! [`Overlay`] says what it reads as now. Laying all changes over the messages, in their order,
-//! always comes to the overlays.
+//! Changes are numbered 1, 2, 3 … per conversation, independently of messages. They use no seq and
+//! do not affect the hash chain: a message keeps its seq and chain value permanently, and its
+//! [`Overlay`] holds its current state. Replaying all changes in order always reproduces the
+//! overlays.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -17,78 +17,78 @@ use crate::message::Message;
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::slot::ConversationId;
 
-/// One change, with its place for ever.
+/// One entry of a conversation's change log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Where it happened.
+    /// The conversation it belongs to.
     pub conversation: ConversationId,
-    /// Its place among the changes there, from 1.
+    /// Its position in the change log, starting at 1.
     pub number: ChangeNumber,
-    /// Who did it.
+    /// The user who made the change.
     pub by: UserId,
-    /// When; never earlier than the change or the message before.
+    /// When it was accepted; never earlier than the previous change or message.
     pub at: Timestamp,
-    /// The last sequence when it happened.
+    /// The conversation's last seq when the change was accepted.
     pub after: Seq,
-    /// What.
-    pub what: What,
+    /// What changed.
+    pub kind: ChangeKind,
 }
 
-/// What was changed.
+/// The kind and payload of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
-    /// A message reads otherwise.
+pub enum ChangeKind {
+    /// A message was edited.
     Edited {
-        /// Which.
+        /// The edited message.
         seq: Seq,
-        /// How; `None` when the message was deleted since.
+        /// The new text; `None` if the message has since been deleted or has expired.
         text: Option<String>,
     },
-    /// A message is gone for everybody.
+    /// A message was deleted for all members.
     Deleted {
-        /// Which.
+        /// The deleted message.
         seq: Seq,
     },
     /// A user reacted to a message.
     Reacted {
-        /// To which.
+        /// The message reacted to.
         seq: Seq,
-        /// How; the empty text takes the reaction back.
+        /// The reaction; an empty string removes it.
         reaction: String,
     },
-    /// The group has another name.
+    /// The group was renamed.
     Renamed {
-        /// Which.
+        /// The new name.
         name: String,
     },
-    /// A member may do more, or less.
+    /// A member's role changed.
     RoleSet {
-        /// Who.
+        /// The affected member.
         member: UserId,
-        /// What.
+        /// The new role.
         role: Role,
     },
-    /// Users were taken into the group.
+    /// Users were added to the group.
     Added {
-        /// Those who were not in it before.
+        /// The users who were not already members.
         members: BTreeSet<UserId>,
     },
-    /// A user was taken out of the group, or left.
+    /// A member was removed from the group, or left it.
     Removed {
-        /// Whom.
+        /// The former member.
         member: UserId,
-        /// Who became owner because no other was left.
+        /// The member who was promoted to owner because no owner remained.
         promoted: Option<UserId>,
     },
-    /// Messages are kept for another time.
+    /// The retention period changed.
     RetentionSet {
-        /// For how long; `None`: for ever.
+        /// The new period; `None` keeps messages forever.
         retention: Option<Retention>,
     },
 }
 
-impl What {
-    /// The message that it is about, if it is about one.
+impl ChangeKind {
+    /// Returns the seq of the affected message, if the change concerns a message.
     pub fn seq(&self) -> Option<Seq> {
         match self {
             Self::Edited { seq, .. } | Self::Deleted { seq } | Self::Reacted { seq, .. } => {
@@ -102,12 +102,12 @@ impl What {
         }
     }
 
-    /// Whether a message reads otherwise after it.
-    pub fn is_of_text(&self) -> bool {
+    /// Returns whether the change alters a message's text, that is, is an edit or a deletion.
+    pub fn alters_text(&self) -> bool {
         matches!(self, Self::Edited { .. } | Self::Deleted { .. })
     }
 
-    /// Takes out what was said, because the message it was said of is deleted.
+    /// Drops the text of an edit. Called when the edited message is deleted or expires.
     pub fn erase(&mut self) {
         if let Self::Edited { text, .. } = self {
             *text = None;
@@ -115,39 +115,39 @@ impl What {
     }
 }
 
-/// What a message reads as, where that is no longer what was first said.
+/// The accumulated edits, deletion and reactions of one message, stored beside the original.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overlay {
-    /// Its text, if it was edited and not deleted.
+    /// The current text, if the message was edited and not deleted.
     pub text: Option<String>,
-    /// Its edits, in their order.
+    /// The change numbers of its edits, ascending.
     pub edits: Vec<ChangeNumber>,
-    /// When it was last edited; 0 when it never was.
+    /// Time of the last edit; 0 if there was none.
     pub edited_at: Timestamp,
-    /// That it was deleted, by which change.
+    /// The change that deleted the message, if any.
     pub deleted: Option<ChangeNumber>,
-    /// Who reacts how, and since which change.
+    /// The current reaction of each user.
     pub reactions: BTreeMap<UserId, Reaction>,
 }
 
 /// One user's reaction to a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reaction {
-    /// Not empty.
+    /// The reaction itself. Never empty.
     pub text: String,
-    /// Since then.
+    /// The change that set it.
     pub change: ChangeNumber,
 }
 
 impl Overlay {
-    /// The changes that made it what it is, in their order.
-    pub fn trail(&self) -> BTreeSet<ChangeNumber> {
+    /// Returns the numbers of the edits, the deletion and the current reactions.
+    pub fn change_numbers(&self) -> BTreeSet<ChangeNumber> {
         let reactions = self.reactions.values().map(|reaction| reaction.change);
         self.edits.iter().copied().chain(self.deleted).chain(reactions).collect()
     }
 
-    /// Bytes of what it says beside the message: of its text, and of who reacts how.
-    pub fn bytes(&self) -> usize {
+    /// Returns the payload size in bytes: the edited text plus each reaction and its user id.
+    pub fn byte_len(&self) -> usize {
         let reactions = self.reactions.iter();
         let reactions: usize =
             reactions.map(|(user, reaction)| user.as_str().len() + reaction.text.len()).sum();
@@ -155,64 +155,65 @@ impl Overlay {
     }
 }
 
-/// A wish to change one message. Carries an id of the client's own, so that it happens once however
-/// often it is repeated.
+/// A request to edit, delete or react to one message. A client-chosen id makes retries idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeMessage {
-    /// Who wishes it.
+    /// The requesting user.
     pub by: UserId,
-    /// On which device.
+    /// The requesting device.
     pub device: DeviceId,
-    /// The client's own id of the change.
+    /// The client-chosen id used for deduplication.
     pub change_id: MessageId,
-    /// The message.
+    /// The seq of the target message.
     pub seq: Seq,
-    /// What is wished.
-    pub wish: Wish,
+    /// The operation to perform.
+    pub op: MessageOp,
 }
 
-/// What may be wished of a message.
+/// An operation on an existing message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
-    /// It shall read so.
+pub enum MessageOp {
+    /// Replaces the text.
     Edit(String),
-    /// It shall be gone for everybody.
+    /// Deletes the message for all members.
     Delete,
-    /// This is the user's reaction to it; the empty text takes it back.
+    /// Sets the user's reaction; an empty string removes it.
     React(String),
 }
 
-/// An earlier change of the same device and change id.
+/// The deduplication record of an accepted change, keyed by device and change id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EarlierChange {
-    /// Its place.
+pub struct ChangeDedupRecord {
+    /// The number assigned to the change.
     pub number: ChangeNumber,
     /// When it was accepted.
     pub at: Timestamp,
-    /// The digest of the wish.
+    /// The digest of the target seq and the operation.
     pub digest: Digest,
+    /// For an edit: the digest of its text, salted with the salt of the edited message.
+    pub text_digest: Option<Digest>,
 }
 
-/// A message that somebody wishes to change.
+/// A stored message together with its overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Subject {
-    /// As it is stored.
+pub struct MessageWithOverlay {
+    /// The message as stored.
     pub message: Arc<Message>,
-    /// What lies over it.
+    /// Its edits, deletion and reactions.
     pub overlay: Overlay,
 }
 
-/// A change that is to be stored, with what it brings about.
+/// The rows to write for an accepted change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recorded {
-    /// The change.
+pub struct ChangeWriteSet {
+    /// The new change log entry.
     pub change: Arc<Change>,
-    /// What must be found again by its device and change id, if it has one.
-    pub place: Option<EarlierChange>,
-    /// What lies over the message now, if it is about one.
+    /// The deduplication record to store under the device and change id, if the change has an id.
+    pub dedup: Option<ChangeDedupRecord>,
+    /// The target message's new overlay, if the change concerns a message.
     pub overlay: Option<Overlay>,
-    /// The message without what was said, to be stored in its place.
-    pub erased: Option<Arc<Message>>,
-    /// Earlier changes whose text goes with it: see [`What::erase`].
-    pub emptied: Vec<ChangeNumber>,
+    /// For a deletion: the message without its content, which replaces the stored row.
+    pub erased_message: Option<Arc<Message>>,
+    /// For a deletion: earlier edits whose text must be dropped with [`ChangeKind::erase`].
+    pub erased_edits: Vec<ChangeNumber>,
 }

@@ -1,146 +1,155 @@
-//! What can be asked of a conversation, and what its driver must look up before it is decided.
+//! Commands of the conversation state machine, and the rows that the caller must prefetch for them.
 
 use std::collections::BTreeSet;
 
 use crate::chain::Digest;
-use crate::change::{ChangeMessage, EarlierChange, Subject};
-use crate::conversation::{History, Retention, Role};
+use crate::change::{ChangeDedupRecord, ChangeMessage, MessageWithOverlay};
+use crate::conversation::{HistoryVisibility, Retention, Role};
+use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, MessageId, UserId};
 use crate::message::Body;
 use crate::number::{ChangeNumber, Fence, Order, Seq, Timestamp};
 
-/// One request to a conversation. Identity was settled before it was written: `by`, `sender` and
-/// `user` are who they claim to be.
+/// A command to a conversation. `by`, `sender` and `user` were authenticated before the command was
+/// proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Bring a group into being.
+    /// Creates a group.
     CreateGroup {
-        /// Its id.
+        /// The group's id.
         group: GroupId,
-        /// Its name on screens.
+        /// The display name.
         name: String,
-        /// Who creates it and owns it.
+        /// The creator, who becomes the owner.
         owner: UserId,
-        /// Who else takes part from the start; may name the owner again.
+        /// The other initial members; may include the owner.
         members: BTreeSet<UserId>,
-        /// What newcomers see.
-        history: History,
+        /// How much history new members see.
+        history: HistoryVisibility,
     },
-    /// Take users into a group; those who are in it already stay as they are.
+    /// Adds users to a group. Existing members are unaffected.
     AddMembers {
-        /// Who asks: an owner or an admin.
+        /// The requesting user, who must be an owner or admin.
         by: UserId,
-        /// Whom.
+        /// The users to add.
         members: BTreeSet<UserId>,
     },
-    /// Take a user out of a group. Whoever takes out themselves leaves.
+    /// Removes a member from a group. A member leaves by removing themselves.
     RemoveMember {
-        /// Who asks.
+        /// The requesting user.
         by: UserId,
-        /// Whom.
+        /// The member to remove.
         member: UserId,
     },
-    /// Say something.
+    /// Sends a message.
     Send(SendMessage),
-    /// Change something that was said.
+    /// Edits, deletes or reacts to a message.
     Change(ChangeMessage),
-    /// Give a group another name.
+    /// Renames a group.
     RenameGroup {
-        /// Who asks: an owner or an admin.
+        /// The requesting user, who must be an owner or admin.
         by: UserId,
-        /// The name on screens.
+        /// The new display name.
         name: String,
     },
-    /// Say what a member of a group may do.
+    /// Sets the role of a group member.
     SetRole {
-        /// Who asks: an owner.
+        /// The requesting user, who must be an owner.
         by: UserId,
-        /// Of whom.
+        /// The affected member.
         member: UserId,
-        /// What.
+        /// The new role.
         role: Role,
     },
-    /// Say how long messages are kept.
+    /// Sets the retention period of messages.
     SetRetention {
-        /// Who asks: an owner of the group, either of the two of a direct conversation.
+        /// The requesting user: a group owner, or either user of a direct conversation.
         by: UserId,
-        /// How long; `None`: for ever.
+        /// The new period; `None` keeps messages forever.
         retention: Option<Retention>,
     },
-    /// The time of messages has passed. Asked by the shard's leader, not by a user.
+    /// Erases messages whose retention period has elapsed. Proposed by the shard's leader, not by a
+    /// user.
     Expire {
-        /// Everything up to here, at most [`EXPIRE_MAX`](crate::limits::EXPIRE_MAX) more than before.
+        /// The last seq to expire, at most [`EXPIRE_MAX`](crate::limits::EXPIRE_MAX) beyond the
+        /// last expired one.
         up_to: Seq,
     },
-    /// Tell which changes a device has.
+    /// Advances a device's cursor in the change log.
     ConfirmChanges {
-        /// Whose device.
+        /// The device's user.
         user: UserId,
-        /// Which.
+        /// The confirming device.
         device: DeviceId,
-        /// Everything up to here.
+        /// The device has received all changes up to this one.
         change: ChangeNumber,
     },
-    /// Tell how far a device has got.
+    /// Advances a device's delivery cursor and, optionally, its read cursor.
     Confirm {
-        /// Whose device.
+        /// The device's user.
         user: UserId,
-        /// Which.
+        /// The confirming device.
         device: DeviceId,
-        /// Everything up to here.
+        /// All messages up to this one are confirmed.
         seq: Seq,
-        /// Read, and hence delivered; otherwise delivered only.
+        /// Whether the messages were read, which implies delivered, or only delivered.
         read: bool,
-        /// That it was read is nobody else's business: to others it is delivered only.
+        /// Suppresses the read receipt: other members see the messages as delivered only.
         hidden: bool,
     },
 }
 
-/// A message on its way in.
+/// A request to append a message to a conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendMessage {
-    /// Who says it.
+    /// The sending user.
     pub sender: UserId,
-    /// On which device.
+    /// The sending device.
     pub device: DeviceId,
-    /// In a direct conversation: the other user, so that the first message can make it.
+    /// The other user of a direct conversation, needed because the first message creates the
+    /// conversation.
     pub receiver: Option<UserId>,
-    /// The sender's count, from 1; `None` when the sender does not count.
+    /// The device's own message counter, starting at 1; `None` lets the state machine assign it.
     pub order: Option<Order>,
-    /// The client's own id of the message.
+    /// If set, the message is stored only if this identifies the device's last message in the
+    /// conversation.
+    pub predecessor: Option<Fingerprint>,
+    /// The client-chosen id used for deduplication.
     pub message_id: MessageId,
-    /// What is said.
+    /// The content.
     pub body: Body,
-    /// All grants by which it names assets are from behind this fence.
+    /// A lower bound on the fences of the asset grants that the message relies on.
     pub fence: Fence,
 }
 
-/// What the driver looked up before the decision.
+/// Rows outside the [`Conversation`](crate::Conversation) that the caller reads before applying a
+/// command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
-    /// For a message: where this device's message of the same id stands, if there is one.
-    pub earlier: Option<Earlier>,
-    /// For a message that names assets: the conversation's fence.
+pub struct PrefetchedRows {
+    /// For a send: the record of an earlier message with the same device and message id, if any.
+    pub prior_send: Option<SendDedupRecord>,
+    /// For a send that refers to assets: the conversation's fence.
     pub fence: Fence,
-    /// For the creation of a group: whether a user has this name.
+    /// For a group creation: whether a user already has this name.
     pub name_taken: bool,
-    /// For a change of a message: this device's change of the same id, if there is one.
-    pub change: Option<EarlierChange>,
-    /// For a change of a message: that message, if there is one.
-    pub target: Option<Subject>,
-    /// For an expiry: all messages that are to expire, ascending.
-    pub expiring: Vec<Subject>,
+    /// For a message change: the record of an earlier change with the same device and change id, if
+    /// any.
+    pub prior_change: Option<ChangeDedupRecord>,
+    /// For a message change: the target message, if it exists.
+    pub target: Option<MessageWithOverlay>,
+    /// For an expiry: all messages to expire, in ascending order.
+    pub expiring: Vec<MessageWithOverlay>,
 }
 
-/// An earlier message of the same device and message id.
+/// The deduplication record of an accepted message, keyed by device and message id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Earlier {
-    /// Its place.
+pub struct SendDedupRecord {
+    /// The seq assigned to the message.
     pub seq: Seq,
     /// When it was accepted.
     pub at: Timestamp,
-    /// The sender's order it was given.
+    /// The sender order assigned to the message.
     pub order: Order,
-    /// The digest of its body.
-    pub digest: Digest,
+    /// The unsalted hash of its body; `None` once the message has been deleted or has expired.
+    pub digest: Option<Digest>,
 }

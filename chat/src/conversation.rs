@@ -1,12 +1,13 @@
-//! The conversation machine: its state, what can be read off it, and the one door to change it.
+//! The conversation state machine: its state, queries on it, and [`apply`], the only way to change
+//! it.
 //!
-//! The state is what its rows are: a head, members, producers, cursors. Messages are not part of it;
-//! an accepted one leaves through [`Changed`](crate::Changed) and is never needed for a decision
-//! again, except that its driver finds it by device and message id (see [`Known`]).
+//! The state mirrors the stored rows: a head, members, producers and cursors. Messages are not part
+//! of it. An accepted message is returned in the [`WriteSet`](crate::WriteSet), and whatever a
+//! later command needs to know about it is passed in through [`PrefetchedRows`].
 //!
-//! Nothing is ever taken out but memberships: a removed member's producer stays, because a repeated
-//! send must find its answer without a window in time, and so do its cursors, because a member who
-//! comes back has seen what it has seen.
+//! Only memberships are ever deleted. A removed member's producers stay, because sends are
+//! deduplicated without a time limit. Their cursors stay too, so that a member who rejoins keeps
+//! their progress.
 
 mod changes;
 mod confirm;
@@ -19,63 +20,64 @@ mod send;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::chain::Chain;
-use crate::command::{Command, Known};
-use crate::event::Applied;
+use crate::command::{Command, PrefetchedRows};
+use crate::event::ApplyResult;
+use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, UserId};
 use crate::number::{ChangeNumber, Order, Seq, Timestamp};
-use crate::outcome::{Outcome, Place, Refusal};
+use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
-pub use encryption::Encryption;
-pub use progress::{Best, Floors};
+pub use encryption::EncryptionState;
+pub use progress::{ReceiptFloors, UserProgress};
 pub use retention::Retention;
 
-/// A conversation's whole state.
+/// The state of one conversation.
 ///
-/// The parts may be read by anybody; only [`apply`] changes them, because what is derived from them
-/// must change with them.
+/// The fields are public for reading. Only [`apply`] may change them, because derived state must be
+/// updated with them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conversation {
-    /// What every message of it touches.
-    pub head: Head,
-    /// Who takes part.
+    /// The metadata that every message updates.
+    pub head: ConversationHead,
+    /// The current members.
     pub members: BTreeMap<UserId, Member>,
-    /// How many messages each device has said here.
+    /// The send state of each device that has sent a message here.
     pub producers: BTreeMap<DeviceId, Producer>,
-    /// How far each device has got.
+    /// The delivery and read progress of each device.
     pub cursors: BTreeMap<DeviceId, Cursor>,
     /// Derived from members and cursors.
     progress: progress::Progress,
 }
 
-/// What every message touches: small, it is written with each entry.
+/// A conversation's metadata. It must stay small, because it is rewritten for every message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Head {
-    /// Between whom.
-    pub kind: Kind,
-    /// The last message's place; 0 before the first.
+pub struct ConversationHead {
+    /// Whether this is a direct conversation or a group.
+    pub kind: ConversationKind,
+    /// The seq of the last message; 0 before the first.
     pub last_seq: Seq,
     /// When the last message was accepted, or the conversation created.
     pub last_at: Timestamp,
     /// The hash chain after the last message.
     pub chain: Chain,
-    /// When the conversation came into being.
+    /// When the conversation was created.
     pub created_at: Timestamp,
     /// The last change's number; 0 before the first.
     pub last_change: ChangeNumber,
     /// When the last change was made; 0 before the first.
     pub last_change_at: Timestamp,
-    /// For how long its messages are kept; `None`: for ever.
+    /// The retention period; `None` keeps messages forever.
     pub retention: Option<Retention>,
-    /// Everything up to here has expired.
+    /// All messages up to this seq have expired.
     pub expired: Seq,
-    /// How far its keys have got; `None` while it is open.
-    pub encryption: Option<Encryption>,
+    /// The end-to-end encryption state; `None` while the conversation is unencrypted.
+    pub encryption: Option<EncryptionState>,
 }
 
-/// Between whom a conversation is.
+/// The kind of a conversation, with the data specific to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// Two users, or one with themselves.
+pub enum ConversationKind {
+    /// A conversation between two users, or of one user with themselves.
     Direct {
         /// The lower id.
         low: UserId,
@@ -84,308 +86,328 @@ pub enum Kind {
     },
     /// A named set of members.
     Group {
-        /// Its id.
+        /// The group's id.
         group: GroupId,
-        /// Its name on screens.
+        /// The display name.
         name: String,
-        /// What newcomers see.
-        history: History,
+        /// How much history new members see.
+        history: HistoryVisibility,
     },
 }
 
-/// What newcomers of a group see.
+/// Which messages a new member of a group can see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum History {
-    /// What was said after they came.
+pub enum HistoryVisibility {
+    /// Only messages sent after the member joined.
     SinceJoin,
-    /// Everything.
+    /// All messages.
     All,
 }
 
-/// What a member may do, from least to most.
+/// A member's role, ordered from least to most privileged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Say, read, leave.
+    /// May send, read and leave.
     Member,
-    /// Also add and remove members.
+    /// May also add and remove ordinary members, rename the group and delete any message.
     Admin,
-    /// Also remove admins and owners.
+    /// May also remove admins and owners, and set roles and retention.
     Owner,
 }
 
-/// One user's part in a conversation.
+/// One user's membership in a conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// What they may do.
+    /// The member's role.
     pub role: Role,
-    /// The last sequence when they came.
+    /// The conversation's last seq when the member joined.
     pub joined_at: Seq,
-    /// The change that took them in; 0 for who was there from the start.
+    /// The change that added the member; 0 for initial members.
     pub joined_change: ChangeNumber,
 }
 
-/// One device as a source of messages.
+/// The send state of one device in one conversation, used to enforce sender order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producer {
-    /// Whose device.
+    /// The device's user.
     pub user: UserId,
     /// The order of its last accepted message, from 1.
     pub last_order: Order,
+    /// The fingerprint of that message.
+    pub last_message: Fingerprint,
 }
 
-/// How far one device has got: `shown <= read <= delivered <= last_seq`.
+/// The delivery and read progress of one device: `public_read <= read <= delivered <= last_seq`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// Whose device.
+    /// The device's user.
     pub user: UserId,
-    /// It has everything up to here.
+    /// The device has received all messages up to this seq.
     pub delivered: Seq,
-    /// Its user has read everything up to here on it.
+    /// The user has read all messages up to this seq on this device.
     pub read: Seq,
-    /// What of it others may know.
-    pub shown: Seq,
-    /// It has all changes up to here.
+    /// The read position that other members see. Hidden reads do not advance it.
+    pub public_read: Seq,
+    /// The device has received all changes up to this number.
     pub changes: ChangeNumber,
 }
 
 impl Cursor {
-    /// A device of `user` that has got nowhere yet.
-    pub fn of(user: UserId) -> Self {
-        let (delivered, read, shown) = (Seq(0), Seq(0), Seq(0));
-        Self { user, delivered, read, shown, changes: ChangeNumber(0) }
+    /// Creates the cursor of a device that has confirmed nothing yet.
+    pub fn new(user: UserId) -> Self {
+        let (delivered, read, public_read) = (Seq(0), Seq(0), Seq(0));
+        Self { user, delivered, read, public_read, changes: ChangeNumber(0) }
     }
 }
 
 impl Conversation {
-    /// A conversation of its rows. Panics when they break a law, because they were written by
-    /// [`apply`] and by nobody else.
+    /// Assembles a conversation from its stored rows.
+    ///
+    /// # Panics
+    /// If the rows violate an invariant, which rows written by [`apply`] never do.
     pub fn from_parts(
-        head: Head,
+        head: ConversationHead,
         members: BTreeMap<UserId, Member>,
         producers: BTreeMap<DeviceId, Producer>,
         cursors: BTreeMap<DeviceId, Cursor>,
     ) -> Self {
-        let progress = progress::Progress::of(&members, &cursors);
+        let progress = progress::Progress::compute(&members, &cursors);
         let conversation = Self { head, members, producers, cursors, progress };
-        conversation.assert_lawful();
+        conversation.assert_invariants();
         conversation
     }
 
-    /// Whether the user takes part now.
+    /// Returns whether `user` is currently a member.
     pub fn is_member(&self, user: &UserId) -> bool {
         self.members.contains_key(user)
     }
 
-    /// What somebody without a part in it is told. That two people talk is their own business, and the id of
-    /// their conversation follows from their names: to others there is no such conversation.
-    pub fn unless_member(&self, user: &UserId) -> Result<(), Refusal> {
+    /// Checks that `user` is a member.
+    ///
+    /// # Errors
+    /// `NotAMember` for a group and `NoSuchConversation` for a direct conversation. The id of a
+    /// direct conversation can be computed from the two names, so a different error would reveal
+    /// that the two users talk to each other.
+    pub fn check_member(&self, user: &UserId) -> Result<(), Refusal> {
         match &self.head.kind {
             _ if self.is_member(user) => Ok(()),
-            Kind::Direct { .. } => Err(Refusal::NoSuchConversation),
-            Kind::Group { .. } => Err(Refusal::NotAMember),
+            ConversationKind::Direct { .. } => Err(Refusal::NoSuchConversation),
+            ConversationKind::Group { .. } => Err(Refusal::NotAMember),
         }
     }
 
-    /// What a member is told of a message that is not there, or not theirs to see.
-    pub(crate) fn unless_visible(&self, user: &UserId, seq: Seq) -> Result<(), Refusal> {
-        let theirs = self.members.get(user).is_some_and(|member| self.theirs_from(member) <= seq);
-        match theirs && seq <= self.head.last_seq {
+    /// Checks that message `seq` exists, is visible to `user` and has not expired.
+    pub(crate) fn check_visible(&self, user: &UserId, seq: Seq) -> Result<(), Refusal> {
+        let in_history =
+            self.members.get(user).is_some_and(|member| self.history_start(member) <= seq);
+        match in_history && seq <= self.head.last_seq {
             true if seq <= self.head.expired => Err(Refusal::MessageExpired),
             true => Ok(()),
             false => Err(Refusal::NoSuchMessage),
         }
     }
 
-    /// The first sequence the user may see; `None` for whoever is not a member.
+    /// Returns the first seq that `user` may see, or `None` for a non-member.
     pub fn visible_from(&self, user: &UserId) -> Option<Seq> {
-        self.members.get(user).map(|member| self.visible_to(member))
+        self.members.get(user).map(|member| self.first_visible_seq(member))
     }
 
-    fn visible_to(&self, member: &Member) -> Seq {
-        self.theirs_from(member).max(self.head.expired.next())
+    fn first_visible_seq(&self, member: &Member) -> Seq {
+        self.history_start(member).max(self.head.expired.next())
     }
 
-    /// The first sequence that is the member's to see, kept or not.
-    fn theirs_from(&self, member: &Member) -> Seq {
+    /// The first seq that the history visibility allows the member to see, ignoring expiry.
+    fn history_start(&self, member: &Member) -> Seq {
         match self.head.kind {
-            Kind::Group { history: History::SinceJoin, .. } => member.joined_at.next(),
-            Kind::Group { history: History::All, .. } | Kind::Direct { .. } => Seq(1),
+            ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {
+                member.joined_at.next()
+            }
+            ConversationKind::Group { history: HistoryVisibility::All, .. }
+            | ConversationKind::Direct { .. } => Seq(1),
         }
     }
 
-    /// The other user of a direct conversation, the user themselves if they write to themselves;
-    /// `None` in groups and for strangers.
+    /// Returns the other user of a direct conversation, which is `user` in a conversation with
+    /// oneself. Returns `None` for groups and non-members.
     pub fn peer_of(&self, user: &UserId) -> Option<&UserId> {
         match &self.head.kind {
-            Kind::Direct { low, high } if user == low => Some(high),
-            Kind::Direct { low, high } if user == high => Some(low),
-            Kind::Direct { .. } | Kind::Group { .. } => None,
+            ConversationKind::Direct { low, high } if user == low => Some(high),
+            ConversationKind::Direct { low, high } if user == high => Some(low),
+            ConversationKind::Direct { .. } | ConversationKind::Group { .. } => None,
         }
     }
 
-    /// How many messages of others the user has not read: the same number on all their devices.
-    /// `own_after_read` is how many of the messages after [`Best::read`] are the user's own.
+    /// Returns the number of unread messages from other users, which is the same on all of the
+    /// user's devices. `own_after_read` is the number of the user's own messages after
+    /// [`UserProgress::read`].
     pub fn unread(&self, user: &UserId, own_after_read: u64) -> u64 {
         let Some(from) = self.visible_from(user) else {
             return 0;
         };
-        let seen = self.best(user).read.0.max(from.0 - 1);
+        let seen = self.user_progress(user).read.0.max(from.0 - 1);
         (self.head.last_seq.0 - seen).saturating_sub(own_after_read)
     }
 
-    /// How far the user has got over all their devices.
-    pub fn best(&self, user: &UserId) -> Best {
-        self.progress.best(user)
+    /// Returns the user's furthest progress over all their devices.
+    pub fn user_progress(&self, user: &UserId) -> UserProgress {
+        self.progress.user_progress(user)
     }
 
-    /// How far everybody has got, as a value that outlives this state.
-    pub fn floors(&self) -> Floors {
+    /// Returns an owned summary of how far all members have received and read.
+    pub fn floors(&self) -> ReceiptFloors {
         self.progress.floors(self.head.last_seq)
     }
 
-    /// Every other member has everything up to here. With nobody else there, the last sequence.
+    /// Returns the seq up to which all members other than `except` have received everything, or the
+    /// last seq if there are no other members.
     pub fn delivered_floor(&self, except: &UserId) -> Seq {
         self.floors().delivered(except)
     }
 
-    /// Every other member has read everything up to here. With nobody else there, the last sequence.
+    /// Returns the seq up to which all members other than `except` have publicly read everything,
+    /// or the last seq if there are no other members.
     pub fn read_floor(&self, except: &UserId) -> Seq {
         self.floors().read(except)
     }
 
-    /// The members who have the message at `seq`, in the order of their ids. A sender who has not
-    /// confirmed their own message is not among them.
+    /// Returns the members who have received message `seq`, sorted by id. The sender is included
+    /// only after confirming their own message.
     pub fn delivered_to(&self, seq: Seq) -> Vec<&UserId> {
-        self.reached(seq, |best| best.delivered)
+        self.members_at_or_past(seq, |progress| progress.delivered)
     }
 
-    /// The members who have read the message at `seq` and let others know, in the order of their ids.
+    /// Returns the members who have publicly read message `seq`, sorted by id.
     pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
-        self.reached(seq, |best| best.shown)
+        self.members_at_or_past(seq, |progress| progress.public_read)
     }
 
-    fn reached(&self, seq: Seq, mark: impl Fn(&Best) -> Seq) -> Vec<&UserId> {
-        let reached = |(user, member): &(&UserId, &Member)| {
-            self.visible_to(member) <= seq && mark(&self.best(user)) >= seq
+    fn members_at_or_past(
+        &self,
+        seq: Seq,
+        position: impl Fn(&UserProgress) -> Seq,
+    ) -> Vec<&UserId> {
+        let has_reached = |(user, member): &(&UserId, &Member)| {
+            self.first_visible_seq(member) <= seq && position(&self.user_progress(user)) >= seq
         };
-        self.members.iter().filter(reached).map(|(user, _)| user).collect()
+        self.members.iter().filter(has_reached).map(|(user, _)| user).collect()
     }
 
-    /// Every law that the state alone can break. Walks everything: for tests, not for the path of a
-    /// message.
-    pub fn assert_lawful(&self) {
+    /// Asserts all invariants of the state. Scans every row, so it is not meant for the per-message
+    /// path.
+    pub fn assert_invariants(&self) {
         self.assert_rows();
-        assert_eq!(self.progress, progress::Progress::of(&self.members, &self.cursors));
+        assert_eq!(self.progress, progress::Progress::compute(&self.members, &self.cursors));
     }
 
     fn assert_rows(&self) {
         let last_seq = self.head.last_seq;
-        assert!(self.head.created_at <= self.head.last_at, "time ran backwards");
+        assert!(self.head.created_at <= self.head.last_at, "last_at precedes created_at");
         assert!(self.members.len() <= crate::limits::MEMBERS_MAX, "too many members");
         match &self.head.kind {
-            Kind::Direct { low, high } => {
-                assert!(low <= high, "the two users are in order");
+            ConversationKind::Direct { low, high } => {
+                assert!(low <= high, "the two user ids are sorted");
                 let both: BTreeSet<_> = [low, high].into_iter().collect();
                 assert!(self.members.keys().eq(both), "the two users are the members");
                 assert!(last_seq > Seq(0), "a direct conversation begins with a message");
             }
-            Kind::Group { .. } => {
+            ConversationKind::Group { .. } => {
                 let owned = self.members.values().any(|member| member.role == Role::Owner);
                 assert!(owned || self.members.is_empty(), "a group with members has an owner");
             }
         }
         assert_eq!(last_seq == Seq(0), self.head.chain == Chain::default(), "chain and seq agree");
-        assert!(self.head.expired <= last_seq, "only what was said expires");
-        self.head.encryption.iter().for_each(|encryption| encryption.assert_lawful(&self.head));
+        assert!(self.head.expired <= last_seq, "only existing messages expire");
+        self.head.encryption.iter().for_each(|encryption| encryption.assert_invariants(&self.head));
         let last_change = self.head.last_change;
         for member in self.members.values() {
             assert!(member.joined_at <= last_seq && member.joined_change <= last_change);
         }
         for cursor in self.cursors.values() {
-            assert!(cursor.shown <= cursor.read && cursor.read <= cursor.delivered);
+            assert!(cursor.public_read <= cursor.read && cursor.read <= cursor.delivered);
             assert!(cursor.delivered <= last_seq && cursor.changes <= last_change);
         }
-        let said = self.producers.values().map(|producer| producer.last_order.0).sum::<u64>();
-        assert_eq!(said, last_seq.0, "every message has one producer and one order");
-        assert_eq!(self.progress, progress::Progress::of(&self.members, &self.cursors));
+        let sent = self.producers.values().map(|producer| producer.last_order.0).sum::<u64>();
+        assert_eq!(sent, last_seq.0, "every message has one producer and one order");
+        assert_eq!(self.progress, progress::Progress::compute(&self.members, &self.cursors));
     }
 }
 
-/// Decides one command. Total: every state, time and command has an answer.
+/// Applies one command to a conversation. It never fails: every state, time and command has an
+/// outcome.
 ///
-/// `this` is `None` while the conversation does not exist: a direct one comes into being with its
-/// first message, a group with its creation. `at` is the proposer's clock; a time before the
-/// conversation's last one is taken for the last one. Nothing but `this` is changed, and whatever
-/// is changed is named in the answer.
+/// `state` is `None` while the conversation does not exist. A direct conversation is created by its
+/// first message, a group by [`Command::CreateGroup`]. `at` is the proposer's clock, clamped so
+/// that time never goes backwards within the conversation. Only `state` is modified, and the result
+/// lists every row that changed.
 pub fn apply(
-    this: &mut Option<Conversation>,
+    state: &mut Option<Conversation>,
     id: ConversationId,
     at: Timestamp,
     command: Command,
-    known: &Known,
-) -> Applied {
-    let before = this.as_ref().map(|conversation| Mark::of(&conversation.head));
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    let before = state.as_ref().map(|conversation| HeadBefore::from_head(&conversation.head));
     let applied = match command {
         Command::CreateGroup { group, name, owner, members, history } => {
             let (group, name, owner, members) = (&group, &name, &owner, &members);
             let new = membership::NewGroup { group, name, owner, members, history };
-            membership::create_group(this, id, at, &new, known)
+            membership::create_group(state, id, at, &new, prefetched)
         }
-        Command::AddMembers { by, members } => match this {
+        Command::AddMembers { by, members } => match state {
             Some(conversation) => membership::add_members(conversation, id, at, &by, &members),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::RemoveMember { by, member } => match this {
+        Command::RemoveMember { by, member } => match state {
             Some(conversation) => membership::remove_member(conversation, id, at, &by, &member),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::RenameGroup { by, name } => match this {
+        Command::RenameGroup { by, name } => match state {
             Some(conversation) => membership::rename(conversation, id, at, &by, &name),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::SetRole { by, member, role } => match this {
+        Command::SetRole { by, member, role } => match state {
             Some(conversation) => membership::set_role(conversation, id, at, &by, (&member, role)),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::SetRetention { by, retention } => match this {
+        Command::SetRetention { by, retention } => match state {
             Some(conversation) => retention::set(conversation, id, at, &by, retention),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::Expire { up_to } => match this {
-            Some(conversation) => retention::expire(conversation, at, up_to, known),
+        Command::Expire { up_to } => match state {
+            Some(conversation) => retention::expire(conversation, at, up_to, prefetched),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::Send(message) => send::send(this, id, at, message, known),
-        Command::Change(change) => changes::change(this, id, at, &change, known),
-        Command::Confirm { user, device, seq, read, hidden } => match this {
+        Command::Send(message) => send::send(state, id, at, message, prefetched),
+        Command::Change(change) => changes::apply_op(state, id, at, &change, prefetched),
+        Command::Confirm { user, device, seq, read, hidden } => match state {
             Some(conversation) => {
-                let read = confirm::Reading::of(read, hidden);
+                let read = confirm::ReadMode::from_flags(read, hidden);
                 confirm::confirm(conversation, &user, device, seq, read)
             }
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::ConfirmChanges { user, device, change } => match this {
+        Command::ConfirmChanges { user, device, change } => match state {
             Some(conversation) => confirm::confirm_changes(conversation, &user, device, change),
             None => refused(Refusal::NoSuchConversation),
         },
     };
-    assert_step(before, this.as_ref(), &applied);
+    assert_transition(before, state.as_ref(), &applied);
     applied
 }
 
-/// What of a head the step asserts compare.
-struct Mark {
+/// The head fields before a command, for the assertions that run after it.
+struct HeadBefore {
     last_seq: Seq,
     last_at: Timestamp,
     chain: Chain,
     last_change: ChangeNumber,
     last_change_at: Timestamp,
     expired: Seq,
-    encryption: Option<Encryption>,
+    encryption: Option<EncryptionState>,
 }
 
-impl Mark {
-    fn of(head: &Head) -> Self {
+impl HeadBefore {
+    fn from_head(head: &ConversationHead) -> Self {
         Self {
             last_seq: head.last_seq,
             last_at: head.last_at,
@@ -397,8 +419,8 @@ impl Mark {
         }
     }
 
-    /// Before there was anything.
-    fn nothing() -> Self {
+    /// The values for a conversation that does not exist yet.
+    fn empty() -> Self {
         Self {
             last_seq: Seq(0),
             last_at: Timestamp(0),
@@ -411,83 +433,98 @@ impl Mark {
     }
 }
 
-/// The laws of one step, at a cost that does not grow with the conversation.
-fn assert_step(before: Option<Mark>, after: Option<&Conversation>, applied: &Applied) {
+/// Asserts the invariants of one state transition, in time independent of the conversation's size.
+fn assert_transition(
+    before: Option<HeadBefore>,
+    after: Option<&Conversation>,
+    applied: &ApplyResult,
+) {
     let accepted = matches!(applied.outcome, Outcome::Accepted(_));
-    assert!(accepted || applied.changed.is_empty(), "only what is accepted is written");
-    assert!(accepted || applied.event.is_none(), "only what is accepted has happened");
-    assert!(accepted || applied.owed.is_empty(), "only what is accepted owes");
+    assert!(accepted || applied.writes.is_empty(), "only accepted commands write rows");
+    assert!(accepted || applied.event.is_none(), "only accepted commands emit events");
+    assert!(accepted || applied.outbox.is_empty(), "only accepted commands add to the outbox");
     let Some(after) = after else {
-        assert!(before.is_none() && !accepted, "a conversation never ceases to exist");
+        assert!(before.is_none() && !accepted, "a conversation is never deleted");
         return;
     };
     let existed = before.is_some();
-    let before = before.unwrap_or_else(Mark::nothing);
+    let before = before.unwrap_or_else(HeadBefore::empty);
     assert_change(&before, &after.head, applied);
     assert_expired(&before, &after.head, applied);
-    let said = applied.changed.message.as_ref().map(|message| &message.body);
-    encryption::assert_step(before.encryption, after.head.encryption, said);
-    assert!(existed || applied.changed.head, "a new conversation writes its head");
-    let forwards = before.last_at <= after.head.last_at;
-    assert!(forwards || planted::bug(planted::Bug::TimeNotClamped), "time runs forwards");
-    match &applied.changed.message {
+    let body = applied.writes.message.as_ref().map(|message| &message.body);
+    encryption::assert_transition(before.encryption, after.head.encryption, body);
+    assert!(existed || applied.writes.head, "a new conversation writes its head");
+    let monotonic = before.last_at <= after.head.last_at;
+    assert!(monotonic || planted::bug(planted::Bug::TimeNotClamped), "time is monotonic");
+    match &applied.writes.message {
         Some(message) => {
-            assert_eq!(after.head.last_seq, before.last_seq.next(), "sequences are dense");
-            assert_eq!(message.seq, after.head.last_seq, "the message has the new sequence");
-            let place = applied.changed.place.map(|place| (place.seq, place.order));
-            assert_eq!(place, Some((message.seq, message.order)), "its place is its own");
-            assert_eq!(message.chain, after.head.chain, "the head ends the chain");
+            assert_eq!(after.head.last_seq, before.last_seq.next(), "seqs have no gaps");
+            assert_eq!(message.seq, after.head.last_seq, "the message has the new seq");
+            let dedup = applied.writes.dedup.map(|dedup| (dedup.seq, dedup.order));
+            assert_eq!(
+                dedup,
+                Some((message.seq, message.order)),
+                "the dedup record matches the message"
+            );
+            assert_eq!(message.chain, after.head.chain, "the head has the message's chain value");
             assert_eq!(message.at, after.head.last_at, "the head has the message's time");
-            let grown = before.chain != after.head.chain;
-            assert!(grown || planted::bug(planted::Bug::ChainNotExtended), "the chain has grown");
+            let extended = before.chain != after.head.chain;
+            assert!(
+                extended || planted::bug(planted::Bug::ChainNotExtended),
+                "a message extends the chain"
+            );
         }
         None => {
-            assert!(applied.changed.place.is_none(), "only messages have places");
-            assert_eq!(after.head.last_seq, before.last_seq, "only messages take sequences");
+            assert!(applied.writes.dedup.is_none(), "only messages have send dedup records");
+            assert_eq!(after.head.last_seq, before.last_seq, "only messages consume seqs");
             assert_eq!(after.head.chain, before.chain, "only messages extend the chain");
         }
     }
 }
 
-/// Changes are numbered densely, and nothing else takes a number of theirs.
-fn assert_change(before: &Mark, after: &Head, applied: &Applied) {
-    assert!(before.last_change_at <= after.last_change_at, "time runs forwards");
-    let Some(recorded) = &applied.changed.change else {
-        assert_eq!(after.last_change, before.last_change, "only changes take their numbers");
+/// Asserts that change numbers have no gaps and that only changes consume them.
+fn assert_change(before: &HeadBefore, after: &ConversationHead, applied: &ApplyResult) {
+    assert!(before.last_change_at <= after.last_change_at, "time is monotonic");
+    let Some(writes) = &applied.writes.change else {
+        assert_eq!(after.last_change, before.last_change, "only changes consume change numbers");
         return;
     };
-    let change = &recorded.change;
-    assert_eq!(change.number, before.last_change.next(), "changes are numbered densely");
-    assert_eq!(change.number, after.last_change, "the head counts the changes");
+    let change = &writes.change;
+    assert_eq!(change.number, before.last_change.next(), "change numbers have no gaps");
+    assert_eq!(change.number, after.last_change, "the head has the change's number");
     assert_eq!((change.at, change.after), (after.last_change_at, after.last_seq));
-    assert!(applied.changed.head && applied.changed.message.is_none());
-    assert_eq!(recorded.overlay.is_some(), change.what.seq().is_some(), "a message has an overlay");
-    let deleted = matches!(change.what, crate::change::What::Deleted { .. });
-    assert_eq!(recorded.erased.is_some(), deleted, "only deletions erase");
+    assert!(applied.writes.head && applied.writes.message.is_none());
+    assert_eq!(
+        writes.overlay.is_some(),
+        change.kind.seq().is_some(),
+        "only message changes write an overlay"
+    );
+    let deleted = matches!(change.kind, crate::change::ChangeKind::Deleted { .. });
+    assert_eq!(writes.erased_message.is_some(), deleted, "only deletions erase");
 }
 
-/// What expired stays so, and nothing expires unsaid.
-fn assert_expired(before: &Mark, after: &Head, applied: &Applied) {
-    let Some(expired) = &applied.changed.expired else {
-        assert_eq!(after.expired, before.expired, "only expiry expires");
+/// Asserts that the expiry point only advances, and only together with erasing the messages.
+fn assert_expired(before: &HeadBefore, after: &ConversationHead, applied: &ApplyResult) {
+    let Some(expired) = &applied.writes.expired else {
+        assert_eq!(after.expired, before.expired, "only Expire moves the expiry point");
         return;
     };
     assert!(before.expired < after.expired && after.expired == expired.up_to);
-    assert!(applied.changed.head && applied.changed.message.is_none());
-    let kept = |message: &crate::message::Message| message.body.text.is_empty();
-    assert!(expired.messages.iter().all(|message| message.erased.is_some() && kept(message)));
+    assert!(applied.writes.head && applied.writes.message.is_none());
+    let is_blank = |message: &crate::message::Message| message.body.text.is_empty();
+    assert!(expired.messages.iter().all(|message| message.erased.is_some() && is_blank(message)));
 }
 
-fn refused(refusal: Refusal) -> Applied {
-    answered(Outcome::Refused(refusal))
+fn refused(refusal: Refusal) -> ApplyResult {
+    outcome_only(Outcome::Refused(refusal))
 }
 
-/// An answer without any effect.
-fn answered(outcome: Outcome) -> Applied {
-    Applied { outcome, event: None, changed: Default::default(), owed: Vec::new() }
+/// A result with no event and no writes.
+fn outcome_only(outcome: Outcome) -> ApplyResult {
+    ApplyResult { outcome, event: None, writes: Default::default(), outbox: Vec::new() }
 }
 
-/// The place of a command that is no message and no confirmation.
-fn place_of(head: &Head) -> Place {
-    Place { seq: head.last_seq, at: head.last_at, ..Place::default() }
+/// The commit info of a command that adds no message, change or confirmation.
+fn head_info(head: &ConversationHead) -> CommitInfo {
+    CommitInfo { seq: head.last_seq, at: head.last_at, ..CommitInfo::default() }
 }

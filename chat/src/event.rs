@@ -1,146 +1,149 @@
-//! What a decision brings about: the outcome, what happened, which rows to rewrite, and what other
-//! shards are owed.
+//! The result of applying a conversation command: the outcome, the event, the rows to write, and
+//! the operations to send to other shards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::change::{Change, Recorded};
-use crate::command::Earlier;
-use crate::conversation::{Best, Cursor, Floors};
+use crate::change::{Change, ChangeWriteSet};
+use crate::command::SendDedupRecord;
+use crate::conversation::{Cursor, ReceiptFloors, UserProgress};
 use crate::id::{DeviceId, GroupId, UserId};
 use crate::message::Message;
 use crate::number::{ChangeNumber, Seq};
 use crate::outcome::Outcome;
 use crate::slot::ConversationId;
 
-/// A decision in full.
+/// The result of applying a conversation command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
-    /// For whoever asked.
+pub struct ApplyResult {
+    /// The response to the proposer.
     pub outcome: Outcome,
-    /// For whoever listens; `None` when nothing happened.
+    /// The event to publish to subscribers, if any.
     pub event: Option<Event>,
-    /// For whoever persists.
-    pub changed: Changed,
-    /// For the outbox, in order.
-    pub owed: Vec<Owed>,
+    /// The rows to persist.
+    pub writes: WriteSet,
+    /// The operations to append to the shard's outbox, in order.
+    pub outbox: Vec<OutboxOp>,
 }
 
-/// What happened in a conversation.
+/// An event in a conversation.
 #[expect(
     clippy::large_enum_variant,
-    reason = "an event is moved once, from the decision to its listener; a box would cost each confirmation more"
+    reason = "an event is moved only once; boxing it would add an allocation to every confirmation"
 )]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Something was said.
+    /// A message was appended.
     MessageSent(Arc<Message>),
-    /// A device has got further.
+    /// A device's cursor advanced.
     CursorMoved {
-        /// Whose device.
+        /// The device's user.
         user: UserId,
-        /// Which.
+        /// The confirming device.
         device: DeviceId,
-        /// Where the device stood.
+        /// The cursor before the confirmation.
         before: Cursor,
-        /// Where it stands.
+        /// The cursor after the confirmation.
         after: Cursor,
-        /// Where the user stood, over all devices.
-        best_before: Best,
-        /// Where the user stands.
-        best_after: Best,
-        /// How far everybody has got, after the move.
-        floors: Floors,
+        /// The user's progress over all devices before the confirmation.
+        progress_before: UserProgress,
+        /// The user's progress over all devices after the confirmation.
+        progress_after: UserProgress,
+        /// The floors after the confirmation.
+        floors: ReceiptFloors,
     },
-    /// Something that was said, the group, or who takes part in it, was changed.
+    /// A change other than a member's removal was appended to the change log.
     Changed(Arc<Change>),
-    /// A member went.
-    Left(Box<Left>),
-    /// A group came into being.
+    /// A member left or was removed.
+    MemberLeft(Box<MemberDeparture>),
+    /// A group was created.
     GroupCreated,
 }
 
-/// A member's going. Nobody waits for them any more: what only they did not have, everybody has now.
+/// Describes a member's removal. The floors no longer include that member, so messages that only
+/// they had not confirmed now count as delivered or read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Left {
-    /// The change by which they went.
+pub struct MemberDeparture {
+    /// The change that removed the member.
     pub change: Arc<Change>,
-    /// Who.
+    /// The former member.
     pub user: UserId,
-    /// How far they had got, over all devices; further than what was said before they came.
+    /// Their delivery position over all devices; at least the seq at which they joined.
     pub delivered: Seq,
-    /// How far they had read, as far as others might know.
+    /// Their public read position; at least the seq at which they joined.
     pub read: Seq,
-    /// How far everybody else has got.
-    pub floors: Floors,
+    /// The floors of the remaining members.
+    pub floors: ReceiptFloors,
 }
 
-/// Which rows differ from before, so that no more is written than must be.
+/// The rows of a conversation that a command changed, so that only those are written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changed {
-    /// The head.
+pub struct WriteSet {
+    /// Whether the head changed.
     pub head: bool,
-    /// A message to be stored.
+    /// A new message to store.
     pub message: Option<Arc<Message>>,
-    /// With it, its place: what must be found again by its device and message id.
-    pub place: Option<Earlier>,
-    /// A change to be stored, with what goes with it.
-    pub change: Option<Box<Recorded>>,
-    /// What expired, to be erased.
-    pub expired: Option<Box<Expired>>,
-    /// Whether messages are kept for ever, or no more.
+    /// The new message's deduplication record, to store under its device and message id.
+    pub dedup: Option<SendDedupRecord>,
+    /// A new change and the rows it affects.
+    pub change: Option<Box<ChangeWriteSet>>,
+    /// The rows to erase because messages expired.
+    pub expired: Option<Box<ExpiryWriteSet>>,
+    /// Whether the retention period changed.
     pub retention: bool,
-    /// Memberships; a user who is absent from the members now has their row deleted.
+    /// The users whose membership changed. The row of a user who is no longer a member must be
+    /// deleted.
     pub members: BTreeSet<UserId>,
-    /// The producer of this device.
+    /// The device whose producer changed.
     pub producer: Option<DeviceId>,
-    /// The cursor of this device.
+    /// The device whose cursor changed.
     pub cursor: Option<DeviceId>,
 }
 
-/// Messages whose time has passed.
+/// The rows to write when messages expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expired {
-    /// Everything up to here.
+pub struct ExpiryWriteSet {
+    /// All messages up to this seq have expired.
     pub up_to: Seq,
-    /// Those that said something, without what they said, to be stored in their places.
+    /// Erased versions of the messages that still had content, which replace the stored rows.
     pub messages: Vec<Arc<Message>>,
-    /// Those over which nothing may lie any more.
-    pub laid: Vec<Seq>,
-    /// Earlier changes whose text goes with them: see [`What::erase`](crate::What::erase).
-    pub emptied: Vec<ChangeNumber>,
+    /// The messages whose overlays must be deleted.
+    pub removed_overlays: Vec<Seq>,
+    /// Edits of the expired messages, whose text must be dropped with
+    /// [`ChangeKind::erase`](crate::ChangeKind::erase).
+    pub erased_edits: Vec<ChangeNumber>,
 }
 
-impl Changed {
-    /// Whether nothing is to be written.
+impl WriteSet {
+    /// Returns whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// An act that another shard owes this one: a user's list of conversations must name it, or no more.
+/// An update of a user's conversation list, delivered to the user's shard through the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Owed {
-    /// The conversation belongs into the user's list.
+pub enum OutboxOp {
+    /// Adds the conversation to the user's list.
     Link {
-        /// Whose list.
+        /// The owner of the list.
         user: UserId,
-        /// What.
+        /// The conversation to add.
         conversation: ConversationId,
-        /// With whom.
-        to: LinkTo,
+        /// The peer or group that the conversation is with.
+        to: LinkTarget,
     },
-    /// The conversation belongs there no more.
+    /// Removes the conversation from the user's list.
     Unlink {
-        /// Whose list.
+        /// The owner of the list.
         user: UserId,
-        /// What.
+        /// The conversation to remove.
         conversation: ConversationId,
     },
 }
 
-impl Owed {
-    /// Whose list it is about.
+impl OutboxOp {
+    /// Returns the user whose list is updated.
     pub fn user(&self) -> &UserId {
         match self {
             Self::Link { user, .. } | Self::Unlink { user, .. } => user,
@@ -148,9 +151,9 @@ impl Owed {
     }
 }
 
-/// Whom a conversation in a user's list is with.
+/// The peer or group that a conversation in a user's list is with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LinkTo {
+pub enum LinkTarget {
     /// The other user of a direct conversation.
     Peer(UserId),
     /// A group.

@@ -1,5 +1,5 @@
-//! Lowercase hexadecimal, the one written form of binary ids here. Reads nothing but lowercase, so
-//! that an id has exactly one spelling.
+//! Lowercase hexadecimal encoding of binary ids. Uppercase input is rejected, so that each id has
+//! exactly one text form.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ pub(crate) fn write(bytes: &[u8], out: &mut fmt::Formatter<'_>) -> fmt::Result {
     bytes.iter().try_for_each(|byte| write!(out, "{byte:02x}"))
 }
 
-/// Reads exactly `N` bytes; `None` when the length or a character is wrong.
+/// Parses exactly `N` bytes. Returns `None` if the length or a character is wrong.
 pub(crate) fn read<const N: usize>(text: &str) -> Option<[u8; N]> {
     let text = text.as_bytes();
     if text.len() != 2 * N {

@@ -1,5 +1,5 @@
-//! The ids of users, groups, devices and messages. Parsing is the only way in: whoever holds one of
-//! these holds a legal one.
+//! Ids of users, groups, devices and messages. The string ids can only be created by parsing, so
+//! they are always valid.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,20 +8,20 @@ use std::sync::Arc;
 use crate::hex;
 use crate::limits::{ID_BYTES_MAX, MESSAGE_ID_BYTES_MAX};
 
-/// Why some text or bytes are no id.
+/// The reason why an id is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdError {
-    /// Nothing at all.
+    /// The id is empty.
     Empty,
     /// Longer than this many bytes.
     TooLong(usize),
     /// A character outside the id's alphabet.
     BadCharacter,
-    /// `.` and `..` mean something else in paths, and device 0 stands for none.
+    /// The id is reserved: `.` and `..` have a special meaning in paths, and 0 encodes "none".
     Reserved,
     /// Not the fixed length or not lowercase hexadecimal.
     NotHex,
-    /// The first two bytes name no slot.
+    /// The first two bytes are not a valid slot.
     BadSlot,
 }
 
@@ -33,7 +33,7 @@ impl fmt::Display for IdError {
             Self::BadCharacter => out.write_str("contains a character that is not allowed"),
             Self::Reserved => out.write_str("is reserved"),
             Self::NotHex => out.write_str("is not lowercase hexadecimal of the right length"),
-            Self::BadSlot => out.write_str("names no slot"),
+            Self::BadSlot => out.write_str("does not start with a valid slot"),
         }
     }
 }
@@ -47,13 +47,13 @@ macro_rules! name {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Takes `text` if it is a legal id. Cheap to clone afterwards.
+            /// Parses and validates an id. The result is cheap to clone.
             pub fn parse(text: &str) -> Result<Self, IdError> {
                 $check(text)?;
                 Ok(Self(Arc::from(text)))
             }
 
-            /// The id as it was written.
+            /// Returns the id as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -82,23 +82,23 @@ macro_rules! name {
 }
 
 name! {
-    /// A user: 1 to 64 of `A-Z a-z 0-9 . _ - = + /`, but not `.` or `..`. Users and groups share one
-    /// namespace.
+    /// A user id: 1 to 64 characters of `A-Z a-z 0-9 . _ - = + /`, but not `.` or `..`. Users and
+    /// groups share one namespace.
     UserId, check_name
 }
 name! {
-    /// A group, under the same rules as [`UserId`].
+    /// A group id, with the same rules as [`UserId`].
     GroupId, check_name
 }
 name! {
-    /// The client's own id of a message: 1 to 128 bytes of text without control characters.
+    /// A client-chosen message id: 1 to 128 bytes of text without control characters.
     MessageId, check_message_id
 }
 
 fn check_name(text: &str) -> Result<(), IdError> {
     check_length(text, ID_BYTES_MAX)?;
-    let legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-=+/".contains(&byte);
-    if !text.bytes().all(legal) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-=+/".contains(&byte);
+    if !text.bytes().all(is_allowed) {
         return Err(IdError::BadCharacter);
     }
     if text == "." || text == ".." {
@@ -123,7 +123,7 @@ fn check_length(text: &str, limit: usize) -> Result<(), IdError> {
     }
 }
 
-/// One device of one user. Written as 16 lowercase hexadecimal digits.
+/// Identifies one device of one user. Written as 16 lowercase hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeviceId(pub u64);
 
@@ -144,7 +144,8 @@ impl FromStr for DeviceId {
 
     fn from_str(text: &str) -> Result<Self, IdError> {
         let id = hex::read(text).map(u64::from_be_bytes).ok_or(IdError::NotHex)?;
-        // In every encoding 0 stands for none: a command about it could be written and not be read again.
+        // Every encoding uses 0 for "no device", so a command with device 0 could be written but
+        // not decoded.
         if id == 0 { Err(IdError::Reserved) } else { Ok(Self(id)) }
     }
 }
@@ -154,21 +155,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_the_specification_are_legal() {
+    fn valid_names_are_accepted() {
         for name in ["alice", "a", "AZaz09._-=+/", "Zm9v+/==", "...", &"x".repeat(64)] {
-            assert_eq!(UserId::parse(name).expect("legal").as_str(), name);
+            assert_eq!(UserId::parse(name).expect("valid").as_str(), name);
             assert!(GroupId::parse(name).is_ok());
         }
     }
 
     #[test]
-    fn the_device_that_stands_for_none_is_no_device() {
+    fn device_id_zero_is_reserved() {
         assert_eq!("0000000000000000".parse::<DeviceId>(), Err(IdError::Reserved));
         assert_eq!("0000000000000001".parse(), Ok(DeviceId(1)));
     }
 
     #[test]
-    fn other_names_are_refused_with_the_reason() {
+    fn invalid_names_are_rejected_with_the_reason() {
         assert_eq!(UserId::parse(""), Err(IdError::Empty));
         assert_eq!(UserId::parse(&"x".repeat(65)), Err(IdError::TooLong(64)));
         assert_eq!(UserId::parse("."), Err(IdError::Reserved));
@@ -179,9 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn message_ids_take_any_text_without_control_characters() {
+    fn message_ids_allow_any_text_without_control_characters() {
         for id in ["1", "ключ 7", "a b/c?d", &"x".repeat(128)] {
-            assert_eq!(MessageId::parse(id).expect("legal").as_str(), id);
+            assert_eq!(MessageId::parse(id).expect("valid").as_str(), id);
         }
         assert_eq!(MessageId::parse(""), Err(IdError::Empty));
         assert_eq!(MessageId::parse(&"x".repeat(129)), Err(IdError::TooLong(128)));
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_have_one_spelling() {
+    fn device_id_has_one_text_form() {
         let device = DeviceId(0x00ab_cdef_0123_4567);
         assert_eq!(device.to_string(), "00abcdef01234567");
         assert_eq!("00abcdef01234567".parse(), Ok(device));

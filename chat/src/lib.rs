@@ -1,24 +1,28 @@
-//! What a conversation and a user record mean (station 8, *decide*).
+//! The replicated state machines of the messenger: conversations, users and assets.
 //!
-//! The machines live here, and nothing else: [`apply`] decides about a conversation, [`apply_user`]
-//! about a user, [`apply_asset`] and [`apply_storage`] about files. All are total and synchronous: a
-//! state, a time and a command go in, an outcome and what changed come out, and the same input gives
-//! the same output on every replica for ever. There is no clock, no randomness, no waiting, no hash
-//! map and no encoding of rows or frames in this room; whoever drives the machines fetches first,
-//! decides here, and persists afterwards.
+//! [`apply`] applies a command to a conversation, [`apply_user`] to a user, and [`apply_asset`] and
+//! [`apply_storage`] to assets and storage quotas. All are synchronous, deterministic and
+//! infallible: they take a state, a time and a command, and return an outcome and what changed. The
+//! same input must give the same output on every replica and in every version.
 //!
-//! The laws, each held by asserts beside the code and hunted by `tests/`:
+//! This crate uses no clock, randomness, IO or hash maps, and does not encode rows or frames. The
+//! caller prefetches the rows that a command needs, applies the command, and then persists the
+//! result.
 //!
-//! 1. Sequences are dense: an accepted message takes `last_seq + 1`, and nothing else takes one.
-//! 2. One `(device, message id)` is stored once, and a device's messages stand in their order.
-//! 3. Membership is judged where the command commits, not where it was written.
-//! 4. Cursors only move forwards, and never beyond the last message.
-//! 5. Time never runs backwards within a conversation.
-//! 6. Every message extends a hash chain that covers all before it.
-//! 7. Changes are numbered densely in an order of their own, and what lies over a message is all its
-//!    changes in that order.
-//! 8. A conversation's keys change one handshake at a time, and nothing is stored that a removed member could read.
-//! 9. What expired is gone from every row, and stays so; sequences and the chain stay as they were.
+//! The invariants below are asserted in the code and tested in `tests/`:
+//!
+//! 1. Seqs have no gaps: an accepted message gets `last_seq + 1`, and nothing else consumes a seq.
+//! 2. Each `(device, message id)` is stored once, and a device's messages are stored in sender
+//!    order.
+//! 3. Membership is checked when a command is applied, not when it is proposed.
+//! 4. Cursors only move forward, and never beyond the last message.
+//! 5. Time never goes backwards within a conversation.
+//! 6. Every message extends a hash chain that covers all earlier messages.
+//! 7. Changes are numbered separately and without gaps, and a message's overlay is the result of
+//!    applying its changes in that order.
+//! 8. A conversation's keys change one handshake at a time, and no message is stored that a removed
+//!    member could decrypt.
+//! 9. Expired content is permanently erased from every row; seqs and the chain are unaffected.
 
 mod asset;
 mod chain;
@@ -26,38 +30,44 @@ mod change;
 mod command;
 mod conversation;
 mod event;
+mod fingerprint;
 mod hex;
 mod id;
 pub mod limits;
 mod message;
+mod mls;
 mod number;
 mod outcome;
 mod push;
-mod sealed;
 mod slot;
 mod user;
 
 pub use asset::{
-    AppliedAsset, Asset, AssetCommand, AssetId, Holder, Kept, Storage, StorageCommand, apply_asset,
-    apply_storage, raise_fence,
+    Asset, AssetApplyResult, AssetCharge, AssetCommand, AssetId, Holder, StorageCommand,
+    StorageUsage, apply_asset, apply_storage, raise_fence,
 };
-pub use chain::{Chain, Digest};
+pub use chain::{Chain, Digest, Salt};
 pub use change::{
-    Change, ChangeMessage, EarlierChange, Overlay, Reaction, Recorded, Subject, What, Wish,
+    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp,
+    MessageWithOverlay, Overlay, Reaction,
 };
-pub use command::{Command, Earlier, Known, SendMessage};
+pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
-    Best, Conversation, Cursor, Encryption, Floors, Head, History, Kind, Member, Producer,
-    Retention, Role, apply,
+    Conversation, ConversationHead, ConversationKind, Cursor, EncryptionState, HistoryVisibility,
+    Member, Producer, ReceiptFloors, Retention, Role, UserProgress, apply,
 };
-pub use event::{Applied, Changed, Event, Expired, Left, LinkTo, Owed};
+pub use event::{
+    ApplyResult, Event, ExpiryWriteSet, LinkTarget, MemberDeparture, OutboxOp, WriteSet,
+};
+pub use fingerprint::Fingerprint;
 pub use id::{DeviceId, GroupId, IdError, MessageId, UserId};
 pub use message::{Body, Message};
+pub use mls::{EncryptedPayload, Handshake, MlsContent, mls_base_epoch, mls_group_id};
 pub use number::{ChangeNumber, Epoch, Fence, Order, Seq, Timestamp};
-pub use outcome::{Conflict, Outcome, Place, Refusal};
-pub use push::{DeadLetter, Notice, PushCommand, PushId, Registration, Target};
-pub use sealed::{Handshake, Sealed, Secret};
+pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
+pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use user::{
-    AppliedUser, Device, Link, PushChanged, User, UserChanged, UserCommand, UserEvent, apply_user,
+    AccountOrigin, AddressDigest, ConversationLink, Device, PushWriteSet, User, UserApplyResult,
+    UserCommand, UserEvent, UserWriteSet, apply_user,
 };

@@ -1,107 +1,124 @@
-//! The limits of conversations and users, each with its reason. A command beyond one of them is
-//! refused with a documented code; none of them is a silent truncation.
+//! Size and count limits for conversations, users and assets, each with its rationale. A command
+//! that exceeds a limit is refused with a documented code; input is never silently truncated.
 
-/// Text of one message: long enough for any letter, short enough that an entry of a few hundred
-/// messages still fits one append.
+/// Maximum size of a message's text. Generous for written text, yet small enough that a log entry
+/// with a few hundred messages fits in one append.
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 
-/// The bytes of one change of a conversation's keys. The largest takes 255 devices into a group of one: commit, welcome
-/// and tree were measured to grow by about 290, 340 and 265 bytes for each, and by a name in each.
+/// Maximum size of a handshake. The largest one adds 255 devices to a group of one. The commit,
+/// welcome and ratchet tree were measured to grow by about 290, 340 and 265 bytes per device, plus
+/// a name in each.
 pub const HANDSHAKE_BYTES_MAX: usize = 384 * 1024;
 
-/// Members of an encrypted group. Each of its devices is a leaf of a tree that every newcomer fetches as a whole.
+/// Maximum number of members of an encrypted group. Each device is a leaf of the ratchet tree,
+/// which every new device downloads in full.
 pub const ENCRYPTED_MEMBERS_MAX: usize = 256;
 
-/// Epochs whose messages are taken: what was on its way when the keys changed. Clients keep the keys of as many.
-pub const EPOCHS_TAKEN: u64 = 4;
+/// Number of recent epochs whose messages are accepted, to allow for messages in flight during a
+/// rekey. Clients retain the keys of as many epochs.
+pub const EPOCHS_ACCEPTED: u64 = 4;
 
-/// A device's MLS key package: a few hundred bytes with the longest names, and room for extensions.
+/// Maximum size of a device's MLS key package. A few hundred bytes suffice with the longest names;
+/// the rest is for extensions.
 pub const KEY_PACKAGE_BYTES_MAX: usize = 2048;
 
-/// Members of one group: a cursor move looks at every member at worst, so this bounds its cost.
+/// Maximum number of members of a group. Bounds the cost of a confirmation, which may scan all
+/// members.
 pub const MEMBERS_MAX: usize = 1024;
 
-/// Devices of one user: each costs a cursor and a producer in every conversation it takes part in.
+/// Maximum number of devices per user. Each adds a cursor and a producer to every conversation it
+/// takes part in.
 pub const DEVICES_MAX: usize = 10;
 
-/// A user's or a group's id, in bytes; part of keys, so it must stay short.
+/// Number of sign-in addresses stored per user: more than one per device.
+pub const KNOWN_ADDRESSES_MAX: usize = 16;
+
+/// Maximum length of a user or group id. Ids are part of storage keys, so they must be short.
 pub const ID_BYTES_MAX: usize = 64;
 
-/// The client's own id of a message, in bytes; part of a key, and room for any UUID or ULID twice.
+/// Maximum length of a client-chosen message id. It is part of a storage key, and twice as long as
+/// any UUID or ULID needs.
 pub const MESSAGE_ID_BYTES_MAX: usize = 128;
 
-/// Attachments of one message: an album, not an archive.
+/// Maximum number of attachments per message, enough for a photo album.
 pub const ATTACHMENTS_MAX: usize = 32;
 
-/// Mentions of one message: whoever calls more people calls everybody.
+/// Maximum number of mentions per message. Mentioning more users amounts to addressing the whole
+/// group.
 pub const MENTIONS_MAX: usize = 64;
 
-/// Edits of one message. Each is kept for the trail until the message is deleted, and the numbers of
-/// all stand in one row.
+/// Maximum number of edits per message. Each is retained until the message is deleted, and one row
+/// lists all their change numbers.
 pub const EDITS_MAX: usize = 64;
 
-/// For how long messages may be kept without being kept for ever, in seconds: ten years.
+/// Longest finite retention period: ten years.
 pub const RETENTION_SECONDS_MAX: u64 = 10 * 366 * 24 * 3600;
 
-/// Messages that expire by one command. All of them are read for it, so that at their largest it costs 16 MiB for a
-/// moment (48 MiB if all were changes of keys), and no message waits longer than for a large entry.
+/// Maximum number of messages that one command expires. All of them are read, which briefly takes
+/// up to 16 MiB (48 MiB if all are handshakes) and delays other messages no longer than a large log
+/// entry does.
 pub const EXPIRE_MAX: u64 = 128;
 
-/// One user's reaction to a message, in bytes: the longest emoji sequences take about that.
+/// Maximum size of a reaction, about the size of the longest emoji sequences.
 pub const REACTION_BYTES_MAX: usize = 32;
 
-/// Users with a reaction to one message: all of them stand in one row, which every reader of the
-/// message is sent.
+/// Maximum number of users who react to one message. All reactions share one row, which is sent to
+/// every reader of the message.
 pub const REACTIONS_MAX: usize = 256;
 
-/// One attachment's URI, in bytes: our own are far shorter, foreign ones must fit a request line.
+/// Maximum length of an attachment URI or push URL. Asset paths are much shorter, and external URIs
+/// must fit in an HTTP request line.
 pub const URI_BYTES_MAX: usize = 1024;
 
-/// The name of a group or of a device, in bytes: shown on one line of a screen.
+/// Maximum length of the display name of a group, user or device, which is shown on one line.
 pub const NAME_BYTES_MAX: usize = 256;
 
-/// The client's own time stamp, in bytes: any known notation fits, free text does not.
+/// Maximum length of the client's timestamp string: enough for any time format, but not for free
+/// text.
 pub const CLIENT_TIMESTAMP_BYTES_MAX: usize = 128;
 
-/// A stored password hash, in bytes: Argon2's own text form takes about a hundred.
+/// Maximum length of a stored password hash. An encoded Argon2 hash takes about 100 bytes.
 pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 
-/// Conversations of one user: the list is read as a whole when a device connects.
+/// Maximum number of conversations per user. The whole list is read when a device connects.
 pub const CONVERSATIONS_MAX: usize = 10_000;
 
-/// Registrations of one user: one for each device and a few servers would be many.
+/// Maximum number of push registrations per user, for their devices and a few webhooks.
 pub const REGISTRATIONS_MAX: usize = 10;
 
-/// A device's token at APNs or FCM, in bytes: theirs have at most a few hundred.
+/// Maximum length of an APNs or FCM device token. Real tokens have at most a few hundred bytes.
 pub const PUSH_TOKEN_BYTES_MAX: usize = 1024;
 
-/// Notices of one registration that may wait to be taken. Further messages wait as what they are, and become
-/// one notice for each conversation later.
-pub const NOTICES_OUTSTANDING_MAX: u64 = 64;
+/// Maximum number of unsent push notifications per registration. Further messages are later
+/// coalesced into one notification per conversation.
+pub const NOTIFICATIONS_OUTSTANDING_MAX: u64 = 64;
 
-/// Notices of one registration that are kept for a replay, at about 50 bytes each.
-pub const NOTICES_KEPT: usize = 128;
+/// Number of push notifications per registration that are retained for replay, at about 50 bytes
+/// each.
+pub const NOTIFICATIONS_RETAINED: usize = 128;
 
-/// Dead letters of one registration: beyond it nobody reads them one by one.
+/// Number of dead letters retained per registration. More would not be inspected individually.
 pub const DEAD_LETTERS_MAX: usize = 32;
 
-/// What is kept of the reason for which a notice was given up, in bytes.
+/// Maximum length of the failure reason stored with a dead letter.
 pub const REASON_BYTES_MAX: usize = 256;
 
-/// Conversations that one asset may be sent to: a picture that went further is uploaded again. The record of such an
-/// asset has 16 KiB, which is written anew with each grant.
+/// Maximum number of conversations that an asset can be granted to; beyond that it must be uploaded
+/// again. At this limit the record takes 16 KiB, and it is rewritten for each grant.
 pub const GRANTS_MAX: usize = 1024;
 
-/// Holders of one asset: more than any shard has replicas, the ones that came and went included.
+/// Maximum number of holders per asset: more than any shard has replicas, including former ones.
 pub const HOLDERS_MAX: usize = 64;
 
-/// A declared media type, as long as any registered one with its parameters.
+/// Maximum length of a declared media type, enough for any registered type with its parameters.
 pub const MEDIA_TYPE_BYTES_MAX: usize = 256;
 
-/// What an asset counts at least: a block of a disk, so that a quota bounds how many there can be.
+/// Minimum quota charge per asset: one disk block, so that the quota also bounds the number of
+/// assets.
 pub const CHARGE_BYTES_MIN: u64 = 4096;
 
-/// Everything of one message that a client chooses, in bytes, unless it changes keys. Frames and entries are sized by both.
+/// Upper bound on all client-chosen data of one message other than a handshake. Frame and log entry
+/// limits are derived from this and [`HANDSHAKE_BYTES_MAX`].
 pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
 
 const _: () = assert!(
@@ -120,12 +137,14 @@ const _: () = assert!(
 const _: () = assert!(
     TEXT_BYTES_MAX + REACTIONS_MAX * (REACTION_BYTES_MAX + ID_BYTES_MAX + 16) + EDITS_MAX * 10
         <= MESSAGE_BYTES_MAX,
-    "what lies over a message is no larger than the largest message"
+    "an overlay must be no larger than the largest message"
 );
-const _: () =
-    assert!(NOTICES_OUTSTANDING_MAX <= NOTICES_KEPT as u64, "what is outstanding must be kept");
+const _: () = assert!(
+    NOTIFICATIONS_OUTSTANDING_MAX <= NOTIFICATIONS_RETAINED as u64,
+    "outstanding notifications must be retained"
+);
 const _: () = assert!(MEMBERS_MAX >= 2, "a direct conversation has two members");
-const _: () = assert!(DEVICES_MAX >= 1, "a user without a device could say nothing");
+const _: () = assert!(DEVICES_MAX >= 1, "a user needs a device to send messages");
 
 #[cfg(test)]
 mod tests;

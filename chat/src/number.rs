@@ -1,5 +1,5 @@
-//! The numbers of a conversation. Each is a type of its own, so that a sequence cannot be taken for
-//! an order; none of them converts to the replicated log's index.
+//! Newtypes for the counters and timestamps of a conversation. Separate types keep a seq from being
+//! mistaken for a sender order, and none of them converts to a Raft log index.
 
 use std::fmt;
 
@@ -10,11 +10,14 @@ macro_rules! number {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The number after this one. Numbers here count things that were stored, so the end of
-            /// `u64` is out of reach; should it be reached, the process must not wrap around.
+            /// Returns the next number.
+            ///
+            /// # Panics
+            /// On overflow, rather than wrapping around. These numbers count stored items, so
+            /// overflow is out of reach in practice.
             #[must_use]
             pub fn next(self) -> Self {
-                Self(self.0.checked_add(1).expect("a count of stored things stays below 2^64"))
+                Self(self.0.checked_add(1).expect("a counter of stored items does not overflow u64"))
             }
         }
 
@@ -27,26 +30,29 @@ macro_rules! number {
 }
 
 number! {
-    /// A message's place in its conversation: 1, 2, 3 … without a gap. 0 is the place before all.
+    /// A message's position in its conversation: 1, 2, 3 … without gaps. 0 is the position before
+    /// the first message.
     Seq
 }
 number! {
-    /// The sender's own count of its messages, per device and conversation: 1, 2, 3 …
+    /// The sender order: a message counter per device and conversation, 1, 2, 3 …
     Order
 }
 
 number! {
-    /// A change's place among the changes of its conversation: 1, 2, 3 … without a gap.
+    /// A change's position in its conversation's change log: 1, 2, 3 … without gaps.
     ChangeNumber
 }
 
 number! {
-    /// How often the keys of a conversation were changed: 0 while it is open, 1 after its first handshake.
+    /// The key epoch of a conversation: 0 while it is unencrypted, and incremented by each
+    /// handshake.
     Epoch
 }
 
 number! {
-    /// Tells the grants of assets to a conversation apart by their age: see [`raise_fence`](crate::raise_fence).
+    /// A fencing token that orders the asset grants to a conversation: see
+    /// [`raise_fence`](crate::raise_fence).
     Fence
 }
 

@@ -1,114 +1,122 @@
-//! What a command comes to: a closed set of four outcomes. The fifth, *unknown*, exists at the edge
-//! only, where an answer can be lost; a machine always knows.
+//! The four outcomes of a command. The state machines always produce one of them. A fifth result,
+//! *unknown*, exists only outside this crate, where a response can be lost.
 
 use std::fmt;
 
 use crate::number::{ChangeNumber, Epoch, Order, Seq, Timestamp};
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It holds from now on.
-    Accepted(Place),
-    /// It held already: the place that was given the first time.
-    Duplicate(Place),
-    /// It does not hold and nothing was written.
+    /// The command took effect.
+    Accepted(CommitInfo),
+    /// The command had already taken effect. Carries the result of the first attempt.
+    Duplicate(CommitInfo),
+    /// The command was refused and nothing was written.
     Refused(Refusal),
-    /// It contradicts something that holds; nothing was written, and no repetition will help.
+    /// The command reuses an id or order with different content. Nothing was written, and retrying
+    /// will not help.
     Conflict(Conflict),
 }
 
-/// Where an accepted command stands. Fields that have no meaning for a command are 0.
+/// The seq, time and other values assigned to an accepted command. Fields that do not apply to the
+/// command are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Place {
-    /// Of a message its sequence, of a confirmation the sequence confirmed, else the last sequence.
+pub struct CommitInfo {
+    /// The seq of the message that was sent, changed or confirmed; otherwise the conversation's
+    /// last seq.
     pub seq: Seq,
     /// When it was accepted.
     pub at: Timestamp,
-    /// Of a message: the sender's order, assigned here if the sender did not count.
+    /// For a message: the sender order, assigned by the state machine if the sender gave none. For
+    /// a push command: a notification number.
     pub order: Order,
-    /// Of a confirmation: how far the device's cursor for delivery stands now. Of a message: its sequence, if every other
-    /// member has it because there is none.
+    /// For a confirmation: the device's delivery cursor. For a message: its seq if the conversation
+    /// has no other member.
     pub delivered: Seq,
-    /// The same for reading.
+    /// Like `delivered`, for the read cursor.
     pub read: Seq,
-    /// Of a change its number, of a confirmation of changes where that cursor stands now.
+    /// For a change: its number. For a confirmation of changes: the device's change cursor.
     pub change: ChangeNumber,
 }
 
-/// What a command contradicts.
+/// The kind of id that a conflicting command reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
     /// This order was used by another message, or by the same id with another body.
     OrderUsed,
     /// This message id was used before, with another body or under another order.
     MessageIdUsed,
-    /// This change id was used before, for another wish.
+    /// This change id was used before, for a different operation.
     ChangeIdUsed,
-    /// This device id belongs to something else already.
+    /// This device id or push registration id is already in use with different data.
     DeviceUsed,
 }
 
 macro_rules! refusals {
     ($($(#[$doc:meta])* $name:ident $({ $field:ident: $type:ty })? = $code:literal,)+) => {
-        /// Why nothing was written: a deterministic, replicated result that is shown to the user.
+        /// The reason why a command was refused. Refusals are deterministic, replicated and shown
+        /// to the user.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Refusal {
             $($(#[$doc])* $name $({
-                /// The number that goes with it.
+                /// The limit, or the expected or last value.
                 $field: $type,
             })?,)+
         }
 
         impl Refusal {
-            /// The stable code, in snake case.
+            /// Returns the stable snake-case code.
             pub fn code(&self) -> &'static str {
                 match self {
                     $(Self::$name $({ $field: _ })? => $code,)+
                 }
             }
 
-            /// The number that goes with the code: an expected order, a last sequence or a limit;
-            /// 0 where there is none.
+            /// Returns the refusal's numeric argument, such as an expected order, a last seq or a
+            /// limit, or 0 if it has none.
             pub fn number(&self) -> u64 {
                 match self {
-                    $(Self::$name $({ $field })? => 0 $(+ Numbered::number($field))?,)+
+                    $(Self::$name $({ $field })? => 0 $(+ RefusalNumber::number($field))?,)+
                 }
             }
 
-            /// The refusal of a code and its number; `None` for a code that this version does not
-            /// know.
+            /// Rebuilds a refusal from its code and number. Returns `None` for a code that this
+            /// version does not know.
             pub fn from_code(code: &str, number: u64) -> Option<Self> {
                 let _ = number;
                 match code {
-                    $($code => Some(Self::$name $({ $field: Numbered::from_number(number) })?),)+
+                    $($code => Some(Self::$name $({ $field: RefusalNumber::from_number(number) })?),)+
                     _ => None,
                 }
             }
 
-            /// One refusal of each kind, the number being 7 where there is one. For tables and tests
-            /// that must be exhaustive.
+            /// Returns one refusal of each kind, with 7 as the number where there is one. For
+            /// tables and tests that must be exhaustive.
             pub fn each() -> Vec<Self> {
-                vec![$(Self::$name $({ $field: Numbered::from_number(7) })?,)+]
+                vec![$(Self::$name $({ $field: RefusalNumber::from_number(7) })?,)+]
             }
         }
     };
 }
 
 refusals! {
-    /// Whoever asks is not a member of the conversation.
+    /// The requesting user is not a member of the conversation.
     NotAMember = "not_a_member",
-    /// There is no such conversation.
+    /// The conversation does not exist.
     NoSuchConversation = "no_such_conversation",
-    /// The order leaves a gap; the next one of this device here is `expected`.
+    /// The sender order leaves a gap; the device's next order in this conversation is `expected`.
     OutOfOrder { expected: Order } = "out_of_order",
-    /// Nothing was said yet beyond `last`.
+    /// The send's predecessor is not the device's last message in this conversation, whose
+    /// [`Fingerprint`](crate::Fingerprint) is `last`.
+    WrongPredecessor { last: u64 } = "wrong_predecessor",
+    /// The position is beyond the last one, `last`.
     BeyondEnd { last: Seq } = "beyond_end",
-    /// A user or a group has this name.
+    /// A user or group already has this name.
     NameTaken = "name_taken",
-    /// The role does not permit it, or the kind of conversation does not know it.
+    /// The user's role, or the kind or state of the target, does not permit the operation.
     NotAllowed = "not_allowed",
-    /// Something is longer than `limit` bytes.
+    /// A value exceeds `limit`, usually a length in bytes.
     TooLarge { limit: u64 } = "too_large",
     /// More than `limit` attachments.
     TooManyAttachments { limit: u64 } = "too_many_attachments",
@@ -118,51 +126,53 @@ refusals! {
     TooManyDevices { limit: u64 } = "too_many_devices",
     /// A user takes part in at most `limit` conversations.
     TooManyConversations { limit: u64 } = "too_many_conversations",
-    /// A user has at most `limit` registrations for pushes.
+    /// A user has at most `limit` push registrations.
     TooManyRegistrations { limit: u64 } = "too_many_registrations",
-    /// The user has no such registration, or it holds no such thing.
+    /// The push registration or dead letter does not exist.
     NoSuchRegistration = "no_such_registration",
-    /// There is no such user.
+    /// The user does not exist.
     NoSuchUser = "no_such_user",
     /// The user has no such device.
     NoSuchDevice = "no_such_device",
     /// The refresh token was exchanged for a newer one.
     StaleRefresh = "stale_refresh",
-    /// There is no such message, or it is not the user's to see.
+    /// The message does not exist or is not visible to the user.
     NoSuchMessage = "no_such_message",
-    /// The message was deleted for everybody.
+    /// The message was deleted.
     MessageDeleted = "message_deleted",
-    /// The message was kept for as long as messages are kept here.
+    /// The message's retention period has elapsed.
     MessageExpired = "message_expired",
-    /// The conversation is encrypted, and this would be said in the clear.
+    /// The conversation is encrypted and does not accept plaintext.
     EncryptedOnly = "encrypted_only",
-    /// The conversation is open: its first handshake has yet to come.
+    /// The conversation is not encrypted: it has had no handshake yet.
     NotEncrypted = "not_encrypted",
-    /// The keys were changed since, or never were so far; the epoch that is, is `epoch`.
+    /// The epoch is too old or in the future; the current one is `epoch`.
     StaleEpoch { epoch: Epoch } = "stale_epoch",
-    /// A member was removed: the keys must be changed before anything is said.
+    /// A member was removed, so a handshake is required before further messages.
     RekeyDue = "rekey_due",
-    /// Whoever changes the keys does not know all who were removed: `change` is the last one to know.
+    /// The handshake was created from an outdated member list; its author must catch up to
+    /// `change`.
     StaleMembers { change: ChangeNumber } = "stale_members",
-    /// A message has reactions of at most `limit` users.
+    /// At most `limit` users can react to a message.
     TooManyReactions { limit: u64 } = "too_many_reactions",
-    /// A message is edited at most `limit` times.
+    /// A message can be edited at most `limit` times.
     TooManyEdits { limit: u64 } = "too_many_edits",
-    /// A message calls at most `limit` users.
+    /// A message can mention at most `limit` users.
     TooManyMentions { limit: u64 } = "too_many_mentions",
-    /// There is no such asset, or no more.
+    /// The asset does not exist or was deleted.
     NoSuchAsset = "no_such_asset",
-    /// Whoever hands an asset on may not read it.
+    /// The user who shares the asset is not allowed to read it.
     AssetNotAccessible = "asset_not_accessible",
-    /// The asset was sent to as many conversations as an asset may be.
+    /// An asset can be granted to at most `limit` conversations.
     TooManyGrants { limit: u64 } = "too_many_grants",
-    /// The message relies on a grant from before the conversation's fence: the asset must be granted again.
+    /// The message relies on a grant older than the conversation's fence. The asset must be granted
+    /// again.
     StaleGrant = "stale_grant",
-    /// The user would keep more bytes than a user may.
+    /// The user's storage quota of `limit` bytes would be exceeded.
     QuotaExceeded { limit: u64 } = "quota_exceeded",
-    /// The receiver named is not the other user of this conversation.
+    /// The given receiver is not the other user of this conversation.
     NotTheReceiver = "not_the_receiver",
-    /// The conversation's id does not belong to the names in the command.
+    /// The conversation id does not match the names in the command.
     WrongConversation = "wrong_conversation",
 }
 
@@ -176,7 +186,7 @@ impl fmt::Display for Refusal {
 }
 
 impl Conflict {
-    /// The stable code, in snake case.
+    /// Returns the stable snake-case code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::OrderUsed => "order_used",
@@ -186,7 +196,7 @@ impl Conflict {
         }
     }
 
-    /// The conflict of a code; `None` for a code that this version does not know.
+    /// Parses a code. Returns `None` for a code that this version does not know.
     pub fn from_code(code: &str) -> Option<Self> {
         [Self::OrderUsed, Self::MessageIdUsed, Self::ChangeIdUsed, Self::DeviceUsed]
             .into_iter()
@@ -194,13 +204,13 @@ impl Conflict {
     }
 }
 
-/// The numbers that go with refusals, as the one plain number of the log's encoding.
-trait Numbered: Sized {
+/// Converts a refusal's argument to and from the plain `u64` of the log encoding.
+trait RefusalNumber: Sized {
     fn number(&self) -> u64;
     fn from_number(number: u64) -> Self;
 }
 
-impl Numbered for u64 {
+impl RefusalNumber for u64 {
     fn number(&self) -> u64 {
         *self
     }
@@ -212,7 +222,7 @@ impl Numbered for u64 {
 
 macro_rules! numbered {
     ($($name:ident),+) => {
-        $(impl Numbered for $name {
+        $(impl RefusalNumber for $name {
             fn number(&self) -> u64 {
                 self.0
             }
@@ -231,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_survives_its_code_and_number() {
+    fn refusals_round_trip_through_code_and_number() {
         let all = Refusal::each();
         for refusal in &all {
             assert_eq!(Refusal::from_code(refusal.code(), refusal.number()), Some(*refusal));
@@ -242,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn every_conflict_survives_its_code() {
+    fn conflicts_round_trip_through_code() {
         for conflict in [
             Conflict::OrderUsed,
             Conflict::MessageIdUsed,

@@ -1,8 +1,9 @@
-//! Where a user wants to be told while they are away, and what they were told there: registrations, notices, dead letters.
-//! Values only; what becomes of them is decided beside the user machine.
+//! Data types for push notifications to offline users: registrations, notifications and dead
+//! letters. The user state machine applies the commands.
 //!
-//! A notice says that something was said, never what. The secrets in here (a webhook's key, an endpoint that nobody else
-//! knows) are needed in full by whoever sends, so they are state; rows are sealed at rest.
+//! A notification says that there are new messages, never what they contain. The sender needs the
+//! secrets of a registration (a webhook's signing key, a private endpoint URL) in full, so they are
+//! part of the replicated state. Rows are encrypted at rest.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +14,8 @@ use crate::id::{DeviceId, IdError};
 use crate::number::{Seq, Timestamp};
 use crate::slot::ConversationId;
 
-/// One registration of one user: 64 random bits, not 0, which stands for none. Written as 16 lowercase hexadecimal digits.
+/// The id of a push registration: 64 random bits, written as 16 lowercase hexadecimal digits. 0 is
+/// reserved for "none".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PushId(pub u64);
 
@@ -41,39 +43,39 @@ impl FromStr for PushId {
     }
 }
 
-/// Whom to tell. Its `Debug` shows no secret.
+/// The destination of push notifications. Its `Debug` output omits addresses and secrets.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Target {
-    /// A server of the user's own: signed requests to this URL.
+pub enum PushTarget {
+    /// The user's own server, which receives signed HTTP requests.
     Webhook {
-        /// Where.
+        /// The URL to call.
         url: String,
-        /// The key of the signature, known to both sides.
+        /// The shared signing key.
         secret: [u8; 32],
     },
     /// A browser, through its push service (RFC 8030).
     WebPush {
-        /// The subscription's own URL.
+        /// The subscription's endpoint URL.
         endpoint: String,
-        /// The browser's public key: an uncompressed point of P-256 (RFC 8291, `p256dh`).
+        /// The browser's public key: an uncompressed P-256 point (RFC 8291, `p256dh`).
         key: [u8; 65],
         /// The subscription's authentication secret (RFC 8291, `auth`).
         auth: [u8; 16],
     },
-    /// An Apple device.
+    /// An Apple device, through APNs.
     Apns {
         /// The device token.
         token: String,
     },
-    /// A device of Firebase Cloud Messaging.
+    /// A device reached through Firebase Cloud Messaging.
     Fcm {
         /// The registration token.
         token: String,
     },
 }
 
-impl Target {
-    /// Its kind in the words of the protocol.
+impl PushTarget {
+    /// Returns the kind's name in the protocol.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Webhook { .. } => "webhook",
@@ -83,7 +85,7 @@ impl Target {
         }
     }
 
-    /// What names the place: two targets of one kind and address are one place.
+    /// Returns the URL or device token, which together with the kind identifies the destination.
     pub fn address(&self) -> &str {
         match self {
             Self::Webhook { url, .. } => url,
@@ -92,132 +94,133 @@ impl Target {
         }
     }
 
-    /// Whether both would tell the same place.
-    pub fn is_same_place(&self, other: &Self) -> bool {
+    /// Returns whether both targets have the same kind and address.
+    pub fn is_same_destination(&self, other: &Self) -> bool {
         (self.kind(), self.address()) == (other.kind(), other.address())
     }
 }
 
-impl fmt::Debug for Target {
+impl fmt::Debug for PushTarget {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Target").field("kind", &self.kind()).finish_non_exhaustive()
+        out.debug_struct("PushTarget").field("kind", &self.kind()).finish_non_exhaustive()
     }
 }
 
-/// A place to tell, and how far it was told.
+/// A push destination and the state of its notification queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registration {
-    /// The device whose session it ends with; `None` for the user's own servers.
-    pub device: Option<DeviceId>,
-    /// Whom to tell.
-    pub target: Target,
-    /// Only what is said after this is told.
+pub struct PushRegistration {
+    /// The device that created the registration. Ending its session removes the registration.
+    pub device: DeviceId,
+    /// The destination.
+    pub target: PushTarget,
+    /// Only messages sent after this time trigger notifications.
     pub created_at: Timestamp,
-    /// The number of the newest notice; they count 1, 2, 3 …
+    /// The number of the newest notification. Numbers start at 1.
     pub last: u64,
-    /// Everything up to here was taken, or given up. `done <= last`.
+    /// All notifications up to this number were delivered or given up. `done <= last`.
     pub done: u64,
-    /// The newest notices, at least all after `done`.
-    pub notices: BTreeMap<u64, Notice>,
-    /// How far each conversation has been turned into notices.
-    pub marks: BTreeMap<ConversationId, Seq>,
-    /// What was given up, by its number.
-    pub dead: BTreeMap<u64, DeadLetter>,
+    /// The newest notifications by number, including all after `done`.
+    pub notifications: BTreeMap<u64, PushNotification>,
+    /// For each conversation, the last seq that a notification covers.
+    pub notified_seqs: BTreeMap<ConversationId, Seq>,
+    /// Undeliverable notifications by number.
+    pub dead_letters: BTreeMap<u64, DeadLetter>,
 }
 
-impl Registration {
-    /// One that has told nothing yet.
-    pub fn new(device: Option<DeviceId>, target: Target, created_at: Timestamp) -> Self {
+impl PushRegistration {
+    /// Creates a registration without notifications.
+    pub fn new(device: DeviceId, target: PushTarget, created_at: Timestamp) -> Self {
         Self {
             device,
             target,
             created_at,
             last: 0,
             done: 0,
-            notices: BTreeMap::new(),
-            marks: BTreeMap::new(),
-            dead: BTreeMap::new(),
+            notifications: BTreeMap::new(),
+            notified_seqs: BTreeMap::new(),
+            dead_letters: BTreeMap::new(),
         }
     }
 
-    /// How many notices are still to be taken.
+    /// Returns the number of notifications that are still to be delivered.
     pub fn outstanding(&self) -> u64 {
         self.last - self.done
     }
 }
 
-/// One thing to tell: there are messages of others in a conversation, up to this one.
+/// A push notification: a conversation has new messages from other users, up to `seq`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Notice {
-    /// Where.
+pub struct PushNotification {
+    /// The conversation with new messages.
     pub conversation: ConversationId,
-    /// The newest of them.
+    /// The seq of the newest message.
     pub seq: Seq,
-    /// When it was decided to tell.
+    /// When the notification was created.
     pub at: Timestamp,
 }
 
-/// A notice that nobody took.
+/// A notification that could not be delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
-    /// What was to be told.
-    pub notice: Notice,
-    /// When it was given up.
+    /// The undelivered notification.
+    pub notification: PushNotification,
+    /// When delivery was given up.
     pub at: Timestamp,
-    /// How often it was tried by whoever gave up.
+    /// The number of attempts by the node that gave up.
     pub attempts: u64,
-    /// What the last attempt came to.
+    /// Why the last attempt failed.
     pub reason: String,
 }
 
-/// One request to a registration.
+/// A command to a push registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PushCommand {
-    /// Make it. Another registration of the same place makes room for it.
+    /// Creates the registration, replacing any other with the same destination.
     Add {
-        /// The device whose session it ends with.
-        device: Option<DeviceId>,
-        /// Whom to tell.
-        target: Target,
+        /// The device whose session the registration is bound to.
+        device: DeviceId,
+        /// The destination.
+        target: PushTarget,
     },
-    /// Take it away, with everything that belongs to it.
+    /// Removes the registration with its notifications and dead letters.
     Remove,
-    /// Decide to tell: each item gets the next number.
+    /// Queues one notification per item, each with the next number.
     Notify {
-        /// The newest number that the decision knew of.
+        /// The newest notification number that the proposer saw. The command is refused if it is
+        /// stale.
         after: u64,
-        /// What: the newest message of each conversation.
+        /// The newest seq of each conversation to notify about.
         items: Vec<(ConversationId, Seq)>,
     },
-    /// Notices were taken.
+    /// Marks notifications as delivered.
     MarkPushed {
-        /// Everything up to here was done when the first of them was sent.
+        /// The value of `done` when the first of them was sent.
         after: u64,
-        /// Everything up to here is done now.
+        /// The new value of `done`.
         up_to: u64,
     },
-    /// The oldest outstanding notice is given up.
+    /// Turns the oldest outstanding notification into a dead letter.
     GiveUp {
-        /// Its number.
+        /// The notification's number.
         number: u64,
-        /// How often it was tried.
+        /// The number of delivery attempts.
         attempts: u64,
-        /// What the last attempt came to.
+        /// Why the last attempt failed.
         reason: String,
     },
-    /// Everything from here on is told once more, under the same numbers.
+    /// Redelivers retained notifications under their original numbers.
     Replay {
-        /// The first number.
+        /// The first number to redeliver.
         from: u64,
     },
-    /// A dead letter is told once more, under a new number.
-    Revive {
-        /// The number under which it died.
+    /// Queues a dead letter again under a new number.
+    RetryDeadLetter {
+        /// The dead letter's number.
         number: u64,
     },
-    /// A dead letter is forgotten.
-    Forget {
-        /// The number under which it died.
+    /// Discards a dead letter.
+    DiscardDeadLetter {
+        /// The dead letter's number.
         number: u64,
     },
 }
@@ -227,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_has_one_spelling_and_nought_is_none() {
+    fn push_id_round_trips_and_zero_is_reserved() {
         let push = PushId(0x00ab_cdef_0123_4567);
         assert_eq!(push.to_string(), "00abcdef01234567");
         assert_eq!("00abcdef01234567".parse(), Ok(push));
@@ -238,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_holds_no_secret() {
-        let target = Target::Webhook { url: "https://a.org/key".to_owned(), secret: [7; 32] };
-        assert_eq!(format!("{target:?}"), "Target { kind: \"webhook\", .. }");
+    fn debug_output_omits_secrets() {
+        let target = PushTarget::Webhook { url: "https://a.org/key".to_owned(), secret: [7; 32] };
+        assert_eq!(format!("{target:?}"), "PushTarget { kind: \"webhook\", .. }");
     }
 }

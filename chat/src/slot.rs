@@ -1,6 +1,6 @@
-//! Conversation ids and the slots they fall into. An id is computed from names alone, so that two
-//! people who write to each other at the same moment meet in one conversation, and so that anybody
-//! can say which slot a key belongs to without asking.
+//! Conversation ids and hash slots. An id is derived from names alone, so two users who write to
+//! each other concurrently end up in the same conversation, and any node can compute a key's slot
+//! without a lookup.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,71 +11,71 @@ use crate::hex;
 use crate::id::{GroupId, IdError, UserId};
 use crate::number::Seq;
 
-/// Slots of the key space. A power of two, so that every two bytes of a hash fall evenly.
+/// The number of hash slots. A power of two, so that two hash bytes map to slots uniformly.
 pub const SLOTS: u16 = 16384;
 
-const _: () = assert!(SLOTS.is_power_of_two(), "slots are cut from a hash by masking");
+const _: () = assert!(SLOTS.is_power_of_two(), "a slot is a bit mask of a hash");
 
-/// The slot of a user's or group's name. Both kinds share one namespace and hence one slot, so that
-/// one shard can say whether a name is taken.
+/// Returns the slot of a user or group name. Users and groups share a namespace and equal names
+/// share a slot, so one shard can decide whether a name is taken.
 pub fn slot_of(name: &[u8]) -> u16 {
     let hash = Sha256::new().chain_update(b"synod/slot/1").chain_update(name).finalize();
     u16::from_be_bytes([hash[0], hash[1]]) % SLOTS
 }
 
 impl UserId {
-    /// Where this user's record lives.
+    /// Returns the slot of the user's record.
     pub fn slot(&self) -> u16 {
         slot_of(self.as_str().as_bytes())
     }
 }
 
-/// A conversation: two bytes of slot, big-endian, then 14 bytes of a hash over the names that make
-/// it. Written as 32 lowercase hexadecimal digits.
+/// A conversation id: the slot as two big-endian bytes, then 14 bytes of a hash of the user or
+/// group names. Written as 32 lowercase hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConversationId([u8; 16]);
 
 impl ConversationId {
-    /// The conversation of two users, whoever writes first; of one user with themselves when both
-    /// are the same.
+    /// Returns the id of the direct conversation of two users, in either order. Both may be the
+    /// same user.
     pub fn direct(one: &UserId, other: &UserId) -> Self {
         let (low, high) = if one <= other { (one, other) } else { (other, one) };
         let hash = hash_names(b"synod/direct/1", &[low.as_str(), high.as_str()]);
-        Self::cut(u16::from_be_bytes([hash[0], hash[1]]) % SLOTS, &hash)
+        Self::from_slot_and_hash(u16::from_be_bytes([hash[0], hash[1]]) % SLOTS, &hash)
     }
 
-    /// The conversation of a group, in the slot of the group's name.
+    /// Returns the id of a group's conversation, which is in the slot of the group's name.
     pub fn group(group: &GroupId) -> Self {
         let hash = hash_names(b"synod/group/1", &[group.as_str()]);
-        Self::cut(slot_of(group.as_str().as_bytes()), &hash)
+        Self::from_slot_and_hash(slot_of(group.as_str().as_bytes()), &hash)
     }
 
-    fn cut(slot: u16, hash: &[u8; 32]) -> Self {
-        assert!(slot < SLOTS, "a slot is a remainder");
+    fn from_slot_and_hash(slot: u16, hash: &[u8; 32]) -> Self {
+        assert!(slot < SLOTS, "slot is out of range");
         let mut bytes = [0; 16];
         bytes[..2].copy_from_slice(&slot.to_be_bytes());
         bytes[2..].copy_from_slice(&hash[2..16]);
         Self(bytes)
     }
 
-    /// Where this conversation lives.
+    /// Returns the conversation's slot.
     pub fn slot(&self) -> u16 {
         u16::from_be_bytes([self.0[0], self.0[1]])
     }
 
-    /// The 16 bytes.
+    /// Returns the raw bytes.
     pub fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
 
-    /// Takes 16 bytes whose first two name a slot.
+    /// Creates an id from 16 bytes, the first two of which must be a valid slot.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, IdError> {
         let id = Self(bytes.try_into().map_err(|_| IdError::NotHex)?);
         if id.slot() < SLOTS { Ok(id) } else { Err(IdError::BadSlot) }
     }
 }
 
-/// SHA-256 over a domain and names, each behind its length, so that no two lists collide.
+/// SHA-256 of a domain and length-prefixed names, so that different lists hash differently.
 fn hash_names(domain: &[u8], names: &[&str]) -> [u8; 32] {
     let mut hash = Sha256::new();
     hash.update(domain);
@@ -107,12 +107,12 @@ impl FromStr for ConversationId {
     }
 }
 
-/// A message's name for ever: its conversation and its place there. Written `<32 hex>-<seq>`.
+/// A message's permanent, cluster-wide id: its conversation and seq. Written as `<32 hex>-<seq>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CanonicalId {
     /// The conversation.
     pub conversation: ConversationId,
-    /// The place, 1 or more.
+    /// The message's seq; at least 1.
     pub seq: Seq,
 }
 
@@ -128,7 +128,7 @@ impl FromStr for CanonicalId {
     fn from_str(text: &str) -> Result<Self, IdError> {
         let (conversation, seq) = text.split_once('-').ok_or(IdError::NotHex)?;
         let number: u64 = seq.parse().map_err(|_| IdError::BadCharacter)?;
-        // One spelling only: no sign, no leading zero, no place 0.
+        // Accept only the canonical form: no sign, no leading zero, and not 0.
         if number == 0 || seq != number.to_string() {
             return Err(IdError::BadCharacter);
         }
@@ -141,31 +141,31 @@ mod tests {
     use super::*;
 
     fn user(name: &str) -> UserId {
-        UserId::parse(name).expect("legal")
+        UserId::parse(name).expect("valid")
     }
 
     #[test]
-    fn two_users_meet_whoever_writes_first() {
+    fn direct_id_is_symmetric() {
         let (alice, bob) = (user("alice"), user("bob"));
         assert_eq!(ConversationId::direct(&alice, &bob), ConversationId::direct(&bob, &alice));
         assert_ne!(ConversationId::direct(&alice, &bob), ConversationId::direct(&alice, &alice));
     }
 
     #[test]
-    fn names_that_run_together_do_not_collide() {
+    fn names_with_equal_concatenation_do_not_collide() {
         let one = ConversationId::direct(&user("ab"), &user("c"));
         let other = ConversationId::direct(&user("a"), &user("bc"));
         assert_ne!(one, other);
     }
 
     #[test]
-    fn a_group_lives_with_the_user_of_its_name() {
-        let group = GroupId::parse("team").expect("legal");
+    fn group_and_user_with_same_name_share_a_slot() {
+        let group = GroupId::parse("team").expect("valid");
         assert_eq!(ConversationId::group(&group).slot(), user("team").slot());
     }
 
     #[test]
-    fn ids_have_one_spelling_and_survive_it() {
+    fn conversation_id_round_trips_and_rejects_malformed_input() {
         let id = ConversationId::direct(&user("alice"), &user("bob"));
         assert_eq!(id.to_string().len(), 32);
         assert_eq!(id.to_string().parse(), Ok(id));
@@ -175,17 +175,17 @@ mod tests {
         assert!(id.to_string().to_uppercase().parse::<ConversationId>().is_err());
     }
 
-    /// Keys on disk are made of these; they may never change.
+    /// Storage keys contain these ids, so they must never change.
     #[test]
-    fn ids_are_what_they_always_were() {
+    fn conversation_ids_match_golden_values() {
         let direct = ConversationId::direct(&user("alice"), &user("bob"));
-        let group = ConversationId::group(&GroupId::parse("team").expect("legal"));
+        let group = ConversationId::group(&GroupId::parse("team").expect("valid"));
         assert_eq!(direct.to_string(), GOLDEN_DIRECT);
         assert_eq!(group.to_string(), GOLDEN_GROUP);
     }
 
     #[test]
-    fn canonical_ids_have_one_spelling_and_survive_it() {
+    fn canonical_id_round_trips_and_rejects_malformed_text() {
         let conversation = ConversationId::direct(&user("alice"), &user("bob"));
         let id = CanonicalId { conversation, seq: Seq(17) };
         assert_eq!(id.to_string().parse(), Ok(id));

@@ -1,5 +1,6 @@
-//! The user machine: an account, its devices with their sessions, and its list of conversations.
-//! Secrets never come in here: a password arrives as its slow hash, a refresh token as its digest.
+//! The user state machine: an account, its devices and their sessions, its conversation list and
+//! its push registrations. Credentials never arrive in plaintext: a password arrives as its slow
+//! hash and a refresh token as its digest.
 
 mod push;
 mod session;
@@ -7,459 +8,559 @@ mod session;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::chain::Digest;
-use crate::event::LinkTo;
+use crate::event::LinkTarget;
 use crate::id::DeviceId;
 use crate::limits::{CONVERSATIONS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX};
 use crate::number::{ChangeNumber, Seq, Timestamp};
-use crate::outcome::{Outcome, Place, Refusal};
-use crate::push::{PushCommand, PushId, Registration};
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::push::{PushCommand, PushId, PushRegistration};
 use crate::slot::ConversationId;
 
-pub use push::PushChanged;
-use session::{NO_REFRESH, end_session, open_session, refresh, set_key_package};
+pub use push::PushWriteSet;
+use session::{
+    NO_REFRESH_TOKEN, end_session, open_session, record_address, refresh_session, set_key_package,
+};
 
-/// A user's whole state.
+/// How an account was created. It never changes, and a credential of another origin does not open
+/// the account (decision 0048).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccountOrigin {
+    /// A person registered it with a password.
+    Password,
+    /// The first token of the issuer with this `iss` claim created it. Never empty.
+    Issuer(String),
+}
+
+impl AccountOrigin {
+    /// Whether tokens of `issuer` open an account of this origin.
+    pub fn is_issuer(&self, issuer: &str) -> bool {
+        matches!(self, Self::Issuer(own) if own == issuer)
+    }
+}
+
+/// A digest of the network address that a sign-in came from. Only compared for equality.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AddressDigest(pub u64);
+
+/// The state of one user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// The password's hash, in a text form that names its own parameters.
+    /// How the account was created.
+    pub origin: AccountOrigin,
+    /// The addresses of the latest password sign-ins, oldest first; at most
+    /// [`KNOWN_ADDRESSES_MAX`](crate::limits::KNOWN_ADDRESSES_MAX).
+    pub known_addresses: Vec<AddressDigest>,
+    /// The password hash, in a text encoding that includes its parameters.
     pub password_hash: String,
-    /// When the account was made.
+    /// When the account was created.
     pub created_at: Timestamp,
-    /// The last sign of life that was recorded; 0 before the first.
+    /// The last recorded activity; 0 if there is none.
     pub last_seen: Timestamp,
-    /// What the user reads is nobody else's business.
+    /// Whether read receipts are hidden from other users.
     pub hide_read: bool,
-    /// What the user wants to be called; empty: nothing else than the name.
+    /// The display name; empty if none is set.
     pub display_name: String,
-    /// When a session was last ended by somebody else than its own device. Tokens of an issuer from before open
-    /// no device any more: who was signed out does not come back with the token of before.
+    /// When the password was last changed or a session without a refresh token last ended. Older
+    /// issuer tokens can no longer open a session, so a signed-out device cannot return with its
+    /// old token.
     pub signed_out_at: Timestamp,
-    /// The last sign of life of each device, as far as any was recorded. Apart from the devices, whose rows are
-    /// too large to be written at each.
-    pub seen: BTreeMap<DeviceId, Timestamp>,
+    /// The last recorded activity of each device. Stored apart from the device rows, which are too
+    /// large to rewrite on every update.
+    pub device_last_seen: BTreeMap<DeviceId, Timestamp>,
     /// The devices with an open session.
     pub devices: BTreeMap<DeviceId, Device>,
-    /// The conversations the user takes part in.
-    pub conversations: BTreeMap<ConversationId, Link>,
-    /// Where the user is told while away.
-    pub pushes: BTreeMap<PushId, Registration>,
+    /// The user's conversation list.
+    pub conversations: BTreeMap<ConversationId, ConversationLink>,
+    /// The user's push registrations.
+    pub pushes: BTreeMap<PushId, PushRegistration>,
 }
 
 /// One device and its session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// Its name on screens.
+    /// The display name.
     pub name: String,
     /// When its session was opened.
     pub created_at: Timestamp,
-    /// The digest of the one refresh token that is good now.
-    pub refresh: Digest,
-    /// The last sequence of each conversation that existed when the device came: it begins after
-    /// these and pages back for more.
-    pub starts: BTreeMap<ConversationId, Seq>,
-    /// The MLS key package by which others take it into an encrypted conversation; empty when it has none.
+    /// The digest of the currently valid refresh token.
+    pub refresh_digest: Digest,
+    /// The last seq of each conversation when the session was opened. Delivery starts after it, and
+    /// the device pages back for older messages.
+    pub start_seqs: BTreeMap<ConversationId, Seq>,
+    /// The MLS key package with which other members add the device to an encrypted conversation;
+    /// empty if it has none.
     pub key_package: Vec<u8>,
+    /// [`User::signed_out_at`] when an issuer's token opened this session; 0 if there was none. The
+    /// device id is the same in every session, so this keeps older tokens revoked.
+    pub tokens_revoked_at: Timestamp,
 }
 
-/// One conversation in the user's list.
+impl Device {
+    /// Whether an issuer's token made at `issued_at` belongs to an earlier session of this device.
+    pub fn is_revoked(&self, issued_at: Timestamp) -> bool {
+        self.tokens_revoked_at > Timestamp(0) && issued_at <= self.tokens_revoked_at
+    }
+}
+
+/// An entry in a user's conversation list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Link {
-    /// With whom.
-    pub to: LinkTo,
-    /// Since when it is in the list.
+pub struct ConversationLink {
+    /// The peer or group that the conversation is with.
+    pub to: LinkTarget,
+    /// When the entry was added.
     pub at: Timestamp,
-    /// The change of the conversation that took the user in, as far as that was said.
+    /// The change that added the user to the conversation; 0 if there was none or it is unknown.
     pub joined: ChangeNumber,
 }
 
-/// One request to a user record.
+/// A command to a user record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserCommand {
-    /// Make the account.
+    /// Creates the account.
     Create {
-        /// The password's hash in text form.
+        /// The encoded password hash.
         password_hash: String,
+        /// How the account is created.
+        origin: AccountOrigin,
     },
-    /// A device logs in.
+    /// Signs a device in with the password.
     OpenSession {
-        /// The new device, an id never used before.
+        /// The hash that the password was verified against. The command is refused
+        /// ([`Refusal::NotAllowed`]) if the account has another hash when it commits.
+        password_hash: String,
+        /// Where the sign-in came from.
+        address: AddressDigest,
+        /// The new device's id, which must be unused.
         device: DeviceId,
-        /// Its name on screens.
+        /// The device's display name.
         name: String,
         /// The digest of its refresh token.
-        refresh: Digest,
-        /// Where it begins in the conversations that exist.
-        starts: BTreeMap<ConversationId, Seq>,
+        refresh_digest: Digest,
+        /// The seq after which delivery starts in each existing conversation.
+        start_seqs: BTreeMap<ConversationId, Seq>,
     },
-    /// A refresh token is exchanged for the next one.
+    /// Rotates a refresh token.
     RefreshSession {
-        /// Whose.
+        /// The device that owns the token.
         device: DeviceId,
-        /// The digest of the token that was shown.
+        /// The digest of the presented token.
         old: Digest,
         /// The digest of the token that replaces it.
         new: Digest,
     },
-    /// A device logs out.
+    /// Ends a device's session.
     EndSession {
-        /// Which.
+        /// The device to sign out.
         device: DeviceId,
     },
-    /// A conversation comes into the list; from the outbox of the conversation's shard.
+    /// Adds a conversation to the list. Sent from the outbox of the conversation's shard.
     Link {
-        /// Which.
+        /// The conversation to add.
         conversation: ConversationId,
-        /// With whom.
-        to: LinkTo,
-        /// The change of the conversation that took the user in; 0: none did, or it is not said.
+        /// The peer or group that the conversation is with.
+        to: LinkTarget,
+        /// The change that added the user to the conversation; 0 if there was none or it is
+        /// unknown.
         joined: ChangeNumber,
     },
-    /// A conversation leaves the list; from the same outbox.
+    /// Removes a conversation from the list. Sent from the outbox of the conversation's shard.
     Unlink {
-        /// Which.
+        /// The conversation to remove.
         conversation: ConversationId,
-        /// As of this change the user was no member: who was taken in by a later one stays. 0: it is not said.
+        /// A change as of which the user was not a member. The entry stays if a later change added
+        /// the user again. 0 removes it unconditionally.
         left: ChangeNumber,
     },
-    /// The user says how it shall be.
+    /// Changes the user's settings.
     Configure {
-        /// What the user reads is nobody else's business.
+        /// Whether to hide read receipts from other users.
         hide_read: bool,
     },
-    /// The user showed a sign of life.
+    /// Records user activity.
     MarkSeen {
-        /// When.
+        /// The time of the activity.
         at: Timestamp,
-        /// On which device; nothing from nodes that did not say it yet.
+        /// The active device; `None` in commands from older nodes.
         device: Option<DeviceId>,
     },
-    /// The password is replaced, and every other session ends.
+    /// Replaces the password and ends all other sessions.
     ChangePassword {
-        /// The hash that the old password was found to belong to.
+        /// The hash that the old password was verified against.
         old: String,
-        /// The hash of the new one.
+        /// The hash of the new password.
         new: String,
-        /// The device whose session goes on.
+        /// The device whose session stays open.
         keep: DeviceId,
     },
-    /// The user wants to be called something.
+    /// Sets the user's display name.
     SetProfile {
-        /// What.
+        /// The new display name.
         display_name: String,
     },
-    /// A device comes with a token of an issuer that the operator trusts; it has no refresh token.
+    /// Opens a session for a device that presented a token of a trusted issuer. The session has no
+    /// refresh token.
     AdmitDevice {
-        /// The device, the same for the same token.
+        /// The token's issuer. The command is refused ([`Refusal::NotAllowed`]) unless this issuer
+        /// is the account's origin.
+        issuer: String,
+        /// The device id, which is the same for the same token.
         device: DeviceId,
-        /// Its name on screens.
+        /// The device's display name.
         name: String,
-        /// When the issuer made the token.
+        /// When the token was issued.
         issued_at: Timestamp,
-        /// Where it begins in the conversations that exist.
-        starts: BTreeMap<ConversationId, Seq>,
+        /// The seq after which delivery starts in each existing conversation.
+        start_seqs: BTreeMap<ConversationId, Seq>,
     },
-    /// A device can be taken into encrypted conversations by this from now on.
+    /// Publishes the key package with which a device can be added to encrypted conversations.
     SetKeyPackage {
-        /// Which.
+        /// The device that owns the key package.
         device: DeviceId,
-        /// An MLS `KeyPackage`, at most [`KEY_PACKAGE_BYTES_MAX`](crate::limits::KEY_PACKAGE_BYTES_MAX) bytes.
+        /// An MLS `KeyPackage`, at most
+        /// [`KEY_PACKAGE_BYTES_MAX`](crate::limits::KEY_PACKAGE_BYTES_MAX) bytes.
         key_package: Vec<u8>,
     },
-    /// To one of the places where the user is told while away.
+    /// Applies a command to one of the user's push registrations.
     Push {
-        /// Which; for a new one an id never used before.
+        /// The registration's id, which must be unused for a new registration.
         push: PushId,
-        /// What.
+        /// The command to apply.
         command: PushCommand,
     },
 }
 
-/// A decision about a user, in full.
+/// The result of applying a [`UserCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AppliedUser {
-    /// For whoever asked.
+pub struct UserApplyResult {
+    /// The response to the proposer.
     pub outcome: Outcome,
-    /// For whoever listens.
+    /// The event to publish to subscribers, if any.
     pub event: Option<UserEvent>,
-    /// For whoever persists.
-    pub changed: UserChanged,
+    /// The rows to persist.
+    pub writes: UserWriteSet,
 }
 
-/// Which rows of a user differ from before. A device or link that is absent now has its row deleted.
+/// The rows of a user that a command changed. The row of a device or list entry that no longer
+/// exists must be deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UserChanged {
-    /// The account.
+pub struct UserWriteSet {
+    /// Whether the account row changed.
     pub account: bool,
-    /// The settings.
+    /// Whether the settings row changed.
     pub settings: bool,
-    /// These devices.
+    /// The devices whose rows changed.
     pub devices: BTreeSet<DeviceId>,
-    /// This link.
+    /// The conversation whose list entry changed.
     pub link: Option<ConversationId>,
-    /// These rows of registrations.
-    pub push: PushChanged,
+    /// The changed rows of push registrations.
+    pub push: PushWriteSet,
 }
 
-/// What happened to a user.
+/// An event concerning a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserEvent {
-    /// The account was made.
+    /// The account was created.
     Created,
-    /// A device logged in.
+    /// A device signed in.
     SessionOpened {
-        /// Which.
+        /// The device.
         device: DeviceId,
     },
-    /// A device logged out: whatever it holds is worth nothing from now on.
+    /// A device's session ended, so its tokens are no longer valid.
     SessionEnded {
-        /// Which.
+        /// The device.
         device: DeviceId,
     },
     /// The password was replaced.
     PasswordChanged {
-        /// The devices whose sessions ended with it.
+        /// The devices whose sessions ended as a result.
         ended: BTreeSet<DeviceId>,
     },
-    /// A conversation came into the list.
+    /// A conversation was added to the list.
     Linked {
-        /// Which.
+        /// The added conversation.
         conversation: ConversationId,
-        /// With whom.
-        to: LinkTo,
+        /// The peer or group that the conversation is with.
+        to: LinkTarget,
     },
-    /// A conversation left the list.
+    /// A conversation was removed from the list.
     Unlinked {
-        /// Which.
+        /// The removed conversation.
         conversation: ConversationId,
     },
-    /// The user wants to be told somewhere.
+    /// A push registration was added.
     PushAdded {
-        /// Which registration.
+        /// The registration's id.
         push: PushId,
     },
-    /// And no more.
+    /// A push registration was removed.
     PushRemoved {
-        /// Which registration.
+        /// The registration's id.
         push: PushId,
     },
 }
 
-/// Decides one command about a user. Total, like [`apply`](crate::apply).
+/// Applies one command to a user. Like [`apply`](crate::apply), it never fails.
 ///
-/// `this` is `None` while the account does not exist; `name_taken` says whether a group has the name.
+/// `state` is `None` while the account does not exist. `name_taken` says whether a group has the
+/// same name.
 pub fn apply_user(
-    this: &mut Option<User>,
+    state: &mut Option<User>,
     at: Timestamp,
     command: &UserCommand,
     name_taken: bool,
-) -> AppliedUser {
-    let existed = this.is_some();
-    let applied = match (this.as_mut(), command) {
-        (user, UserCommand::Create { password_hash }) => {
+) -> UserApplyResult {
+    let existed = state.is_some();
+    let applied = match (state.as_mut(), command) {
+        (user, UserCommand::Create { password_hash, origin }) => {
             let taken = user.is_some() || name_taken;
-            create(this, at, password_hash, taken)
+            create(state, at, password_hash, origin, taken)
         }
         (None, _) => refused(Refusal::NoSuchUser),
-        (Some(user), command) => change(user, at, command),
+        (Some(user), command) => apply_to_existing(user, at, command),
     };
     let accepted = matches!(applied.outcome, Outcome::Accepted(_));
-    assert!(!existed || this.is_some(), "an account never ceases to exist");
-    assert!(accepted || applied.changed == UserChanged::default(), "only the accepted is written");
-    assert!(accepted || applied.event.is_none(), "only the accepted has happened");
+    assert!(!existed || state.is_some(), "an account is never deleted");
+    assert!(
+        accepted || applied.writes == UserWriteSet::default(),
+        "only accepted commands write rows"
+    );
+    assert!(accepted || applied.event.is_none(), "only accepted commands emit events");
     applied
 }
 
-fn create(this: &mut Option<User>, at: Timestamp, password_hash: &str, taken: bool) -> AppliedUser {
+fn create(
+    state: &mut Option<User>,
+    at: Timestamp,
+    password_hash: &str,
+    origin: &AccountOrigin,
+    taken: bool,
+) -> UserApplyResult {
     if taken {
         return refused(Refusal::NameTaken);
     }
     if password_hash.len() > PASSWORD_HASH_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: PASSWORD_HASH_BYTES_MAX as u64 });
     }
-    *this = Some(User {
+    *state = Some(User {
+        origin: origin.clone(),
+        known_addresses: Vec::new(),
         password_hash: password_hash.to_owned(),
         created_at: at,
         last_seen: Timestamp(0),
         hide_read: false,
         display_name: String::new(),
         signed_out_at: Timestamp(0),
-        seen: BTreeMap::new(),
+        device_last_seen: BTreeMap::new(),
         devices: BTreeMap::new(),
         conversations: BTreeMap::new(),
         pushes: BTreeMap::new(),
     });
-    let changed = UserChanged { account: true, ..UserChanged::default() };
-    accepted(at, Some(UserEvent::Created), changed)
+    let writes = UserWriteSet { account: true, ..UserWriteSet::default() };
+    accepted(at, Some(UserEvent::Created), writes)
 }
 
-fn change(this: &mut User, at: Timestamp, command: &UserCommand) -> AppliedUser {
+fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> UserApplyResult {
     match command {
         UserCommand::Create { .. } => refused(Refusal::NameTaken),
-        UserCommand::OpenSession { device, name, refresh, starts } => {
-            let new = Device {
-                name: name.clone(),
-                created_at: at,
-                refresh: *refresh,
-                starts: starts.clone(),
-                key_package: Vec::new(),
-            };
-            open_session(this, at, *device, new)
-        }
-        UserCommand::RefreshSession { device, old, new } => refresh(this, at, *device, old, new),
-        UserCommand::EndSession { device } => end_session(this, at, *device),
-        UserCommand::Link { conversation, to, joined } => {
-            link(this, at, *conversation, (to, *joined))
-        }
-        UserCommand::Unlink { conversation, left } => unlink(this, at, *conversation, *left),
-        UserCommand::Configure { hide_read } if *hide_read != this.hide_read => {
-            this.hide_read = *hide_read;
-            accepted(at, None, UserChanged { settings: true, ..UserChanged::default() })
-        }
-        UserCommand::Configure { .. } => nothing_to_do(at),
-        UserCommand::MarkSeen { at: seen, device } => mark_seen(this, at, *seen, *device),
-        UserCommand::ChangePassword { old, new, keep } => {
-            change_password(this, at, (old, new), *keep)
-        }
-        UserCommand::SetProfile { display_name } => set_profile(this, at, display_name),
-        UserCommand::AdmitDevice { device, name, issued_at, starts } => {
-            let from_before = this.signed_out_at > Timestamp(0) && *issued_at <= this.signed_out_at;
-            if from_before && !this.devices.contains_key(device) {
-                return refused(Refusal::NoSuchDevice);
+        UserCommand::OpenSession {
+            password_hash,
+            address,
+            device,
+            name,
+            refresh_digest,
+            start_seqs,
+        } => {
+            // Verifying a password takes long enough for a password change to commit meanwhile.
+            if *password_hash != user.password_hash {
+                return refused(Refusal::NotAllowed);
             }
             let new = Device {
                 name: name.clone(),
                 created_at: at,
-                refresh: NO_REFRESH,
-                starts: starts.clone(),
+                refresh_digest: *refresh_digest,
+                start_seqs: start_seqs.clone(),
                 key_package: Vec::new(),
+                tokens_revoked_at: Timestamp(0),
             };
-            open_session(this, at, *device, new)
+            let mut applied = open_session(user, at, *device, new);
+            if matches!(applied.outcome, Outcome::Accepted(_)) {
+                applied.writes.account |= record_address(user, *address);
+            }
+            applied
+        }
+        UserCommand::RefreshSession { device, old, new } => {
+            refresh_session(user, at, *device, old, new)
+        }
+        UserCommand::EndSession { device } => end_session(user, at, *device),
+        UserCommand::Link { conversation, to, joined } => {
+            link(user, at, *conversation, (to, *joined))
+        }
+        UserCommand::Unlink { conversation, left } => unlink(user, at, *conversation, *left),
+        UserCommand::Configure { hide_read } if *hide_read != user.hide_read => {
+            user.hide_read = *hide_read;
+            accepted(at, None, UserWriteSet { settings: true, ..UserWriteSet::default() })
+        }
+        UserCommand::Configure { .. } => no_op(at),
+        UserCommand::MarkSeen { at: seen, device } => mark_seen(user, at, *seen, *device),
+        UserCommand::ChangePassword { old, new, keep } => {
+            change_password(user, at, (old, new), *keep)
+        }
+        UserCommand::SetProfile { display_name } => set_profile(user, at, display_name),
+        UserCommand::AdmitDevice { issuer, device, name, issued_at, start_seqs } => {
+            if !user.origin.is_issuer(issuer) {
+                return refused(Refusal::NotAllowed);
+            }
+            let new = Device {
+                name: name.clone(),
+                created_at: at,
+                refresh_digest: NO_REFRESH_TOKEN,
+                start_seqs: start_seqs.clone(),
+                key_package: Vec::new(),
+                tokens_revoked_at: user.signed_out_at,
+            };
+            if user.devices.get(device).unwrap_or(&new).is_revoked(*issued_at) {
+                return refused(Refusal::NoSuchDevice);
+            }
+            open_session(user, at, *device, new)
         }
         UserCommand::SetKeyPackage { device, key_package } => {
-            set_key_package(this, at, *device, key_package)
+            set_key_package(user, at, *device, key_package)
         }
-        UserCommand::Push { push, command } => push::push(this, at, *push, command),
+        UserCommand::Push { push, command } => push::apply_push(user, at, *push, command),
     }
 }
 
 fn mark_seen(
-    this: &mut User,
+    user: &mut User,
     at: Timestamp,
-    seen: Timestamp,
+    seen_at: Timestamp,
     device: Option<DeviceId>,
-) -> AppliedUser {
-    let mut changed = UserChanged::default();
-    if seen > this.last_seen {
-        this.last_seen = seen;
-        changed.account = true;
+) -> UserApplyResult {
+    let mut writes = UserWriteSet::default();
+    if seen_at > user.last_seen {
+        user.last_seen = seen_at;
+        writes.account = true;
     }
-    let newer = |device: &DeviceId| this.seen.get(device).is_none_or(|before| seen > *before);
-    let has_session = |device: &DeviceId| this.devices.contains_key(device);
+    let newer = |device: &DeviceId| {
+        user.device_last_seen.get(device).is_none_or(|before| seen_at > *before)
+    };
+    let has_session = |device: &DeviceId| user.devices.contains_key(device);
     if let Some(device) = device.filter(has_session).filter(newer) {
-        this.seen.insert(device, seen);
-        changed.account = true;
+        user.device_last_seen.insert(device, seen_at);
+        writes.account = true;
     }
-    assert!(this.seen.len() <= this.devices.len(), "only devices with a session are seen");
-    accepted(at, None, changed)
+    assert!(
+        user.device_last_seen.len() <= user.devices.len(),
+        "only devices with a session have a last-seen time"
+    );
+    accepted(at, None, writes)
 }
 
-/// The old hash is compared where it commits: of two changes at once, one is refused.
+/// Replaces the password as a compare-and-set on the old hash, so that only one of two concurrent
+/// changes succeeds.
 fn change_password(
-    this: &mut User,
+    user: &mut User,
     at: Timestamp,
     (old, new): (&str, &str),
     keep: DeviceId,
-) -> AppliedUser {
-    if this.password_hash == new && old != new {
-        return answered(Outcome::Duplicate(Place { at, ..Place::default() }));
+) -> UserApplyResult {
+    if user.password_hash == new && old != new {
+        return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
     }
-    if !this.devices.contains_key(&keep) {
+    if !user.devices.contains_key(&keep) {
         return refused(Refusal::NoSuchDevice);
     }
-    if this.password_hash != old {
+    if user.password_hash != old {
         return refused(Refusal::NotAllowed);
     }
     if new.len() > PASSWORD_HASH_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: PASSWORD_HASH_BYTES_MAX as u64 });
     }
     let ended: BTreeSet<DeviceId> =
-        this.devices.keys().copied().filter(|device| *device != keep).collect();
-    this.password_hash = new.to_owned();
-    this.devices.retain(|device, _| *device == keep);
-    this.seen.retain(|device, _| *device == keep);
-    this.signed_out_at = this.signed_out_at.max(at);
-    assert_eq!(this.devices.len(), 1, "one session goes on");
-    let push = push::end_devices(this, &ended);
+        user.devices.keys().copied().filter(|device| *device != keep).collect();
+    user.password_hash = new.to_owned();
+    user.devices.retain(|device, _| *device == keep);
+    user.device_last_seen.retain(|device, _| *device == keep);
+    user.signed_out_at = user.signed_out_at.max(at);
+    assert_eq!(user.devices.len(), 1, "exactly one session remains");
+    let push = push::remove_for_devices(user, &ended);
     let devices = ended.clone();
-    let changed = UserChanged { account: true, devices, push, ..UserChanged::default() };
-    accepted(at, Some(UserEvent::PasswordChanged { ended }), changed)
+    let writes = UserWriteSet { account: true, devices, push, ..UserWriteSet::default() };
+    accepted(at, Some(UserEvent::PasswordChanged { ended }), writes)
 }
 
-fn set_profile(this: &mut User, at: Timestamp, display_name: &str) -> AppliedUser {
+fn set_profile(user: &mut User, at: Timestamp, display_name: &str) -> UserApplyResult {
     if display_name.len() > NAME_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
     }
-    if this.display_name == display_name {
-        return nothing_to_do(at);
+    if user.display_name == display_name {
+        return no_op(at);
     }
-    this.display_name = display_name.to_owned();
-    accepted(at, None, UserChanged { account: true, ..UserChanged::default() })
+    user.display_name = display_name.to_owned();
+    accepted(at, None, UserWriteSet { account: true, ..UserWriteSet::default() })
 }
 
 fn link(
-    this: &mut User,
+    user: &mut User,
     at: Timestamp,
     id: ConversationId,
-    (to, joined): (&LinkTo, ChangeNumber),
-) -> AppliedUser {
-    if let Some(link) = this.conversations.get_mut(&id) {
+    (to, joined): (&LinkTarget, ChangeNumber),
+) -> UserApplyResult {
+    if let Some(link) = user.conversations.get_mut(&id) {
         if joined <= link.joined {
-            return nothing_to_do(at);
+            return no_op(at);
         }
         link.joined = joined;
         return accepted(at, None, link_changed(id));
     }
-    if this.conversations.len() >= CONVERSATIONS_MAX {
+    if user.conversations.len() >= CONVERSATIONS_MAX {
         return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
     }
-    this.conversations.insert(id, Link { to: to.clone(), at, joined });
+    user.conversations.insert(id, ConversationLink { to: to.clone(), at, joined });
     let event = UserEvent::Linked { conversation: id, to: to.clone() };
     accepted(at, Some(event), link_changed(id))
 }
 
-/// It may come late: whoever was taken in again since keeps the conversation.
-fn unlink(this: &mut User, at: Timestamp, id: ConversationId, left: ChangeNumber) -> AppliedUser {
-    let is_over = |link: &Link| left == ChangeNumber(0) || link.joined <= left;
-    if !this.conversations.get(&id).is_some_and(is_over) {
-        return nothing_to_do(at);
+/// Removes a list entry, unless the command was delayed and the user has been added to the
+/// conversation again since.
+fn unlink(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    left: ChangeNumber,
+) -> UserApplyResult {
+    let has_left = |link: &ConversationLink| left == ChangeNumber(0) || link.joined <= left;
+    if !user.conversations.get(&id).is_some_and(has_left) {
+        return no_op(at);
     }
-    this.conversations.remove(&id);
+    user.conversations.remove(&id);
     let event = UserEvent::Unlinked { conversation: id };
-    let push = push::unlink(this, id);
-    accepted(at, Some(event), UserChanged { push, ..link_changed(id) })
+    let push = push::unlink(user, id);
+    accepted(at, Some(event), UserWriteSet { push, ..link_changed(id) })
 }
 
-fn device_changed(device: DeviceId) -> UserChanged {
-    UserChanged { devices: BTreeSet::from([device]), ..UserChanged::default() }
+fn device_changed(device: DeviceId) -> UserWriteSet {
+    UserWriteSet { devices: BTreeSet::from([device]), ..UserWriteSet::default() }
 }
 
-fn link_changed(conversation: ConversationId) -> UserChanged {
-    UserChanged { link: Some(conversation), ..UserChanged::default() }
+fn link_changed(conversation: ConversationId) -> UserWriteSet {
+    UserWriteSet { link: Some(conversation), ..UserWriteSet::default() }
 }
 
-fn accepted(at: Timestamp, event: Option<UserEvent>, changed: UserChanged) -> AppliedUser {
-    let outcome = Outcome::Accepted(Place { at, ..Place::default() });
-    AppliedUser { outcome, event, changed }
+fn accepted(at: Timestamp, event: Option<UserEvent>, writes: UserWriteSet) -> UserApplyResult {
+    let outcome = Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() });
+    UserApplyResult { outcome, event, writes }
 }
 
-fn nothing_to_do(at: Timestamp) -> AppliedUser {
-    accepted(at, None, UserChanged::default())
+fn no_op(at: Timestamp) -> UserApplyResult {
+    accepted(at, None, UserWriteSet::default())
 }
 
-fn refused(refusal: Refusal) -> AppliedUser {
-    answered(Outcome::Refused(refusal))
+fn refused(refusal: Refusal) -> UserApplyResult {
+    outcome_only(Outcome::Refused(refusal))
 }
 
-fn answered(outcome: Outcome) -> AppliedUser {
-    AppliedUser { outcome, event: None, changed: UserChanged::default() }
+fn outcome_only(outcome: Outcome) -> UserApplyResult {
+    UserApplyResult { outcome, event: None, writes: UserWriteSet::default() }
 }

@@ -1,9 +1,9 @@
-//! Random commands against a naive model: the conversation machine must come to the same answers as
-//! a list of messages that is searched from end to end.
+//! Model-based property tests: for random commands, the conversation state machine must give the
+//! same outcomes as a naive reference model.
 //!
-//! The model keeps no producers, no floors and no derived state; it answers every question by
-//! looking at everything that was ever said. Names, devices, ids and orders are drawn from small
-//! sets, so that repetitions, gaps and collisions are frequent.
+//! The model has no producers, floors or other derived state. It answers every query by scanning
+//! all accepted messages and confirmations. Users, devices, ids and orders are drawn from small
+//! sets, so that retries, gaps and collisions are frequent.
 
 #[path = "model/changes.rs"]
 mod changes;
@@ -12,168 +12,169 @@ mod encryption;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use changes::{Changes, Wished};
+use changes::{ChangeModel, ChangeStep};
 use chat::{
-    Applied, Body, ChangeNumber, Command, Conversation, ConversationId, Cursor, DeviceId, Earlier,
-    Event, Fence, GroupId, History, Known, Message, MessageId, Order, Outcome, Retention,
-    SendMessage, Seq, Timestamp, UserId, apply,
+    ApplyResult, Body, ChangeNumber, Command, Conversation, ConversationId, Cursor, DeviceId,
+    Event, Fence, GroupId, HistoryVisibility, Message, MessageId, Order, Outcome, PrefetchedRows,
+    Retention, SendDedupRecord, SendMessage, Seq, Timestamp, UserId, apply,
 };
 use proptest::prelude::*;
 
 const USERS: [&str; 4] = ["alice", "bob", "carol", "dave"];
 const TEXTS: [&str; 2] = ["one", "two"];
 
-/// What one step asks for, in small numbers.
+/// A generated command, with small indexes in place of names and ids.
 #[derive(Clone, Debug)]
 enum Step {
-    Say { user: usize, device: u64, id: u64, order: Option<u64>, text: usize },
+    Send { user: usize, device: u64, id: u64, order: Option<u64>, text: usize },
     Confirm { user: usize, device: u64, seq: u64, read: bool, hidden: bool },
     ConfirmChanges { user: usize, device: u64, change: u64 },
-    Change(Wished),
+    Change(ChangeStep),
     Rename { by: usize, name: usize },
     Add { by: usize, members: Vec<usize> },
     Remove { by: usize, member: usize },
-    Keep { by: usize, seconds: u64 },
+    SetRetention { by: usize, seconds: u64 },
     Expire { up_to: u64, later: u64 },
 }
 
 fn steps() -> impl Strategy<Value = Vec<(u64, Step)>> {
     let user = 0..USERS.len();
-    let say = (user.clone(), 0..2_u64, 0..6_u64, prop::option::of(0..6_u64), 0..TEXTS.len())
-        .prop_map(|(user, device, id, order, text)| Step::Say { user, device, id, order, text });
+    let send = (user.clone(), 0..2_u64, 0..6_u64, prop::option::of(0..6_u64), 0..TEXTS.len())
+        .prop_map(|(user, device, id, order, text)| Step::Send { user, device, id, order, text });
     let confirm = (user.clone(), 0..2_u64, 0..9_u64, any::<bool>(), any::<bool>()).prop_map(
         |(user, device, seq, read, hidden)| Step::Confirm { user, device, seq, read, hidden },
     );
     let confirm_changes = (user.clone(), 0..2_u64, 0..9_u64)
         .prop_map(|(user, device, change)| Step::ConfirmChanges { user, device, change });
-    let change = changes::wished(user.clone()).prop_map(Step::Change);
+    let change = changes::change_step(user.clone()).prop_map(Step::Change);
     let rename = (user.clone(), 0..TEXTS.len()).prop_map(|(by, name)| Step::Rename { by, name });
     let add = (user.clone(), prop::collection::vec(user.clone(), 0..3))
         .prop_map(|(by, members)| Step::Add { by, members });
-    let keep = (user.clone(), 0..3_u64).prop_map(|(by, seconds)| Step::Keep { by, seconds });
+    let set_retention =
+        (user.clone(), 0..3_u64).prop_map(|(by, seconds)| Step::SetRetention { by, seconds });
     let expire = (0..5_u64, 0..3000_u64).prop_map(|(up_to, later)| Step::Expire { up_to, later });
     let remove = (user.clone(), user).prop_map(|(by, member)| Step::Remove { by, member });
     let step = prop_oneof![
-        8 => say, 5 => confirm, 1 => confirm_changes, 5 => change, 1 => rename, 1 => add, 1 => remove,
-        1 => keep, 1 => expire,
+        8 => send, 5 => confirm, 1 => confirm_changes, 5 => change, 1 => rename, 1 => add, 1 => remove,
+        1 => set_retention, 1 => expire,
     ];
     prop::collection::vec((990..1010_u64, step), 1..60)
 }
 
-/// Everything that was ever accepted, and nothing derived from it.
+/// The reference model: everything that was accepted, with no derived state.
 #[derive(Default)]
 struct Model {
-    said: Vec<Message>,
-    confirmed: Vec<(UserId, DeviceId, Seq, bool, bool)>,
-    changes: Changes,
-    /// For how long messages are kept, in seconds; 0: for ever.
-    kept: u64,
+    messages: Vec<Message>,
+    confirmations: Vec<(UserId, DeviceId, Seq, bool, bool)>,
+    changes: ChangeModel,
+    /// The retention period in seconds; 0 keeps messages forever.
+    retention_secs: u64,
     expired: u64,
 }
 
-/// What the model expects of a send.
+/// The outcome of a send, as the model predicts it.
 #[derive(Debug, PartialEq)]
-enum Expected {
+enum SendOutcome {
     Stored(Order),
-    Original(Seq),
+    Duplicate(Seq),
     Conflict,
     OutOfOrder(Order),
     NotAMember,
 }
 
 impl Model {
-    fn judge(&self, send: &SendMessage, member: bool) -> Expected {
-        let own = || self.said.iter().filter(|said| said.device == send.device);
-        let earlier = own().find(|said| said.message_id == send.message_id);
-        let same = |said: &Message| {
-            said.body == send.body && send.order.is_none_or(|order| order == said.order)
+    fn predict(&self, send: &SendMessage, is_member: bool) -> SendOutcome {
+        let own = || self.messages.iter().filter(|message| message.device == send.device);
+        let prior = own().find(|message| message.message_id == send.message_id);
+        let same = |message: &Message| {
+            message.body == send.body && send.order.is_none_or(|order| order == message.order)
         };
         let next = Order(own().count() as u64 + 1);
-        match (earlier, send.order) {
-            (Some(said), _) if same(said) => Expected::Original(said.seq),
-            _ if !member => Expected::NotAMember,
-            (_, Some(order)) if order == Order(0) || order > next => Expected::OutOfOrder(next),
-            (_, Some(order)) if order < next => Expected::Conflict,
-            (Some(_), _) => Expected::Conflict,
-            (None, _) => Expected::Stored(next),
+        match (prior, send.order) {
+            (Some(message), _) if same(message) => SendOutcome::Duplicate(message.seq),
+            _ if !is_member => SendOutcome::NotAMember,
+            (_, Some(order)) if order == Order(0) || order > next => SendOutcome::OutOfOrder(next),
+            (_, Some(order)) if order < next => SendOutcome::Conflict,
+            (Some(_), _) => SendOutcome::Conflict,
+            (None, _) => SendOutcome::Stored(next),
         }
     }
 
     fn cursor(&self, device: DeviceId) -> (Seq, Seq) {
-        let own = || self.confirmed.iter().filter(|(_, of, ..)| *of == device);
+        let own = || self.confirmations.iter().filter(|(_, owner, ..)| *owner == device);
         let delivered = own().map(|(_, _, seq, ..)| *seq).max();
         let read = own().filter(|(_, _, _, read, _)| *read).map(|(_, _, seq, ..)| *seq).max();
         (delivered.unwrap_or_default(), read.unwrap_or_default())
     }
 
-    /// What every member but one has, or has openly read, by definition.
-    fn floor(&self, this: &Conversation, except: &UserId, read_only: bool) -> Seq {
-        let others = this.members.iter().filter(|(user, _)| *user != except);
-        let marks = others.map(|(user, member)| {
-            let own = self
-                .confirmed
-                .iter()
-                .filter(|(of, _, _, read, hidden)| of == user && (*read && !hidden || !read_only));
+    /// Computes the delivered floor, or the public read floor, directly from its definition.
+    fn floor(&self, conversation: &Conversation, except: &UserId, read_only: bool) -> Seq {
+        let others = conversation.members.iter().filter(|(user, _)| *user != except);
+        let positions = others.map(|(user, member)| {
+            let own = self.confirmations.iter().filter(|(owner, _, _, read, hidden)| {
+                owner == user && (*read && !hidden || !read_only)
+            });
             own.map(|(_, _, seq, ..)| *seq).max().unwrap_or_default().max(member.joined_at)
         });
-        marks.min().unwrap_or(this.head.last_seq)
+        positions.min().unwrap_or(conversation.head.last_seq)
     }
 }
 
-/// Machine and model side by side.
-struct Pair {
+/// Runs the state machine and the model side by side.
+struct Harness {
     id: ConversationId,
     machine: Option<Conversation>,
     model: Model,
 }
 
-impl Pair {
+impl Harness {
     fn step(&mut self, at: u64, step: &Step, direct: bool) {
         let command = self.command(step, direct);
-        let known = self.known(&command);
+        let prefetched = self.prefetch(&command);
         let later = if let Step::Expire { later, .. } = step { *later } else { 0 };
         let (before, at) = (self.machine.clone(), Timestamp(at + later));
-        let applied = apply(&mut self.machine, self.id, at, command.clone(), &known);
+        let applied = apply(&mut self.machine, self.id, at, command.clone(), &prefetched);
 
-        let mut again = before.clone();
-        let repeated = apply(&mut again, self.id, at, command.clone(), &known);
+        let mut replica = before.clone();
+        let repeated = apply(&mut replica, self.id, at, command.clone(), &prefetched);
         assert_eq!(repeated, applied, "deterministic");
-        assert_eq!(again, self.machine, "deterministic");
-        assert_rows(before.as_ref(), self.machine.as_ref(), &applied);
+        assert_eq!(replica, self.machine, "deterministic");
+        assert_write_set(before.as_ref(), self.machine.as_ref(), &applied);
         match &command {
             Command::Send(send) => self.compare_send(before.as_ref(), send, &applied),
             Command::Change(change) => {
-                self.model.changes.compare(before.as_ref(), &self.model.said, change, &applied);
+                self.model.changes.compare(before.as_ref(), &self.model.messages, change, &applied);
             }
             Command::Confirm { user, device, seq, read, hidden } => {
-                if let Outcome::Accepted(place) = applied.outcome {
-                    self.model.confirmed.push((user.clone(), *device, *seq, *read, *hidden));
+                if let Outcome::Accepted(info) = applied.outcome {
+                    self.model.confirmations.push((user.clone(), *device, *seq, *read, *hidden));
                     let cursor = self.model.cursor(*device);
-                    assert_eq!((place.delivered, place.read), cursor, "cursors are maxima");
+                    assert_eq!((info.delivered, info.read), cursor, "cursors are maxima");
                 }
             }
             Command::Expire { up_to } => self.compare_expiry(before.as_ref(), at, *up_to, &applied),
-            Command::SetRetention { retention, .. } if applied.changed.retention => {
-                self.model.kept = retention.map_or(0, |kept| kept.0);
+            Command::SetRetention { retention, .. } if applied.writes.retention => {
+                self.model.retention_secs = retention.map_or(0, |period| period.0);
             }
             _ => {}
         }
-        self.model.changes.note(before.as_ref(), &applied);
-        if let Some(this) = &self.machine {
-            this.assert_lawful();
-            self.compare_floors(this);
-            self.assert_floors_stay(before.as_ref(), this);
+        self.model.changes.record(before.as_ref(), &applied);
+        if let Some(conversation) = &self.machine {
+            conversation.assert_invariants();
+            self.compare_floors(conversation);
+            self.assert_floors_monotonic(before.as_ref(), conversation);
         }
     }
 
     fn command(&self, step: &Step, direct: bool) -> Command {
         match step {
-            Step::Say { user: by, device, id, order, text } => Command::Send(SendMessage {
+            Step::Send { user: by, device, id, order, text } => Command::Send(SendMessage {
                 sender: user(*by),
                 device: device_of(*by, *device),
                 receiver: direct.then(|| user(1 - *by % 2)),
                 order: order.map(Order),
-                message_id: MessageId::parse(&format!("m{id}")).expect("legal"),
+                predecessor: None,
+                message_id: MessageId::parse(&format!("m{id}")).expect("valid"),
                 body: Body { text: TEXTS[*text].to_owned(), ..Body::default() },
                 fence: Fence::default(),
             }),
@@ -189,7 +190,7 @@ impl Pair {
                 device: device_of(*by, *device),
                 change: ChangeNumber(*change),
             },
-            Step::Change(wished) => Command::Change(wished.command()),
+            Step::Change(step_op) => Command::Change(step_op.command()),
             Step::Rename { by, name } => {
                 Command::RenameGroup { by: user(*by), name: TEXTS[*name].to_owned() }
             }
@@ -200,7 +201,7 @@ impl Pair {
             Step::Remove { by, member } => {
                 Command::RemoveMember { by: user(*by), member: user(*member) }
             }
-            Step::Keep { by, seconds } => Command::SetRetention {
+            Step::SetRetention { by, seconds } => Command::SetRetention {
                 by: user(*by),
                 retention: (*seconds > 0).then_some(Retention(*seconds)),
             },
@@ -208,31 +209,33 @@ impl Pair {
         }
     }
 
-    fn known(&self, command: &Command) -> Known {
-        let mut known = Known { earlier: self.earlier(command), ..Known::default() };
+    fn prefetch(&self, command: &Command) -> PrefetchedRows {
+        let mut prefetched =
+            PrefetchedRows { prior_send: self.prior_send(command), ..PrefetchedRows::default() };
         if let Command::Change(change) = command {
-            known.change = self.model.changes.earlier(change);
-            known.target = self.model.changes.target(&self.model.said, change.seq);
+            prefetched.prior_change = self.model.changes.prior_change(change);
+            prefetched.target = self.model.changes.target(&self.model.messages, change.seq);
         }
         if let Command::Expire { up_to } = command {
             let due = self.model.expired + 1..=up_to.0;
-            let target = |seq| self.model.changes.target(&self.model.said, Seq(seq));
-            known.expiring = due.filter_map(target).collect();
+            let target = |seq| self.model.changes.target(&self.model.messages, Seq(seq));
+            prefetched.expiring = due.filter_map(target).collect();
         }
-        known
+        prefetched
     }
 
-    fn earlier(&self, command: &Command) -> Option<Earlier> {
+    fn prior_send(&self, command: &Command) -> Option<SendDedupRecord> {
         let Command::Send(send) = command else {
             return None;
         };
-        let same =
-            |said: &&Message| said.device == send.device && said.message_id == send.message_id;
-        self.model.said.iter().find(same).map(|said| Earlier {
-            seq: said.seq,
-            at: said.at,
-            order: said.order,
-            digest: said.body.digest(),
+        let same = |message: &&Message| {
+            message.device == send.device && message.message_id == send.message_id
+        };
+        self.model.messages.iter().find(same).map(|message| SendDedupRecord {
+            seq: message.seq,
+            at: message.at,
+            order: message.order,
+            digest: Some(message.body.digest()),
         })
     }
 
@@ -240,109 +243,115 @@ impl Pair {
         &mut self,
         before: Option<&Conversation>,
         send: &SendMessage,
-        applied: &Applied,
+        applied: &ApplyResult,
     ) {
         // Before the first message, the two users of a direct conversation count as its members.
-        let member = before.is_none_or(|this| this.is_member(&send.sender));
-        let expected = self.model.judge(send, member);
+        let member = before.is_none_or(|conversation| conversation.is_member(&send.sender));
+        let expected = self.model.predict(send, member);
         let actual = match &applied.outcome {
-            Outcome::Accepted(place) => Expected::Stored(place.order),
-            Outcome::Duplicate(place) => Expected::Original(place.seq),
-            Outcome::Conflict(_) => Expected::Conflict,
+            Outcome::Accepted(info) => SendOutcome::Stored(info.order),
+            Outcome::Duplicate(info) => SendOutcome::Duplicate(info.seq),
+            Outcome::Conflict(_) => SendOutcome::Conflict,
             Outcome::Refused(chat::Refusal::OutOfOrder { expected }) => {
-                Expected::OutOfOrder(*expected)
+                SendOutcome::OutOfOrder(*expected)
             }
-            Outcome::Refused(_) => Expected::NotAMember,
+            Outcome::Refused(_) => SendOutcome::NotAMember,
         };
         assert_eq!(actual, expected, "{send:?}");
         if let Some(Event::MessageSent(message)) = &applied.event {
-            let last = self.model.said.last();
-            assert_eq!(message.seq.0, self.model.said.len() as u64 + 1, "dense");
-            assert!(last.is_none_or(|last| last.at <= message.at), "time runs forwards");
+            let last = self.model.messages.last();
+            assert_eq!(message.seq.0, self.model.messages.len() as u64 + 1, "dense");
+            assert!(last.is_none_or(|last| last.at <= message.at), "time is monotonic");
             let chain = last.map(|last| last.chain).unwrap_or_default();
-            assert_eq!(message.chain, chain.extend(message), "the chain covers all");
-            self.model.said.push(Message::clone(message));
+            assert_eq!(message.chain, chain.extend(message), "the message extends the chain");
+            self.model.messages.push(Message::clone(message));
         }
     }
 
-    /// What expires is what was said for long enough, and its places and chain stay as they were.
+    /// Checks that only messages past the retention period expire, and that their digests and chain
+    /// values are unchanged.
     fn compare_expiry(
         &mut self,
         before: Option<&Conversation>,
         at: Timestamp,
         up_to: Seq,
-        applied: &Applied,
+        applied: &ApplyResult,
     ) {
-        let last = self.model.said.len() as u64;
-        let old = |seq: u64| {
-            let said = self.model.said[usize::try_from(seq).expect("small") - 1].at;
-            self.model.kept > 0 && said.0 + self.model.kept * 1000 <= at.0
+        let last = self.model.messages.len() as u64;
+        let is_old = |seq: u64| {
+            let original = self.model.messages[usize::try_from(seq).expect("small") - 1].at;
+            self.model.retention_secs > 0 && original.0 + self.model.retention_secs * 1000 <= at.0
         };
         let refused = before.is_none()
             || up_to.0 > last
-            || (self.model.expired + 1..=up_to.0).any(|seq| !old(seq));
+            || (self.model.expired + 1..=up_to.0).any(|seq| !is_old(seq));
         assert_eq!(matches!(applied.outcome, Outcome::Refused(_)), refused, "{up_to} at {at}");
-        let Some(expired) = &applied.changed.expired else { return };
+        let Some(expired) = &applied.writes.expired else { return };
         assert_eq!(expired.up_to, up_to);
         self.model.expired = up_to.0;
         for erased in &expired.messages {
-            let said = &self.model.said[usize::try_from(erased.seq.0).expect("small") - 1];
-            assert!(erased.body.text.is_empty() && erased.digest() == said.digest());
-            assert_eq!(erased.chain, said.chain);
+            let original = &self.model.messages[usize::try_from(erased.seq.0).expect("small") - 1];
+            assert!(erased.body.text.is_empty() && erased.digest() == original.digest());
+            assert_eq!(erased.chain, original.chain);
         }
         let machine = self.machine.as_ref().expect("it exists");
         for user in machine.members.keys() {
-            assert!(machine.visible_from(user) > Some(up_to), "what expired is not served");
+            assert!(machine.visible_from(user) > Some(up_to), "expired messages are not visible");
         }
     }
 
-    fn compare_floors(&self, this: &Conversation) {
+    fn compare_floors(&self, conversation: &Conversation) {
         for name in 0..USERS.len() {
             let user = user(name);
-            let floors = (this.delivered_floor(&user), this.read_floor(&user));
-            let model = |read| self.model.floor(this, &user, read);
+            let floors = (conversation.delivered_floor(&user), conversation.read_floor(&user));
+            let model = |read| self.model.floor(conversation, &user, read);
             assert_eq!(floors, (model(false), model(true)), "floors of all but {user}");
         }
     }
 
-    /// A status that was reached for a message is never lost, whoever joins, leaves or confirms.
-    fn assert_floors_stay(&self, before: Option<&Conversation>, this: &Conversation) {
+    /// Asserts that no floor decreases, whatever joins, removals or confirmations occur.
+    fn assert_floors_monotonic(&self, before: Option<&Conversation>, conversation: &Conversation) {
         for (user, _) in before.iter().flat_map(|before| &before.members) {
             let before = before.expect("it has members");
-            assert!(before.delivered_floor(user) <= this.delivered_floor(user), "{user}");
-            assert!(before.read_floor(user) <= this.read_floor(user), "{user}");
+            assert!(before.delivered_floor(user) <= conversation.delivered_floor(user), "{user}");
+            assert!(before.read_floor(user) <= conversation.read_floor(user), "{user}");
         }
     }
 }
 
-/// The rows that are named are exactly the rows that differ.
-fn assert_rows(before: Option<&Conversation>, after: Option<&Conversation>, applied: &Applied) {
+/// Asserts that the write set lists exactly the rows that changed.
+fn assert_write_set(
+    before: Option<&Conversation>,
+    after: Option<&Conversation>,
+    applied: &ApplyResult,
+) {
     let Some(after) = after else {
-        return assert!(applied.changed.is_empty());
+        return assert!(applied.writes.is_empty());
     };
-    let changed = &applied.changed;
-    assert_eq!(before.map(|this| &this.head) != Some(&after.head), changed.head);
+    let writes = &applied.writes;
+    assert_eq!(before.map(|conversation| &conversation.head) != Some(&after.head), writes.head);
     let empty = BTreeMap::new();
-    let members = before.map_or(&empty, |this| &this.members);
+    let members = before.map_or(&empty, |conversation| &conversation.members);
     let differ: BTreeSet<UserId> = members
         .keys()
         .chain(after.members.keys())
         .filter(|user| members.get(*user) != after.members.get(*user))
         .cloned()
         .collect();
-    assert_eq!(differ, changed.members);
-    let producers = before.map(|this| this.producers.clone()).unwrap_or_default();
-    let cursors: BTreeMap<_, Cursor> = before.map(|this| this.cursors.clone()).unwrap_or_default();
+    assert_eq!(differ, writes.members);
+    let producers = before.map(|conversation| conversation.producers.clone()).unwrap_or_default();
+    let cursors: BTreeMap<_, Cursor> =
+        before.map(|conversation| conversation.cursors.clone()).unwrap_or_default();
     for device in (0..10).map(DeviceId) {
         let same = producers.get(&device) == after.producers.get(&device);
-        assert_eq!(same, changed.producer != Some(device));
+        assert_eq!(same, writes.producer != Some(device));
         let same = cursors.get(&device) == after.cursors.get(&device);
-        assert_eq!(same, changed.cursor != Some(device));
+        assert_eq!(same, writes.cursor != Some(device));
     }
 }
 
 fn user(number: usize) -> UserId {
-    UserId::parse(USERS[number]).expect("legal")
+    UserId::parse(USERS[number]).expect("valid")
 }
 
 /// Devices 0 and 1 of user 0, 2 and 3 of user 1, and so on.
@@ -352,31 +361,31 @@ fn device_of(user: usize, device: u64) -> DeviceId {
 
 proptest! {
     #[test]
-    fn groups_answer_like_the_model(steps in steps(), all in any::<bool>()) {
-        let group = GroupId::parse("team").expect("legal");
+    fn groups_match_the_model(steps in steps(), all in any::<bool>()) {
+        let group = GroupId::parse("team").expect("valid");
         let id = ConversationId::group(&group);
-        let mut pair = Pair { id, machine: None, model: Model::default() };
+        let mut harness = Harness { id, machine: None, model: Model::default() };
         let create = Command::CreateGroup {
             group,
             name: "Team".to_owned(),
             owner: user(0),
             members: [user(1), user(2)].into(),
-            history: if all { History::All } else { History::SinceJoin },
+            history: if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin },
         };
-        apply(&mut pair.machine, id, Timestamp(1000), create, &Known::default());
+        apply(&mut harness.machine, id, Timestamp(1000), create, &PrefetchedRows::default());
         for (at, step) in &steps {
-            pair.step(*at, step, false);
+            harness.step(*at, step, false);
         }
     }
 
     #[test]
-    fn direct_conversations_answer_like_the_model(steps in steps()) {
+    fn direct_conversations_match_the_model(steps in steps()) {
         let id = ConversationId::direct(&user(0), &user(1));
-        let mut pair = Pair { id, machine: None, model: Model::default() };
+        let mut harness = Harness { id, machine: None, model: Model::default() };
         for (at, step) in &steps {
-            // Only the two of them speak; anybody may try to confirm, add or remove.
-            if !matches!(step, Step::Say { user, .. } if *user > 1) {
-                pair.step(*at, step, true);
+            // Only the two participants send; any user may try the other commands.
+            if !matches!(step, Step::Send { user, .. } if *user > 1) {
+                harness.step(*at, step, true);
             }
         }
     }

@@ -1,12 +1,12 @@
-//! Runs the golden scripts of `tests/scripts`: documents that say, command by command, what the two
-//! machines answer, what happened, which rows are rewritten and what other shards are owed.
+//! Runs the golden scripts in `tests/scripts`. For each command to the conversation and user state
+//! machines, a script shows the outcome, the event, the rows written and the outbox operations.
 //!
-//! A script is text. `# …` is prose. `> …` is a command; the lines below it, up to an empty line,
-//! are what it must print. The runner prints every script anew and compares the whole file; with
-//! `BLESS=1` it writes the file instead, and the difference is read by whoever commits it.
+//! In a script, `# …` is a comment and `> …` is a command. The lines below a command, up to an
+//! empty line, are its expected output. The runner regenerates each script and compares the whole
+//! file. With `BLESS=1` it overwrites the file instead; review the diff before committing it.
 //!
-//! It plays the driver, too: it remembers where each (conversation, device, message id) stands and
-//! hands that to the decision, exactly as a shard's tables would.
+//! The runner also stands in for a shard's tables: it stores messages and deduplication records,
+//! and prefetches them for each command.
 
 #[path = "scripts/show.rs"]
 mod show;
@@ -20,47 +20,50 @@ use std::path::{Path, PathBuf};
 use world::World;
 
 #[test]
-fn scripts_say_what_the_machines_do() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    let mut scripts: Vec<PathBuf> = std::fs::read_dir(&folder)
-        .expect("the scripts are beside this file")
-        .map(|entry| entry.expect("the folder can be read").path())
+fn golden_scripts_match() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let mut scripts: Vec<PathBuf> = std::fs::read_dir(&dir)
+        .expect("the scripts directory exists")
+        .map(|entry| entry.expect("the scripts directory is readable").path())
         .filter(|path| path.extension().is_none())
         .collect();
     scripts.sort();
-    assert!(scripts.len() >= 5, "the scripts are found");
+    assert!(scripts.len() >= 5, "the scripts were found");
     for path in scripts {
-        let written = std::fs::read_to_string(&path).expect("a script is text");
-        let printed = run(&written);
+        let expected = std::fs::read_to_string(&path).expect("a script is readable text");
+        let actual = run(&expected);
         if std::env::var_os("BLESS").is_some() {
-            std::fs::write(&path, printed).expect("the script can be written");
-        } else if let Some(line) = first_difference(&written, &printed) {
-            panic!("{}:{line}: the machines now say:\n\n{printed}", path.display());
+            std::fs::write(&path, actual).expect("the script can be written");
+        } else if let Some(line) = first_difference(&expected, &actual) {
+            panic!(
+                "{}:{line}: output differs from the script; actual output:\n\n{actual}",
+                path.display()
+            );
         }
     }
 }
 
 fn run(script: &str) -> String {
     let mut world = World::default();
-    let mut printed = String::new();
-    let mut expected = false;
+    let mut output = String::new();
+    let mut in_output = false;
     for line in script.lines() {
         if let Some(command) = line.strip_prefix("> ") {
-            printed.push_str(&format!("> {command}\n"));
-            for answer in world.run(command) {
-                printed.push_str(&answer);
-                printed.push('\n');
+            output.push_str(&format!("> {command}\n"));
+            for output_line in world.run(command) {
+                output.push_str(&output_line);
+                output.push('\n');
             }
-            expected = true;
+            in_output = true;
         } else if line.is_empty() || line.starts_with('#') {
-            expected = false;
-            printed.push_str(line);
-            printed.push('\n');
+            in_output = false;
+            output.push_str(line);
+            output.push('\n');
         } else {
-            assert!(expected, "neither prose nor a command nor below one: {line}");
+            assert!(in_output, "line is not a comment, a command or a command's output: {line}");
         }
     }
-    printed
+    output
 }
 
 fn first_difference(one: &str, other: &str) -> Option<usize> {

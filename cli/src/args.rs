@@ -1,300 +1,408 @@
-//! The command line, as clap reads it. Nothing here acts.
+//! Command-line definitions for clap. The doc comments on these types are the `--help` text.
+//! `help` adds the command groups and the `examples`; the implementations are in `commands`.
 
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+mod admin;
 mod backup;
 mod bench;
-mod certs;
+mod cert;
+mod chat;
 mod config;
-mod converse;
-mod letters;
-mod look;
-mod moving;
-mod operators;
+mod dead_letter;
+mod diagnostics;
+mod examples;
+mod help;
+mod placement;
 mod recover;
 mod upgrade;
 
+pub(crate) use admin::{
+    AdminArgs, AuditCommand, ClusterArgs, InitArgs, JoinTokenArgs, OperationsArgs, OperatorCommand,
+    SettingsCommand, ShowNodeArgs,
+};
 pub(crate) use backup::{
-    Backup, BackupFetch, BackupLs, BackupNow, BackupVerify, Restore, WhichBackup,
+    BackupCommand, BackupFetchArgs, BackupLsArgs, BackupNowArgs, BackupSelector, BackupVerifyArgs,
+    RestoreArgs,
 };
 pub(crate) use bench::{
-    Bench, BenchAsset, BenchConnect, BenchFanout, BenchHistory, BenchLogin, BenchSend, Readers,
+    BenchAssetArgs, BenchCommand, BenchConnectArgs, BenchFanoutArgs, BenchHistoryArgs,
+    BenchLoginArgs, BenchSendArgs, ReaderMode,
 };
-pub(crate) use certs::{Cert, RotateCert};
-pub(crate) use config::Config;
-pub(crate) use converse::{Chat, History, Login, Register, Search, Send, Tail};
-pub(crate) use letters::{DeadLetter, WhichLetters};
-pub(crate) use look::{Bundle, Debug, Doctor, Inspect, Top, Trace};
-pub(crate) use moving::{
-    ChangeNode, Decommission, DrainNode, FreezeShard, OneShard, Rebalance, ReleaseReserve,
-    ReplaceNode, SplitShard, TransferShard, Wait,
+pub(crate) use cert::{CertCommand, RotateCertArgs};
+pub(crate) use chat::{
+    ChatArgs, HistoryArgs, LoginArgs, RegisterArgs, SearchArgs, SendArgs, TailArgs,
 };
-pub(crate) use operators::{
-    Audit, Desk, Init, MakeJoinToken, Operations, Operator, Place, Settings, ShowNode,
+pub(crate) use config::ConfigCommand;
+pub(crate) use dead_letter::{DeadLetterCommand, DeadLetterSelector};
+pub(crate) use diagnostics::{
+    BundleArgs, DebugCommand, DoctorArgs, InspectArgs, TopArgs, TraceCommand,
 };
-pub(crate) use recover::{ApplyRecovery, PlanRecovery, Recover};
-pub(crate) use upgrade::{FinishUpgrade, Upgrade};
+pub(crate) use help::{command_with_help, parse};
+pub(crate) use placement::{
+    DecommissionArgs, DrainNodeArgs, FreezeShardArgs, NodeChangeArgs, RebalanceCommand,
+    ReleaseReserveArgs, ReplaceNodeArgs, ShardArgs, SplitShardArgs, TransferShardArgs, WaitArgs,
+};
+pub(crate) use recover::{AcceptLossArgs, ApplyRecoveryArgs, PlanRecoveryArgs, RecoverCommand};
+pub(crate) use upgrade::{FinishUpgradeArgs, UpgradeCommand};
 
-/// Synod: a messenger whose conversations are consensus logs. Server, tools and client in one.
+/// The help section of the options that locate a cluster and authenticate to it.
+const CONNECTION_HEADING: &str = "Connection options";
+
+/// Run, administer and use Synod, a messenger backend replicated with Raft
 #[derive(Debug, Parser)]
-#[command(name = "synod", version, arg_required_else_help = true, propagate_version = true)]
-#[command(after_help = crate::exit::CODES)]
-pub(crate) struct Command {
+#[command(name = "synod", version = crate::VERSION, propagate_version = true)]
+#[command(arg_required_else_help = true, max_term_width = 100)]
+pub(crate) struct Cli {
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) command: Command,
+}
+
+/// The top-level commands. Each variant is one titled group in `synod --help`; the groups do not
+/// appear on the command line.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    #[command(flatten)]
+    Run(RunGroup),
+    #[command(flatten)]
+    Cluster(ClusterGroup),
+    #[command(flatten)]
+    Recovery(RecoveryGroup),
+    #[command(flatten)]
+    Chat(ChatGroup),
+    #[command(flatten)]
+    Diagnostics(DiagnosticsGroup),
+    #[command(flatten)]
+    Shell(ShellGroup),
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Verb {
-    /// Three real nodes on this machine, bots that chat, faults, and a verdict
-    Demo(Demo),
-    /// Prepare the first node of a new cluster, and print what lets the others and you in
-    Init(Init),
-    /// Run a node
-    Start(Start),
-    /// A node's file: what may stand in it, whether it is good, what holds
+pub(crate) enum RunGroup {
+    /// Try Synod on a local three-node cluster
+    ///
+    /// Starts three nodes and chat bots, kills and partitions nodes while the bots chat, and then
+    /// verifies that no message was lost, duplicated or reordered (exit 12 otherwise). While the
+    /// demo runs, other commands reach it through the context `demo`.
+    Demo(DemoArgs),
+    /// Initialize the first node of a new cluster
+    ///
+    /// Prints a join token for the other nodes (see `synod start --join`) and a one-time secret for
+    /// the first operator (see `synod operator claim`). Start the node afterwards with
+    /// `synod start`.
+    Init(InitArgs),
+    /// Run a node in the foreground
+    Start(StartArgs),
+    /// Check, show or reload a node's configuration file
     #[command(subcommand)]
-    Config(Config),
-    /// What the cluster is, node by node
-    Status(Operations),
-    /// Whether the cluster serves and could lose a node (exit 0, 10 unhealthy, 11 degraded)
-    Health(Operations),
-    /// Nodes, hot groups, links and queues, live
-    Top(Top),
-    /// Whether this machine will do, before and after a start (exit 0, 10 failed, 11 warnings)
-    Doctor(Doctor),
-    /// What lies in the data folder of a node that does not run
-    Inspect(Inspect),
-    /// For those who help
+    Config(ConfigCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterGroup {
+    /// Show the status of the cluster and of each node
+    Status(OperationsArgs),
+    /// Check that the cluster is serving and can lose a node
+    ///
+    /// Exits with 0 if the cluster is healthy, 10 if it is unhealthy (it cannot serve requests) and
+    /// 11 if it is degraded (it serves requests with reduced fault tolerance).
+    Health(OperationsArgs),
+    /// List, add, drain, replace and remove nodes
     #[command(subcommand)]
-    Debug(Debug),
-    /// Nodes
+    Node(NodeCommand),
+    /// List, inspect, transfer, freeze and split shards
+    ///
+    /// A shard is a Raft group that stores a part of the users and conversations.
     #[command(subcommand)]
-    Node(Node),
-    /// Who may change the cluster
+    Shard(ShardCommand),
+    /// Plan, start or pause the rebalancing of voters and leaders
     #[command(subcommand)]
-    Operator(Operator),
-    /// Settings that all nodes share
+    Rebalance(RebalanceCommand),
+    /// Show or change cluster-wide settings
     #[command(subcommand)]
-    Settings(Settings),
-    /// Who changed what
+    Settings(SettingsCommand),
+    /// Manage the operators who may administer the cluster
     #[command(subcommand)]
-    Audit(Audit),
-    /// Certificates of nodes, and the authority that signs them
+    Operator(OperatorCommand),
+    /// List or rotate certificates, the CA and token signing keys
     #[command(subcommand)]
-    Cert(Cert),
-    /// From one release to the next, node by node
+    Cert(CertCommand),
+    /// Track and finish a rolling upgrade
+    ///
+    /// The cluster's feature level determines which formats its nodes write. It can be raised once
+    /// every node runs a release that supports the next level.
     #[command(subcommand)]
-    Upgrade(Upgrade),
-    /// Shards
+    Upgrade(UpgradeCommand),
+    /// Show the audit log of cluster changes
     #[command(subcommand)]
-    Shard(Shard),
-    /// Backups of the whole cluster
+    Audit(AuditCommand),
+    /// List, retry or discard failed push notifications
     #[command(subcommand)]
-    Backup(Backup),
-    /// Prepare a node of a new cluster with the state of a backup
-    Restore(Restore),
-    /// When most nodes are gone for good: go on with one that is left
+    DeadLetter(DeadLetterCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RecoveryGroup {
+    /// Create, list, fetch and verify cluster backups
     #[command(subcommand)]
-    Recover(Recover),
-    /// Moves of votes and leaderships
+    Backup(BackupCommand),
+    /// Create a new cluster from a backup
+    ///
+    /// Restores the backup into the empty data directory of one node. Start that node afterwards
+    /// with `synod start`.
+    Restore(RestoreArgs),
+    /// Recover a cluster that has permanently lost its quorum
     #[command(subcommand)]
-    Rebalance(Rebalance),
-    /// What could not be told to users who were away, and was given up
-    #[command(subcommand)]
-    DeadLetter(DeadLetter),
-    /// Create a user
-    Register(Register),
-    /// Log in and keep the session in the context
-    Login(Login),
-    /// Talk with somebody or a group, also without a node; without a terminal each line of stdin is a message
-    Chat(Chat),
-    /// Send one message
-    Send(Send),
-    /// Read a conversation
-    History(History),
-    /// Find messages by their words
-    Search(Search),
+    Recover(RecoverCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ChatGroup {
+    /// Register a new user
+    ///
+    /// Works only while the cluster setting `open_registration` is true.
+    Register(RegisterArgs),
+    /// Log in as a user and save the session for the other commands
+    Login(LoginArgs),
+    /// Chat interactively with a user or a group
+    ///
+    /// Messages written while offline are sent after reconnecting. Type /help for the chat's
+    /// commands. If stdin is not a terminal, each of its lines is sent as a message.
+    Chat(ChatArgs),
+    /// Send one message and print its canonical ID
+    Send(SendArgs),
+    /// Print the message history of a conversation
+    History(HistoryArgs),
+    /// Search messages by text
+    Search(SearchArgs),
     /// Print messages as they arrive
-    Tail(Tail),
-    /// Where messages spent their time
+    Tail(TailArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DiagnosticsGroup {
+    /// Check that this machine is ready to run a node
+    ///
+    /// Works before and after the node is started. Exits with 0 if all checks pass, 10 if one fails
+    /// and 11 if there are warnings.
+    Doctor(DoctorArgs),
+    /// Show a live view of nodes, busy shards, connections and queues
+    Top(TopArgs),
+    /// Show where a message spent its time
     #[command(subcommand)]
-    Trace(Trace),
-    /// Load a cluster and measure it
+    Trace(TraceCommand),
+    /// Inspect the data directory of a stopped node
+    Inspect(InspectArgs),
+    /// Collect diagnostics for a bug report
     #[command(subcommand)]
-    Bench(Bench),
+    Debug(DebugCommand),
+    /// Run a benchmark against a cluster
+    #[command(subcommand)]
+    Bench(BenchCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ShellGroup {
+    /// Print a tab completion script for bash, zsh or fish
+    Completions {
+        /// Shell to generate the script for
+        shell: clap_complete::Shell,
+    },
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Demo {
-    /// Stop after this long, with faults at least 5s, and print the verdict; without it the demo runs until Ctrl-C
-    #[arg(long = "for", value_name = "TIME", value_parser = duration)]
+pub(crate) struct DemoArgs {
+    /// Stop after this time (at least 5s unless --no-chaos is set) and print the verdict; by
+    /// default, run until Ctrl-C
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
     pub(crate) run_for: Option<Duration>,
-    /// Repeat the schedule of faults and chats of this number
-    #[arg(long)]
+    /// Seed the random number generator, to repeat a schedule of faults and messages
+    #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
-    /// First port of the first node; node i uses ten ports from here + 10 i
+    /// Start allocating ports here; node i (from 0) uses the ten ports from PORT_BASE + 10 * i
     #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1024..=65500))]
     pub(crate) port_base: u16,
-    /// Shards of a new cluster; without it about two for each core of this machine, 3 to 15
+    /// Create a new cluster with this many shards [default: 16, as in production]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) shards: Option<u32>,
-    /// Keep everything in this folder instead of a temporary one
+    /// Keep all data in this directory instead of a temporary one
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// Break nothing
+    /// Do not inject faults
     #[arg(long)]
     pub(crate) no_chaos: bool,
-    /// Print the verdict as JSON in the last line of stdout; everything else goes to stderr
+    /// Print the verdict as JSON on the last line of stdout, and everything else to stderr
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Start {
-    /// The node's file
+pub(crate) struct StartArgs {
+    /// Path to the node's configuration file
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Join a cluster first, unless this node has: what `synod init` or `synod node join-token` printed, or
-    /// `@FILE` that holds it
+    /// Join a cluster first, unless this node has already joined. Pass the token printed by
+    /// `synod init` or `synod node join-token`, or `@FILE` to read it from a file
     #[arg(long, value_name = "TOKEN")]
     pub(crate) join: Option<String>,
-    /// Stop when stdin ends: whoever started this node holds the other end
+    /// Stop when stdin is closed, so that the node does not outlive its parent process
     #[arg(long, hide = true)]
     pub(crate) until_stdin_ends: bool,
-    /// When stdin ended, remove this folder: whoever made it is gone
+    /// Remove this directory after stdin is closed, on behalf of the parent process that created it
     #[arg(long, hide = true, value_name = "DIR", requires = "until_stdin_ends")]
-    pub(crate) sweep: Option<PathBuf>,
+    pub(crate) cleanup_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Node {
+pub(crate) enum NodeCommand {
     /// List the nodes
-    Ls(Operations),
-    /// All about one node
-    Show(ShowNode),
-    /// Make a token that lets nodes in
-    JoinToken(MakeJoinToken),
-    /// Have a node lead nothing; it keeps its votes
-    Drain(DrainNode),
-    /// End a drain
-    Undrain(ChangeNode),
-    /// Take a node's votes away and forget it
-    Decommission(Decommission),
-    /// Make a token for a node that takes another's place
-    Replace(ReplaceNode),
-    /// Let a node whose disk is nearly full take messages again, for as long as half of what it keeps free lasts
-    ReleaseReserve(ReleaseReserve),
+    Ls(OperationsArgs),
+    /// Show the details of one node
+    Show(ShowNodeArgs),
+    /// Create a token that lets new nodes join the cluster
+    JoinToken(JoinTokenArgs),
+    /// Move all shard leaderships off a node, such as before maintenance; it remains a voter
+    Drain(DrainNodeArgs),
+    /// Let a drained node lead shards again
+    Undrain(NodeChangeArgs),
+    /// Move a node's shard replicas to other nodes, then remove it from the cluster
+    Decommission(DecommissionArgs),
+    /// Create a join token for a new node that replaces an existing one
+    Replace(ReplaceNodeArgs),
+    /// Release half of a node's disk reserve, so that it accepts messages again although its disk
+    /// is nearly full
+    ReleaseReserve(ReleaseReserveArgs),
+    /// Replace the key that encrypts the data directory of a stopped node
+    RotateKey(RotateKeyArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RotateKeyArgs {
+    /// Path to the node's configuration file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Read the current key from this file instead of `storage.node_key`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) node_key: Option<PathBuf>,
+    /// Use the 32-byte key in this file, creating it if missing; by default, a random key replaces
+    /// the current key file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) new_key: Option<PathBuf>,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Shard {
-    /// List the shards and who leads them
-    Ls(Operations),
-    /// All about one shard
-    Show(OneShard),
-    /// Why a shard stands as it does, and what to do next (exit 0, 10 down, 11 degraded)
-    Explain(OneShard),
-    /// Have another of its voters lead a shard
-    Transfer(TransferShard),
-    /// Keep the planner from moving a shard
-    Freeze(FreezeShard),
-    /// Make half of a shard one of its own, while it serves
-    Split(SplitShard),
+pub(crate) enum ShardCommand {
+    /// List the shards and their leaders
+    Ls(OperationsArgs),
+    /// Show the details of one shard
+    Show(ShardArgs),
+    /// Explain a shard's health and suggest what to do next (exit 0 healthy, 10 down, 11 degraded)
+    Explain(ShardArgs),
+    /// Transfer a shard's leadership to another of its voters
+    Transfer(TransferShardArgs),
+    /// Exclude a shard from automatic rebalancing
+    Freeze(FreezeShardArgs),
+    /// Split a shard in two without downtime
+    Split(SplitShardArgs),
 }
 
-/// Where clients find the cluster, and as whom they come.
+/// Connection and authentication options of the commands that act as a user.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Cluster {
+pub(crate) struct ClientArgs {
     #[command(flatten)]
-    pub(crate) place: Place,
-    /// What `synod login` wrote; by default the session kept in the context
-    #[arg(long, value_name = "FILE")]
+    pub(crate) cluster: ClusterArgs,
+    /// Use this session file, as written by `synod login`; by default, the session saved in the
+    /// context
+    #[arg(long, value_name = "FILE", help_heading = CONNECTION_HEADING)]
     pub(crate) token_file: Option<PathBuf>,
-    /// How to connect; by default QUIC, and where UDP does not pass a WebSocket. `bench` takes QUIC alone
-    #[arg(long, value_enum)]
-    pub(crate) transport: Option<Transport>,
+    /// Connect over QUIC, WebSocket or WebTransport; by default QUIC, falling back to WebSocket if
+    /// UDP is blocked (`bench` does not fall back)
+    #[arg(long, value_enum, help_heading = CONNECTION_HEADING)]
+    pub(crate) transport: Option<TransportArg>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub(crate) enum Transport {
+pub(crate) enum TransportArg {
     #[default]
     Quic,
     Ws,
-    /// As browsers do
-    #[value(name = "web-transport")]
-    Browser,
+    WebTransport,
 }
 
-impl From<Transport> for client::Transport {
-    fn from(wished: Transport) -> Self {
-        match wished {
-            Transport::Quic => Self::Quic,
-            Transport::Ws => Self::WebSocket,
-            Transport::Browser => Self::WebTransport,
+impl From<TransportArg> for client::Transport {
+    fn from(transport: TransportArg) -> Self {
+        match transport {
+            TransportArg::Quic => Self::Quic,
+            TransportArg::Ws => Self::WebSocket,
+            TransportArg::WebTransport => Self::WebTransport,
         }
     }
 }
 
-impl Transport {
+impl TransportArg {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Transport::Quic => "quic",
-            Transport::Ws => "ws",
-            Transport::Browser => "web-transport",
+            TransportArg::Quic => "quic",
+            TransportArg::Ws => "ws",
+            TransportArg::WebTransport => "web-transport",
         }
     }
 }
 
-/// Reads `500ms`, `30s`, `5m`, `1h`; a number alone is seconds.
-fn duration(text: &str) -> Result<Duration, String> {
+/// Parses a duration such as `500ms`, `30s`, `5m` or `1h`. A bare number means seconds.
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let number: f64 = digits.parse().map_err(|_| format!("`{text}` is no time: try `30s`"))?;
+    let number: f64 = digits
+        .parse()
+        .map_err(|_| format!("invalid duration `{text}`: use a value such as `30s`"))?;
     let seconds = match &text[digits.len()..] {
         "ms" => number / 1000.0,
         "" | "s" => number,
         "m" => number * 60.0,
         "h" => number * 3600.0,
-        unit => return Err(format!("`{unit}` is no unit of time: use ms, s, m or h")),
+        unit => return Err(format!("unknown time unit `{unit}`: use ms, s, m or h")),
     };
     if !(0.0..=31_536_000.0).contains(&seconds) {
-        return Err("a time is between 0 and a year".into());
+        return Err("the duration must be between 0 and one year".into());
     }
     Ok(Duration::from_secs_f64(seconds))
 }
 
 #[cfg(test)]
 mod tests {
-    mod pages;
+    mod docs;
+    mod help;
 
     use clap::CommandFactory as _;
 
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
-        Command::command().debug_assert();
+    fn clap_definitions_are_consistent() {
+        command_with_help().debug_assert();
     }
 
     #[test]
-    fn pages_of_history_are_read_without_saying_how_many() {
-        for more in [&["--pages", "--json"][..], &["--pages", "9", "--json"], &["--json"]] {
-            let line = [&["synod", "bench", "history"][..], more].concat();
-            let read = Command::command().try_get_matches_from(&line);
-            assert!(read.is_ok(), "{line:?}: {read:?}");
+    fn bench_history_accepts_pages_flag_without_a_value() {
+        for extra_args in [&["--pages", "--json"][..], &["--pages", "9", "--json"], &["--json"]] {
+            let line = [&["synod", "bench", "history"][..], extra_args].concat();
+            let parsed = Cli::command().try_get_matches_from(&line);
+            assert!(parsed.is_ok(), "{line:?}: {parsed:?}");
         }
     }
 
     #[test]
-    fn times_are_read_with_their_unit() {
-        assert_eq!(duration("30s"), Ok(Duration::from_secs(30)));
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("1.5m"), Ok(Duration::from_secs(90)));
-        assert_eq!(duration("8"), Ok(Duration::from_secs(8)));
-        for wrong in ["", "s", "10 parsecs", "-1s", "1d", "nan", "inf"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
+    fn durations_are_parsed_with_their_unit() {
+        assert_eq!(parse_duration("30s"), Ok(Duration::from_secs(30)));
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("1.5m"), Ok(Duration::from_secs(90)));
+        assert_eq!(parse_duration("8"), Ok(Duration::from_secs(8)));
+        for invalid in ["", "s", "10 parsecs", "-1s", "1d", "nan", "inf"] {
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }
 }

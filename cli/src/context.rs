@@ -1,5 +1,8 @@
-//! Contexts: names for clusters, kept as files in the user's configuration folder. A running demo
-//! writes `demo`. A context may hold the session of one device, which only its owner can read.
+//! Contexts: named cluster profiles, similar to `kubectl` contexts, stored as files in the user's
+//! configuration directory.
+//!
+//! A running demo writes the context `demo`. A context may also have one device's session, in a
+//! file that only its owner can read.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -13,70 +16,72 @@ use tokio::{runtime::Handle, task::block_in_place};
 
 use crate::{
     address::{self, Address},
-    args::{Cluster, Place},
-    exit::{Exit, Failure, exit_of_file},
+    args::{ClientArgs, ClusterArgs},
+    exit::{Exit, Failure, exit_for_io_error},
 };
 
-/// The context of a running demo.
+/// Name of the context that a running demo writes.
 pub(crate) const DEMO: &str = "demo";
-/// Says which context is meant where the command line does not.
-const VARIABLE: &str = "SYNOD_CTX";
-/// Where the authority's certificate is to be had.
-const WHERE_CA: &str =
-    "`synod cert ca` prints it, and each node has it as identity/ca.pem in its data folder";
+/// Environment variable that selects the context if `--ctx` is not given.
+const CONTEXT_ENV_VAR: &str = "SYNOD_CTX";
+const CA_HINT: &str = "get the CA certificate with `synod cert ca`, or from identity/ca.pem in any node's data \
+     directory";
 
-/// A context file.
+/// The contents of a context file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Context {
     /// Client addresses of nodes.
     pub(crate) nodes: Vec<Address>,
-    /// Operations ports, where they are on this machine.
+    /// Operations ports of nodes on this machine.
     #[serde(default)]
     pub(crate) operations: Vec<Address>,
-    /// Certificate of the authority.
+    /// Path to the CA certificate.
     pub(crate) ca: PathBuf,
-    /// What was in that file when it was read last: it may be on another machine, or just being written by a shell.
+    /// Cached contents of `ca`. Used if that file is missing, or empty because a shell is
+    /// overwriting it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca_copy: Option<String>,
-    /// Where its session is kept, if not beside it: in the folder of a demo that is kept it is there for the next run.
+    /// Path to the session file, if it is not next to the context. A demo with `--data` stores it
+    /// in its own directory, for the next run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) session: Option<PathBuf>,
-    /// The demo that wrote this context, by its process.
+    /// Process ID of the demo that wrote this context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) demo: Option<u32>,
 }
 
 impl Context {
-    /// The authority that signs the nodes' certificates, PEM.
-    pub(crate) fn authority(&self) -> Result<Vec<u8>, Failure> {
+    /// Returns the CA certificate in PEM format, falling back to the cached copy.
+    pub(crate) fn ca_pem(&self) -> Result<Vec<u8>, Failure> {
         match (fs::read(&self.ca), &self.ca_copy) {
             (Ok(pem), _) if !pem.is_empty() => Ok(pem),
             (_, Some(copy)) => Ok(copy.clone().into_bytes()),
             (read, None) => {
                 let error = read.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
-                let why = format!("{}: {error}; {WHERE_CA}", self.ca.display());
-                Err(Failure::new(exit_of_file(&error), why))
+                let reason = format!("{}: {error}; {CA_HINT}", self.ca.display());
+                Err(Failure::new(exit_for_io_error(&error), reason))
             }
         }
     }
 
-    /// The same, with the authority as it is now.
-    fn with_copy(self) -> Context {
-        let ca_copy = self.authority().ok().and_then(|pem| String::from_utf8(pem).ok());
+    /// Refreshes the cached copy of the CA certificate.
+    fn with_cached_ca(self) -> Context {
+        let ca_copy = self.ca_pem().ok().and_then(|pem| String::from_utf8(pem).ok());
         Context { ca_copy, ..self }
     }
 
-    /// How clients reach these nodes now. A command that waits for a name server does nothing else meanwhile.
-    pub(crate) fn config(&self) -> Result<client::Config, Failure> {
-        let ca_pem = self.authority()?;
-        let look_up = || Handle::current().block_on(address::reach(&self.nodes, ca_pem));
-        block_in_place(look_up).map_err(Failure::unavailable)
+    /// Resolves the nodes' addresses and returns a client configuration. Blocks the current task
+    /// during the DNS lookups.
+    pub(crate) fn client_config(&self) -> Result<client::Config, Failure> {
+        let ca_pem = self.ca_pem()?;
+        let resolve = || Handle::current().block_on(address::client_config(&self.nodes, ca_pem));
+        block_in_place(resolve).map_err(Failure::unavailable)
     }
 }
 
-/// A session as it is kept in a file.
+/// The JSON format of a session file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Session {
+struct SessionFile {
     schema: String,
     user: String,
     device: String,
@@ -88,145 +93,166 @@ struct Session {
 
 const SESSION_SCHEMA: &str = "synod/session/v1";
 
-/// Where a client finds the cluster, and as whom it comes.
+/// A client's connection settings and the location of its session.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub(crate) struct ClientProfile {
     pub(crate) config: client::Config,
-    /// The context's file; `None` when the command line named everything.
+    /// Name of the context, or `None` if `--addr` and `--ca` were given.
     context: Option<String>,
     token_file: Option<PathBuf>,
 }
 
-impl Target {
-    /// What the command line means.
-    pub(crate) fn of(cluster: &Cluster) -> Result<Target, Failure> {
-        let (place, context) = meant(&cluster.place)?;
-        let mut config = place.config()?;
-        config.transport = cluster.transport.map(Into::into).unwrap_or_default();
-        Ok(Target { config, context, token_file: cluster.token_file.clone().or(place.session) })
+impl ClientProfile {
+    pub(crate) fn from_args(args: &ClientArgs) -> Result<ClientProfile, Failure> {
+        let (profile, context) = resolve(&args.cluster)?;
+        let mut config = profile.client_config()?;
+        config.transport = args.transport.map(Into::into).unwrap_or_default();
+        Ok(ClientProfile {
+            config,
+            context,
+            token_file: args.token_file.clone().or(profile.session),
+        })
     }
 
-    /// Where the session is kept.
     fn session_file(&self) -> Result<PathBuf, Failure> {
         match (&self.token_file, &self.context) {
             (Some(file), _) => Ok(file.clone()),
             (None, Some(context)) => session_file(context),
-            (None, None) => Err(Failure::usage("--addr needs --token-file: who are you?")),
+            (None, None) => {
+                Err(Failure::usage("--addr requires --token-file to identify the user"))
+            }
         }
     }
 
-    /// The session that was kept.
-    pub(crate) fn session(&self) -> Result<Credentials, Failure> {
+    /// Loads the saved session.
+    pub(crate) fn load_session(&self) -> Result<Credentials, Failure> {
         let file = self.session_file()?;
         let bytes = fs::read(&file).map_err(|error| {
-            let advice = "log in first: synod login";
-            Failure::new(Exit::NotAllowed, format!("{}: {error}; {advice}", file.display()))
+            let hint = "log in first with `synod login`";
+            Failure::new(Exit::NotAllowed, format!("{}: {error}; {hint}", file.display()))
         })?;
-        read_session(&bytes).map_err(|why| Failure::usage(format!("{}: {why}", file.display())))
+        parse_session(&bytes)
+            .map_err(|reason| Failure::usage(format!("{}: {reason}", file.display())))
     }
 
-    /// Keeps a session for the next commands. Tokens that another command of the same device has renewed meanwhile stay: an
-    /// old one that is shown again ends the session.
-    pub(crate) fn keep(&self, session: &Credentials) -> Result<PathBuf, Failure> {
+    /// Saves the session for later commands and returns the file's path.
+    ///
+    /// Tokens that another process has refreshed for the same device are not overwritten, because
+    /// reusing an old refresh token ends the session.
+    pub(crate) fn save_session(&self, session: &Credentials) -> Result<PathBuf, Failure> {
         let file = self.session_file()?;
-        let is_newer = |kept: Credentials| {
-            kept.device == session.device && kept.expires_at > session.expires_at
+        let is_newer = |saved: Credentials| {
+            saved.device == session.device && saved.expires_at > session.expires_at
         };
-        if !self.session().is_ok_and(is_newer) {
-            keep_session(&file, session).map_err(|e| not_written(&file, &e))?;
+        if !self.load_session().is_ok_and(is_newer) {
+            write_session(&file, session).map_err(|e| write_failure(&file, &e))?;
         }
         Ok(file)
     }
 
-    /// Where `synod chat` remembers: beside the session, since it is of the same device.
+    /// Returns the path of the local database of `synod chat`. It is next to the session file,
+    /// because both belong to the same device.
     pub(crate) fn store_file(&self) -> Result<PathBuf, Failure> {
         Ok(store_file(&self.session_file()?))
     }
 }
 
-/// The folder of all contexts.
-fn folder() -> Result<PathBuf, Failure> {
-    let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    set("XDG_CONFIG_HOME")
-        .or_else(|| set("HOME").map(|home| home.join(".config")))
-        .map(|folder| folder.join("synod").join("contexts"))
-        .ok_or_else(|| Failure::new(Exit::NotFound, "neither XDG_CONFIG_HOME nor HOME is set"))
+fn contexts_dir() -> Result<PathBuf, Failure> {
+    let env_path =
+        |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    env_path("XDG_CONFIG_HOME")
+        .or_else(|| env_path("HOME").map(|home| home.join(".config")))
+        .map(|dir| dir.join("synod").join("contexts"))
+        .ok_or_else(|| {
+            Failure::new(
+                Exit::NotFound,
+                "cannot find the configuration directory: neither XDG_CONFIG_HOME nor HOME is set",
+            )
+        })
 }
 
-fn file(name: &str) -> Result<PathBuf, Failure> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    if name.is_empty() || !name.chars().all(plain) {
-        return Err(Failure::usage(format!("`{name}` is no name for a context")));
+fn context_file(name: &str) -> Result<PathBuf, Failure> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    if name.is_empty() || !name.chars().all(is_allowed) {
+        return Err(Failure::usage(format!(
+            "invalid context name `{name}`: use only letters, digits, `-` and `_`"
+        )));
     }
-    Ok(folder()?.join(format!("{name}.toml")))
+    Ok(contexts_dir()?.join(format!("{name}.toml")))
 }
 
 fn session_file(name: &str) -> Result<PathBuf, Failure> {
-    Ok(file(name)?.with_extension("session.json"))
+    Ok(context_file(name)?.with_extension("session.json"))
 }
 
 fn store_file(session: &Path) -> PathBuf {
     session.with_extension("db")
 }
 
-/// Where an operator's token is kept.
-pub(crate) fn operator_file(name: &str) -> Result<PathBuf, Failure> {
-    Ok(file(name)?.with_extension("operator"))
+/// Returns the path of a context's operator token.
+pub(crate) fn operator_token_file(name: &str) -> Result<PathBuf, Failure> {
+    Ok(context_file(name)?.with_extension("operator"))
 }
 
-/// Writes what only its owner may read.
+/// Writes a secret to a file that only its owner can read.
 pub(crate) fn write_secret(path: &Path, secret: &str) -> Result<(), Failure> {
-    write_private(path, secret.as_bytes()).map_err(|e| not_written(path, &e))
+    write_private(path, secret.as_bytes()).map_err(|e| write_failure(path, &e))
 }
 
-fn not_written(path: &Path, error: &io::Error) -> Failure {
+fn write_failure(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::NotAllowed, format!("{}: {error}", path.display()))
 }
 
-/// What the command line means: these addresses, or a context and its name.
-pub(crate) fn meant(place: &Place) -> Result<(Context, Option<String>), Failure> {
-    let Some(ca) = &place.ca else {
-        let name = name(place)?;
+/// Returns the selected context and its name, or an unnamed context built from `--addr` and `--ca`.
+pub(crate) fn resolve(args: &ClusterArgs) -> Result<(Context, Option<String>), Failure> {
+    let Some(ca) = &args.ca else {
+        let name = selected_name(args)?;
         return Ok((load(&name)?, Some(name)));
     };
     let ca = std::path::absolute(ca).map_err(Failure::internal)?;
-    Ok((Context { nodes: place.addr.clone(), ca, ..Context::default() }, None))
+    Ok((Context { nodes: args.addr.clone(), ca, ..Context::default() }, None))
 }
 
-/// Which context is meant: the one that somebody says, else the only one, else a demo's.
-pub(crate) fn name(place: &Place) -> Result<String, Failure> {
-    match said(place) {
+/// Returns the name of the selected context: the one given explicitly, else the only one, else
+/// `demo`.
+pub(crate) fn selected_name(args: &ClusterArgs) -> Result<String, Failure> {
+    match explicit_name(args) {
         Some(name) => Ok(name),
-        None => choose(&all()?),
+        None => default_name(&list_names()?),
     }
 }
 
-/// The context that the command line or the environment says.
-fn said(place: &Place) -> Option<String> {
-    let variable = || std::env::var(VARIABLE).ok().filter(|name| !name.is_empty());
-    place.ctx.clone().or_else(variable)
+/// Returns the context name given by `--ctx` or the environment.
+fn explicit_name(args: &ClusterArgs) -> Option<String> {
+    let from_env = || std::env::var(CONTEXT_ENV_VAR).ok().filter(|name| !name.is_empty());
+    args.ctx.clone().or_else(from_env)
 }
 
-fn choose(all: &[String]) -> Result<String, Failure> {
-    match all {
+fn default_name(names: &[String]) -> Result<String, Failure> {
+    match names {
         [only] => Ok(only.clone()),
-        all if all.iter().any(|name| name == DEMO) => Ok(DEMO.to_owned()),
-        [] => Err(Failure::new(Exit::NotFound, format!("there is no context: {}", advice(all)))),
-        _ => Err(Failure::usage(format!("there are several contexts: {}", advice(all)))),
+        names if names.iter().any(|name| name == DEMO) => Ok(DEMO.to_owned()),
+        [] => Err(Failure::new(
+            Exit::NotFound,
+            format!("no context exists: {}", selection_hint(names)),
+        )),
+        _ => Err(Failure::usage(format!("several contexts exist: {}", selection_hint(names)))),
     }
 }
 
-/// What to do without the context that was meant.
-fn advice(all: &[String]) -> String {
-    match all {
-        [] => "`synod operator claim` writes one; or say --addr, --ca and --token-file".to_owned(),
-        all => format!("say --ctx, or set {VARIABLE}, to one of {}", all.join(", ")),
+/// Returns a hint on how to select or create a context.
+fn selection_hint(names: &[String]) -> String {
+    match names {
+        [] => "create one with `synod operator claim`, or pass --addr, --ca and --token-file"
+            .to_owned(),
+        names => format!("set --ctx or {CONTEXT_ENV_VAR} to one of {}", names.join(", ")),
     }
 }
 
-/// The names of all contexts.
-fn all() -> Result<Vec<String>, Failure> {
-    let files = fs::read_dir(folder()?).into_iter().flatten().flatten().map(|file| file.path());
+/// Returns the names of all contexts, sorted.
+fn list_names() -> Result<Vec<String>, Failure> {
+    let files =
+        fs::read_dir(contexts_dir()?).into_iter().flatten().flatten().map(|file| file.path());
     let contexts = files.filter(|path| path.extension().is_some_and(|kind| kind == "toml"));
     let mut names: Vec<String> =
         contexts.filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned())).collect();
@@ -236,10 +262,10 @@ fn all() -> Result<Vec<String>, Failure> {
 
 /// Reads a context.
 pub(crate) fn load(name: &str) -> Result<Context, Failure> {
-    let path = file(name)?;
+    let path = context_file(name)?;
     let text = fs::read_to_string(&path).map_err(|_| {
-        let advice = advice(&all().unwrap_or_default());
-        Failure::new(Exit::NotFound, format!("there is no context `{name}`: {advice}"))
+        let hint = selection_hint(&list_names().unwrap_or_default());
+        Failure::new(Exit::NotFound, format!("context `{name}` not found: {hint}"))
     })?;
     toml::from_str(&text).map_err(|e| Failure::usage(format!("{}: {e}", path.display())))
 }
@@ -250,87 +276,93 @@ pub(crate) fn save(
     context: &Context,
     session: Option<&Credentials>,
 ) -> Result<(), Failure> {
-    let path = file(name)?;
-    let text = toml::to_string_pretty(&context.clone().with_copy()).expect("plain values");
-    write_private(&path, text.as_bytes()).map_err(|e| not_written(&path, &e))?;
+    let path = context_file(name)?;
+    let text = toml::to_string_pretty(&context.clone().with_cached_ca())
+        .expect("a context is serializable");
+    write_private(&path, text.as_bytes()).map_err(|e| write_failure(&path, &e))?;
     if let Some(session) = session {
         let path = context.session.clone().map_or_else(|| session_file(name), Ok)?;
-        keep_session(&path, session).map_err(|e| not_written(&path, &e))?;
+        write_session(&path, session).map_err(|e| write_failure(&path, &e))?;
     }
     Ok(())
 }
 
-/// The session that is kept in this file, if there is one.
-pub(crate) fn session_in(file: &Path) -> Option<Credentials> {
-    read_session(&fs::read(file).ok()?).ok()
+/// Loads the session in `file`, or returns `None` if it is missing or invalid.
+pub(crate) fn try_load_session(file: &Path) -> Option<Credentials> {
+    parse_session(&fs::read(file).ok()?).ok()
 }
 
-/// Has a context name the nodes that are there now and the authority that is in its file, if these are others than before. What
-/// cannot be written is left: it is right as far as it goes, and the next command learns the same.
-pub(crate) fn renew(name: &str, present: impl FnOnce(&[Address]) -> Vec<Address>) {
+/// Updates a context's node addresses and cached CA certificate, if they have changed.
+///
+/// Write errors are ignored: the old context is still usable, and the next command tries again.
+pub(crate) fn refresh(name: &str, current_nodes: impl FnOnce(&[Address]) -> Vec<Address>) {
     let Ok(context) = load(name) else { return };
-    let nodes = present(&context.nodes);
-    let renewed = Context { nodes, ..context.clone() }.with_copy();
-    if renewed != context {
-        let _ = save(name, &renewed, None);
+    let nodes = current_nodes(&context.nodes);
+    let refreshed = Context { nodes, ..context.clone() }.with_cached_ca();
+    if refreshed != context {
+        let _ = save(name, &refreshed, None);
     }
 }
 
-/// Removes a context that this process wrote. Another demo may have replaced it: then it stays.
-pub(crate) fn forget(name: &str) {
-    let Ok(path) = file(name) else { return };
+/// Removes a context and its files if this process wrote it. A context that another demo has
+/// overwritten is left alone.
+pub(crate) fn remove_if_owned(name: &str) {
+    let Ok(path) = context_file(name) else { return };
     if load(name).is_ok_and(|context| context.demo == Some(std::process::id())) {
-        // What cannot be removed is overwritten by the next demo.
+        // Errors are ignored: the next demo overwrites these files.
         let _ = fs::remove_file(path);
         if let Ok(session) = session_file(name) {
             let _ = fs::remove_file(store_file(&session));
             let _ = fs::remove_file(session);
         }
-        if let Ok(operator) = operator_file(name) {
+        if let Ok(operator) = operator_token_file(name) {
             let _ = fs::remove_file(operator);
         }
     }
 }
 
-fn keep_session(path: &Path, session: &Credentials) -> io::Result<()> {
-    let session = Session {
+fn write_session(path: &Path, session: &Credentials) -> io::Result<()> {
+    let session = SessionFile {
         schema: SESSION_SCHEMA.to_owned(),
         user: session.user.to_string(),
         device: session.device.to_string(),
-        access: session.access.clone(),
-        refresh: session.refresh.clone(),
+        access: session.access_token.clone(),
+        refresh: session.refresh_token.clone(),
         expires_at_ms: session.expires_at.map(|at| at.0),
     };
-    write_private(path, &serde_json::to_vec_pretty(&session).expect("plain values"))
+    write_private(path, &serde_json::to_vec_pretty(&session).expect("a session is serializable"))
 }
 
-fn read_session(bytes: &[u8]) -> Result<Credentials, String> {
-    let none = |e| format!("this is no session, which `synod login` writes: {e}");
-    let session: Session = serde_json::from_slice(bytes).map_err(none)?;
+fn parse_session(bytes: &[u8]) -> Result<Credentials, String> {
+    let invalid = |e| format!("not a session file written by `synod login`: {e}");
+    let session: SessionFile = serde_json::from_slice(bytes).map_err(invalid)?;
     if session.schema != SESSION_SCHEMA {
-        return Err(format!("schema is not {SESSION_SCHEMA}"));
+        return Err(format!("unsupported session file: expected schema {SESSION_SCHEMA}"));
     }
     Ok(Credentials {
         user: chat::UserId::parse(&session.user).map_err(|e| e.to_string())?,
-        device: session.device.parse().map_err(|_| "device is not 16 hex digits".to_owned())?,
-        access: session.access,
-        refresh: session.refresh,
+        device: session
+            .device
+            .parse()
+            .map_err(|_| "invalid session file: the device ID must be 16 hex digits".to_owned())?,
+        access_token: session.access,
+        refresh_token: session.refresh,
         expires_at: session.expires_at_ms.map(chat::Timestamp),
     })
 }
 
-/// Writes a file that only its owner reads, whole or not at all.
+/// Atomically writes a file that only its owner can read.
 pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let draft = path.with_extension(format!("{}.new", std::process::id()));
-    let mut file = private(&draft)?;
+    let temp_path = path.with_extension(format!("{}.new", std::process::id()));
+    let mut file = open_private(&temp_path)?;
     file.set_len(0)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&draft, path)
+    fs::rename(&temp_path, path)
 }
 
-/// Opens a file that only its owner reads, or makes it.
-pub(crate) fn private(path: &Path) -> io::Result<File> {
+/// Opens a file for writing, creating it with mode 0600 if it does not exist.
+pub(crate) fn open_private(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
@@ -343,98 +375,99 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_is_read_as_it_was_kept_and_nobody_else_can() {
+    fn session_round_trips_and_its_file_is_private() {
         use std::os::unix::fs::PermissionsExt as _;
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("deep/alice.json");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("deep/alice.json");
         let session = Credentials {
-            user: chat::UserId::parse("alice").expect("legal"),
+            user: chat::UserId::parse("alice").expect("valid"),
             device: chat::DeviceId(0xab),
-            access: "a".into(),
-            refresh: "r".into(),
+            access_token: "a".into(),
+            refresh_token: "r".into(),
             expires_at: Some(chat::Timestamp(77)),
         };
-        keep_session(&path, &session).expect("kept");
-        assert!(session_in(&path) == Some(session));
+        write_session(&path, &session).expect("writable");
+        assert!(try_load_session(&path) == Some(session));
         let mode = fs::metadata(&path).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert!(read_session(b"{}").is_err());
+        assert!(parse_session(b"{}").is_err());
     }
 
     #[test]
-    fn a_context_that_nobody_names_is_the_only_one_or_a_demos_or_nobodys() {
-        let choose = |all: &str| choose(&all.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    fn default_context_is_the_only_one_or_demo() {
+        let choose =
+            |names: &str| default_name(&names.split(' ').map(str::to_owned).collect::<Vec<_>>());
         assert_eq!(choose("synod"), Ok("synod".to_owned()));
         assert_eq!(choose("demo synod"), Ok("demo".to_owned()));
-        let several = choose("east west").expect_err("either could be meant");
+        let several = choose("east west").expect_err("the choice is ambiguous");
         assert_eq!(several.exit, Exit::Usage);
         assert!(several.message.ends_with("to one of east, west"), "{several}");
-        assert_eq!(super::choose(&[]).expect_err("there is none").exit, Exit::NotFound);
+        assert_eq!(super::default_name(&[]).expect_err("no context exists").exit, Exit::NotFound);
     }
 
     #[test]
-    fn a_context_that_was_written_before_is_read_and_a_host_name_is_kept_as_it_is() {
-        let before = "nodes = [\"10.0.0.5:7400\", \"[::1]:7410\"]\nca = \"/ca.pem\"\n";
-        let mut context: Context = toml::from_str(before).expect("readable");
+    fn old_context_format_loads_and_host_names_round_trip() {
+        let old_format = "nodes = [\"10.0.0.5:7400\", \"[::1]:7410\"]\nca = \"/ca.pem\"\n";
+        let mut context: Context = toml::from_str(old_format).expect("readable");
         assert_eq!(context.nodes[1], Address::Ip("[::1]:7410".parse().expect("an address")));
         context.nodes.push(Address::Name("n1".to_owned(), 7400));
-        let text = toml::to_string_pretty(&context).expect("plain values");
+        let text = toml::to_string_pretty(&context).expect("a context is serializable");
         assert!(text.contains("\"n1:7400\""), "{text}");
         assert_eq!(toml::from_str::<Context>(&text).expect("readable"), context);
     }
 
     #[test]
-    fn a_context_trusts_what_its_file_says_and_goes_on_when_that_is_gone_or_being_written() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let ca = folder.path().join("ca.pem");
+    fn cached_ca_is_used_only_if_the_file_is_missing_or_empty() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let ca = dir.path().join("ca.pem");
         let context = || Context { ca: ca.clone(), ..Context::default() };
-        let gone = context().authority().expect_err("there is no file");
-        assert_eq!(gone.exit, Exit::NotFound);
+        let missing = context().ca_pem().expect_err("the file is missing");
+        assert_eq!(missing.exit, Exit::NotFound);
         fs::write(&ca, "one").expect("writable");
-        let kept = context().with_copy();
-        // `synod cert ca > ca.pem`: the shell empties the file before the command begins.
+        let cached = context().with_cached_ca();
+        // With `synod cert ca > ca.pem`, the shell truncates the file before the command starts.
         fs::write(&ca, "").expect("writable");
-        assert_eq!(kept.authority(), Ok(b"one".to_vec()));
-        let told = context().authority().expect_err("it is empty").to_string();
-        assert!(told.contains("synod cert ca"), "{told}");
+        assert_eq!(cached.ca_pem(), Ok(b"one".to_vec()));
+        let message = context().ca_pem().expect_err("the file is empty").to_string();
+        assert!(message.contains("synod cert ca"), "{message}");
         fs::write(&ca, "another").expect("writable");
-        assert_eq!(kept.authority(), Ok(b"another".to_vec()));
-        let renewed = kept.with_copy();
-        fs::remove_file(&ca).expect("it is there");
-        assert_eq!(renewed.authority(), Ok(b"another".to_vec()));
+        assert_eq!(cached.ca_pem(), Ok(b"another".to_vec()));
+        let refreshed = cached.with_cached_ca();
+        fs::remove_file(&ca).expect("the file exists");
+        assert_eq!(refreshed.ca_pem(), Ok(b"another".to_vec()));
     }
 
     #[test]
-    fn a_command_that_ends_does_not_bring_back_tokens_that_another_one_renewed() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let target = Target {
+    fn saving_a_session_does_not_overwrite_newer_tokens() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let profile = ClientProfile {
             config: client::Config::new(Vec::new(), Vec::new()),
             context: None,
-            token_file: Some(folder.path().join("alice.json")),
+            token_file: Some(dir.path().join("alice.json")),
         };
         let session = |device, access: &str, expires_at| Credentials {
-            user: chat::UserId::parse("alice").expect("legal"),
+            user: chat::UserId::parse("alice").expect("valid"),
             device: chat::DeviceId(device),
-            access: access.into(),
-            refresh: "r".into(),
+            access_token: access.into(),
+            refresh_token: "r".into(),
             expires_at: Some(chat::Timestamp(expires_at)),
         };
-        let kept = || target.session().expect("kept").access;
-        for (told, stays) in [
+        let saved_token = || profile.load_session().expect("saved").access_token;
+        for (credentials, expected) in [
             (session(1, "first", 10), "first"),
             (session(1, "renewed", 20), "renewed"),
             (session(1, "first", 10), "renewed"),
             (session(2, "of a new login", 15), "of a new login"),
         ] {
-            target.keep(&told).expect("a folder that can be written");
-            assert_eq!(kept(), stays);
+            profile.save_session(&credentials).expect("a writable directory");
+            assert_eq!(saved_token(), expected);
         }
     }
 
     #[test]
-    fn a_name_cannot_leave_the_folder_of_contexts() {
+    fn context_name_cannot_escape_the_contexts_directory() {
         for name in ["", "../x", "a/b", "x.toml"] {
-            assert!(file(name).is_err(), "{name}");
+            assert!(context_file(name).is_err(), "{name}");
         }
     }
 }

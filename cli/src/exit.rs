@@ -1,31 +1,32 @@
-//! How every command ends: one closed list of exit codes, and the sentence that goes with a failure.
+//! The exit codes of all commands, and the error type that pairs an exit code with a message.
 
 use std::{fmt, io};
 
+use client::{RequestError, RestError, SendError};
 use store::StoreError;
 
-/// What the process tells its parent. The numbers are part of the contract.
+/// The process exit code. The numbers are a stable public interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     Ok = 0,
-    /// A bug, or an operating system that does not do what it must.
+    /// A bug, or an unexpected operating system error.
     Internal = 1,
-    /// The command line or a file it names makes no sense. Also what clap exits with.
+    /// The command line, or a file that it names, is invalid. clap uses the same code.
     Usage = 2,
     NotFound = 3,
     /// Wrong password, ended session, not a member.
     NotAllowed = 4,
-    /// Rejected for what it is, or somebody else holds what is needed.
+    /// The request was rejected, or another process holds a required resource.
     Rejected = 5,
-    /// Nothing definite came back in time; the same command may be repeated.
+    /// No definite response arrived in time. It is safe to repeat the command.
     Unavailable = 6,
-    /// Some of it was done.
+    /// The command succeeded only in part.
     Partial = 7,
-    /// The cluster does not serve.
+    /// The cluster cannot serve requests.
     Unhealthy = 10,
-    /// It serves, but could not lose what it should be able to lose.
+    /// The cluster serves requests, but with reduced fault tolerance.
     Degraded = 11,
-    /// Something was lost, duplicated, reordered or not delivered, or the run proves nothing.
+    /// A message was lost, duplicated, reordered or not delivered, or the run was inconclusive.
     VerificationFailed = 12,
 }
 
@@ -35,20 +36,19 @@ impl From<Exit> for std::process::ExitCode {
     }
 }
 
-/// The same for whoever reads `synod help`.
-pub(crate) const CODES: &str = "Exit codes: 0 ok, 1 internal, 2 usage, 3 not found, 4 not allowed, 5 rejected,\n\
-     6 unavailable (repeating is safe), 7 partial, 10 unhealthy, 11 degraded,\n\
-     12 verification failed";
+/// The list of exit codes in `synod help`.
+pub(crate) const EXIT_CODES_HELP: &str = "Exit codes: 0 ok, 1 internal, 2 usage, 3 not found, 4 not allowed, 5 rejected,\n6 \
+     unavailable (safe to retry), 7 partial, 10 unhealthy, 11 degraded,\n12 verification \
+     failed";
 
-/// Why a command did not do what it was asked.
+/// A command's error: the exit code and the message for stderr.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
     pub(crate) message: String,
 }
 
-/// What a command comes to.
-pub(crate) type Outcome = Result<Exit, Failure>;
+pub(crate) type CommandResult = Result<Exit, Failure>;
 
 impl Failure {
     pub(crate) fn new(exit: Exit, message: impl fmt::Display) -> Failure {
@@ -74,33 +74,85 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The exit code for a problem a node answered with, by its stable code and HTTP status.
-pub(crate) fn exit_of_status(status: u16) -> Exit {
+/// Maps the HTTP status of a node's response to an exit code.
+pub(crate) fn exit_for_status(status: u16) -> Exit {
     match status {
         200..=299 => Exit::Ok,
         401 | 403 => Exit::NotAllowed,
         404 => Exit::NotFound,
-        // A defect of the server: the same command comes to the same.
+        // A server bug: a retry would fail in the same way.
         500 => Exit::Internal,
         429 | 501..=599 => Exit::Unavailable,
         _ => Exit::Rejected,
     }
 }
 
-/// The exit code for a file that cannot be read.
-pub(crate) fn exit_of_file(error: &io::Error) -> Exit {
+/// Maps an error from reading a file to an exit code.
+pub(crate) fn exit_for_io_error(error: &io::Error) -> Exit {
     match error.kind() {
         io::ErrorKind::PermissionDenied => Exit::NotAllowed,
         _ => Exit::NotFound,
     }
 }
 
-/// The exit code for a data folder that cannot be used.
-pub(crate) fn exit_of_store(error: &StoreError) -> Exit {
+/// Maps an error from opening a data directory to an exit code.
+pub(crate) fn exit_for_store_error(error: &StoreError) -> Exit {
     match error {
         StoreError::Locked { .. } => Exit::Rejected,
         StoreError::Io { kind: io::ErrorKind::PermissionDenied, .. } => Exit::NotAllowed,
         _ => Exit::Internal,
+    }
+}
+
+/// Maps the error of a REST or admin API call to a failure that says whether the call may have
+/// taken effect.
+pub(crate) fn call_failure(error: &RestError) -> Failure {
+    let (exit, advice) = match error {
+        RestError::Refused { status, .. } => (exit_for_status(*status), ""),
+        RestError::Unavailable(_) => (
+            Exit::Unavailable,
+            "; nothing was done: try again, or run `synod health` to find the cause",
+        ),
+        RestError::Unknown(_) => {
+            (Exit::Unavailable, "; it may have been done: it is safe to repeat the command")
+        }
+        RestError::InvalidResponse(_) => (Exit::Internal, ""),
+        RestError::InvalidConfig(_) => (Exit::Usage, ""),
+    };
+    Failure::new(exit, format!("{error}{advice}"))
+}
+
+/// Maps the error of sending a message to a failure.
+pub(crate) fn send_failure(error: &SendError) -> Failure {
+    let exit = match error {
+        SendError::Refused(problem) => exit_for_problem_code(&problem.code),
+        SendError::Unavailable(_)
+        | SendError::Unreachable
+        | SendError::Unknown
+        | SendError::Pending => Exit::Unavailable,
+        SendError::OutboxFull => Exit::Rejected,
+        // The client only stops by itself when its session has ended.
+        SendError::Stopped => Exit::NotAllowed,
+    };
+    Failure::new(exit, error)
+}
+
+/// Maps the error of a request on the client connection to a failure.
+pub(crate) fn request_failure(error: &RequestError) -> Failure {
+    let exit = match error {
+        RequestError::Refused(problem) => exit_for_problem_code(&problem.code),
+        RequestError::Timeout => Exit::Unavailable,
+        RequestError::Busy => Exit::Rejected,
+        RequestError::Stopped => Exit::NotAllowed,
+    };
+    Failure::new(exit, error)
+}
+
+/// Maps a problem code to an exit code.
+fn exit_for_problem_code(code: &str) -> Exit {
+    match proto::ProblemCode::from_code(code) {
+        Some(code) => exit_for_status(code.status()),
+        None => Exit::Rejected,
     }
 }
 
@@ -109,22 +161,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_status_of_a_node_has_an_exit_code() {
-        assert_eq!(exit_of_status(201), Exit::Ok);
-        assert_eq!(exit_of_status(403), Exit::NotAllowed);
-        assert_eq!(exit_of_status(404), Exit::NotFound);
-        assert_eq!(exit_of_status(409), Exit::Rejected);
-        assert_eq!(exit_of_status(503), Exit::Unavailable);
-        assert_eq!(exit_of_status(500), Exit::Internal, "to repeat it does not help");
+    fn http_statuses_map_to_exit_codes() {
+        assert_eq!(exit_for_status(201), Exit::Ok);
+        assert_eq!(exit_for_status(403), Exit::NotAllowed);
+        assert_eq!(exit_for_status(404), Exit::NotFound);
+        assert_eq!(exit_for_status(409), Exit::Rejected);
+        assert_eq!(exit_for_status(503), Exit::Unavailable);
+        assert_eq!(exit_for_status(500), Exit::Internal, "a retry does not help");
     }
 
     #[test]
-    fn whoever_may_not_read_a_file_is_not_told_that_there_is_none() {
+    fn call_failure_says_whether_the_call_may_have_taken_effect() {
+        let lost = call_failure(&RestError::Unknown("connection lost".to_owned()));
+        assert_eq!(lost.exit, Exit::Unavailable);
+        assert!(lost.message.contains("it may have been done"), "{lost}");
+        let refused = call_failure(&RestError::Unavailable("no leader".to_owned()));
+        assert_eq!(refused.exit, Exit::Unavailable);
+        assert!(refused.message.contains("nothing was done"), "{refused}");
+    }
+
+    #[test]
+    fn permission_denied_is_not_reported_as_not_found() {
         let denied = || io::Error::from(io::ErrorKind::PermissionDenied);
-        assert_eq!(exit_of_file(&denied()), Exit::NotAllowed);
-        assert_eq!(exit_of_file(&io::ErrorKind::NotFound.into()), Exit::NotFound);
-        assert_eq!(exit_of_store(&StoreError::io("/data", denied())), Exit::NotAllowed);
+        assert_eq!(exit_for_io_error(&denied()), Exit::NotAllowed);
+        assert_eq!(exit_for_io_error(&io::ErrorKind::NotFound.into()), Exit::NotFound);
+        assert_eq!(exit_for_store_error(&StoreError::io("/data", denied())), Exit::NotAllowed);
         let locked = StoreError::Locked { path: "/data".to_owned() };
-        assert_eq!(exit_of_store(&locked), Exit::Rejected);
+        assert_eq!(exit_for_store_error(&locked), Exit::Rejected);
     }
 }

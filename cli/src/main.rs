@@ -1,58 +1,47 @@
-//! The one binary `synod`: starts a node, shows a cluster at work, measures it, and talks to it.
+//! The `synod` binary: the server, the operator's tools, the benchmarks, the demo and the terminal
+//! client.
 //!
-//! Thin on purpose: a node is `node::run`, a client is `client::Client`; what is written here is how
-//! people and scripts reach them, and the demo that breaks them in front of your eyes.
-
-use clap::Parser as _;
+//! This crate is a thin layer. A node is `node::run` and a client is `client::Client`; the code
+//! here parses the command line, calls them and prints the results.
 
 #[macro_use]
-mod say;
+mod output;
 mod address;
+mod admin;
 mod args;
-mod backup;
-mod bench;
-mod bundle;
-mod certs;
-mod config;
+mod commands;
 mod context;
-mod converse;
-mod demo;
-mod desk;
-mod doctor;
-mod encryption;
 mod exit;
-mod inspect;
-mod letters;
-mod moving;
-mod nodes;
+mod message_output;
+mod node_clients;
 mod operations;
-mod paint;
-mod recover;
+mod random;
 mod scrape;
-mod seed;
 mod signals;
-mod start;
-mod status;
-mod talk;
-mod top;
-mod trace;
-mod upgrade;
-mod waiting;
+mod style;
+mod user_input;
+mod user_session;
+mod wait;
 
-use args::{Backup, Bench, Command, Config, Debug, Node, Shard, Verb};
-use exit::{Failure, Outcome};
+use args::{
+    BackupCommand, BenchCommand, ChatGroup, ClusterGroup, Command, ConfigCommand, DebugCommand,
+    DiagnosticsGroup, NodeCommand, RecoveryGroup, RunGroup, ShardCommand, ShellGroup,
+};
+use exit::{CommandResult, Failure};
 
-/// Sessions, entries and rows are many small pieces that one thread makes and another drops, for which the system's
-/// allocator pays: measured, an eighth of a loaded node's CPU.
+/// Sessions, entries and rows are many small allocations that one thread makes and another frees.
+/// The system allocator spent an eighth of a loaded node's CPU on them.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Enough for tools; a node brings its own threads.
-const TOOL_THREADS: usize = 2;
+/// The release and the commit that it was built from, such as `0.1.0 (ebfc86c1a2)`.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("SYNOD_COMMIT"), ")");
+
+/// Worker threads for commands other than `start`, which builds its own runtime.
+const COMMAND_THREADS: usize = 2;
 
 fn main() -> std::process::ExitCode {
-    let command = Command::parse();
-    match run(command.verb) {
+    match dispatch(args::parse().command) {
         Ok(exit) => exit.into(),
         Err(failure) => {
             eprintln!("synod: {failure}");
@@ -61,77 +50,149 @@ fn main() -> std::process::ExitCode {
     }
 }
 
-fn run(verb: Verb) -> Outcome {
-    match verb {
-        Verb::Init(args) => desk::init(&args),
-        Verb::Start(args) => start::start(&args),
-        Verb::Config(Config::Check { config, json }) => start::check(&config, json),
-        Verb::Config(Config::Default { json }) => config::default(json),
-        Verb::Config(Config::Show { config, origin, json }) => config::show(&config, origin, json),
-        Verb::Config(Config::Reload { config, operations, json }) => {
-            tool(config::reload(config, operations, json))
-        }
-        Verb::Config(Config::Schema) => config::schema(),
-        Verb::Demo(args) => tool(demo::demo(args)),
-        Verb::Status(args) => tool(status::status(args)),
-        Verb::Health(args) => tool(status::health(args)),
-        Verb::Top(args) => tool(top::top(args)),
-        Verb::Doctor(args) => tool(doctor::doctor(args)),
-        Verb::Inspect(args) => inspect::inspect(&args),
-        Verb::Debug(Debug::Bundle(args)) => tool(bundle::bundle(args)),
-        Verb::Node(Node::Ls(args)) => tool(desk::nodes(args)),
-        Verb::Node(Node::Show(args)) => tool(desk::node(args)),
-        Verb::Node(Node::JoinToken(args)) => tool(desk::join_token(args)),
-        Verb::Node(Node::Drain(args)) => tool(moving::drain(args)),
-        Verb::Node(Node::Undrain(args)) => tool(moving::undrain(args)),
-        Verb::Node(Node::ReleaseReserve(args)) => tool(moving::release_reserve(args)),
-        Verb::Node(Node::Decommission(args)) => tool(moving::decommission(args)),
-        Verb::Node(Node::Replace(args)) => tool(moving::replace(args)),
-        Verb::Operator(args) => tool(desk::operator(args)),
-        Verb::Settings(args) => tool(desk::settings(args)),
-        Verb::Audit(args) => tool(desk::audit(args)),
-        Verb::Cert(args) => tool(certs::cert(args)),
-        Verb::Upgrade(args) => tool(upgrade::upgrade(args)),
-        Verb::Shard(Shard::Ls(args)) => tool(status::shards(args)),
-        Verb::Backup(Backup::Now(args)) => tool(backup::now(args)),
-        Verb::Backup(Backup::Ls(args)) => tool(backup::list(args)),
-        Verb::Backup(Backup::Fetch(args)) => tool(backup::fetch(args)),
-        Verb::Backup(Backup::Verify(args)) => backup::verify(&args),
-        Verb::Restore(args) => backup::restore(&args),
-        Verb::Shard(Shard::Show(args)) => tool(moving::shard(args)),
-        Verb::Shard(Shard::Explain(args)) => tool(moving::explain(args)),
-        Verb::Shard(Shard::Transfer(args)) => tool(moving::transfer(args)),
-        Verb::Shard(Shard::Freeze(args)) => tool(moving::freeze(args)),
-        Verb::Shard(Shard::Split(args)) => tool(moving::split(args)),
-        Verb::Recover(args) => recover::recover(&args),
-        Verb::Rebalance(args) => tool(moving::rebalance(args)),
-        Verb::DeadLetter(args) => tool(letters::letters(args)),
-        Verb::Register(args) => tool(talk::register(args)),
-        Verb::Login(args) => tool(talk::login(args)),
-        Verb::Chat(args) => tool(converse::chat(args)),
-        Verb::Send(args) => tool(talk::send(args)),
-        Verb::History(args) => tool(talk::history(args)),
-        Verb::Search(args) => tool(talk::search(args)),
-        Verb::Tail(args) => tool(talk::tail(args)),
-        Verb::Trace(args) => tool(trace::trace(args)),
-        Verb::Bench(Bench::Send(args)) => tool(bench::send(args)),
-        Verb::Bench(Bench::Fanout(args)) => tool(bench::fanout(args)),
-        Verb::Bench(Bench::Connect(args)) => tool(bench::connect(args)),
-        Verb::Bench(Bench::History(args)) => tool(bench::history(args)),
-        Verb::Bench(Bench::Login(args)) => tool(bench::login(args)),
-        Verb::Bench(Bench::Asset(args)) => tool(bench::asset(args)),
+fn dispatch(command: Command) -> CommandResult {
+    match command {
+        Command::Run(command) => dispatch_run(command),
+        Command::Cluster(command) => dispatch_cluster(command),
+        Command::Recovery(command) => dispatch_recovery(command),
+        Command::Chat(command) => dispatch_chat(command),
+        Command::Diagnostics(command) => dispatch_diagnostics(command),
+        Command::Shell(ShellGroup::Completions { shell }) => commands::completions::run(shell),
     }
 }
 
-/// Runs a tool to its end.
-fn tool(work: impl Future<Output = Outcome>) -> Outcome {
+fn dispatch_run(command: RunGroup) -> CommandResult {
+    match command {
+        RunGroup::Demo(args) => block_on(commands::demo::demo(args)),
+        RunGroup::Init(args) => commands::init::run(&args),
+        RunGroup::Start(args) => commands::start::run(&args),
+        RunGroup::Config(ConfigCommand::Check { config, json }) => {
+            commands::start::check_config(&config, json)
+        }
+        RunGroup::Config(ConfigCommand::Default { json }) => commands::config::print_default(json),
+        RunGroup::Config(ConfigCommand::Show { config, origin, json }) => {
+            commands::config::show(&config, origin, json)
+        }
+        RunGroup::Config(ConfigCommand::Reload { config, operations, admin }) => {
+            block_on(commands::config::reload(config, operations, admin))
+        }
+        RunGroup::Config(ConfigCommand::Schema) => commands::config::print_schema(),
+    }
+}
+
+fn dispatch_cluster(command: ClusterGroup) -> CommandResult {
+    match command {
+        ClusterGroup::Status(args) => block_on(commands::status::run(args)),
+        ClusterGroup::Health(args) => block_on(commands::status::health(args)),
+        ClusterGroup::Node(NodeCommand::Ls(args)) => block_on(commands::node::list_nodes(args)),
+        ClusterGroup::Node(NodeCommand::Show(args)) => block_on(commands::node::show_node(args)),
+        ClusterGroup::Node(NodeCommand::JoinToken(args)) => {
+            block_on(commands::node::create_join_token(args))
+        }
+        ClusterGroup::Node(NodeCommand::Drain(args)) => block_on(commands::node::drain_node(args)),
+        ClusterGroup::Node(NodeCommand::Undrain(args)) => {
+            block_on(commands::node::undrain_node(args))
+        }
+        ClusterGroup::Node(NodeCommand::ReleaseReserve(args)) => {
+            block_on(commands::node::release_reserve(args))
+        }
+        ClusterGroup::Node(NodeCommand::Decommission(args)) => {
+            block_on(commands::node::decommission_node(args))
+        }
+        ClusterGroup::Node(NodeCommand::Replace(args)) => {
+            block_on(commands::node::replace_node(args))
+        }
+        ClusterGroup::Node(NodeCommand::RotateKey(args)) => commands::rotate_key::run(&args),
+        ClusterGroup::Shard(ShardCommand::Ls(args)) => {
+            block_on(commands::status::list_shards(args))
+        }
+        ClusterGroup::Shard(ShardCommand::Show(args)) => {
+            block_on(commands::shard::show_shard(args))
+        }
+        ClusterGroup::Shard(ShardCommand::Explain(args)) => {
+            block_on(commands::shard::explain_shard(args))
+        }
+        ClusterGroup::Shard(ShardCommand::Transfer(args)) => {
+            block_on(commands::shard::transfer_shard(args))
+        }
+        ClusterGroup::Shard(ShardCommand::Freeze(args)) => {
+            block_on(commands::shard::freeze_shard(args))
+        }
+        ClusterGroup::Shard(ShardCommand::Split(args)) => {
+            block_on(commands::shard::split_shard(args))
+        }
+        ClusterGroup::Rebalance(args) => block_on(commands::rebalance::run(args)),
+        ClusterGroup::Settings(args) => block_on(commands::settings::run(args)),
+        ClusterGroup::Operator(args) => block_on(commands::operator::run(args)),
+        ClusterGroup::Cert(args) => block_on(commands::cert::cert(args)),
+        ClusterGroup::Upgrade(args) => block_on(commands::upgrade::run(args)),
+        ClusterGroup::Audit(args) => block_on(commands::audit::run(args)),
+        ClusterGroup::DeadLetter(args) => block_on(commands::dead_letter::run(args)),
+    }
+}
+
+fn dispatch_recovery(command: RecoveryGroup) -> CommandResult {
+    match command {
+        RecoveryGroup::Backup(BackupCommand::Now(args)) => block_on(commands::backup::now(args)),
+        RecoveryGroup::Backup(BackupCommand::Ls(args)) => block_on(commands::backup::list(args)),
+        RecoveryGroup::Backup(BackupCommand::Fetch(args)) => {
+            block_on(commands::backup::fetch(args))
+        }
+        RecoveryGroup::Backup(BackupCommand::Verify(args)) => commands::backup::verify(&args),
+        RecoveryGroup::Restore(args) => commands::backup::restore(&args),
+        RecoveryGroup::Recover(args) => commands::recover::run(&args),
+    }
+}
+
+fn dispatch_chat(command: ChatGroup) -> CommandResult {
+    match command {
+        ChatGroup::Register(args) => block_on(commands::register::run(args)),
+        ChatGroup::Login(args) => block_on(commands::login::run(args)),
+        ChatGroup::Chat(args) => block_on(commands::chat::chat(args)),
+        ChatGroup::Send(args) => block_on(commands::send::run(args)),
+        ChatGroup::History(args) => block_on(commands::history::run(args)),
+        ChatGroup::Search(args) => block_on(commands::search::run(args)),
+        ChatGroup::Tail(args) => block_on(commands::tail::run(args)),
+    }
+}
+
+fn dispatch_diagnostics(command: DiagnosticsGroup) -> CommandResult {
+    match command {
+        DiagnosticsGroup::Doctor(args) => block_on(commands::doctor::run(args)),
+        DiagnosticsGroup::Top(args) => block_on(commands::top::run(args)),
+        DiagnosticsGroup::Trace(args) => block_on(commands::trace::run(args)),
+        DiagnosticsGroup::Inspect(args) => commands::inspect::run(&args),
+        DiagnosticsGroup::Debug(DebugCommand::Bundle(args)) => {
+            block_on(commands::debug_bundle::bundle(args))
+        }
+        DiagnosticsGroup::Bench(BenchCommand::Send(args)) => block_on(commands::bench::send(args)),
+        DiagnosticsGroup::Bench(BenchCommand::Fanout(args)) => {
+            block_on(commands::bench::fanout(args))
+        }
+        DiagnosticsGroup::Bench(BenchCommand::Connect(args)) => {
+            block_on(commands::bench::connect(args))
+        }
+        DiagnosticsGroup::Bench(BenchCommand::History(args)) => {
+            block_on(commands::bench::history(args))
+        }
+        DiagnosticsGroup::Bench(BenchCommand::Login(args)) => {
+            block_on(commands::bench::login(args))
+        }
+        DiagnosticsGroup::Bench(BenchCommand::Asset(args)) => {
+            block_on(commands::bench::asset(args))
+        }
+    }
+}
+
+/// Runs an async command to completion on a new runtime.
+fn block_on(command: impl Future<Output = CommandResult>) -> CommandResult {
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(TOOL_THREADS)
+        .worker_threads(COMMAND_THREADS)
         .enable_all()
         .build()
-        .map_err(|e| Failure::internal(format!("cannot start threads: {e}")))?;
-    let outcome = runtime.block_on(work);
-    // Nothing that is still being waited for may keep the process.
+        .map_err(|e| Failure::internal(format!("cannot start the async runtime: {e}")))?;
+    let outcome = runtime.block_on(command);
+    // Do not let unfinished background tasks delay the exit.
     runtime.shutdown_background();
     outcome
 }

@@ -1,241 +1,216 @@
-//! Asks the operations port of nodes on this machine: plain HTTP, one request per connection.
+//! A client for the operations port of nodes on this machine. It speaks plain HTTP, with one
+//! request per connection.
 
 use std::time::Duration;
 
-use node::identity::{Vouched, VouchedDrain};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use api_types::cluster::{
+    BackupStarted, ConfigReload, NodeBackups, NodeDrained, NodeStatus, OpenedClaim,
+    OperationsError, Partition,
+};
+use node::SystemClock;
+use node::config::Config;
+use node::identity::{self, NodeSignedClaim};
+use serde::de::DeserializeOwned;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 
-use crate::{
-    address::{Address, AddressError},
-    exit::{Exit, Failure, exit_of_status},
-};
+use crate::address::{Address, AddressError};
+use crate::commands::start;
+use crate::exit::{Exit, Failure, exit_for_status};
 
-/// A node that takes longer for a page does not serve.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
-/// Whoever asks how the cluster is wants an answer within a second, also while nodes hang.
-pub(crate) const GLANCE: Duration = Duration::from_millis(800);
-/// An answer is a page of metrics at most.
-const ANSWER_BYTES_MAX: u64 = 8 << 20;
+/// Timeout for one request. A node that takes longer counts as unreachable.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a status query, so that `status` and `health` finish within a second even if nodes
+/// hang.
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
+/// Maximum size of a response. The metrics are the largest one.
+const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 
-/// Why an operations port did not answer.
+/// What a command presents at the protected routes of an operations port.
+#[derive(Clone)]
+pub(crate) enum Credential {
+    /// An operator's token.
+    Operator(String),
+    /// The key of the node with this configuration, which runs on this machine.
+    NodeKey(Box<Config>),
+}
+
+impl Credential {
+    /// The bearer token for a request to `path`.
+    fn token(&self, path: &str) -> Result<String, Failure> {
+        match self {
+            Self::Operator(token) => Ok(token.clone()),
+            Self::NodeKey(config) => identity::request_token(config, &SystemClock, path)
+                .map_err(|error| start::identity_failure(&error)),
+        }
+    }
+}
+
+/// The error of a request to one specific node.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AskError {
+pub(crate) enum NodeRequestError {
     #[error(transparent)]
-    Unknown(#[from] AddressError),
-    #[error("{0} does not answer: {1}")]
+    Resolve(#[from] AddressError),
+    #[error("{0} is unreachable: {1}")]
     Unreachable(Address, String),
-    #[error("{0} answered {1}")]
+    #[error("{0} responded with HTTP status {1}")]
     Status(Address, u16),
-    #[error("{0} answered something that cannot be read: {1}")]
+    #[error("{0} sent a malformed response: {1}")]
     Malformed(Address, String),
 }
 
-/// `/status` of a node.
-#[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
-pub(crate) struct NodeStatus {
-    #[serde(default)]
-    pub(crate) cluster: String,
-    pub(crate) node: u64,
-    #[serde(default)]
-    pub(crate) links: u64,
-    /// Its wall time; 0 from a release that did not tell.
-    #[serde(default)]
-    pub(crate) now_ms: u64,
-    #[serde(default)]
-    pub(crate) nodes: Vec<SeenNode>,
-    pub(crate) shards: Vec<ShardStatus>,
-    /// How many shards one node alone votes on, where more should.
-    #[serde(default)]
-    pub(crate) single_voters: usize,
-    /// The next command about these.
-    #[serde(default = "unless_said")]
-    pub(crate) single_voters_next: String,
-    /// What it found damaged on its disk, a sentence for each place.
-    #[serde(default)]
-    pub(crate) damaged: Vec<String>,
-    #[serde(default)]
-    pub(crate) disk: DiskStatus,
-}
+/// The address that was queried, and the node's status or the error.
+pub(crate) type StatusReply = (Address, Result<NodeStatus, NodeRequestError>);
+/// A status reply with the node's metrics text, if it was fetched.
+pub(crate) type StatusWithMetrics = (StatusReply, Option<String>);
 
-/// What keeps a node from leading. Nothing from a release that did not tell.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, PartialEq, Eq)]
-pub(crate) struct DiskStatus {
-    /// Little of it is free.
-    #[serde(default)]
-    pub(crate) low: bool,
-    /// It takes long.
-    #[serde(default)]
-    pub(crate) slow: bool,
-}
-
-/// A node as another one sees it.
-#[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
-pub(crate) struct SeenNode {
-    pub(crate) id: u64,
-    pub(crate) alive: bool,
-    #[serde(default)]
-    pub(crate) client: String,
-}
-
-/// A shard as a node sees it; group 0 is the cluster's own.
-#[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
-pub(crate) struct ShardStatus {
-    pub(crate) group: u32,
-    pub(crate) leader: Option<u64>,
-    /// Whether that node hears most voters: without them a leader decides nothing. Earlier releases do not tell.
-    #[serde(default = "unless_told")]
-    pub(crate) quorum: bool,
-    pub(crate) role: String,
-    pub(crate) term: u64,
-    pub(crate) applied: u64,
-    #[serde(default)]
-    pub(crate) last: u64,
-}
-
-fn unless_told() -> bool {
-    true
-}
-
-fn unless_said() -> String {
-    "synod node join-token".to_owned()
-}
-
-impl ShardStatus {
-    /// Who leads it, and can decide something.
-    pub(crate) fn led_by(&self) -> Option<u64> {
-        self.leader.filter(|_| self.quorum)
-    }
-}
-
-impl NodeStatus {
-    /// How many groups this node leads.
-    pub(crate) fn leads(&self) -> usize {
-        self.shards.iter().filter(|shard| shard.led_by() == Some(self.node)).count()
-    }
-
-    /// Whether this node holds `other` for alive.
-    pub(crate) fn sees(&self, other: u64) -> bool {
-        self.nodes.iter().any(|node| node.id == other && node.alive)
-    }
-}
-
-/// Where a node was asked, and what it said of itself and the cluster.
-pub(crate) type Standing = (Address, Result<NodeStatus, AskError>);
-/// The same, and its metrics, if it told them.
-pub(crate) type Measured = (Standing, Option<String>);
-
-/// What a node says about itself and the cluster.
-pub(crate) async fn status(address: &Address) -> Result<NodeStatus, AskError> {
-    let (code, body) = ask(address, "GET", "/status", "").await?;
+/// Fetches a node's view of itself and the cluster.
+pub(crate) async fn fetch_status(address: &Address) -> Result<NodeStatus, NodeRequestError> {
+    let (code, body) = send_request(address, "GET", "/status", None, "").await?;
     if code != 200 {
-        return Err(AskError::Status(address.clone(), code));
+        return Err(NodeRequestError::Status(address.clone(), code));
     }
-    serde_json::from_slice(&body).map_err(|e| AskError::Malformed(address.clone(), e.to_string()))
+    serde_json::from_slice(&body)
+        .map_err(|e| NodeRequestError::Malformed(address.clone(), e.to_string()))
 }
 
-/// As [`status`], of nodes that answer at a glance.
-pub(crate) async fn glance(address: &Address) -> Result<NodeStatus, AskError> {
-    let late = |_| Err(AskError::Unreachable(address.clone(), "no answer in time".into()));
-    tokio::time::timeout(GLANCE, status(address)).await.unwrap_or_else(late)
+/// Like [`fetch_status`], but gives up after [`STATUS_TIMEOUT`].
+pub(crate) async fn fetch_status_quickly(
+    address: &Address,
+) -> Result<NodeStatus, NodeRequestError> {
+    let timed_out =
+        |_| Err(NodeRequestError::Unreachable(address.clone(), "request timed out".into()));
+    tokio::time::timeout(STATUS_TIMEOUT, fetch_status(address)).await.unwrap_or_else(timed_out)
 }
 
-/// A page of a node as it is written, whatever its status: a node that is not ready says why.
-pub(crate) async fn page(address: &Address, path: &str) -> Result<String, AskError> {
-    let (_, body) = ask(address, "GET", path, "").await?;
+/// Fetches `path` as raw text, whatever the HTTP status: the body of a failed readiness check gives
+/// the reason.
+pub(crate) async fn fetch_text(address: &Address, path: &str) -> Result<String, NodeRequestError> {
+    let (_, body) = send_request(address, "GET", path, None, "").await?;
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// Whether a node says that it serves.
-pub(crate) async fn ready(address: &Address) -> bool {
-    matches!(ask(address, "GET", "/readyz", "").await, Ok((200, _)))
+/// Returns whether the node passes its readiness check.
+pub(crate) async fn is_ready(address: &Address) -> bool {
+    matches!(send_request(address, "GET", "/readyz", None, "").await, Ok((200, _)))
 }
 
-/// Cuts a node off from others, both ways; an empty list heals.
-pub(crate) async fn cut(address: &Address, from: &[u64]) -> Result<(), AskError> {
-    let body = serde_json::json!({ "cut": from }).to_string();
-    match ask(address, "POST", "/fault", &body).await? {
-        (200, _) => Ok(()),
-        (code, _) => Err(AskError::Status(address.clone(), code)),
-    }
+/// Injects a two-way network partition between a node and the nodes in `from`. An empty list heals
+/// it.
+pub(crate) async fn set_partition(
+    address: &Address,
+    credential: &Credential,
+    from: &[u64],
+) -> Result<(), Failure> {
+    let body = serde_json::json!(Partition { cut: from.iter().copied().collect() }).to_string();
+    request_json::<Partition>(address, "POST", "/fault", Some(credential), &body).await.map(drop)
 }
 
-/// One number from a node's metrics: `name`, without labels.
-pub(crate) async fn metric(address: &Address, name: &str) -> Result<f64, AskError> {
-    let (code, body) = ask(address, "GET", "/metrics", "").await?;
+/// Fetches the value of the unlabelled metric `name`.
+pub(crate) async fn fetch_metric(address: &Address, name: &str) -> Result<f64, NodeRequestError> {
+    let (code, body) = send_request(address, "GET", "/metrics", None, "").await?;
     if code != 200 {
-        return Err(AskError::Status(address.clone(), code));
+        return Err(NodeRequestError::Status(address.clone(), code));
     }
     let text = String::from_utf8_lossy(&body);
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value.ok_or_else(|| AskError::Malformed(address.clone(), format!("no {name} in its metrics")))
-}
-
-/// Has a node begin a backup; its name.
-pub(crate) async fn begin_backup(address: &Address) -> Result<String, Failure> {
-    let begun = tell(address, "POST", "/backup", "").await?;
-    let nameless = || AskError::Malformed(address.clone(), "no backup is named".to_owned());
-    let id = begun["id"].as_str().ok_or_else(|| Failure::unavailable(nameless()))?;
-    Ok(id.to_owned())
-}
-
-/// Has a node read its file again; what came of it.
-pub(crate) async fn reload(address: &Address) -> Result<Value, Failure> {
-    tell(address, "POST", "/reload", "").await.map_err(|failure| match failure.exit {
-        // Whoever got no answer cannot know.
-        Exit::Unavailable => failure,
-        _ => unchanged(&failure),
+    value.ok_or_else(|| {
+        NodeRequestError::Malformed(address.clone(), format!("the metric {name} is missing"))
     })
 }
 
-/// Why a file that should be read again was not.
-pub(crate) fn unchanged(failure: &Failure) -> Failure {
+/// Starts a backup on a node in the background.
+pub(crate) async fn start_backup(
+    address: &Address,
+    credential: &Credential,
+) -> Result<BackupStarted, Failure> {
+    request_json(address, "POST", "/backup", Some(credential), "").await
+}
+
+/// Tells a node to reload its configuration file, and returns what changed.
+pub(crate) async fn reload_config(
+    address: &Address,
+    credential: &Credential,
+) -> Result<ConfigReload, Failure> {
+    request_json(address, "POST", "/reload", Some(credential), "").await.map_err(|failure| {
+        match failure.exit {
+            // Without a response it is unknown whether the node reloaded its configuration.
+            Exit::Unavailable => failure,
+            _ => reload_failure(&failure),
+        }
+    })
+}
+
+/// Adds to a reload error that the configuration was not changed.
+pub(crate) fn reload_failure(failure: &Failure) -> Failure {
     Failure::new(failure.exit, format!("nothing was changed: {failure}"))
 }
 
-/// The backups that a node has, and the one it is making.
-pub(crate) async fn backups(address: &Address) -> Result<Value, Failure> {
-    tell(address, "GET", "/backups", "").await
+/// Lists a node's backups, including one in progress.
+pub(crate) async fn list_backups(
+    address: &Address,
+    credential: &Credential,
+) -> Result<NodeBackups, Failure> {
+    request_json(address, "GET", "/backups", Some(credential), "").await
 }
 
-/// Has a node open the claim that its own key vouches for; where it can be made.
-pub(crate) async fn open_claim(address: &Address, vouched: &Vouched) -> Result<Value, Failure> {
-    let body = serde_json::to_string(vouched).map_err(Failure::internal)?;
-    tell(address, "POST", "/claim", &body).await
+/// Opens an operator claim with a request signed by the node's own key. The response says where to
+/// redeem it.
+pub(crate) async fn open_claim(
+    address: &Address,
+    signed: &NodeSignedClaim,
+) -> Result<OpenedClaim, Failure> {
+    let body = serde_json::to_string(signed).map_err(Failure::internal)?;
+    request_json(address, "POST", "/claim", None, &body).await
 }
 
-/// Has a node drain, as its own key vouches for; which one it is.
-pub(crate) async fn drain(address: &Address, vouched: &VouchedDrain) -> Result<Value, Failure> {
-    let body = serde_json::to_string(vouched).map_err(Failure::internal)?;
-    tell(address, "POST", "/drain", &body).await
+/// Asks the node at `address` to drain. The response identifies the node.
+pub(crate) async fn drain(
+    address: &Address,
+    credential: &Credential,
+) -> Result<NodeDrained, Failure> {
+    request_json(address, "POST", "/drain", Some(credential), "").await
 }
 
-/// Has a node do what only the one there can do.
-async fn tell(address: &Address, method: &str, path: &str, body: &str) -> Result<Value, Failure> {
-    let advice = "does a node run there? Its file says where operators reach it: listen.operations";
-    let silent = |error| Failure::unavailable(format!("{error}; {advice}"));
-    answered(address, ask(address, method, path, body).await.map_err(silent)?)
+/// Sends a request that acts on the node at `address` itself, and parses the JSON response.
+async fn request_json<T: DeserializeOwned>(
+    address: &Address,
+    method: &str,
+    path: &str,
+    credential: Option<&Credential>,
+    body: &str,
+) -> Result<T, Failure> {
+    let token = credential.map(|credential| credential.token(path)).transpose()?;
+    let advice = "check that a node is running there; its address is listen.operations in its \
+         configuration file";
+    let unavailable = |error| Failure::unavailable(format!("{error}; {advice}"));
+    parse_json_response(
+        address,
+        send_request(address, method, path, token.as_deref(), body).await.map_err(unavailable)?,
+    )
 }
 
-/// What a node said, or why it did not do it.
-fn answered(address: &Address, (code, body): (u16, Vec<u8>)) -> Result<Value, Failure> {
-    let said = serde_json::from_slice::<Value>(&body);
+/// Parses a successful JSON response, or turns a problem response into a failure.
+fn parse_json_response<T: DeserializeOwned>(
+    address: &Address,
+    (code, body): (u16, Vec<u8>),
+) -> Result<T, Failure> {
     if (200..300).contains(&code) {
-        let malformed = |e: serde_json::Error| AskError::Malformed(address.clone(), e.to_string());
-        return said.map_err(|error| Failure::unavailable(malformed(error)));
+        let malformed =
+            |e: serde_json::Error| NodeRequestError::Malformed(address.clone(), e.to_string());
+        return serde_json::from_slice(&body)
+            .map_err(|error| Failure::unavailable(malformed(error)));
     }
-    let why = said.ok().and_then(|said| said["detail"].as_str().map(str::to_owned));
-    let why = why.unwrap_or_else(|| format!("{address} answered {code}"));
-    Err(Failure::new(exit_of_status(code), why))
+    let message = serde_json::from_slice::<OperationsError>(&body).ok().map(|error| error.detail);
+    let message = message.unwrap_or_else(|| format!("{address} responded with HTTP status {code}"));
+    Err(Failure::new(exit_for_status(code), message))
 }
 
-/// CPU seconds of this process so far; `None` where the system does not tell.
+/// Returns the CPU seconds that this process has used, or `None` if `/proc` does not report them.
 pub(crate) fn own_cpu_seconds() -> Option<f64> {
-    /// Clock ticks a second on every Linux that exists.
+    /// `USER_HZ`, which is 100 on Linux.
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
@@ -243,59 +218,66 @@ pub(crate) fn own_cpu_seconds() -> Option<f64> {
     Some((user + system) / TICKS_PER_SECOND)
 }
 
-async fn ask(
+async fn send_request(
     address: &Address,
     method: &str,
     path: &str,
+    token: Option<&str>,
     body: &str,
-) -> Result<(u16, Vec<u8>), AskError> {
-    let unreachable = |e: std::io::Error| AskError::Unreachable(address.clone(), e.to_string());
-    let asking = async {
-        let found = address.look_up().await?;
-        let mut stream = TcpStream::connect(&*found).await.map_err(unreachable)?;
-        // HTTP/1.0: the answer comes whole and the connection ends with it.
+) -> Result<(u16, Vec<u8>), NodeRequestError> {
+    let unreachable =
+        |e: std::io::Error| NodeRequestError::Unreachable(address.clone(), e.to_string());
+    let exchange = async {
+        let resolved = address.resolve().await?;
+        let mut stream = TcpStream::connect(&*resolved).await.map_err(unreachable)?;
+        let bearer = token.map(|token| format!("authorization: Bearer {token}\r\n"));
+        // With HTTP/1.0 the response is not chunked and ends when the connection closes.
         let request = format!(
             "{method} {path} HTTP/1.0\r\nhost: {address}\r\ncontent-type: application/json\r\n\
-             content-length: {}\r\n\r\n{body}",
+             {}content-length: {}\r\n\r\n{body}",
+            bearer.unwrap_or_default(),
             body.len()
         );
         stream.write_all(request.as_bytes()).await.map_err(unreachable)?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await.map_err(unreachable)?;
-        parse(&answer).ok_or_else(|| AskError::Malformed(address.clone(), "not HTTP".into()))
+        let mut response = Vec::new();
+        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await.map_err(unreachable)?;
+        parse_http_response(&response)
+            .ok_or_else(|| NodeRequestError::Malformed(address.clone(), "not HTTP".into()))
     };
-    tokio::time::timeout(PATIENCE, asking)
-        .await
-        .unwrap_or_else(|_| Err(AskError::Unreachable(address.clone(), "no answer in time".into())))
+    tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| {
+        Err(NodeRequestError::Unreachable(address.clone(), "request timed out".into()))
+    })
 }
 
-/// Status and body of a whole answer.
-fn parse(answer: &[u8]) -> Option<(u16, Vec<u8>)> {
-    let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
-    let head = std::str::from_utf8(&answer[..end]).ok()?;
+/// Splits a complete HTTP response into status code and body.
+fn parse_http_response(response: &[u8]) -> Option<(u16, Vec<u8>)> {
+    let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
+    let head = std::str::from_utf8(&response[..end]).ok()?;
     let code = head.split(' ').nth(1)?.parse().ok()?;
-    Some((code, answer[end + 4..].to_vec()))
+    Some((code, response[end + 4..].to_vec()))
 }
 
 #[cfg(test)]
 mod tests {
+    use api_types::cluster::{PeerStatus, ReplicaRole, ShardStatus};
+
     use super::*;
 
     #[test]
-    fn an_answer_is_read_whole_and_garbage_is_not() {
-        let answer = b"HTTP/1.0 503 Service Unavailable\r\ncontent-length: 2\r\n\r\nno";
-        assert_eq!(parse(answer), Some((503, b"no".to_vec())));
-        assert_eq!(parse(b"HTTP/1.0 200 OK\r\n"), None);
-        assert_eq!(parse(b"\xff\r\n\r\n"), None);
+    fn parses_a_complete_response_and_rejects_garbage() {
+        let response = b"HTTP/1.0 503 Service Unavailable\r\ncontent-length: 2\r\n\r\nno";
+        assert_eq!(parse_http_response(response), Some((503, b"no".to_vec())));
+        assert_eq!(parse_http_response(b"HTTP/1.0 200 OK\r\n"), None);
+        assert_eq!(parse_http_response(b"\xff\r\n\r\n"), None);
     }
 
     #[test]
-    fn leaders_are_counted_where_they_lead() {
+    fn counts_only_the_groups_that_the_node_leads() {
         let shard = |group, leader| ShardStatus {
             group,
             leader,
             quorum: true,
-            role: "follower".into(),
+            role: ReplicaRole::Follower,
             term: 1,
             applied: 1,
             last: 1,
@@ -303,16 +285,11 @@ mod tests {
         let status = NodeStatus {
             cluster: "demo".into(),
             node: 2,
-            links: 0,
-            now_ms: 0,
-            nodes: vec![SeenNode { id: 3, alive: false, client: String::new() }],
+            nodes: vec![PeerStatus { id: 3, alive: false, ..PeerStatus::default() }],
             shards: vec![shard(0, Some(2)), shard(1, Some(1)), shard(2, None), shard(3, Some(2))],
-            single_voters: 0,
-            single_voters_next: String::new(),
-            damaged: Vec::new(),
-            disk: DiskStatus::default(),
+            ..NodeStatus::default()
         };
-        assert_eq!(status.leads(), 2);
-        assert!(!status.sees(3) && !status.sees(9));
+        assert_eq!(status.led_group_count(), 2);
+        assert!(!status.can_reach(3) && !status.can_reach(9));
     }
 }

@@ -1,13 +1,13 @@
-//! A node's metrics as numbers, and what two scrapes say about the time between them.
+//! Parses a node's Prometheus metrics, and computes rates and quantiles from two scrapes.
 
 use std::collections::BTreeMap;
 
-/// One scrape: series, with their labels as they are written, and their values.
+/// The values of one scrape, keyed by series name including its labels.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Scrape(BTreeMap<String, f64>);
 
 impl Scrape {
-    /// Reads Prometheus' text form. Lines that are none are passed over.
+    /// Parses the Prometheus text format, skipping comments and malformed lines.
     pub(crate) fn parse(text: &str) -> Scrape {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         let series = lines.filter_map(|line| {
@@ -17,51 +17,53 @@ impl Scrape {
         Scrape(series.collect())
     }
 
-    /// The sum of a metric over all its labels; `None` when there is no such series.
+    /// Sums a metric over all its label sets. Returns `None` if it has no series.
     pub(crate) fn sum(&self, metric: &str) -> Option<f64> {
-        let values = self.of(metric).map(|(_, value)| value);
+        let values = self.series(metric).map(|(_, value)| value);
         values.fold(None, |sum, value| Some(sum.unwrap_or(0.0) + value))
     }
 
-    fn of<'a>(&'a self, metric: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
+    fn series<'a>(&'a self, metric: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
         let from = self.0.range(metric.to_owned()..);
-        let near = from.take_while(move |(name, _)| name.starts_with(metric));
-        near.filter_map(move |(name, value)| {
+        let with_prefix = from.take_while(move |(name, _)| name.starts_with(metric));
+        with_prefix.filter_map(move |(name, value)| {
             let labels = &name[metric.len()..];
             (labels.is_empty() || labels.starts_with('{')).then_some((labels, *value))
         })
     }
 
-    /// How much a counter grew since `before`, a second. A process that began anew counts from zero.
+    /// Returns a counter's increase per second since `before`. A decrease counts as a restart from
+    /// zero.
     pub(crate) fn rate(&self, before: &Scrape, metric: &str, seconds: f64) -> Option<f64> {
         let now = self.sum(metric)?;
-        let grown = now - before.sum(metric).unwrap_or(0.0);
-        Some(if grown < 0.0 { now } else { grown } / seconds)
+        let increase = now - before.sum(metric).unwrap_or(0.0);
+        Some(if increase < 0.0 { now } else { increase } / seconds)
     }
 
-    /// The quantile of what fell into a histogram since `before`: the upper bound of its bucket. `None` when
-    /// nothing did, or it lies beyond the last bucket.
+    /// Returns the upper bound of the bucket that holds the quantile of the observations since
+    /// `before`. Returns `None` if there were none, or if the quantile is beyond the last finite
+    /// bucket.
     pub(crate) fn quantile(&self, before: &Scrape, histogram: &str, quantile: f64) -> Option<f64> {
         let metric = format!("{histogram}_bucket");
         let mut buckets: Vec<(f64, f64)> = Vec::new();
-        for (labels, value) in self.of(&metric) {
-            let Some(bound) = bound(labels) else { continue };
+        for (labels, value) in self.series(&metric) {
+            let Some(bound) = bucket_bound(labels) else { continue };
             let earlier = before.0.get(&format!("{metric}{labels}")).copied().unwrap_or(0.0);
-            let grown = if value < earlier { value } else { value - earlier };
+            let increase = if value < earlier { value } else { value - earlier };
             match buckets.iter_mut().find(|(known, _)| *known == bound) {
-                Some((_, count)) => *count += grown,
-                None => buckets.push((bound, grown)),
+                Some((_, count)) => *count += increase,
+                None => buckets.push((bound, increase)),
             }
         }
         buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let all = buckets.last().map_or(0.0, |(_, count)| *count);
-        let reached = buckets.iter().find(|(_, count)| all > 0.0 && *count >= all * quantile);
+        let total = buckets.last().map_or(0.0, |(_, count)| *count);
+        let reached = buckets.iter().find(|(_, count)| total > 0.0 && *count >= total * quantile);
         reached.map(|(bound, _)| *bound).filter(|bound| bound.is_finite())
     }
 }
 
-/// `le` among labels.
-fn bound(labels: &str) -> Option<f64> {
+/// Parses the `le` label of a histogram bucket.
+fn bucket_bound(labels: &str) -> Option<f64> {
     let text = labels.split("le=\"").nth(1)?.split('"').next()?;
     if text == "+Inf" { Some(f64::INFINITY) } else { text.parse().ok() }
 }
@@ -78,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_over_labels_and_not_over_names_that_begin_alike() {
+    fn sum_covers_all_labels_but_not_longer_names() {
         let scrape = scrape(4, 0, 0);
         assert_eq!(scrape.sum("a_total"), Some(5.0));
         assert_eq!(scrape.sum("b"), Some(2.5));
@@ -86,16 +88,16 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_of_the_time_between_and_start_anew_with_the_process() {
+    fn rate_handles_a_counter_reset() {
         assert_eq!(scrape(24, 0, 0).rate(&scrape(4, 0, 0), "a_total", 2.0), Some(10.0));
         assert_eq!(scrape(3, 0, 0).rate(&scrape(24, 0, 0), "a_total", 2.0), Some(2.0));
         assert_eq!(scrape(3, 0, 0).rate(&Scrape::default(), "c_total", 2.0), None);
     }
 
     #[test]
-    fn quantiles_are_of_what_fell_in_between() {
+    fn quantile_covers_only_observations_between_scrapes() {
         let (before, after) = (scrape(0, 10, 10), scrape(0, 10, 20));
-        assert_eq!(after.quantile(&before, "h", 0.99), Some(0.1), "all new ones are slow");
+        assert_eq!(after.quantile(&before, "h", 0.99), Some(0.1), "all new observations are slow");
         assert_eq!(after.quantile(&Scrape::default(), "h", 0.5), Some(0.01));
         assert_eq!(after.quantile(&after, "h", 0.99), None);
     }

@@ -1,5 +1,6 @@
-//! What a command that goes on is told from outside: the first Ctrl-C asks it to end in order, a demo with its verdict; a second
-//! one, SIGTERM or a closed terminal ends it now. Either way it cleans up.
+//! Shutdown signals for long-running commands. The first Ctrl-C requests a graceful stop, in which
+//! a demo still prints its verdict. A second Ctrl-C, SIGTERM or SIGHUP requests an immediate stop.
+//! The command cleans up in both cases.
 
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -9,49 +10,50 @@ use tokio_util::sync::CancellationToken;
 
 use crate::exit::Failure;
 
-/// Two wishes, each granted for good.
-pub(crate) struct Signals {
-    /// End in order.
-    pub(crate) please: CancellationToken,
-    /// End now. Implies `please`.
-    pub(crate) now: CancellationToken,
+/// Cancellation tokens for the two kinds of shutdown.
+pub(crate) struct ShutdownSignals {
+    /// Cancelled when a graceful stop is requested.
+    pub(crate) graceful: CancellationToken,
+    /// Cancelled when an immediate stop is requested. This also cancels `graceful`.
+    pub(crate) immediate: CancellationToken,
     task: JoinHandle<()>,
 }
 
-impl Signals {
-    /// Listens from now on.
-    pub(crate) fn listen() -> Result<Signals, Failure> {
+impl ShutdownSignals {
+    /// Installs the signal handlers.
+    pub(crate) fn listen() -> Result<ShutdownSignals, Failure> {
         let listen = |kind: SignalKind| signal(kind).map_err(Failure::internal);
         let interrupt = listen(SignalKind::interrupt())?;
         let others = [listen(SignalKind::terminate())?, listen(SignalKind::hangup())?];
-        let now = CancellationToken::new();
-        let please = now.child_token();
-        let task = tokio::spawn(heed(interrupt, others, please.clone(), now.clone()));
-        Ok(Signals { please, now, task })
+        let immediate = CancellationToken::new();
+        let graceful = immediate.child_token();
+        let task =
+            tokio::spawn(handle_signals(interrupt, others, graceful.clone(), immediate.clone()));
+        Ok(ShutdownSignals { graceful, immediate, task })
     }
 }
 
-impl Drop for Signals {
+impl Drop for ShutdownSignals {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-async fn heed(
+async fn handle_signals(
     mut interrupt: Signal,
     [mut terminate, mut hangup]: [Signal; 2],
-    please: CancellationToken,
-    now: CancellationToken,
+    graceful: CancellationToken,
+    immediate: CancellationToken,
 ) {
     loop {
         tokio::select! {
-            _ = interrupt.recv() => if please.is_cancelled() {
-                now.cancel();
+            _ = interrupt.recv() => if graceful.is_cancelled() {
+                immediate.cancel();
             } else {
-                please.cancel();
+                graceful.cancel();
             },
-            _ = terminate.recv() => now.cancel(),
-            _ = hangup.recv() => now.cancel(),
+            _ = terminate.recv() => immediate.cancel(),
+            _ = hangup.recv() => immediate.cancel(),
         }
     }
 }

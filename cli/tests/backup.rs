@@ -1,4 +1,4 @@
-//! Backups as an operator makes and uses them: the binary, real nodes, folders.
+//! Tests backup, verification and restore through the binary, with real nodes and directories.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
@@ -6,137 +6,157 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::nodes::{Formed, Site};
+use crate::node_clients::{TestCluster, TestNode};
 use crate::synod;
-use crate::synod::{Home, stderr, stdout};
+use crate::synod::{TestHome, stderr, stdout};
 
-/// Registers `user` at the formed cluster and opens a session in a context of its own.
-fn arrive(home: &Home, formed: &Formed<'_>, site: usize, user: &str, verb: &str) {
-    let address = formed.sites[site].client.to_string();
-    let ca = formed.ca.to_str().expect("plain");
-    log_in(home, &address, ca, user, verb);
+/// Runs `register` or `login` for `user` against the node at index `node`.
+fn authenticate(
+    home: &TestHome,
+    cluster: &TestCluster<'_>,
+    node: usize,
+    user: &str,
+    command: &str,
+) {
+    let address = cluster.nodes[node].client.to_string();
+    let ca = cluster.ca.to_str().expect("plain");
+    authenticate_at(home, &address, ca, user, command);
 }
 
-fn log_in(home: &Home, address: &str, ca: &str, user: &str, verb: &str) {
-    let password = home.folder.path().join("password");
+fn authenticate_at(home: &TestHome, address: &str, ca: &str, user: &str, command: &str) {
+    let password = home.dir.path().join("password");
     std::fs::write(&password, "correct horse battery").expect("writable");
-    let (password, token) = (password.to_str().expect("plain"), token(home, user));
-    let at = ["--addr", address, "--ca", ca, "--token-file", &token];
-    let asked = home.run(&[&[verb, user, "--password-file", password][..], &at].concat());
-    assert!(asked.status.success(), "{verb}: {}", stderr(&asked));
+    let (password, token) = (password.to_str().expect("plain"), token_path(home, user));
+    let connection_args = ["--addr", address, "--ca", ca, "--token-file", &token];
+    let output =
+        home.run(&[&[command, user, "--password-file", password][..], &connection_args].concat());
+    assert!(output.status.success(), "{command}: {}", stderr(&output));
 }
 
-fn token(home: &Home, user: &str) -> String {
-    home.folder.path().join(format!("{user}.token")).to_str().expect("plain").to_owned()
+fn token_path(home: &TestHome, user: &str) -> String {
+    home.dir.path().join(format!("{user}.token")).to_str().expect("plain").to_owned()
 }
 
-fn json(home: &Home, args: &[&str]) -> Value {
-    let ran = home.run(args);
-    assert!(ran.status.success(), "{args:?}: {}", stderr(&ran));
-    serde_json::from_str(&stdout(&ran)).expect("JSON")
+fn run_json(home: &TestHome, args: &[&str]) -> Value {
+    let output = home.run(args);
+    assert!(output.status.success(), "{args:?}: {}", stderr(&output));
+    serde_json::from_str(&stdout(&output)).expect("JSON")
 }
 
-fn chunks(folder: &str) -> Vec<PathBuf> {
-    let below = |path: PathBuf| std::fs::read_dir(path).expect("readable");
-    let folders = below(PathBuf::from(folder).join("chunks"));
-    folders
-        .flat_map(|one| below(one.expect("one").path()))
+fn chunk_files(dir: &str) -> Vec<PathBuf> {
+    let entries = |path: PathBuf| std::fs::read_dir(path).expect("readable");
+    let dirs = entries(PathBuf::from(dir).join("chunks"));
+    dirs.flat_map(|entry| entries(entry.expect("one").path()))
         .map(|f| f.expect("one").path())
         .collect()
 }
 
 #[test]
-fn an_operator_backs_up_three_nodes_finds_damage_and_begins_anew_with_one() {
-    let home = Home::new();
-    let mut formed = Formed::start(&home, 3);
+fn backup_of_three_nodes_is_verified_and_restored_to_one() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
     for user in ["anna", "ben"] {
-        arrive(&home, &formed, 1, user, "register");
+        authenticate(&home, &cluster, 1, user, "register");
     }
-    arrive(&home, &formed, 1, "anna", "login");
-    let (address, ca) = (formed.sites[1].client.to_string(), formed.ca.to_str().expect("plain"));
-    let anna = token(&home, "anna");
+    authenticate(&home, &cluster, 1, "anna", "login");
+    let (address, ca) = (cluster.nodes[1].client.to_string(), cluster.ca.to_str().expect("plain"));
+    let anna = token_path(&home, "anna");
     let as_anna = ["--addr", &address, "--ca", ca, "--token-file", &anna];
     for text in ["one", "two", "three"] {
-        // Votes are still on their way to the nodes that just joined; a refusal says that nothing was written.
+        // The nodes that just joined are still being promoted to voters. A refusal means that
+        // nothing was written, so a retry is safe.
         synod::eventually("the message is stored", || {
             home.run(&[&["send", "ben", text][..], &as_anna].concat()).status.success()
         });
     }
-    let made = json(&home, &["backup", "now", "--ctx", "synod", "--json"]);
-    let id = made["backup"]["id"].as_str().expect("a name").to_owned();
-    let listed = json(&home, &["backup", "ls", "--ctx", "synod", "--json"]);
-    let folders = listed["folders"].as_array().expect("a list");
-    let has = |one: &&Value| one["backups"].as_array().is_some_and(|all| !all.is_empty());
-    let of: Vec<&Value> = folders.iter().filter(has).collect();
-    assert_eq!((of.len(), of[0]["backups"][0]["id"].as_str()), (1, Some(id.as_str())), "{listed}");
-    let folder = of[0]["folder"].as_str().expect("a folder").to_owned();
+    let created = run_json(&home, &["backup", "now", "--ctx", "synod", "--json"]);
+    let id = created["backup"]["id"].as_str().expect("a name").to_owned();
+    let listed = run_json(&home, &["backup", "ls", "--ctx", "synod", "--json"]);
+    let dirs = listed["directories"].as_array().expect("a list");
+    let has_backups =
+        |entry: &&Value| entry["backups"].as_array().is_some_and(|all| !all.is_empty());
+    let with_backups: Vec<&Value> = dirs.iter().filter(has_backups).collect();
+    assert_eq!(
+        (with_backups.len(), with_backups[0]["backups"][0]["id"].as_str()),
+        (1, Some(id.as_str())),
+        "{listed}"
+    );
+    let dir = with_backups[0]["directory"].as_str().expect("a directory").to_owned();
     assert_eq!(listed["missing"], Value::Array(vec![]));
-    formed.kill(3);
+    cluster.kill(3);
     let partial = home.run(&["backup", "ls", "--ctx", "synod", "--json"]);
     assert_eq!(partial.status.code(), Some(7), "{}", stderr(&partial));
     let partial: Value = serde_json::from_str(&stdout(&partial)).expect("JSON");
-    assert_eq!(partial["folders"].as_array().map(Vec::len), Some(2), "{partial}");
-    assert_eq!(partial["missing"][0]["at"], formed.sites[2].client.to_string(), "{partial}");
+    assert_eq!(partial["directories"].as_array().map(Vec::len), Some(2), "{partial}");
+    assert_eq!(partial["missing"][0]["address"], cluster.nodes[2].client.to_string(), "{partial}");
     for number in 1..=3 {
-        formed.kill(number);
+        cluster.kill(number);
     }
-    let offline = home.run(&["backup", "ls", "--folder", &folder]);
+    let offline = home.run(&["backup", "ls", "--dir", &dir]);
     assert!(stdout(&offline).contains(&id), "{}", stderr(&offline));
-    let mistyped = format!("{folder}s");
-    for verb in [&["ls", "--folder"][..], &["verify"]] {
-        let told = home.run(&[&["backup"][..], verb, &[&mistyped]].concat());
-        assert_eq!(told.status.code(), Some(3), "{verb:?}: {}", stdout(&told));
-        assert!(stderr(&told).contains(&mistyped), "{}", stderr(&told));
+    let mistyped = format!("{dir}s");
+    for command in [&["ls", "--dir"][..], &["verify"]] {
+        let output = home.run(&[&["backup"][..], command, &[&mistyped]].concat());
+        assert_eq!(output.status.code(), Some(3), "{command:?}: {}", stdout(&output));
+        assert!(stderr(&output).contains(&mistyped), "{}", stderr(&output));
     }
 
-    let verified = json(&home, &["backup", "verify", &folder, "--json"]);
-    assert_eq!(verified["sound"], true, "{verified}");
-    assert_eq!(verified["found"]["messages"], 3);
-    let chunk = chunks(&folder).remove(0);
-    let whole = std::fs::read(&chunk).expect("readable");
-    let mut rotten = whole.clone();
-    rotten[whole.len() / 2] ^= 1;
-    std::fs::write(&chunk, rotten).expect("writable");
-    let found = home.run(&["backup", "verify", &folder]);
-    assert_eq!(found.status.code(), Some(12), "{}", stderr(&found));
-    assert!(stderr(&found).contains(chunk.file_name().expect("a name").to_str().expect("plain")));
-    std::fs::write(&chunk, whole).expect("writable");
+    let verified = run_json(&home, &["backup", "verify", &dir, "--json"]);
+    assert_eq!(verified["valid"], true, "{verified}");
+    assert_eq!(verified["contents"]["messages"], 3);
+    let chunk = chunk_files(&dir).remove(0);
+    let original = std::fs::read(&chunk).expect("readable");
+    let mut corrupted = original.clone();
+    corrupted[original.len() / 2] ^= 1;
+    std::fs::write(&chunk, corrupted).expect("writable");
+    let detected = home.run(&["backup", "verify", &dir]);
+    assert_eq!(detected.status.code(), Some(12), "{}", stderr(&detected));
+    assert!(
+        stderr(&detected).contains(chunk.file_name().expect("a name").to_str().expect("plain"))
+    );
+    std::fs::write(&chunk, original).expect("writable");
 
-    let mut site = Site::prepare(&home, 9);
-    let restore = ["restore", "--from", &folder, "--config"];
-    let same = home.run(&[&restore[..], &[site.file()]].concat());
-    assert_eq!(same.status.code(), Some(5), "the name is the old one's: {}", stderr(&same));
-    let file = site.file().to_owned();
+    let mut node = TestNode::prepare(&home, 9);
+    let restore = ["restore", "--from", &dir, "--config"];
+    let same = home.run(&[&restore[..], &[node.config_path()]].concat());
+    assert_eq!(same.status.code(), Some(5), "the old cluster's name is refused: {}", stderr(&same));
+    let file = node.config_path().to_owned();
     let early = ["--cluster", "again", "--to", "2020-01-01T00:00:00Z"];
     let none = home.run(&[&restore[..], &[&file], &early].concat());
     assert_eq!(none.status.code(), Some(3), "{}", stderr(&none));
-    // The folder is there, and somebody's who is not root.
-    std::fs::create_dir(&site.data).expect("writable");
-    synod::give_away(&site.data);
+    // The data directory exists and belongs to a user other than root.
+    std::fs::create_dir(&node.data).expect("writable");
+    synod::chown_unprivileged(&node.data);
     let restored = [&restore[..], &[&file, "--cluster", "again", "--json"]].concat();
-    let foreseen = json(&home, &[&restored[..], &["--dry-run"]].concat());
-    assert_eq!((&foreseen["found"]["messages"], &foreseen["joinToken"]), (&3.into(), &Value::Null));
-    let left = site.data.read_dir().expect("readable");
-    assert_eq!(left.count(), 0, "nothing of the rehearsal");
-    let other = Site::prepare(&home, 11);
-    let told = home.run(&[&restore[..], &[other.file(), "--cluster", "other"]].concat());
-    assert!(stdout(&told).contains("On up to 16 more machines"), "{}", stderr(&told));
-    let restored = json(&home, &restored);
-    assert!(restored["same"].as_str().is_some_and(|same| same.starts_with("--")), "{restored}");
-    assert_eq!(synod::of_others(&site.data), Vec::<PathBuf>::new());
-    assert_eq!((&restored["backup"], &restored["history_epoch"]), (&id.clone().into(), &1.into()));
+    let dry_run = run_json(&home, &[&restored[..], &["--dry-run"]].concat());
+    assert_eq!(
+        (&dry_run["contents"]["messages"], &dry_run["joinToken"]),
+        (&3.into(), &Value::Null)
+    );
+    let entries = node.data.read_dir().expect("readable");
+    assert_eq!(entries.count(), 0, "the dry run leaves no files");
+    let other = TestNode::prepare(&home, 11);
+    let output = home.run(&[&restore[..], &[other.config_path(), "--cluster", "other"]].concat());
+    assert!(stdout(&output).contains("On up to 16 more machines"), "{}", stderr(&output));
+    let restored = run_json(&home, &restored);
+    assert!(
+        restored["restoreArgs"].as_str().is_some_and(|same| same.starts_with("--")),
+        "{restored}"
+    );
+    assert_eq!(synod::paths_with_other_owner(&node.data), Vec::<PathBuf>::new());
+    assert_eq!((&restored["backup"], &restored["historyEpoch"]), (&id.clone().into(), &1.into()));
     let ca = restored["ca"].as_str().expect("a certificate").to_owned();
-    std::fs::rename(&folder, site.data.join("backups")).expect("the same disk");
-    site.start(&home, None);
-    site.ready();
-    synod::eventually("a process that made no backup tells of those that lie there", || {
-        let told = synod::call(site.operations, "GET", "/metrics");
+    std::fs::rename(&dir, node.data.join("backups")).expect("the rename succeeds");
+    node.start(&home, None);
+    node.wait_until_serving();
+    synod::eventually("the node exports the time of backups that it did not make", || {
+        let output = synod::http_request(node.operations, "GET", "/metrics");
         let newest = "synod_backup_newest_timestamp_seconds ";
-        told.lines().any(|line| line.strip_prefix(newest).is_some_and(|at| at != "0"))
+        output.lines().any(|line| line.strip_prefix(newest).is_some_and(|at| at != "0"))
     });
-    let address = site.client.to_string();
-    log_in(&home, &address, &ca, "ben", "login");
-    let ben = token(&home, "ben");
+    let address = node.client.to_string();
+    authenticate_at(&home, &address, &ca, "ben", "login");
+    let ben = token_path(&home, "ben");
     let as_ben = ["--addr", &address, "--ca", &ca, "--token-file", &ben];
     let history = home.run(&[&["history", "anna"][..], &as_ben].concat());
     for text in ["one", "two", "three"] {
@@ -144,13 +164,13 @@ fn an_operator_backs_up_three_nodes_finds_damage_and_begins_anew_with_one() {
     }
     let sent = home.run(&[&["send", "anna", "four"][..], &as_ben].concat());
     assert!(sent.status.success(), "{}", stderr(&sent));
-    // The operator of before is known, and the new cluster takes nodes in.
+    // The old operator token still works, and the new cluster accepts new nodes.
     let token = restored["joinToken"].as_str().expect("a token").to_owned();
     let operator = ["node", "ls", "--ctx", "synod", "--addr", &address, "--ca", &ca, "--json"];
-    assert_eq!(json(&home, &operator)["nodes"].as_array().map(Vec::len), Some(1));
-    let mut second = Site::prepare(&home, 10);
+    assert_eq!(run_json(&home, &operator)["nodes"].as_array().map(Vec::len), Some(1));
+    let mut second = TestNode::prepare(&home, 10);
     second.start(&home, Some(&token));
-    second.ready();
+    second.wait_until_serving();
     let address = second.client.to_string();
     let as_ben = ["--addr", &address, "--ca", &ca, "--token-file", &ben];
     synod::eventually("the second node has the state", || {

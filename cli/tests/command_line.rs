@@ -1,19 +1,19 @@
-//! The command line as scripts meet it: help, refusals, exit codes, answers in JSON.
+//! Tests the command line as scripts use it: help, errors, exit codes and JSON output.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::nodes::{Formed, Site};
-use crate::synod::{Home, eventually, stderr, stdout};
+use crate::node_clients::{TestCluster, TestNode};
+use crate::synod::{TestHome, eventually, stderr, stdout};
 
 #[test]
-fn help_names_every_verb() {
-    let help = Home::new().run(&["help"]);
+fn help_lists_every_command() {
+    let help = TestHome::new().run(&["help"]);
     assert_eq!(help.status.code(), Some(0));
     let text = stdout(&help);
-    for verb in [
+    for subcommand in [
         "demo",
         "start",
         "config",
@@ -36,14 +36,39 @@ fn help_names_every_verb() {
         "tail",
         "bench",
     ] {
-        assert!(text.lines().any(|line| line.trim_start().starts_with(verb)), "{verb}\n{text}");
+        assert!(
+            text.lines().any(|line| line.trim_start().starts_with(subcommand)),
+            "{subcommand}\n{text}"
+        );
     }
     assert!(text.contains("12 verification failed"), "{text}");
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_with_exit_code_2() {
-    let home = Home::new();
+fn help_shows_command_groups_and_examples() {
+    let home = TestHome::new();
+    let help = stdout(&home.run(&["--help"]));
+    for part in ["\nRun a node:\n  demo ", "\nBackup and recovery:\n  backup ", "\nExamples:\n"] {
+        assert!(help.contains(part), "`{part}` is not in\n{help}");
+    }
+    for args in [["node", "drain", "-h"], ["node", "drain", "--help"], ["help", "node", "drain"]] {
+        let help = stdout(&home.run(&args));
+        assert!(help.contains("\n  synod node drain 2 --wait\n"), "{args:?}: {help}");
+    }
+}
+
+#[test]
+fn the_version_names_the_commit() {
+    let version = stdout(&TestHome::new().run(&["--version"]));
+    let commit = env!("SYNOD_COMMIT");
+    assert_eq!(version.trim(), format!("synod {} ({commit})", env!("CARGO_PKG_VERSION")));
+    let is_checkout = std::path::Path::new("../.git").exists();
+    assert!(!is_checkout || commit.chars().all(|digit| digit.is_ascii_hexdigit()), "{commit}");
+}
+
+#[test]
+fn invalid_arguments_exit_with_code_2() {
+    let home = TestHome::new();
     for args in [
         &["demo", "--frobnicate"][..],
         &["dmeo"],
@@ -63,8 +88,8 @@ fn what_makes_no_sense_is_refused_with_exit_code_2() {
 }
 
 #[test]
-fn what_is_not_there_is_not_found() {
-    let home = Home::new();
+fn missing_file_or_context_exits_with_code_3() {
+    let home = TestHome::new();
     for args in [
         &["config", "check", "--config", "/nowhere/node.toml"][..],
         &["start", "--config", "/nowhere/node.toml"],
@@ -78,44 +103,48 @@ fn what_is_not_there_is_not_found() {
 }
 
 #[test]
-fn a_context_need_not_be_named_where_only_one_can_be_meant() {
-    let home = Home::new();
-    let folder = home.folder.path().join("config/synod/contexts");
-    std::fs::create_dir_all(&folder).expect("made");
-    let ca = folder.join("ca.pem");
+fn context_is_implicit_when_unambiguous() {
+    let home = TestHome::new();
+    let dir = home.dir.path().join("config/synod/contexts");
+    std::fs::create_dir_all(&dir).expect("made");
+    let ca = dir.join("ca.pem");
     std::fs::write(&ca, "nobody gets to it").expect("written");
     let add = |name: &str| {
         let text = format!("nodes = [\"127.0.0.1:9\"]\nca = \"{}\"\n", ca.display());
-        std::fs::write(folder.join(format!("{name}.toml")), text).expect("written");
+        std::fs::write(dir.join(format!("{name}.toml")), text).expect("written");
     };
-    // Nobody is logged in anywhere: the session that is missed tells which context was meant.
-    let says = |said: &str, more: &[&str]| {
-        let mut command = home.command(&[&["send", "bob", "hello"][..], more].concat());
-        let output = command.env("SYNOD_CTX", said).output().expect("the binary runs");
+    // No user is signed in, so the missing session file in the error shows which context was
+    // selected.
+    let send_with = |env_context: &str, extra_args: &[&str]| {
+        let mut command = home.command(&[&["send", "bob", "hello"][..], extra_args].concat());
+        let output = command.env("SYNOD_CTX", env_context).output().expect("the binary runs");
         (output.status.code(), stderr(&output))
     };
-    let meant = |name: &str, (code, why): (Option<i32>, String)| {
-        assert_eq!(code, Some(4), "{why}");
-        assert!(why.contains(&format!("/{name}.session.json")), "{name} is meant: {why}");
+    let assert_selected = |name: &str, (code, message): (Option<i32>, String)| {
+        assert_eq!(code, Some(4), "{message}");
+        assert!(
+            message.contains(&format!("/{name}.session.json")),
+            "{name} is selected: {message}"
+        );
     };
     add("east");
-    meant("east", says("", &[]));
+    assert_selected("east", send_with("", &[]));
     add("west");
-    let (code, why) = says("", &[]);
-    assert_eq!(code, Some(2), "{why}");
-    assert!(why.contains("--ctx") && why.contains("east, west"), "{why}");
-    meant("west", says("west", &[]));
-    meant("east", says("west", &["--ctx", "east"]));
+    let (code, message) = send_with("", &[]);
+    assert_eq!(code, Some(2), "{message}");
+    assert!(message.contains("--ctx") && message.contains("east, west"), "{message}");
+    assert_selected("west", send_with("west", &[]));
+    assert_selected("east", send_with("west", &["--ctx", "east"]));
     add("demo");
-    meant("demo", says("", &[]));
+    assert_selected("demo", send_with("", &[]));
     let help = stdout(&home.run(&["status", "--help"]));
     assert!(help.contains("SYNOD_CTX"), "{help}");
 }
 
 #[test]
-fn a_node_that_is_started_in_a_folder_that_is_gone_says_so() {
-    let home = Home::new();
-    let gone = home.folder.path().join("gone");
+fn start_in_a_deleted_working_directory_is_a_usage_error() {
+    let home = TestHome::new();
+    let gone = home.dir.path().join("gone");
     std::fs::create_dir(&gone).expect("made");
     let script = "rmdir \"$PWD\" && exec \"$0\" start --config /nowhere/node.toml";
     let mut shell = Command::new("sh");
@@ -126,19 +155,19 @@ fn a_node_that_is_started_in_a_folder_that_is_gone_says_so() {
 }
 
 #[test]
-fn a_node_file_with_a_mistake_is_refused_with_advice() {
-    let home = Home::new();
-    let file = home.folder.path().join("node.toml");
+fn misspelled_config_key_is_refused_with_a_suggestion() {
+    let home = TestHome::new();
+    let file = home.dir.path().join("node.toml");
     std::fs::write(&file, "node = 1\ndata = \"d\"\n[listne]\n").expect("written");
-    let output = home.run(&["config", "check", "--config", file.to_str().expect("a plain path")]);
+    let output = home.run(&["config", "check", "--config", file.to_str().expect("a UTF-8 path")]);
     assert_eq!(output.status.code(), Some(2));
     assert!(stderr(&output).contains("did you mean `listen`?"), "{}", stderr(&output));
 }
 
 #[test]
-fn a_cluster_that_does_not_answer_is_unhealthy_or_unavailable() {
-    let home = Home::new();
-    // Nobody listens on the discard port of a machine like this.
+fn unreachable_cluster_is_unhealthy_or_unavailable() {
+    let home = TestHome::new();
+    // Nothing listens on the discard port of a test machine.
     let output = home.run(&["status", "--operations", "127.0.0.1:9"]);
     assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
     let output = home.run(&["health", "--operations", "127.0.0.1:9"]);
@@ -146,16 +175,16 @@ fn a_cluster_that_does_not_answer_is_unhealthy_or_unavailable() {
     let output = home.run(&["health", "--operations", "127.0.0.1:9", "--json"]);
     assert_eq!(output.status.code(), Some(10), "{}", stderr(&output));
     let health: Value = serde_json::from_str(&stdout(&output)).expect("one object");
-    let told = (&health["schema"], &health["health"]);
-    assert_eq!(told, (&json!("synod/health/v1"), &json!("unhealthy")));
-    assert!(health["reasons"][0]["what"].to_string().contains("127.0.0.1:9"), "{health}");
+    let value = (&health["schema"], &health["health"]);
+    assert_eq!(value, (&json!("synod/health/v1"), &json!("unhealthy")));
+    assert!(health["reasons"][0]["problem"].to_string().contains("127.0.0.1:9"), "{health}");
 }
 
-/// A verb that answers in JSON, with what it is asked, and the schema of its answer.
-type Asked<'a> = (&'a str, &'a str, &'a str);
+/// A command that supports `--json`, its arguments, and the schema of its output.
+type JsonCase<'a> = (&'a str, &'a str, &'a str);
 
-/// Of a cluster of one node, in this order.
-const OF_A_CLUSTER: &[Asked<'static>] = &[
+/// The cases that run against a one-node cluster, in this order.
+const CLUSTER_CASES: &[JsonCase<'static>] = &[
     ("status", "", "synod/cluster-status/v1"),
     ("health", "", "synod/health/v1"),
     ("top", "--once --interval 100ms", "synod/top/v1"),
@@ -175,9 +204,9 @@ const OF_A_CLUSTER: &[Asked<'static>] = &[
     ("settings set", "repair_after=77", "synod/settings/v1"),
     ("audit ls", "", "synod/audit/v1"),
     ("cert ls", "", "synod/certificates/v1"),
-    ("cert ca", "", "synod/authority/v1"),
+    ("cert ca", "", "synod/ca/v1"),
     ("cert rotate", "", "synod/certificates/v1"),
-    ("cert rotate-ca", "--dry-run", "synod/authority-rotation/v1"),
+    ("cert rotate-ca", "--dry-run", "synod/ca-rotation/v1"),
     ("cert rotate-token-key", "", "synod/token-keys/v1"),
     ("upgrade status", "", "synod/upgrade/v1"),
     ("upgrade finish", "--dry-run", "synod/upgrade/v1"),
@@ -193,129 +222,144 @@ const OF_A_CLUSTER: &[Asked<'static>] = &[
     ("rebalance pause", "", "synod/settings/v1"),
     ("dead-letter ls", "", "synod/dead-letters/v1"),
     ("dead-letter retry", "--all", "synod/dead-letters-retried/v1"),
-    ("dead-letter forget", "--all", "synod/dead-letters-forgotten/v1"),
+    ("dead-letter discard", "--all", "synod/dead-letters-discarded/v1"),
     ("history", "bob", "synod/message/v1"),
     ("search", "hello", "synod/search/v1"),
     ("bench send", "--clients 1 --duration 1s --warmup 0s", "synod/bench/v1"),
     ("bench fanout", "--members 1 --duration 1s --warmup 0s", "synod/bench/v1"),
     ("bench history", "--clients 1 --pages 1 --duration 1s --warmup 0s", "synod/bench/v1"),
-    ("bench login", "--conversations 2 --times 3", "synod/bench/v1"),
-    ("backup now", "", "synod/backup-made/v1"),
-    ("backup ls", "", "synod/backup-folders/v1"),
+    ("bench login", "--conversations 2 --logins 3", "synod/bench/v1"),
+    ("backup now", "", "synod/backup-finished/v1"),
+    ("backup ls", "", "synod/backup-list/v1"),
 ];
 
-/// Those that are not asked here, and why.
-const NOT_HERE: [(&str, &str); 3] = [
-    ("demo", "its verdict is in demo.rs"),
+/// The commands that this test skips, each with the reason.
+const SKIPPED_COMMANDS: [(&str, &str); 3] = [
+    ("demo", "its verdict is tested in demo.rs"),
     ("backup fetch", "it needs an object store"),
     ("bench connect", "it waits until the node's memory has settled, as `bench asset` does"),
 ];
 
-/// How a verb ends that nobody answered: on a busy machine a node may be too late for a glance.
+/// The exit code when no node responds. On a busy machine a node may miss the short status timeout.
 const UNAVAILABLE: i32 = 6;
 
-/// The answer of a verb, which is one object of this schema. Bad news is an answer.
-fn answer(home: &Home, (verb, more, schema): Asked<'_>) -> Value {
-    let words = verb.split(' ').chain(more.split_whitespace()).chain(["--json"]);
-    let words: Vec<&str> = words.collect();
-    let mut output = home.run(&words);
-    eventually(verb, || {
-        let is_late = output.status.code() == Some(UNAVAILABLE);
-        if is_late {
-            output = home.run(&words);
+/// Runs a command and asserts that it prints one JSON object with the expected schema. Partial,
+/// unhealthy and degraded results are accepted.
+fn run_case(home: &TestHome, (subcommand, extra_args, schema): JsonCase<'_>) -> Value {
+    let args = subcommand.split(' ').chain(extra_args.split_whitespace()).chain(["--json"]);
+    let args: Vec<&str> = args.collect();
+    let mut output = home.run(&args);
+    eventually(subcommand, || {
+        let timed_out = output.status.code() == Some(UNAVAILABLE);
+        if timed_out {
+            output = home.run(&args);
         }
-        !is_late
+        !timed_out
     });
     let code = output.status.code();
-    assert!(matches!(code, Some(0 | 7 | 10 | 11)), "{verb}: {code:?} {}", stderr(&output));
-    let told: Value = serde_json::from_str(&stdout(&output))
-        .unwrap_or_else(|error| panic!("{verb} {more}: {error} in `{}`", stdout(&output)));
-    assert_eq!(told["schema"], schema, "{verb} {more}: {told}");
-    told
+    assert!(matches!(code, Some(0 | 7 | 10 | 11)), "{subcommand}: {code:?} {}", stderr(&output));
+    let value: Value = serde_json::from_str(&stdout(&output)).unwrap_or_else(|error| {
+        panic!("{subcommand} {extra_args}: {error} in `{}`", stdout(&output))
+    });
+    assert_eq!(value["schema"], schema, "{subcommand} {extra_args}: {value}");
+    value
 }
 
-/// Every verb that offers `--json`, by what help says.
-fn offered(home: &Home) -> BTreeSet<String> {
-    let (mut offered, mut open) = (BTreeSet::new(), vec![String::new()]);
-    while let Some(verb) = open.pop() {
-        let words: Vec<&str> = verb.split_whitespace().chain(["--help"]).collect();
-        let help = stdout(&home.run(&words));
-        let Some((_, below)) = help.split_once("\nCommands:\n") else {
+/// Returns every command whose help lists `--json`.
+fn commands_with_json(home: &TestHome) -> BTreeSet<String> {
+    let (mut found, mut pending) = (BTreeSet::new(), vec![String::new()]);
+    while let Some(subcommand) = pending.pop() {
+        let args: Vec<&str> = subcommand.split_whitespace().chain(["--help"]).collect();
+        let help = stdout(&home.run(&args));
+        // The top-level help has several groups of commands, between the usage and the options.
+        let listing = match subcommand.is_empty() {
+            true => help.split_once("\nOptions:\n").map(|(groups, _)| groups),
+            false => {
+                help.split_once("\nCommands:\n").and_then(|(_, rest)| rest.split("\n\n").next())
+            }
+        };
+        let Some(listing) = listing else {
             if help.lines().any(|line| line.trim_start().starts_with("--json")) {
-                offered.insert(verb);
+                found.insert(subcommand);
             }
             continue;
         };
-        let lines = below.lines().take_while(|line| !line.is_empty());
-        let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let names = listing.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
         let names = names.filter(|name| !name.is_empty() && *name != "help");
-        open.extend(names.map(|name| format!("{verb} {name}").trim_start().to_owned()));
+        pending.extend(names.map(|name| format!("{subcommand} {name}").trim_start().to_owned()));
     }
-    offered
+    found
 }
 
 #[test]
-fn every_verb_that_offers_json_prints_one_object_with_its_schema() {
-    let home = Home::new();
-    let formed = Formed::start(&home, 1);
+fn every_json_command_prints_one_object_with_its_schema() {
+    let home = TestHome::new();
+    let cluster = TestCluster::start(&home, 1);
     eventually("the cluster has its feature level", || {
-        formed.told(&["upgrade", "status"])["level"].as_u64() > Some(1)
+        cluster.run_unchecked(&["upgrade", "status"])["level"].as_u64() > Some(1)
     });
-    let mut asked = BTreeSet::new();
-    let mut ask = |verb: Asked<'_>| {
-        asked.insert(verb.0.to_owned());
-        answer(&home, verb)
+    let mut covered = BTreeSet::new();
+    let mut check = |subcommand: JsonCase<'_>| {
+        covered.insert(subcommand.0.to_owned());
+        run_case(&home, subcommand)
     };
-    let folder = home.folder.path().display();
-    let (bob, operator) = (format!("{folder}/bob.json"), format!("{folder}/bob.token"));
-    let sign_in = |verb: &[&str]| {
-        let done = home.with_stdin(&[verb, &["--ctx", "synod"]].concat(), "correct horse battery");
-        assert!(done.status.success(), "{verb:?}: {}", stderr(&done));
+    let dir = home.dir.path().display();
+    let (bob, operator) = (format!("{dir}/bob.json"), format!("{dir}/bob.token"));
+    let sign_in = |subcommand: &[&str]| {
+        let output = home
+            .run_with_stdin(&[subcommand, &["--ctx", "synod"]].concat(), "correct horse battery");
+        assert!(output.status.success(), "{subcommand:?}: {}", stderr(&output));
     };
     sign_in(&["register", "alice"]);
     sign_in(&["register", "bob"]);
     sign_in(&["login", "alice"]);
     sign_in(&["login", "bob", "--token-file", &bob]);
-    let password = format!("{folder}/password");
+    let password = format!("{dir}/password");
     std::fs::write(&password, "correct horse battery").expect("writable");
     let carol = format!("carol --ctx synod --password-file {password}");
-    ask(("register", &carol, "synod/user/v1"));
-    ask(("login", &format!("{carol} --token-file {folder}/carol.json"), "synod/login/v1"));
-    let sent = ask(("send", "bob hello --ctx synod", "synod/sent/v1"));
+    check(("register", &carol, "synod/user/v1"));
+    check(("login", &format!("{carol} --token-file {dir}/carol.json"), "synod/login/v1"));
+    let sent = check(("send", "bob hello --ctx synod", "synod/sent/v1"));
     let id = sent["canonicalId"].as_str().expect("an id");
-    ask(("trace msg", &format!("{id} --ctx synod"), "synod/trace/v1"));
+    check(("trace msg", &format!("{id} --ctx synod"), "synod/trace/v1"));
     let tail = format!("--count 1 --ctx synod --token-file {bob}");
-    ask(("tail", &tail, "synod/message/v1"));
-    let invited = formed.ask(&["operator", "invite"]);
+    check(("tail", &tail, "synod/message/v1"));
+    let invited = cluster.run_ok(&["operator", "invite"]);
     let secret = invited["secret"].as_str().expect("a secret");
     let claim = format!("{secret} --name bob --ctx synod --token-file {operator}");
-    ask(("operator claim", &claim, "synod/operator/v1"));
-    for &(verb, more, schema) in OF_A_CLUSTER {
-        ask((verb, &format!("{more} --ctx synod"), schema));
+    check(("operator claim", &claim, "synod/operator/v1"));
+    for &(subcommand, extra_args, schema) in CLUSTER_CASES {
+        check((subcommand, &format!("{extra_args} --ctx synod"), schema));
     }
 
-    let (file, data) = (formed.sites[0].file().to_owned(), formed.sites[0].data.clone());
-    let (operations, data) = (formed.sites[0].operations, data.display());
-    let others = [8, 9].map(|number| Site::prepare(&home, number));
-    let [new, restored] = others.each_ref().map(|site| format!("--config {}", site.file()));
-    let of_it = format!("--config {file}");
-    ask(("init", &new, "synod/init/v1"));
-    ask(("doctor", "", "synod/doctor/v1"));
-    ask(("config default", "", "synod/config-keys/v1"));
-    ask(("config check", &of_it, "synod/config-check/v1"));
-    ask(("config show", &of_it, "synod/config-show/v1"));
-    ask(("config reload", &format!("--operations {operations}"), "synod/config-reload/v1"));
+    let (file, data) = (cluster.nodes[0].config_path().to_owned(), cluster.nodes[0].data.clone());
+    let (operations, data) = (cluster.nodes[0].operations, data.display());
+    let others = [8, 9].map(|number| TestNode::prepare(&home, number));
+    let [new, restored] = others.each_ref().map(|node| format!("--config {}", node.config_path()));
+    let config_arg = format!("--config {file}");
+    check(("init", &new, "synod/init/v1"));
+    check(("doctor", "", "synod/doctor/v1"));
+    check(("config default", "", "synod/config-keys/v1"));
+    check(("config check", &config_arg, "synod/config-check/v1"));
+    check(("config show", &config_arg, "synod/config-show/v1"));
+    check(("config reload", &format!("--operations {operations}"), "synod/config-reload/v1"));
     let small = format!("--size 100000 --operations {operations} --ctx synod");
-    ask(("bench asset", &small, "synod/bench/v1"));
-    drop(formed);
-    ask(("inspect", &data.to_string(), "synod/inspect/v1"));
-    ask(("backup verify", &format!("{data}/backups"), "synod/backup-verified/v1"));
-    let again = format!("--from {data}/backups {restored} --cluster again --dry-run");
-    ask(("restore", &again, "synod/restored/v1"));
-    ask(("recover plan", &of_it, "synod/recover-plan/v1"));
-    let apply = format!("{of_it} --confirm synod --name ada --dry-run");
-    ask(("recover apply", &apply, "synod/recovered/v1"));
+    check(("bench asset", &small, "synod/bench/v1"));
+    drop(cluster);
+    check(("inspect", &data.to_string(), "synod/inspect/v1"));
+    check(("backup verify", &format!("{data}/backups"), "synod/backup-verified/v1"));
+    let restore_args = format!("--from {data}/backups {restored} --cluster again --dry-run");
+    check(("restore", &restore_args, "synod/restored/v1"));
+    check(("node rotate-key", &config_arg, "synod/key-rotated/v1"));
+    check(("recover plan", &config_arg, "synod/recover-plan/v1"));
+    check((
+        "recover accept-loss",
+        &format!("{config_arg} --confirm synod"),
+        "synod/loss-accepted/v1",
+    ));
+    let apply = format!("{config_arg} --confirm synod --name ada --dry-run");
+    check(("recover apply", &apply, "synod/recovered/v1"));
 
-    asked.extend(NOT_HERE.map(|(verb, _)| verb.to_owned()));
-    assert_eq!(asked, offered(&home), "every verb that offers it is asked, and no other");
+    covered.extend(SKIPPED_COMMANDS.map(|(subcommand, _)| subcommand.to_owned()));
+    assert_eq!(covered, commands_with_json(&home), "exactly the commands with --json are covered");
 }

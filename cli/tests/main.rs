@@ -1,36 +1,49 @@
-//! The binary as a stranger and as an operator runs it: every file of this folder as a module of one program, linked once,
-//! and their waiting overlaps. Each test has a home, ports and processes of its own. `cargo xtask verify` knows a file that
-//! nobody includes.
+//! Black-box tests of the `synod` binary. All files in this directory are modules of one test
+//! program, so that it is linked once and the tests wait concurrently. Each test has its own home
+//! directory, ports and processes. `cargo xtask verify` detects a file that is not included here.
+
+#![allow(clippy::too_many_lines, reason = "a test may be one long scenario")]
 
 #[path = "support/load.rs"]
 mod load;
+#[path = "../../tests/src/mls_framing.rs"]
+#[allow(unreachable_pub, reason = "the file is a public module of the tests crate")]
+mod mls_framing;
 #[path = "support/nodes.rs"]
-mod nodes;
+mod node_clients;
 #[path = "../../tests/src/ports.rs"]
 mod ports;
+#[path = "../../store/tests/support/skip.rs"]
+mod skip;
 #[path = "../../tests/src/small_disk.rs"]
 mod small_disk;
 #[path = "support/synod.rs"]
 mod synod;
-#[path = "../../store/tests/support/untried.rs"]
-mod untried;
 
+mod access;
+mod address_change;
 mod backup;
-mod certs;
-mod chatting;
+mod bootstrap;
+mod cert;
+mod chat_command;
 mod command_line;
+mod completions;
+mod config_reload;
+mod damaged_tail;
+mod defaults;
 mod demo;
-mod diverging;
-mod draining;
-mod explaining;
-mod forming;
-mod growing;
-mod interrupting;
-mod looking;
-mod mending;
-mod recovering;
-mod reloading;
-mod relocating;
-mod splitting;
-mod tracing;
-mod upgrading;
+mod diagnostics;
+mod divergence;
+mod drain;
+mod erasure;
+mod incidents;
+mod limits;
+mod membership;
+mod operator_races;
+mod recover;
+mod repair;
+mod sender_order;
+mod shard_explain;
+mod shard_split;
+mod trace;
+mod upgrade;

@@ -1,269 +1,311 @@
-//! The handle of a client: cheap to clone, usable from any task. When the last one is gone, the client's task ends.
+//! The [`Client`] handle, and the functions that create an account and log in.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use api_types::conversations::ConversationPage;
+use api_types::groups::Group;
 use chat::{Body, ConversationId, GroupId, Seq, UserId};
 use proto::frame::SendRequest;
 use proto::frames::{self, read_history};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::config::ASK_PATIENCE;
-use crate::connect::{Connect, Network};
-use crate::core::{COMMANDS_MAX, Core, Reached, WATCHED_MAX};
+use crate::config::DEFAULT_REQUEST_TIMEOUT;
+use crate::connector::{Connector, NetworkConnector};
+use crate::core::{COMMANDS_MAX, Confirmation, Core, WATCHED_USERS_MAX};
 use crate::entropy;
-use crate::rest::{self, Rest};
-use crate::store::{Kept, Store};
-use crate::task::{Command, Task};
+use crate::rest::{self, RestClient};
+use crate::store::{Store, StoredState};
+use crate::task::{ClientTask, Command};
 use crate::{
-    AskError, CallError, Config, Consistency, Credentials, Group, HistoryQuery, Inbox, Outgoing,
-    Page, Receipt, SendError, Standing, To,
+    Config, Consistency, Credentials, Cursors, GroupIds, HistoryQuery, Inbox, MessagePage,
+    OutgoingMessage, Recipient, RequestError, RestError, SendError, SendReceipt,
 };
 
-/// Makes an account.
+/// Creates a user account.
 ///
 /// # Errors
-/// [`CallError`]; `name_taken` when a user or group of this name exists.
-pub async fn register(config: &Config, user: &UserId, password: &str) -> Result<(), CallError> {
-    Rest::new(config)?.register(user, password).await
+/// A [`RestError`], with the code `name_taken` if a user or group of this name exists.
+pub async fn register(config: &Config, user: &UserId, password: &str) -> Result<(), RestError> {
+    RestClient::new(config)?.register(user, password).await
 }
 
-/// Opens a session for a new device of this user.
+/// Logs in with a password, which opens a session for a new device of the user.
 ///
 /// # Errors
-/// [`CallError`]. A login that was not answered may leave a session behind that nobody holds.
+/// A [`RestError`]. If the response is lost, the cluster may be left with an unused session.
 pub async fn login(
     config: &Config,
     user: &UserId,
     password: &str,
     device_name: &str,
-) -> Result<Credentials, CallError> {
-    Rest::new(config)?.login(user, password, device_name).await
+) -> Result<Credentials, RestError> {
+    RestClient::new(config)?.login(user, password, device_name).await
 }
 
-/// A store that was read, and what it held.
-pub(crate) struct Begun {
+/// An open store and the state that was loaded from it.
+pub(crate) struct LoadedStore {
     pub(crate) store: Box<dyn Store>,
-    pub(crate) kept: Kept,
+    pub(crate) state: StoredState,
     #[cfg(feature = "mls")]
-    pub(crate) keys: Option<crate::keys::Keys>,
+    pub(crate) keys: Option<crate::keys::Keyring>,
 }
 
-/// One device, connected.
+/// A handle to the client of one device.
+///
+/// It is cheap to clone and can be used from any task. The client's background task stops when the
+/// last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) user: UserId,
     pub(crate) commands: mpsc::Sender<Command>,
     credentials: watch::Receiver<Credentials>,
-    pub(crate) rest: Option<Arc<Rest>>,
-    /// There is a store: what was handed in and not answered in time is still sent.
-    pub(crate) keeps: bool,
-    pub(crate) send_patience: Duration,
+    pub(crate) rest: Option<Arc<RestClient>>,
+    /// Whether the client has a store. If so, a message is still sent after its send timeout.
+    pub(crate) has_store: bool,
+    pub(crate) send_timeout: Duration,
 }
 
-/// A message on its way: resolves when it is stored or given up. Dropping it does not take the message back.
+/// The result of a submitted message. Resolves when the cluster has stored the message or the
+/// client has given up.
+///
+/// Dropping the future does not cancel the send.
 #[derive(Debug)]
-pub struct Sending(oneshot::Receiver<Result<Receipt, SendError>>);
+pub struct SendFuture(oneshot::Receiver<Result<SendReceipt, SendError>>);
 
-impl Future for Sending {
-    type Output = Result<Receipt, SendError>;
+impl Future for SendFuture {
+    type Output = Result<SendReceipt, SendError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // A task that ended without an answer may have sent the message.
-        Pin::new(&mut self.0).poll(context).map(|answer| answer.unwrap_or(Err(SendError::Unknown)))
+        // If the task stopped without replying, it may still have sent the message.
+        Pin::new(&mut self.0).poll(context).map(|result| result.unwrap_or(Err(SendError::Unknown)))
     }
 }
 
 impl Client {
-    /// Starts a client. It returns at once and connects by itself, for as long as it takes.
+    /// Starts a client that keeps its state in memory. Returns immediately: the client connects in
+    /// the background and retries indefinitely.
+    ///
+    /// Must be called within a Tokio runtime. To keep state across restarts, use
+    /// [`Client::connect_with_store`].
     ///
     /// # Errors
-    /// [`CallError::BadConfig`] when no node is named or the authorities cannot be used.
-    pub fn connect(config: Config, credentials: Credentials) -> Result<(Client, Inbox), CallError> {
-        let rest = Arc::new(Rest::new(&config)?);
-        let network = Network::new(&config, &rest);
+    /// [`RestError::InvalidConfig`] if no node is configured or the CA certificates are invalid.
+    pub fn connect(config: Config, credentials: Credentials) -> Result<(Client, Inbox), RestError> {
+        let rest = Arc::new(RestClient::new(&config)?);
+        let network = NetworkConnector::new(&config, &rest);
         Ok(Client::start(&config, credentials, Arc::new(network), Some(rest), None))
     }
 
-    /// Starts a client in a world of the caller's making, without REST calls.
+    /// Starts a client that opens its connections through a custom [`Connector`], such as a
+    /// simulated network. Methods that need the REST API fail on such a client.
     ///
     /// # Errors
-    /// [`CallError::BadConfig`] when no node is named.
-    pub fn connect_with(
+    /// [`RestError::InvalidConfig`] if no node is configured.
+    pub fn connect_with_connector(
         config: &Config,
         credentials: Credentials,
-        connect: Arc<dyn Connect>,
-    ) -> Result<(Client, Inbox), CallError> {
+        connector: Arc<dyn Connector>,
+    ) -> Result<(Client, Inbox), RestError> {
         if config.nodes.is_empty() {
-            return Err(CallError::BadConfig("no node is named".to_owned()));
+            return Err(RestError::InvalidConfig("no node addresses are configured".to_owned()));
         }
-        Ok(Client::start(config, credentials, connect, None, None))
+        Ok(Client::start(config, credentials, connector, None, None))
     }
 
     pub(crate) fn start(
         config: &Config,
         credentials: Credentials,
-        connect: Arc<dyn Connect>,
-        rest: Option<Arc<Rest>>,
-        kept: Option<Begun>,
+        connector: Arc<dyn Connector>,
+        rest: Option<Arc<RestClient>>,
+        loaded: Option<LoadedStore>,
     ) -> (Client, Inbox) {
         let (commands, requests) = mpsc::channel(COMMANDS_MAX);
-        let (told, known) = watch::channel(credentials.clone());
-        let (items, inbox) = Inbox::new(commands.downgrade(), config.confirm_delivered);
+        let (credentials_tx, credentials_rx) = watch::channel(credentials.clone());
+        let (items, inbox) = Inbox::new(commands.downgrade(), config.auto_confirm);
         let user = credentials.user.clone();
-        let mut core = Core::new(config, credentials, entropy::draw());
-        let (store, last_ticket) = match kept {
-            Some(begun) => {
-                let last_ticket = begun.kept.last_ticket;
-                core.restore(begun.kept);
+        let mut core = Core::new(config, credentials, entropy::random_u64());
+        let (store, last_ticket) = match loaded {
+            Some(loaded_store) => {
+                let last_ticket = loaded_store.state.last_ticket;
+                core.restore(loaded_store.state);
                 #[cfg(feature = "mls")]
-                begun.keys.into_iter().for_each(|keys| core.unlock(keys));
-                (Some(begun.store), last_ticket)
+                loaded_store.keys.into_iter().for_each(|keys| core.install_keys(keys));
+                (Some(loaded_store.store), last_ticket)
             }
             None => (None, 0),
         };
-        let (keeps, send_patience) = (store.is_some(), config.send_patience);
-        let task = Task::new(core, connect, requests, items, told).keeping(store, last_ticket);
+        let (has_store, send_timeout) = (store.is_some(), config.send_timeout);
+        let task = ClientTask::new(core, connector, requests, items, credentials_tx)
+            .with_store(store, last_ticket);
         #[cfg(feature = "mls")]
-        let task = task.asking(rest.clone());
+        let task = task.with_rest_client(rest.clone());
         tokio::spawn(task.run());
-        let credentials = known;
-        (Client { user, commands, credentials, rest, keeps, send_patience }, inbox)
+        let credentials = credentials_rx;
+        (Client { user, commands, credentials, rest, has_store, send_timeout }, inbox)
     }
 
-    /// Who this is.
+    /// Returns the id of the logged-in user.
     pub fn user(&self) -> &UserId {
         &self.user
     }
 
-    /// The tokens of now; they change while the client lives, and the last ones open the session again.
+    /// Returns the current credentials. The client rotates the tokens while it runs; use the latest
+    /// ones to resume the session later.
     pub fn credentials(&self) -> Credentials {
         self.credentials.borrow().clone()
     }
 
-    /// Follows the tokens, for an application that keeps them.
+    /// Returns a receiver that is notified when the tokens change, so that the application can
+    /// persist them.
     pub fn watch_credentials(&self) -> watch::Receiver<Credentials> {
         self.credentials.clone()
     }
 
-    /// Sends text and waits until it is stored.
+    /// Replaces the access token with a fresh JWT of the application's issuer, for the same user
+    /// and device, and presents it on the open connection.
     ///
-    /// # Errors
-    /// [`SendError`] says whether it may have been stored all the same.
-    pub async fn send(&self, to: To, text: impl Into<String>) -> Result<Receipt, SendError> {
-        self.send_message(Outgoing::text(to, text)).await
+    /// Call it before the previous token expires. Otherwise the node closes the connection and the
+    /// client stops with [`ClientEvent::SessionEnded`](crate::ClientEvent::SessionEnded). A session
+    /// that was opened with a password renews its own tokens.
+    pub async fn present_token(&self, access_token: String) {
+        // A client that has stopped has already reported why.
+        let _ = self.commands.send(Command::PresentToken(access_token)).await;
     }
 
-    /// Sends a message and waits until it is stored.
+    /// Sends a text message and waits until the cluster has stored it.
     ///
     /// # Errors
-    /// [`SendError`] says whether it may have been stored all the same.
-    pub async fn send_message(&self, message: Outgoing) -> Result<Receipt, SendError> {
-        let sending = self.submit(message)?;
-        if !self.keeps {
-            return sending.await;
-        }
-        let answer = tokio::time::timeout(self.send_patience, sending).await;
-        answer.unwrap_or(Err(SendError::Pending))
-    }
-
-    /// Takes a message's place in line now, so that the order of calls is the order of messages, and returns without
-    /// waiting for its answer. With a store it is written there before it is sent; to know when,
-    /// [`enqueue`](Client::enqueue) it.
-    ///
-    /// # Errors
-    /// [`SendError::OutboxFull`] or [`SendError::Stopped`]; nothing was sent then.
-    pub fn submit(&self, message: Outgoing) -> Result<Sending, SendError> {
-        self.hand_in(message, None)
-    }
-
-    pub(crate) fn hand_in(
+    /// A [`SendError`]. [`SendError::certainty`] tells whether the message may have been stored
+    /// anyway.
+    pub async fn send(
         &self,
-        message: Outgoing,
+        to: Recipient,
+        text: impl Into<String>,
+    ) -> Result<SendReceipt, SendError> {
+        self.send_message(OutgoingMessage::text(to, text)).await
+    }
+
+    /// Sends a message and waits until the cluster has stored it, for at most
+    /// [`Config::send_timeout`].
+    ///
+    /// # Errors
+    /// A [`SendError`]. [`SendError::certainty`] tells whether the message may have been stored
+    /// anyway. A client with a store returns [`SendError::Pending`] after the timeout and keeps
+    /// trying.
+    pub async fn send_message(&self, message: OutgoingMessage) -> Result<SendReceipt, SendError> {
+        let future = self.submit(message)?;
+        if !self.has_store {
+            return future.await;
+        }
+        let result = tokio::time::timeout(self.send_timeout, future).await;
+        result.unwrap_or(Err(SendError::Pending))
+    }
+
+    /// Queues a message and returns a future for its result, without waiting. Messages to one
+    /// conversation are stored in the order of the calls.
+    ///
+    /// A client with a store persists the message before it sends it. To wait for that, use
+    /// [`enqueue`](Client::enqueue).
+    ///
+    /// # Errors
+    /// [`SendError::OutboxFull`] or [`SendError::Stopped`]. In both cases nothing was sent.
+    pub fn submit(&self, message: OutgoingMessage) -> Result<SendFuture, SendError> {
+        self.queue_send(message, None)
+    }
+
+    pub(crate) fn queue_send(
+        &self,
+        message: OutgoingMessage,
         durable: Option<oneshot::Sender<()>>,
-    ) -> Result<Sending, SendError> {
+    ) -> Result<SendFuture, SendError> {
         let conversation = message.to.conversation(&self.user);
         let message_id = message.message_id.unwrap_or_else(entropy::new_message_id);
         let (to, body) = (message.to.into(), message.body);
-        let request = SendRequest { tag: 0, to, order: None, message_id, body };
-        let (reply, answer) = oneshot::channel();
+        let request = SendRequest { tag: 0, to, order: None, predecessor: None, message_id, body };
+        let (reply, response) = oneshot::channel();
         let request = Box::new(request);
         let command = Command::Send { conversation, request, reply, durable };
         self.commands.try_send(command).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => SendError::OutboxFull,
             mpsc::error::TrySendError::Closed(_) => SendError::Stopped,
         })?;
-        Ok(Sending(answer))
+        Ok(SendFuture(response))
     }
 
-    /// Confirms everything up to `seq` as delivered, or as read.
+    /// Confirms all messages up to and including `seq` as delivered and, if `read` is set, also as
+    /// read. Returns the device's cursors in the conversation.
     ///
     /// # Errors
-    /// [`AskError::Refused`] with `beyond_end` when there is no such sequence yet.
+    /// A [`RequestError`]. It is [`RequestError::Refused`] with the code `beyond_end` if `seq` is
+    /// past the end of the conversation.
     pub async fn confirm(
         &self,
         conversation: ConversationId,
         seq: Seq,
         read: bool,
-    ) -> Result<Standing, AskError> {
-        let reached = Reached { seq, read };
-        let (reply, answer) = oneshot::channel();
-        let command = Command::Confirm { conversation, reached, reply: Some(reply) };
-        self.commands.send(command).await.map_err(|_| AskError::Stopped)?;
-        answer.await.unwrap_or(Err(AskError::Stopped))
+    ) -> Result<Cursors, RequestError> {
+        let confirmation = Confirmation { seq, read };
+        let (reply, response) = oneshot::channel();
+        let command = Command::Confirm { conversation, reached: confirmation, reply: Some(reply) };
+        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        response.await.unwrap_or(Err(RequestError::Stopped))
     }
 
-    /// Confirms all changes up to this number: none of them comes again. Only where the configuration leaves that to the
-    /// application.
+    /// Confirms all changes up to and including `number`, so that the cluster does not deliver them
+    /// again. Only needed if [`Config::auto_confirm`] is off.
     ///
     /// # Errors
-    /// [`AskError::Stopped`].
+    /// [`RequestError::Stopped`] if the client has stopped.
     pub async fn confirm_changes(
         &self,
         conversation: ConversationId,
         number: u64,
-    ) -> Result<(), AskError> {
+    ) -> Result<(), RequestError> {
         let command = Command::ConfirmChanges { conversation, number };
-        self.commands.send(command).await.map_err(|_| AskError::Stopped)
+        self.commands.send(command).await.map_err(|_| RequestError::Stopped)
     }
 
-    /// Watches these users from now on, and no others: how they are comes in, at first and whenever it is news.
+    /// Subscribes to the presence of `users`, replacing the previous list. The [`Inbox`] yields
+    /// each user's current presence, and then every change.
     ///
     /// # Errors
-    /// [`AskError::Refused`] when there are more than 500; [`AskError::Stopped`].
-    pub async fn watch(&self, users: Vec<UserId>) -> Result<(), AskError> {
-        if users.len() > WATCHED_MAX {
+    /// [`RequestError::Refused`] if there are more than 500 users, or [`RequestError::Stopped`].
+    pub async fn watch_presence(&self, users: Vec<UserId>) -> Result<(), RequestError> {
+        if users.len() > WATCHED_USERS_MAX {
             let code = proto::ProblemCode::InvalidRequest.as_str().to_owned();
-            let detail = format!("at most {WATCHED_MAX} users are watched");
+            let detail = format!("cannot watch more than {WATCHED_USERS_MAX} users");
             let problem = frames::Problem { code, detail, ..frames::Problem::default() };
-            return Err(AskError::Refused(problem));
+            return Err(RequestError::Refused(problem));
         }
-        self.commands.send(Command::Watch(users)).await.map_err(|_| AskError::Stopped)
+        self.commands.send(Command::Watch(users)).await.map_err(|_| RequestError::Stopped)
     }
 
-    /// Reads a page of history.
+    /// Reads a page of a conversation's history from the cluster.
     ///
     /// # Errors
-    /// [`AskError`].
-    pub async fn history(&self, query: HistoryQuery) -> Result<Page, AskError> {
+    /// A [`RequestError`] if the cluster refuses the read or does not respond within
+    /// [`Config::request_timeout`], or if the client is busy or stopped.
+    pub async fn history(&self, query: HistoryQuery) -> Result<MessagePage, RequestError> {
         let (consistency, at_least) = match query.consistency {
             Consistency::Linearizable => (frames::Consistency::Linearizable, 0),
             Consistency::AtLeast(seq) => (frames::Consistency::AtLeast, seq.0),
             Consistency::Local => (frames::Consistency::Local, 0),
         };
-        let of = match &query.of {
-            To::User(user) => read_history::Of::Peer(user.as_str().to_owned()),
-            To::Group(group) => read_history::Of::Peer(group.as_str().to_owned()),
-            To::Conversation(id) => {
+        let target = match &query.conversation {
+            Recipient::User(user) => read_history::Of::Peer(user.as_str().to_owned()),
+            Recipient::Group(group) => read_history::Of::Peer(group.as_str().to_owned()),
+            Recipient::Conversation(id) => {
                 read_history::Of::Conversation(bytes::Bytes::copy_from_slice(id.as_bytes()))
             }
         };
         let query = frames::ReadHistory {
             tag: 0,
-            of: Some(of),
+            of: Some(target),
             after: query.after.0,
             before: query.before.map_or(0, |seq| seq.0),
             limit: query.limit,
@@ -271,146 +313,166 @@ impl Client {
             at_least,
             around: 0,
         };
-        let (reply, answer) = oneshot::channel();
-        let command = Command::Read { query: Box::new(query), reply };
-        self.commands.send(command).await.map_err(|_| AskError::Stopped)?;
-        answer.await.unwrap_or(Err(AskError::Stopped))
+        let (reply, response) = oneshot::channel();
+        let command = Command::ReadHistory { query: Box::new(query), reply };
+        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        response.await.unwrap_or(Err(RequestError::Stopped))
     }
 
-    /// Makes a group of which this user is the owner. Without an id the cluster chooses one.
+    /// Creates a group with this user as its owner. If `group` is `None`, the cluster chooses the
+    /// id. With `newcomers_see_all`, members can read the messages from before they joined.
     ///
     /// # Errors
-    /// [`CallError`]; `name_taken` when a user or group of this id exists.
+    /// A [`RestError`], with the code `name_taken` if a user or group with this id exists.
     pub async fn create_group(
         &self,
         group: Option<&GroupId>,
         name: &str,
         members: &[UserId],
         newcomers_see_all: bool,
-    ) -> Result<Group, CallError> {
-        let access = self.credentials().access;
-        self.rest()?.create_group(&access, group, name, members, newcomers_see_all).await
+    ) -> Result<GroupIds, RestError> {
+        let access_token = self.credentials().access_token;
+        self.rest()?.create_group(&access_token, group, name, members, newcomers_see_all).await
     }
 
-    /// Takes users into a group.
+    /// Adds users to a group. If the group is encrypted, their devices are also given its keys.
     ///
     /// # Errors
-    /// [`CallError`].
-    pub async fn add_members(&self, group: &GroupId, members: &[UserId]) -> Result<(), CallError> {
-        self.rest()?.add_members(&self.credentials().access, group, members).await?;
+    /// A [`RestError`] if the request fails.
+    pub async fn add_members(&self, group: &GroupId, members: &[UserId]) -> Result<(), RestError> {
+        self.rest()?.add_members(&self.credentials().access_token, group, members).await?;
         #[cfg(feature = "mls")]
-        self.take_in(ConversationId::group(group), members).await;
+        self.share_keys(ConversationId::group(group), members).await;
         Ok(())
     }
 
-    /// Takes a user out of a group; oneself to leave it.
+    /// Removes a user from a group. To leave the group, pass this client's own user.
     ///
     /// # Errors
-    /// [`CallError`].
-    pub async fn remove_member(&self, group: &GroupId, member: &UserId) -> Result<(), CallError> {
-        self.rest()?.remove_member(&self.credentials().access, group, member).await
+    /// A [`RestError`] if the request fails.
+    pub async fn remove_member(&self, group: &GroupId, member: &UserId) -> Result<(), RestError> {
+        self.rest()?.remove_member(&self.credentials().access_token, group, member).await
     }
 
-    /// Makes an invitation to a group, a text for a link: whoever hands it to [`accept`](Client::accept) becomes a member. It
-    /// lasts for `ttl`, in whole seconds, or for a week.
+    /// Creates an invitation to a group: a token that can be shared, for example in a URL. Any user
+    /// who passes it to [`Client::accept_invitation`] becomes a member.
+    ///
+    /// It is valid for `ttl`, in whole seconds, or for a week by default.
     ///
     /// # Errors
-    /// [`CallError`]; `not_allowed` for whoever is neither owner nor admin.
-    pub async fn invite(
+    /// A [`RestError`], with the code `not_allowed` if this user is neither an owner nor an admin.
+    pub async fn create_invitation(
         &self,
         group: &GroupId,
         ttl: Option<Duration>,
-    ) -> Result<String, CallError> {
-        self.rest()?.invite(&self.credentials().access, group, ttl).await
+    ) -> Result<String, RestError> {
+        self.rest()?.invite(&self.credentials().access_token, group, ttl).await
     }
 
-    /// Joins the group that this invitation leads to.
+    /// Joins a group by an invitation from [`Client::create_invitation`].
     ///
     /// # Errors
-    /// [`CallError`]; `no_such_invitation`, `invitation_expired`, or `inviter_not_allowed` when whoever made it may not add
-    /// members any more.
-    pub async fn accept(&self, invitation: &str) -> Result<Group, CallError> {
-        let group = self.rest()?.accept(&self.credentials().access, invitation).await?;
+    /// A [`RestError`], with the code `no_such_invitation`, `invitation_expired`, or
+    /// `inviter_not_allowed` if the inviter may no longer add members.
+    pub async fn accept_invitation(&self, invitation: &str) -> Result<GroupIds, RestError> {
+        let group =
+            self.rest()?.accept_invitation(&self.credentials().access_token, invitation).await?;
         #[cfg(feature = "mls")]
-        self.let_in(&group.group).await;
+        self.join_if_encrypted(&group.group).await;
         Ok(group)
     }
 
-    /// Messages with these words, the newest first, at most `limit` (100): in one conversation, or in all. The answer is
-    /// the server's own, with `messages` and what it says about its scope.
+    /// Searches for messages that contain the words of `query`, in one conversation or, if `scope`
+    /// is `None`, in all. Returns at most `limit` (up to 100) messages, newest first.
+    ///
+    /// The result is the server's JSON response, with `messages` and a description of what was
+    /// searched.
     ///
     /// # Errors
-    /// [`CallError`].
+    /// A [`RestError`] if the request fails.
     pub async fn search(
         &self,
-        question: &str,
-        of: Option<To>,
+        query: &str,
+        scope: Option<Recipient>,
         limit: u32,
-    ) -> Result<Value, CallError> {
-        let of = of.map(|to| to.conversation(&self.user));
-        self.look_up(&rest::search(question, of, limit)).await
+    ) -> Result<Value, RestError> {
+        let scope = scope.map(|to| to.conversation(&self.user));
+        self.fetch_json(&rest::search_path(query, scope, limit)).await
     }
 
-    /// This user's conversations, the one with the newest message first, at most `limit` (100). The answer is the server's
-    /// own, with `conversations` and how much of each is `unread`. A device with keys lets itself into those that are encrypted.
+    /// Lists at most `limit` (up to 100) of this user's conversations, most recently active first.
+    /// A device with encryption keys also joins the MLS groups of those that are encrypted.
     ///
     /// # Errors
-    /// [`CallError`].
-    pub async fn conversations(&self, limit: u32) -> Result<Value, CallError> {
-        let told = self.look_up(&format!("/v1/conversations?limit={limit}")).await?;
+    /// A [`RestError`] if the request fails.
+    pub async fn conversations(&self, limit: u32) -> Result<ConversationPage, RestError> {
+        let response: ConversationPage =
+            self.fetch_json(&format!("/v1/conversations?limit={limit}")).await?;
         #[cfg(feature = "mls")]
-        self.listed(&told).await;
-        Ok(told)
+        self.join_listed_conversations(&response).await;
+        Ok(response)
     }
 
-    /// A group as its members see it. The answer is the server's own, with `name` and `members`.
+    /// Returns a group's name, members and settings.
     ///
     /// # Errors
-    /// [`CallError`]; `no_such_conversation` when there is no group of this id, `not_a_member`.
-    pub async fn group(&self, group: &GroupId) -> Result<Value, CallError> {
-        self.look_up(&format!("/v1/groups/{}", rest::segment(group.as_str()))).await
+    /// A [`RestError`], with the code `no_such_conversation` if there is no such group, or
+    /// `not_a_member`.
+    pub async fn group(&self, group: &GroupId) -> Result<Group, RestError> {
+        self.fetch_json(&format!("/v1/groups/{}", rest::encode_segment(group.as_str()))).await
     }
 
-    /// Reads what is at this path.
-    pub(crate) async fn look_up(&self, path: &str) -> Result<Value, CallError> {
-        let (rest, access) = (self.rest()?, self.credentials().access);
-        match rest.look_up(&access, path).await {
-            Err(CallError::Refused { status: 401, .. }) => {}
+    /// Sends a GET request to the REST API. After a 401, waits for a new token and retries once.
+    pub(crate) async fn fetch_json<T: DeserializeOwned + Send>(
+        &self,
+        path: &str,
+    ) -> Result<T, RestError> {
+        let (rest, access_token) = (self.rest()?, self.credentials().access_token);
+        match rest.fetch_json(&access_token, path).await {
+            Err(RestError::Refused { status: 401, .. }) => {}
             other => return other,
         }
-        // The link finds out, too, that the token has had its time, and trades it for another.
+        // The client's task also notices that the token has expired, and refreshes it.
         let mut credentials = self.credentials.clone();
-        let renewed = credentials.wait_for(|now| now.access != access);
-        let _ = tokio::time::timeout(ASK_PATIENCE, renewed).await;
-        rest.look_up(&self.credentials().access, path).await
+        let renewed = credentials.wait_for(|current| current.access_token != access_token);
+        let _ = tokio::time::timeout(DEFAULT_REQUEST_TIMEOUT, renewed).await;
+        rest.fetch_json(&self.credentials().access_token, path).await
     }
 
-    /// Ends the session on every node and stops this client.
+    /// Stops this client and ends its session on all nodes.
     ///
     /// # Errors
-    /// [`CallError`]; the client is stopped all the same, the session may live on.
-    pub async fn logout(&self) -> Result<(), CallError> {
-        let access = self.credentials().access;
+    /// A [`RestError`]. The client is stopped regardless, but the session may still be valid.
+    pub async fn logout(&self) -> Result<(), RestError> {
+        let access_token = self.credentials().access_token;
         self.stop().await;
-        self.rest()?.logout(&access).await
+        self.rest()?.logout(&access_token).await
     }
 
-    /// Closes the link and ends the client's task. What is unanswered is reported as unknown.
+    /// Closes the connection and stops the client's background task.
+    ///
+    /// Sends in flight fail with [`SendError::Unknown`] and unsent ones with
+    /// [`SendError::Stopped`]. With a store, both fail with [`SendError::Pending`] and are sent
+    /// after a restart.
     pub async fn stop(&self) {
-        // A task that has ended already needs no telling.
+        // Fails only if the task has already stopped.
         let _ = self.commands.send(Command::Stop).await;
         self.commands.closed().await;
     }
 
-    fn rest(&self) -> Result<&Rest, CallError> {
-        let none = || CallError::BadConfig("this client was given no REST calls".to_owned());
-        self.rest.as_deref().ok_or_else(none)
+    fn rest(&self) -> Result<&RestClient, RestError> {
+        let unavailable = || {
+            RestError::InvalidConfig(
+                "a client with a custom connector cannot use the REST API".to_owned(),
+            )
+        };
+        self.rest.as_deref().ok_or_else(unavailable)
     }
 }
 
-impl Outgoing {
-    /// A message with this body.
-    pub fn new(to: To, body: Body) -> Outgoing {
-        Outgoing { to, message_id: None, body }
+impl OutgoingMessage {
+    /// Creates a message with the given body. The client generates its message id.
+    pub fn new(to: Recipient, body: Body) -> OutgoingMessage {
+        OutgoingMessage { to, message_id: None, body }
     }
 }

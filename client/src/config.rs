@@ -1,4 +1,4 @@
-//! What a client must be told: where the cluster is, whom to trust, how patient to be, and who it is.
+//! Client configuration (node addresses, trusted CAs, timeouts) and session credentials.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,93 +8,100 @@ use std::time::Duration;
 use chat::{DeviceId, Timestamp, UserId};
 use transport::ClientTls;
 
-use crate::CallError;
+use crate::RestError;
 
-/// How long a send is tried by default before its caller is told that it did not come through.
-pub const SEND_PATIENCE: Duration = Duration::from_secs(30);
-/// How long a confirmation or a page of history is asked for by default.
-pub const ASK_PATIENCE: Duration = Duration::from_secs(10);
+/// The default for [`Config::send_timeout`].
+pub const DEFAULT_SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The default for [`Config::request_timeout`].
+pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Which transport carries the link.
+/// The transport protocol of the client's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Transport {
-    /// QUIC, and a WebSocket where UDP does not pass.
+    /// QUIC, with a fallback to WebSocket where UDP is blocked.
     #[default]
     Any,
-    /// QUIC alone, ALPN `synod/1`.
+    /// QUIC only, with the ALPN protocol `synod/1`.
     Quic,
-    /// A WebSocket with binary frames.
+    /// WebSocket with binary frames.
     WebSocket,
-    /// A session of WebTransport, as browsers have it.
+    /// WebTransport, as used by browsers.
     WebTransport,
 }
 
-/// Where the cluster is and how to deal with it.
+/// The settings of a [`Client`](crate::Client). Start from [`Config::new`] and change fields as
+/// needed.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Client-plane addresses of nodes; any of them answers for all. Tried in turn, the first first, after those that the
-    /// cluster named since.
+    /// The client addresses of one or more nodes. Any node can serve any user. They are tried in
+    /// order, along with the nodes that the client discovers.
     pub nodes: Vec<SocketAddr>,
-    /// Host names by which some of `nodes` were found. The certificate of such a node has to name the host, that of any other
-    /// its address.
-    pub hosts: BTreeMap<SocketAddr, String>,
-    /// Go where the cluster says that its nodes are. Off: only `nodes` are dialled, for whoever wants these and no others.
-    pub follow: bool,
-    /// The authorities that sign the nodes' certificates, in PEM. Nobody else is trusted.
+    /// The host names from which addresses in `nodes` were resolved. The certificate of such a node
+    /// must match its host name; that of any other node must match its IP address.
+    pub host_names: BTreeMap<SocketAddr, String>,
+    /// Whether to also connect to the addresses that the cluster advertises. If off, only `nodes`
+    /// are used. On by default.
+    pub discover_nodes: bool,
+    /// The PEM-encoded certificates of the CAs that sign the nodes' certificates. No other CA is
+    /// trusted.
     pub ca_pem: Vec<u8>,
-    /// Which transport carries the link.
+    /// The transport protocol to connect with.
     pub transport: Transport,
-    /// How long a send is tried before it is given up; see [`SendError`](crate::SendError).
-    pub send_patience: Duration,
-    /// How long a confirmation, a page of history or a REST call is asked for.
-    pub ask_patience: Duration,
-    /// Confirm each message as delivered when the application takes the item after it from the
-    /// [`Inbox`](crate::Inbox): then the message has been dealt with. Off: the application confirms.
-    pub confirm_delivered: bool,
-    /// No other process sends as this device: messages are numbered, and many are on their way at once. Off: each conversation
-    /// has one on its way at a time, so that what others send in between displaces none.
-    pub alone: bool,
+    /// How long to retry a send before it fails with a [`SendError`](crate::SendError).
+    pub send_timeout: Duration,
+    /// How long to retry a confirmation, a history read or a REST request.
+    pub request_timeout: Duration,
+    /// Whether to confirm a message or change as delivered when the application requests the next
+    /// item from the [`Inbox`](crate::Inbox). If off, the application must confirm them itself. On
+    /// by default.
+    pub auto_confirm: bool,
+    /// Whether this is the only process that sends as this device. If so, the client numbers its
+    /// messages and pipelines them. If off, it keeps one message per conversation in flight, so
+    /// that another process's messages cannot take their numbers. On by default.
+    pub exclusive_sender: bool,
 }
 
 impl Config {
-    /// The usual settings for a cluster at these addresses.
+    /// Returns the default configuration for the given node addresses and PEM-encoded CA
+    /// certificates.
     pub fn new(nodes: Vec<SocketAddr>, ca_pem: Vec<u8>) -> Config {
         Config {
             nodes,
-            hosts: BTreeMap::new(),
-            follow: true,
+            host_names: BTreeMap::new(),
+            discover_nodes: true,
             ca_pem,
             transport: Transport::default(),
-            send_patience: SEND_PATIENCE,
-            ask_patience: ASK_PATIENCE,
-            confirm_delivered: true,
-            alone: true,
+            send_timeout: DEFAULT_SEND_TIMEOUT,
+            request_timeout: DEFAULT_REQUEST_TIMEOUT,
+            auto_confirm: true,
+            exclusive_sender: true,
         }
     }
 
-    /// Whom links to these nodes trust.
+    /// Builds the TLS configuration for connections to the nodes.
     ///
     /// # Errors
-    /// [`CallError::BadConfig`] when the authorities cannot be used.
-    pub fn tls(&self) -> Result<ClientTls, CallError> {
+    /// [`RestError::InvalidConfig`] if the CA certificates are invalid.
+    pub fn tls(&self) -> Result<ClientTls, RestError> {
         let tls = ClientTls::from_ca_pem(&self.ca_pem)
-            .map_err(|error| CallError::BadConfig(error.to_string()))?;
-        Ok(tls.with_hosts(self.hosts.clone()))
+            .map_err(|error| RestError::InvalidConfig(error.to_string()))?;
+        Ok(tls.with_hosts(self.host_names.clone()))
     }
 }
 
-/// One device's session. Whoever holds it is this device. Its `Debug` shows no token.
+/// The tokens of one device's session. They allow acting as that device, so keep them secret. The
+/// `Debug` output omits them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// Who.
+    /// The logged-in user.
     pub user: UserId,
-    /// On which device.
+    /// The device that the session belongs to.
     pub device: DeviceId,
-    /// Opens links and REST calls until it expires.
-    pub access: String,
-    /// Gets the next pair of tokens, once.
-    pub refresh: String,
-    /// When the access token expires by the cluster's clock, if the cluster said so.
+    /// Authenticates connections and REST requests until it expires.
+    pub access_token: String,
+    /// Can be exchanged once for a new pair of tokens.
+    pub refresh_token: String,
+    /// When the access token expires by the cluster's clock, if known.
     pub expires_at: Option<Timestamp>,
 }
 

@@ -1,28 +1,34 @@
-//! The client without IO: frames and times in, actions out. It owns what must be right when links come and go: which
-//! message has which order, what is unanswered, what was received, and when to look for another node.
+//! The client's sans-IO state machine: frames and time go in, actions come out.
 //!
-//! Time is an argument: `now` is the time since the client began. Nothing here waits, dials or draws randomness, so that a
-//! test can play any order of events. The laws:
+//! The core holds all state that must stay correct across reconnects: the order number of each
+//! message, the requests in flight, what has been received, and when to fail over to another node.
+//! It does no IO and has no clock or source of randomness, so tests can replay any sequence of
+//! events. `now` is always the time since the client started.
 //!
-//! 1. A message is sent again under the same message id, and while the counting holds under the same order number.
-//! 2. Messages of one conversation are never written out of order, and none is written past one that has to be repeated.
-//! 3. Each message comes in once, in the order of its sequence; a gap is closed by reading history.
-//! 4. All that is kept is bounded by the constants in [`limits`].
+//! Invariants:
+//!
+//! 1. A message is retried with the same message id and, while the numbering is valid, the same
+//!    order number.
+//! 2. The messages of a conversation are written in order, and never ahead of one that must be
+//!    retried.
+//! 3. Each message is delivered to the application once, in seq order. Gaps are filled by reading
+//!    history.
+//! 4. All state is bounded by the constants in [`limits`].
 
 mod action;
 mod backoff;
 mod changes;
-mod compare;
-mod confirms;
+mod confirmations;
+mod connections;
 mod delivery;
+#[cfg_attr(not(feature = "mls"), path = "core/encryption/none.rs")]
+mod encryption;
 mod frames;
-mod kept;
+mod history_check;
 mod limits;
-mod links;
 mod outbox;
+mod persistence;
 mod reads;
-#[cfg_attr(not(feature = "mls"), path = "core/sealing/none.rs")]
-mod sealing;
 mod session;
 
 use std::collections::VecDeque;
@@ -32,94 +38,99 @@ use chat::{ConversationId, UserId};
 use proto::frame::SendRequest;
 
 use crate::store::Record;
-use crate::{AskError, Config, Credentials, Incoming, SendError};
+use crate::{ClientEvent, Config, Credentials, RequestError, SendError};
 
-pub(crate) use action::{Action, Settled, Ticket, Word};
-pub(crate) use confirms::Reached;
-pub(crate) use limits::{COMMANDS_MAX, WATCHED_MAX};
-pub(crate) use links::LinkId;
-pub(crate) use reads::Query;
+pub(crate) use action::{Action, AddressSource, Completion, Ticket};
+pub(crate) use confirmations::Confirmation;
+pub(crate) use connections::ConnectionId;
+pub(crate) use limits::{COMMANDS_MAX, WATCHED_USERS_MAX};
+pub(crate) use reads::HistoryRequest;
 
 use backoff::Jitter;
-use changes::Changes;
-use compare::Compare;
-use confirms::Confirms;
-use delivery::Delivery;
-use kept::Keeping;
-use links::Links;
+use changes::ChangeTracker;
+use confirmations::ConfirmationTracker;
+use connections::ConnectionSet;
+use delivery::DeliveryTracker;
+use encryption::EncryptionState;
+use history_check::HistoryCheck;
 use outbox::Outbox;
-use reads::Reads;
-use sealing::Sealing;
+use persistence::Persistence;
+use reads::HistoryReads;
 use session::Session;
 
 /// The state of one client.
 #[derive(Debug)]
 pub(crate) struct Core {
-    send_patience: Duration,
-    ask_patience: Duration,
-    /// Other nodes than the configured ones are dialled as well.
-    follows: bool,
-    /// Names by which the application found nodes, `host:port`.
-    named: Vec<String>,
-    /// Where the cluster said last that its nodes are, as it said it.
-    places: Vec<String>,
-    /// They are being looked up again.
-    looks: bool,
+    send_timeout: Duration,
+    request_timeout: Duration,
+    /// Whether to also dial the nodes that the cluster advertises.
+    discover_nodes: bool,
+    /// The configured host names, as `host:port`.
+    configured_hosts: Vec<String>,
+    /// The node addresses that the cluster last advertised, unresolved.
+    advertised_addresses: Vec<String>,
+    /// Whether the host names are being resolved again.
+    resolving: bool,
     session: Session,
-    links: Links,
+    connections: ConnectionSet,
     outbox: Outbox,
-    confirms: Confirms,
-    reads: Reads,
-    delivery: Delivery,
-    changes: Changes,
-    compare: Compare,
-    keeping: Keeping,
-    sealing: Sealing,
-    /// What the next link begins with: what the newest one was given, or the wish for it.
-    resume: String,
-    /// Whom the application watches, once it has said so.
+    confirmations: ConfirmationTracker,
+    reads: HistoryReads,
+    delivery: DeliveryTracker,
+    changes: ChangeTracker,
+    history_check: HistoryCheck,
+    persistence: Persistence,
+    encryption: EncryptionState,
+    /// The latest resume token, sent in the next `Hello`. If empty, it asks the node for one.
+    resume_token: String,
+    /// The users whose presence is watched. `None` until the application sets a list.
     watched: Option<Vec<UserId>>,
     jitter: Jitter,
     actions: VecDeque<Action>,
-    incoming: VecDeque<Incoming>,
-    /// How many of them, from the front, are recorded.
+    incoming: VecDeque<ClientEvent>,
+    /// How many items at the front of `incoming` have been passed to the store.
     recorded: usize,
-    tag: u64,
+    last_tag: u64,
     stopped: bool,
 }
 
 impl Core {
-    /// A client that has no link yet and will ask for one at its first [`Core::poll`] after [`Core::tick`].
+    /// Creates a disconnected core. The first [`Core::tick`] queues an action to dial a node.
     pub(crate) fn new(config: &Config, credentials: Credentials, seed: u64) -> Core {
         Core {
-            send_patience: config.send_patience,
-            ask_patience: config.ask_patience,
-            follows: config.follow,
-            named: config.hosts.iter().map(|(at, host)| format!("{host}:{}", at.port())).collect(),
-            places: Vec::new(),
-            looks: false,
-            delivery: Delivery::new(credentials.device),
+            send_timeout: config.send_timeout,
+            request_timeout: config.request_timeout,
+            discover_nodes: config.discover_nodes,
+            configured_hosts: config
+                .host_names
+                .iter()
+                .map(|(address, host)| format!("{host}:{}", address.port()))
+                .collect(),
+            advertised_addresses: Vec::new(),
+            resolving: false,
+            delivery: DeliveryTracker::new(credentials.device),
             session: Session::new(credentials),
-            links: Links::new(config.nodes.clone()),
-            outbox: Outbox::new(config.alone),
-            confirms: Confirms::default(),
-            reads: Reads::default(),
-            changes: Changes::default(),
-            compare: Compare::default(),
-            keeping: Keeping::default(),
-            sealing: Sealing::default(),
-            resume: String::new(),
+            connections: ConnectionSet::new(config.nodes.clone()),
+            outbox: Outbox::new(config.exclusive_sender),
+            confirmations: ConfirmationTracker::default(),
+            reads: HistoryReads::default(),
+            changes: ChangeTracker::default(),
+            history_check: HistoryCheck::default(),
+            persistence: Persistence::default(),
+            encryption: EncryptionState::default(),
+            resume_token: String::new(),
             watched: None,
             jitter: Jitter::new(seed),
             actions: VecDeque::new(),
             incoming: VecDeque::new(),
             recorded: 0,
-            tag: 0,
+            last_tag: 0,
             stopped: false,
         }
     }
 
-    /// A message to be sent. Its `tag` and `order` are set here. False: it was not taken, and is settled.
+    /// Queues a message; the core assigns its `tag` and `order`. Returns false if it was rejected,
+    /// in which case the ticket is completed with an error.
     pub(crate) fn send(
         &mut self,
         now: Duration,
@@ -133,188 +144,187 @@ impl Core {
             _ => None,
         };
         if let Some(error) = refused {
-            self.settle(Settled::Sent(ticket, Err(error)));
+            self.complete(Completion::Sent(ticket, Err(error)));
             false
         } else {
-            let kept = self.keeping.on;
-            if kept {
+            let has_store = self.persistence.enabled;
+            if has_store {
                 let request = Box::new(request.clone());
                 self.record(Record::Queued { ticket, conversation, request });
-                self.keeping.durably = true;
+                self.persistence.needs_sync = true;
             }
-            self.attend(conversation, &request.to);
-            let deadline = (!kept).then(|| now + self.send_patience);
+            self.track_conversation(conversation, &request.to);
+            let deadline = (!has_store).then(|| now + self.send_timeout);
             self.outbox.push(ticket, conversation, request, deadline);
             self.flush(now);
             true
         }
     }
 
-    /// The device has got this far. Without a ticket nobody waits for the answer.
+    /// Confirms messages as delivered or read. Without a ticket, the result is not reported.
     pub(crate) fn confirm(
         &mut self,
         now: Duration,
         ticket: Option<Ticket>,
         conversation: ConversationId,
-        mut reached: Reached,
+        mut confirmation: Confirmation,
     ) {
-        reached.seq = self.in_turn(conversation, reached.seq);
-        if !reached.read {
-            reached.seq = self.delivery.confirmable(conversation, reached.seq);
+        confirmation.seq = self.clamp_to_decrypted(conversation, confirmation.seq);
+        if !confirmation.read {
+            confirmation.seq = self.delivery.confirmable(conversation, confirmation.seq);
         }
-        let refused = match (self.stopped, self.confirms.is_full()) {
-            (true, _) => Some(AskError::Stopped),
-            (_, true) if ticket.is_some() => Some(AskError::Busy),
+        let refused = match (self.stopped, self.confirmations.is_full()) {
+            (true, _) => Some(RequestError::Stopped),
+            (_, true) if ticket.is_some() => Some(RequestError::Busy),
             _ => None,
         };
         match (refused, ticket) {
-            (Some(error), Some(ticket)) => self.settle(Settled::Confirmed(ticket, Err(error))),
+            (Some(error), Some(ticket)) => self.complete(Completion::Confirmed(ticket, Err(error))),
             (Some(_), None) => {}
             (None, _) => {
-                let ticket = ticket.map(|ticket| (ticket, now + self.ask_patience));
-                let done = self.confirms.want(conversation, reached, ticket);
-                self.settle_all(done);
+                let ticket = ticket.map(|ticket| (ticket, now + self.request_timeout));
+                let done = self.confirmations.confirm(conversation, confirmation, ticket);
+                self.complete_all(done);
                 self.flush(now);
             }
         }
     }
 
-    /// The device has all changes up to here.
+    /// Confirms all changes up to and including `number`.
     pub(crate) fn confirm_changes(
         &mut self,
         now: Duration,
         conversation: ConversationId,
         number: u64,
     ) {
-        self.changes.want(conversation, number);
+        self.changes.confirm(conversation, number);
         self.flush(now);
     }
 
-    /// These users are watched from now on, on every link, and no others.
-    pub(crate) fn watch(&mut self, users: Vec<UserId>) {
-        assert!(users.len() <= WATCHED_MAX, "the handle refuses more");
+    /// Replaces the presence watch list, which is sent on this and every later connection.
+    pub(crate) fn watch_presence(&mut self, users: Vec<UserId>) {
+        assert!(users.len() <= WATCHED_USERS_MAX, "the client handle checks the limit");
         self.watched = Some(users);
-        if let Some(link) = self.links.main_id() {
-            self.say_whom_to_watch(link);
+        if let Some(id) = self.connections.active_id() {
+            self.write_watch_list(id);
         }
     }
 
-    /// A page of history is asked for.
-    pub(crate) fn read(&mut self, now: Duration, ticket: Ticket, query: Query) {
+    /// Queues a history read.
+    pub(crate) fn read_history(&mut self, now: Duration, ticket: Ticket, query: HistoryRequest) {
         if self.stopped {
-            self.settle(Settled::Page(ticket, Err(AskError::Stopped)));
+            self.complete(Completion::Page(ticket, Err(RequestError::Stopped)));
         } else if self.reads.is_full() {
-            self.settle(Settled::Page(ticket, Err(AskError::Busy)));
+            self.complete(Completion::Page(ticket, Err(RequestError::Busy)));
         } else {
-            self.reads.ask(ticket, query, now + self.ask_patience);
+            self.reads.push(ticket, query, now + self.request_timeout);
             self.flush(now);
         }
     }
 
-    /// What to do next, until there is nothing.
-    pub(crate) fn poll(&mut self) -> Option<Action> {
+    /// Returns the next action for the driver to perform.
+    pub(crate) fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// What came in next, for the application.
-    pub(crate) fn poll_incoming(&mut self) -> Option<Incoming> {
+    /// Returns the next item for the application.
+    pub(crate) fn poll_incoming(&mut self) -> Option<ClientEvent> {
         self.recorded = self.recorded.saturating_sub(1);
-        self.sealing.handed_over();
+        self.encryption.on_incoming_popped();
         self.incoming.pop_front()
     }
 
-    /// What came in since the last call, to be recorded before it is handed over.
-    pub(crate) fn unrecorded(&mut self) -> impl Iterator<Item = &Incoming> {
+    /// Returns the items that arrived since the last call. The driver persists them before it
+    /// passes them to the application.
+    pub(crate) fn unrecorded_incoming(&mut self) -> impl Iterator<Item = &ClientEvent> {
         let first = std::mem::replace(&mut self.recorded, self.incoming.len());
         self.incoming.range(first..)
     }
 
-    /// Whether something waits for the application.
+    /// Whether an item is waiting for the application.
     pub(crate) fn has_incoming(&self) -> bool {
         !self.incoming.is_empty()
     }
 
-    /// Whether the application is so far behind that no more may be read from links.
+    /// Whether the application is so far behind that the driver must stop reading from connections.
     pub(crate) fn is_congested(&self) -> bool {
         self.incoming.len() >= limits::INCOMING_MAX
     }
 
-    /// Whether nothing will ever happen again.
     pub(crate) fn is_stopped(&self) -> bool {
         self.stopped
     }
 
-    /// The tokens of now.
     pub(crate) fn credentials(&self) -> &Credentials {
         self.session.credentials()
     }
 
-    /// When [`Core::tick`] must be called at the latest.
+    /// Returns the time by which [`Core::tick`] must be called.
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         if self.stopped {
             return None;
         }
         let times = [
-            self.links.timeout(self.session.may_dial(), self.is_congested()),
+            self.connections.timeout(self.session.may_dial(), self.is_congested()),
             self.outbox.timeout(),
-            self.confirms.timeout(),
+            self.confirmations.timeout(),
             self.reads.timeout(),
             self.delivery.timeout(),
-            self.compare.timeout(),
+            self.history_check.timeout(),
             self.confirm_timeout(),
             self.session.timeout(),
-            self.sealing.timeout(),
+            self.encryption.timeout(),
         ];
         times.into_iter().flatten().min()
     }
 
-    /// Time has passed.
+    /// Handles all timers that are due at `now`.
     pub(crate) fn tick(&mut self, now: Duration) {
         if self.stopped {
             return;
         }
-        if self.session.due(now) {
-            self.actions.push_back(Action::Refresh(self.session.credentials().clone()));
+        if self.session.start_refresh_if_due(now) {
+            self.actions.push_back(Action::RefreshToken(self.session.credentials().clone()));
         }
-        self.tick_links(now);
-        let settled = self.outbox.expire(now);
-        self.settle_all(settled);
-        let settled = self.confirms.expire(now);
-        self.settle_all(settled);
-        let settled = self.reads.expire(now);
-        self.settle_all(settled);
+        self.tick_connections(now);
+        let completions = self.outbox.expire(now);
+        self.complete_all(completions);
+        let completions = self.confirmations.expire(now);
+        self.complete_all(completions);
+        let completions = self.reads.expire(now);
+        self.complete_all(completions);
         self.delivery.expire(now);
         self.flush(now);
     }
 
-    /// The application wants no more. What is unanswered is reported as far as it is known.
+    /// Closes all connections and fails all pending requests with their best known outcome.
     pub(crate) fn stop(&mut self) {
         if self.stopped {
             return;
         }
         self.stopped = true;
-        for link in self.links.clear() {
-            self.actions.push_back(Action::Close(link));
+        for id in self.connections.clear() {
+            self.actions.push_back(Action::Close(id));
         }
-        let settled = self.outbox.stop(self.keeping.on);
-        self.settle_all(settled);
-        let settled = self.confirms.stop();
-        self.settle_all(settled);
-        let settled = self.reads.stop();
-        self.settle_all(settled);
+        let completions = self.outbox.stop(self.persistence.enabled);
+        self.complete_all(completions);
+        let completions = self.confirmations.stop();
+        self.complete_all(completions);
+        let completions = self.reads.stop();
+        self.complete_all(completions);
     }
 
     fn end_session(&mut self, reason: String) {
-        self.incoming.push_back(Incoming::SessionEnded { reason });
+        self.incoming.push_back(ClientEvent::SessionEnded { reason });
         self.stop();
     }
 
-    fn settle(&mut self, settled: Settled) {
-        self.actions.push_back(Action::Settle(settled));
+    fn complete(&mut self, completion: Completion) {
+        self.actions.push_back(Action::Complete(completion));
     }
 
-    fn settle_all(&mut self, settled: Vec<Settled>) {
-        self.actions.extend(settled.into_iter().map(Action::Settle));
+    fn complete_all(&mut self, completions: Vec<Completion>) {
+        self.actions.extend(completions.into_iter().map(Action::Complete));
     }
 }
 

@@ -1,130 +1,145 @@
-//! End-to-end encryption, as an application sees it: one call begins it, everything else goes on as before.
+//! The public API for end-to-end encryption. After [`Client::encrypt`], messages are encrypted and
+//! decrypted transparently.
 
+use api_types::conversations::ConversationPage;
+use api_types::encryption::KeyPackageList;
+use api_types::groups::{Member, Role};
 use chat::limits::ENCRYPTED_MEMBERS_MAX;
 use chat::{ConversationId, GroupId, UserId};
-use proto::frame::SendTo;
-use serde_json::Value;
+use proto::frame::SendTarget;
 use tokio::sync::oneshot;
 
 use crate::client::Client;
-use crate::rest::segment;
+use crate::rest::encode_segment;
 use crate::task::{Command, KeysCommand};
-use crate::{AskError, CallError, EncryptError, To};
+use crate::{EncryptError, Recipient, RequestError, RestError};
 
 impl Client {
-    /// Whether this device says nothing there in the clear; `None` while it does not know. Then it finds out, and where there are
-    /// keys that it has not got it lets itself in, so that it can read what is said next.
+    /// Returns whether the conversation is end-to-end encrypted, or `None` if this device does not
+    /// know yet.
+    ///
+    /// In that case the client asks the cluster in the background. If the conversation is encrypted
+    /// and this device lacks its keys, it joins the MLS group so that it can read future messages.
     ///
     /// # Errors
-    /// [`AskError::Stopped`].
-    pub async fn is_encrypted(&self, to: &To) -> Result<Option<bool>, AskError> {
-        let (reply, answer) = oneshot::channel();
+    /// [`RequestError::Stopped`] if the client has stopped.
+    pub async fn is_encrypted(&self, to: &Recipient) -> Result<Option<bool>, RequestError> {
+        let (reply, result) = oneshot::channel();
         let (conversation, to) = (to.conversation(&self.user), to.clone().into());
         let command = Command::Keys(KeysCommand::IsEncrypted { conversation, to, reply });
-        self.commands.send(command).await.map_err(|_| AskError::Stopped)?;
-        answer.await.map_err(|_| AskError::Stopped)
+        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        result.await.map_err(|_| RequestError::Stopped)
     }
 
-    /// Whether [`encrypt`](Client::encrypt) would come to anything now. What is said after that call waits for keys, for ever if
-    /// need be: whoever asks here first has nobody wait in vain. Nothing is asked about a conversation that is named by its id.
+    /// Checks whether [`encrypt`](Client::encrypt) could succeed now, without changing anything.
+    ///
+    /// Call this first: after `encrypt`, messages wait for keys indefinitely. A conversation that
+    /// is given by its id is not checked.
     ///
     /// # Errors
-    /// [`EncryptError::NobodyElse`], [`EncryptError::NotAllowed`], [`EncryptError::TooManyMembers`] or
-    /// [`EncryptError::Unreachable`]. Nothing was begun.
-    pub async fn may_encrypt(&self, to: &To) -> Result<(), EncryptError> {
+    /// [`EncryptError::NoRecipients`], [`EncryptError::NotAllowed`],
+    /// [`EncryptError::TooManyMembers`] or [`EncryptError::Unreachable`].
+    pub async fn check_can_encrypt(&self, to: &Recipient) -> Result<(), EncryptError> {
         let others = match to {
-            To::User(user) => vec![user.as_str().to_owned()],
-            To::Group(group) => self.others_to_read(group).await?,
-            To::Conversation(_) => return Ok(()),
+            Recipient::User(user) => vec![user.as_str().to_owned()],
+            Recipient::Group(group) => self.encryptable_members(group).await?,
+            Recipient::Conversation(_) => return Ok(()),
         };
         for user in others {
-            let path = format!("/v1/users/{}/key-packages", segment(&user));
-            match self.look_up(&path).await {
-                Ok(told) if told["keyPackages"].as_array().is_none_or(Vec::is_empty) => {}
+            let path = format!("/v1/users/{}/key-packages", encode_segment(&user));
+            match self.fetch_json::<KeyPackageList>(&path).await {
+                Ok(response) if response.key_packages.is_empty() => {}
                 Ok(_) => return Ok(()),
-                // There is nobody of this name.
-                Err(CallError::Refused { .. }) => {}
+                // The user does not exist.
+                Err(RestError::Refused { .. }) => {}
                 Err(_) => return Err(EncryptError::Unreachable),
             }
         }
-        Err(EncryptError::NobodyElse)
+        Err(EncryptError::NoRecipients)
     }
 
-    /// The other members of a group that this user may encrypt.
-    async fn others_to_read(&self, group: &GroupId) -> Result<Vec<String>, EncryptError> {
-        let told = self.group(group).await.map_err(|error| match error {
-            CallError::Refused { .. } => EncryptError::NotAllowed,
+    /// Returns the other members of a group, after checking that this user may encrypt it and that
+    /// it is not too large.
+    async fn encryptable_members(&self, group: &GroupId) -> Result<Vec<String>, EncryptError> {
+        let response = self.group(group).await.map_err(|error| match error {
+            RestError::Refused { .. } => EncryptError::NotAllowed,
             _ => EncryptError::Unreachable,
         })?;
-        let members = told["members"].as_array().into_iter().flatten();
-        let (own, others): (Vec<&Value>, Vec<&Value>) =
-            members.partition(|one| one["userId"] == self.user.as_str());
-        if own.iter().all(|one| one["role"] == "member") {
+        let (own, others): (Vec<Member>, Vec<Member>) =
+            response.members.into_iter().partition(|member| member.user_id.0 == self.user.as_str());
+        if own.iter().all(|member| member.role == Role::Member) {
             return Err(EncryptError::NotAllowed);
         }
         if others.len() >= ENCRYPTED_MEMBERS_MAX {
             return Err(EncryptError::TooManyMembers);
         }
-        Ok(others.iter().filter_map(|one| one["userId"].as_str()).map(str::to_owned).collect())
+        Ok(others.into_iter().map(|member| member.user_id.0).collect())
     }
 
-    /// Encrypts this conversation, for ever: returns when its members have keys. What is sent there from the moment of the call
-    /// waits for them, whatever becomes of this call or of the process: it is never sent in the clear. Where there are keys
-    /// already nothing happens.
+    /// Turns on end-to-end encryption for a conversation, permanently, and waits until its keys are
+    /// established. Does nothing if it is already encrypted.
+    ///
+    /// From this call on, messages to the conversation wait for the keys and are never sent as
+    /// plaintext, even if the call fails or the process restarts.
     ///
     /// # Errors
-    /// [`EncryptError`].
-    pub async fn encrypt(&self, to: To) -> Result<(), EncryptError> {
-        let (reply, answer) = oneshot::channel();
+    /// An [`EncryptError`]. After [`EncryptError::Pending`], the client keeps trying in the
+    /// background.
+    pub async fn encrypt(&self, to: Recipient) -> Result<(), EncryptError> {
+        let (reply, result) = oneshot::channel();
         let conversation = to.conversation(&self.user);
         let command = Command::Keys(KeysCommand::Encrypt { conversation, to: to.into(), reply });
         self.commands.send(command).await.map_err(|_| EncryptError::Stopped)?;
-        match tokio::time::timeout(self.send_patience, answer).await {
-            Ok(answer) => answer.unwrap_or(Err(EncryptError::Stopped)),
+        match tokio::time::timeout(self.send_timeout, result).await {
+            Ok(result) => result.unwrap_or(Err(EncryptError::Stopped)),
             Err(_) => Err(EncryptError::Pending),
         }
     }
 
-    /// Twelve groups of five digits that this user and the other one see alike as long as nobody reads along in their direct
-    /// conversation: to be compared over another way than this one. It changes with every device of either. `None` while this
-    /// device has no keys there.
+    /// Returns the safety number of the direct conversation with `other`, or `None` while this
+    /// device has no keys for it.
+    ///
+    /// The number has twelve groups of five digits. The two users should compare it over another
+    /// channel: it is the same for both unless a third party can read the conversation. It changes
+    /// when the devices of either user change.
     ///
     /// # Errors
-    /// [`AskError::Stopped`].
-    pub async fn safety_number(&self, other: &UserId) -> Result<Option<String>, AskError> {
-        let (reply, answer) = oneshot::channel();
+    /// [`RequestError::Stopped`] if the client has stopped.
+    pub async fn safety_number(&self, other: &UserId) -> Result<Option<String>, RequestError> {
+        let (reply, result) = oneshot::channel();
         let conversation = ConversationId::direct(&self.user, other);
-        let of = other.clone();
-        let command = Command::Keys(KeysCommand::SafetyNumber { conversation, of, reply });
-        self.commands.send(command).await.map_err(|_| AskError::Stopped)?;
-        answer.await.map_err(|_| AskError::Stopped)
+        let other_user = other.clone();
+        let command = Command::Keys(KeysCommand::SafetyNumber { conversation, other_user, reply });
+        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        result.await.map_err(|_| RequestError::Stopped)
     }
 
-    /// The cluster's list names encrypted conversations: this device is to read what is said there next, whoever speaks first.
-    pub(crate) async fn listed(&self, told: &Value) {
-        let all = told["conversations"].as_array().into_iter().flatten();
-        for one in all.filter(|one| one["encrypted"] == true) {
-            let user = one["userId"].as_str().and_then(|name| UserId::parse(name).ok());
-            let group = one["groupId"].as_str().and_then(|name| GroupId::parse(name).ok());
-            if let Some(to) = user.map(To::User).or(group.map(To::Group)) {
-                // A client that has stopped lets itself in when it is begun again and has the list.
+    /// Joins the MLS groups of the encrypted conversations in a conversation list, so that this
+    /// device can read their next messages.
+    pub(crate) async fn join_listed_conversations(&self, page: &ConversationPage) {
+        for entry in page.conversations.iter().filter(|entry| entry.encrypted) {
+            let user = entry.user_id.as_deref().and_then(|name| UserId::parse(name).ok());
+            let group = entry.group_id.as_deref().and_then(|name| GroupId::parse(name).ok());
+            if let Some(to) = user.map(Recipient::User).or(group.map(Recipient::Group)) {
+                // A stopped client joins when it next fetches the list.
                 let _ = self.is_encrypted(&to).await;
             }
         }
     }
 
-    /// Users were taken into a group: if it is encrypted, their devices are given its keys.
-    pub(crate) async fn take_in(&self, conversation: ConversationId, users: &[UserId]) {
-        let command = KeysCommand::TakeIn { conversation, users: users.to_vec() };
-        // A client that has stopped gives nobody keys: the devices let themselves in.
+    /// Gives the devices of newly added members the group's keys, if it is encrypted.
+    pub(crate) async fn share_keys(&self, conversation: ConversationId, users: &[UserId]) {
+        let command = KeysCommand::AddMembers { conversation, users: users.to_vec() };
+        // If the client has stopped, the new devices join by themselves.
         let _ = self.commands.send(Command::Keys(command)).await;
     }
 
-    /// This user came into a group, and nobody takes their devices in: if it is encrypted, this one lets itself in.
-    pub(crate) async fn let_in(&self, group: &GroupId) {
-        let (conversation, to) = (ConversationId::group(group), SendTo::Group(group.clone()));
-        let command = KeysCommand::LetIn { conversation, to };
-        // A client that has stopped lets itself in when it is begun again and hears something there.
+    /// Joins the MLS group, if there is one, after the user accepted an invitation. No other member
+    /// adds the device in that case.
+    pub(crate) async fn join_if_encrypted(&self, group: &GroupId) {
+        let (conversation, to) = (ConversationId::group(group), SendTarget::Group(group.clone()));
+        let command = KeysCommand::JoinGroup { conversation, to };
+        // A stopped client joins when it next receives a message in the group.
         let _ = self.commands.send(Command::Keys(command)).await;
     }
 }

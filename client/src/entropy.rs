@@ -1,32 +1,32 @@
-//! Adapter for randomness, and for the time in message ids: ids that never meet and pauses that do not coincide. Nothing else
-//! draws any.
+//! The client's source of randomness and wall-clock time, for message ids and backoff jitter.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// 64 random bits.
-pub(crate) fn draw() -> u64 {
-    u64::from_le_bytes(bytes())
+pub(crate) fn random_u64() -> u64 {
+    u64::from_le_bytes(random_bytes())
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is the adapter for entropy")]
-fn bytes<const N: usize>() -> [u8; N] {
+#[expect(clippy::disallowed_methods, reason = "this is the client's source of randomness")]
+fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).expect("the system gives random bytes, or nothing here is safe");
+    getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
     bytes
 }
 
-/// A new message id: a UUID of version 7 (RFC 9562) as 32 lowercase hexadecimal digits. It begins with the time, so that the
-/// ids of a conversation come in order, which spares the nodes looking up whether one was used before.
+/// Generates a message id: a version 7 UUID (RFC 9562) as 32 lowercase hexadecimal digits.
+///
+/// The id starts with a timestamp, so ids increase. That saves the nodes a lookup when they check
+/// for duplicates.
 #[must_use]
-#[expect(clippy::disallowed_methods, reason = "a clock that is wrong costs time, not order")]
+#[expect(clippy::disallowed_methods, reason = "a wrong clock only affects performance")]
 pub fn new_message_id() -> chat::MessageId {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let random = u128::from_le_bytes(bytes());
+    let random = u128::from_le_bytes(random_bytes());
     chat::MessageId::parse(&format!("{:032x}", uuid_v7(since.as_millis(), random)))
-        .expect("hexadecimal digits are legal")
+        .expect("hexadecimal digits are a valid message id")
 }
 
-/// 48 bits of time, 4 of version, 12 random ones, 2 of variant, 62 random ones.
+/// Lays out 48 bits of time, 4 of version, 12 random bits, 2 of variant and 62 random bits.
 fn uuid_v7(millis: u128, random: u128) -> u128 {
     const RANDOM: u128 = 0xfff << 64 | u64::MAX as u128 >> 2;
     millis << 80 | 0x7 << 76 | 0x2 << 62 | random & RANDOM
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_those_of_the_standard_and_come_in_the_order_of_time() {
+    fn message_ids_follow_rfc_9562_and_sort_by_time() {
         // The example of RFC 9562, appendix A.6.
         let example = uuid_v7(0x017F_22E2_79B0, 0xCC3 << 64 | 0x18C4_DC0C_0C07_398F);
         assert_eq!(format!("{example:032x}"), "017f22e279b07cc398c4dc0c0c07398f");

@@ -1,5 +1,7 @@
-//! Why something did not work, one small enum for each kind of operation. Each says whether it may have happened all the
-//! same, and what the caller may do. What the client retries by itself never gets here.
+//! The client's errors, with one enum per kind of operation.
+//!
+//! An error tells whether the operation may have taken effect anyway ([`Certainty`]) and whether to
+//! try again ([`Retry`]). Failures that the client's own retries overcome are not reported.
 
 use std::time::Duration;
 
@@ -8,28 +10,32 @@ use proto::ProblemCode;
 use proto::frames::Problem;
 pub use transport::{Certainty, Retry};
 
-/// Why a message was not, or not certainly, stored.
+/// The message was not stored, or it is unknown whether it was.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum SendError {
-    /// The cluster said no, for good. Nothing was stored.
+    /// The cluster refused the message permanently. It was not stored.
     #[error("refused: {}: {}", .0.code, .0.detail)]
     Refused(Problem),
-    /// It was tried for `send_patience`, and every attempt was answered with "not now". Nothing was stored.
-    #[error("not possible for now: {}: {}", .0.code, .0.detail)]
+    /// Every attempt within the send timeout was refused with a transient error. The message was
+    /// not stored.
+    #[error("temporarily unavailable: {}: {}", .0.code, .0.detail)]
     Unavailable(Problem),
-    /// No node could be reached at all. Nothing was sent.
+    /// No node could be reached within the send timeout. The message was not sent.
     #[error("no node could be reached")]
     Unreachable,
-    /// It was sent, and no answer came: it may or may not have been stored, or may yet be. Sending the same message id again
-    /// finds out. What is sent there afterwards is stored after it, or waits until it is known that it is not stored.
-    #[error("sent, and not answered: it may or may not have been stored")]
+    /// The message was sent but no response arrived. It may have been stored, or may still be. To
+    /// find out, send it again with the same message id.
+    ///
+    /// Later messages to the conversation never overtake it: they are stored after it, or wait
+    /// until it is known not to be stored.
+    #[error("no response: the message may or may not have been stored")]
     Unknown,
-    /// As many messages wait already as may wait. Nothing was sent.
-    #[error("too many messages wait already")]
+    /// The outbox is full. The message was not sent.
+    #[error("the outbox is full")]
     OutboxFull,
-    /// It is in this device's store and not answered yet: it is sent as soon as a node can be reached, by this life of the
-    /// client or a later one.
-    #[error("kept in the outbox, and not answered yet")]
+    /// The message is in the device's store but not acknowledged yet. The client sends it as soon
+    /// as a node is reachable, even after a restart.
+    #[error("the message is still in the outbox and will be sent when a node is reachable")]
     Pending,
     /// The client was stopped before the message was sent.
     #[error("the client has stopped")]
@@ -37,7 +43,7 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// Whether the message may have been stored.
+    /// Returns whether the message may have been stored.
     pub fn certainty(&self) -> Certainty {
         match self {
             SendError::Unknown | SendError::Pending => Certainty::Unknown,
@@ -49,142 +55,151 @@ impl SendError {
         }
     }
 
-    /// What the caller may do with the same message, under the same message id.
+    /// Returns whether and when to send the message again, with the same message id.
     pub fn retry(&self) -> Retry {
         match self {
-            // What is pending is repeated by the client itself.
+            // The client retries a pending message by itself.
             SendError::Refused(_) | SendError::Stopped | SendError::Pending => Retry::Never,
-            SendError::Unavailable(problem) => after(problem),
+            SendError::Unavailable(problem) => retry_after(problem),
             SendError::Unreachable | SendError::Unknown => Retry::Same,
             SendError::OutboxFull => Retry::After(Duration::from_millis(100)),
         }
     }
 }
 
-/// Why a conversation is not encrypted yet. What is sent there is not sent in the clear all the same: it waits.
+/// A conversation could not be encrypted, or is not encrypted yet.
+///
+/// Once [`Client::encrypt`](crate::Client::encrypt) has been accepted, messages wait for keys
+/// instead of being sent as plaintext, even after an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EncryptError {
-    /// This client has no keys: it was begun without a store, or without REST calls.
-    #[error("this client has no keys: it needs a store")]
+    /// The client has no keys, because it was started without a store or with a custom connector.
+    #[error("cannot enable encryption: the client has no store for its keys")]
     NoKeys,
-    /// Nobody else there has a device that could read it, or the cluster does not let this user begin: in a group an owner or
-    /// admin does. Asked again it is tried again.
-    #[error("nobody else could read it, or it is not this user's to begin")]
-    NobodyElse,
-    /// Nothing was begun: in a group an owner or an admin does.
-    #[error("an owner or an admin of the group encrypts it")]
+    /// No other member has a device that supports encryption, or the cluster does not allow this
+    /// user to enable it. In a group, only owners and admins may. Calling again retries.
+    #[error(
+        "cannot enable encryption: no other member has a device that supports it, or you are \
+         not a group owner or admin"
+    )]
+    NoRecipients,
+    /// The user is not an owner or admin of the group. Nothing was changed.
+    #[error("cannot enable encryption: only a group owner or admin can do that")]
     NotAllowed,
-    /// Nothing was begun: each of its devices would be a leaf of a tree that every newcomer fetches.
+    /// The group is too large: every device is a leaf of the MLS tree, which each new device must
+    /// fetch. Nothing was changed.
     #[error("a group of more than {} members cannot be encrypted", ENCRYPTED_MEMBERS_MAX)]
     TooManyMembers,
-    /// Nothing was begun: no node said whether it would come to anything.
-    #[error("no node could be asked, and nothing was changed")]
+    /// No node could be reached to check the preconditions. Nothing was changed.
+    #[error("no node could be reached, so nothing was changed")]
     Unreachable,
-    /// No answer came in time. It goes on by itself.
-    #[error("not encrypted yet: it goes on by itself")]
+    /// The keys were not established within the send timeout. The client keeps trying.
+    #[error("not encrypted yet: the client keeps trying in the background")]
     Pending,
-    /// The client was stopped first.
+    /// The client stopped before the keys were established.
     #[error("the client has stopped")]
     Stopped,
 }
 
-/// Why a confirmation was not taken or a page not read. Asking twice does no harm, so that certainty is no question.
+/// A request other than a send failed, such as a confirmation or a history read. These requests are
+/// idempotent, so retrying is always safe.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum AskError {
-    /// The cluster said no, for good.
+pub enum RequestError {
+    /// The cluster refused the request permanently.
     #[error("refused: {}: {}", .0.code, .0.detail)]
     Refused(Problem),
-    /// No node gave an answer within `ask_patience`.
-    #[error("no node gave an answer in time")]
-    Unanswered,
-    /// As many questions wait already as may wait.
-    #[error("too many questions wait already")]
+    /// No node responded within the request timeout.
+    #[error("the request timed out")]
+    Timeout,
+    /// Too many requests are pending.
+    #[error("too many requests are pending")]
     Busy,
-    /// The client was stopped first.
+    /// The client stopped before the request completed.
     #[error("the client has stopped")]
     Stopped,
 }
 
-impl AskError {
-    /// A page that was not read changed nothing; a confirmation may be asked for again without harm.
+impl RequestError {
+    /// Returns whether the request may have taken effect.
     pub fn certainty(&self) -> Certainty {
         match self {
-            AskError::Refused(_) | AskError::Busy => Certainty::Definite,
-            AskError::Unanswered | AskError::Stopped => Certainty::Unknown,
+            RequestError::Refused(_) | RequestError::Busy => Certainty::Definite,
+            RequestError::Timeout | RequestError::Stopped => Certainty::Unknown,
         }
     }
 
-    /// What the caller may do.
+    /// Returns whether and when to retry the request.
     pub fn retry(&self) -> Retry {
         match self {
-            AskError::Refused(_) | AskError::Stopped => Retry::Never,
-            AskError::Unanswered => Retry::Same,
-            AskError::Busy => Retry::After(Duration::from_millis(100)),
+            RequestError::Refused(_) | RequestError::Stopped => Retry::Never,
+            RequestError::Timeout => Retry::Same,
+            RequestError::Busy => Retry::After(Duration::from_millis(100)),
         }
     }
 }
 
-/// Why a REST call did not do what it should.
+/// A REST request failed, or the client's configuration is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum CallError {
-    /// The cluster said no, for good.
-    #[error("refused with {status}: {}: {}", problem.code, problem.detail)]
+pub enum RestError {
+    /// The cluster refused the request permanently.
+    #[error("refused with HTTP status {status}: {}: {}", problem.code, problem.detail)]
     Refused {
-        /// HTTP status.
+        /// The HTTP status code.
         status: u16,
-        /// What it said.
+        /// The problem details from the response.
         problem: Problem,
     },
-    /// No node could be reached, or none would do it for now. Nothing was done.
-    #[error("not available: {0}")]
+    /// No node could be reached, or all refused with a transient error. The request had no effect.
+    #[error("unavailable: {0}")]
     Unavailable(String),
-    /// The call broke off after it was sent: it may or may not have been done.
-    #[error("not answered: {0}")]
+    /// The request was sent but no response arrived. It may or may not have taken effect.
+    #[error("no response: {0}")]
     Unknown(String),
-    /// The answer makes no sense to this version.
-    #[error("the answer makes no sense: {0}")]
-    BadAnswer(String),
-    /// The configured authorities cannot be used.
-    #[error("the configured authorities cannot be used: {0}")]
-    BadConfig(String),
+    /// This version of the client cannot parse the response.
+    #[error("invalid response: {0}")]
+    InvalidResponse(String),
+    /// No node is configured, the CA certificates are invalid, or the client has a custom connector
+    /// and so cannot use the REST API.
+    #[error("invalid client configuration: {0}")]
+    InvalidConfig(String),
 }
 
-impl CallError {
-    /// Whether the call may have been carried out.
+impl RestError {
+    /// Returns whether the request may have taken effect.
     pub fn certainty(&self) -> Certainty {
         match self {
-            CallError::Refused { .. } | CallError::Unavailable(_) | CallError::BadConfig(_) => {
+            RestError::Refused { .. } | RestError::Unavailable(_) | RestError::InvalidConfig(_) => {
                 Certainty::Definite
             }
-            CallError::Unknown(_) | CallError::BadAnswer(_) => Certainty::Unknown,
+            RestError::Unknown(_) | RestError::InvalidResponse(_) => Certainty::Unknown,
         }
     }
 
-    /// What the caller may do.
+    /// Returns whether and when to retry the request.
     pub fn retry(&self) -> Retry {
         match self {
-            CallError::Refused { .. } | CallError::BadAnswer(_) | CallError::BadConfig(_) => {
-                Retry::Never
-            }
-            CallError::Unavailable(_) | CallError::Unknown(_) => Retry::Same,
+            RestError::Refused { .. }
+            | RestError::InvalidResponse(_)
+            | RestError::InvalidConfig(_) => Retry::Never,
+            RestError::Unavailable(_) | RestError::Unknown(_) => Retry::Same,
         }
     }
 
-    /// The wire code, when the cluster refused with one that this version knows.
+    /// Returns the problem code of a refusal, if this version of the client knows it.
     pub fn code(&self) -> Option<ProblemCode> {
         match self {
-            CallError::Refused { problem, .. } => problem.known_code(),
+            RestError::Refused { problem, .. } => problem.known_code(),
             _ => None,
         }
     }
 
-    /// Whether the session is over: the only way on is to log in again.
+    /// Returns whether the session has ended, so that the user must log in again.
     pub fn ends_session(&self) -> bool {
-        matches!(self, CallError::Refused { status: 401, .. })
+        matches!(self, RestError::Refused { status: 401, .. })
     }
 }
 
-fn after(problem: &Problem) -> Retry {
+fn retry_after(problem: &Problem) -> Retry {
     match problem.retry_after_ms {
         0 => Retry::Same,
         ms => Retry::After(Duration::from_millis(ms)),

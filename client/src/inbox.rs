@@ -1,34 +1,37 @@
-//! What comes in, for one reader. An application that reads slowly slows down its link, not its memory. Answers come by that link,
-//! too: whoever waits for one does so in another task than the one that reads.
+//! The [`Inbox`], from which the application reads incoming messages and events.
 
 use std::collections::BTreeSet;
 
 use chat::{ConversationId, Seq};
 use tokio::sync::mpsc;
 
-use crate::Incoming;
-use crate::core::Reached;
+use crate::ClientEvent;
+use crate::core::Confirmation;
 use crate::task::Command;
 
-/// Items that the task has handed over and the application has not taken. Small: the core keeps the rest.
-const HANDED_OVER_MAX: usize = 64;
+/// Capacity of the channel from the background task. It is small because the core buffers the rest.
+const CHANNEL_CAPACITY: usize = 64;
 
-/// What comes in, in order. While more than a thousand items wait to be taken, nothing is read from the link, and no answer comes to
-/// whoever waits for one.
+/// The ordered stream of a client's incoming messages and events.
+///
+/// A slow reader causes backpressure: once about a thousand items are waiting, the client stops
+/// reading from its connection. Responses to sends and other requests use the same connection, so
+/// await them in a different task than the one that reads the inbox.
 #[derive(Debug)]
 pub struct Inbox {
-    items: mpsc::Receiver<Incoming>,
+    items: mpsc::Receiver<ClientEvent>,
     commands: mpsc::WeakSender<Command>,
-    confirm_delivered: bool,
-    /// What was taken last, to be confirmed when the application asks for more.
-    taken: Option<Taken>,
-    /// Conversations whose messages another client of this device is to have: at most as many as a user is in.
-    left: BTreeSet<ConversationId>,
+    auto_confirm: bool,
+    /// The item that was returned last, to be confirmed when the application requests the next.
+    last_item: Option<ReturnedItem>,
+    /// Conversations whose messages are left to another client of this device. Bounded by the
+    /// number of the user's conversations.
+    unconfirmed_conversations: BTreeSet<ConversationId>,
 }
 
-/// What was taken.
+/// The position of an item that was returned to the application.
 #[derive(Debug)]
-enum Taken {
+enum ReturnedItem {
     Message(ConversationId, Seq),
     Change(ConversationId, u64),
 }
@@ -36,61 +39,70 @@ enum Taken {
 impl Inbox {
     pub(crate) fn new(
         commands: mpsc::WeakSender<Command>,
-        confirm_delivered: bool,
-    ) -> (mpsc::Sender<Incoming>, Inbox) {
-        let (sender, items) = mpsc::channel(HANDED_OVER_MAX);
-        let left = BTreeSet::new();
-        (sender, Inbox { items, commands, confirm_delivered, taken: None, left })
+        auto_confirm: bool,
+    ) -> (mpsc::Sender<ClientEvent>, Inbox) {
+        let (sender, items) = mpsc::channel(CHANNEL_CAPACITY);
+        let unconfirmed_conversations = BTreeSet::new();
+        (
+            sender,
+            Inbox { items, commands, auto_confirm, last_item: None, unconfirmed_conversations },
+        )
     }
 
-    /// The next item; `None` when the client has stopped. Asking for it says that the one before has been dealt with: a
-    /// message is confirmed as delivered then, unless the configuration leaves that to the application. Cancel-safe.
-    pub async fn next(&mut self) -> Option<Incoming> {
-        self.confirm_taken().await;
+    /// Returns the next item, or `None` once the client has stopped. Cancel safe.
+    ///
+    /// Calling this marks the previous item as processed: with
+    /// [`Config::auto_confirm`](crate::Config::auto_confirm), a message or change is then confirmed
+    /// as delivered.
+    pub async fn next(&mut self) -> Option<ClientEvent> {
+        self.confirm_last_item().await;
         let item = self.items.recv().await?;
         let id = |bytes: &[u8]| {
-            ConversationId::from_bytes(bytes).expect("the core hands over legal ids only")
+            ConversationId::from_bytes(bytes)
+                .expect("the core only delivers valid conversation ids")
         };
-        self.taken = match &item {
-            _ if !self.confirm_delivered => None,
-            Incoming::Message(message) => {
+        self.last_item = match &item {
+            _ if !self.auto_confirm => None,
+            ClientEvent::Message(message) => {
                 let conversation = id(&message.conversation);
-                let is_left = self.left.contains(&conversation);
-                (!is_left).then_some(Taken::Message(conversation, Seq(message.seq)))
+                let is_excluded = self.unconfirmed_conversations.contains(&conversation);
+                (!is_excluded).then_some(ReturnedItem::Message(conversation, Seq(message.seq)))
             }
-            Incoming::Change(change) => {
-                Some(Taken::Change(id(&change.conversation), change.number))
+            ClientEvent::Change(change) => {
+                Some(ReturnedItem::Change(id(&change.conversation), change.number))
             }
             _ => None,
         };
         Some(item)
     }
 
-    /// Leaves the messages of this conversation, the one that was taken last and all that follow, to another client of the same
-    /// device, which may have the keys for them: they are not confirmed from here any more, and so the cluster tells them again.
-    pub fn leave(&mut self, conversation: ConversationId) {
-        self.left.insert(conversation);
-        if matches!(&self.taken, Some(Taken::Message(of, _)) if *of == conversation) {
-            self.taken = None;
+    /// Stops confirming the messages of a conversation, including the one that was returned last.
+    ///
+    /// The cluster then delivers them again, for example to another client of the same device that
+    /// has the keys to decrypt them.
+    pub fn stop_confirming(&mut self, conversation: ConversationId) {
+        self.unconfirmed_conversations.insert(conversation);
+        if matches!(&self.last_item, Some(ReturnedItem::Message(id, _)) if *id == conversation) {
+            self.last_item = None;
         }
     }
 
-    async fn confirm_taken(&mut self) {
-        let command = match self.taken {
+    async fn confirm_last_item(&mut self) {
+        let command = match self.last_item {
             None => return,
-            Some(Taken::Message(conversation, seq)) => {
-                let reached = Reached { seq, read: false };
-                Command::Confirm { conversation, reached, reply: None }
+            Some(ReturnedItem::Message(conversation, seq)) => {
+                let confirmation = Confirmation { seq, read: false };
+                Command::Confirm { conversation, reached: confirmation, reply: None }
             }
-            Some(Taken::Change(conversation, number)) => {
+            Some(ReturnedItem::Change(conversation, number)) => {
                 Command::ConfirmChanges { conversation, number }
             }
         };
         if let Some(commands) = self.commands.upgrade() {
-            // A task that has ended confirms nothing; the message comes again with the next session.
+            // If the task has stopped, the message stays unconfirmed and is delivered again later.
             let _ = commands.send(command).await;
         }
-        self.taken = None;
+        self.last_item = None;
     }
 }
 
@@ -102,27 +114,29 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_left_to_another_client_of_the_device_is_not_confirmed() {
-        let (commands, mut asked) = mpsc::channel(8);
+    async fn stop_confirming_leaves_messages_unconfirmed() {
+        let (commands, mut received) = mpsc::channel(8);
         let (items, mut inbox) = Inbox::new(commands.downgrade(), true);
-        let user = |name| UserId::parse(name).expect("legal");
+        let user = |name| UserId::parse(name).expect("valid");
         let with = |name| ConversationId::direct(&user("anna"), &user(name));
         let (ben, eve) = (with("ben"), with("eve"));
-        for (of, seq) in [(ben, 1), (eve, 7), (ben, 2), (ben, 3), (eve, 8)] {
-            let conversation = bytes::Bytes::copy_from_slice(of.as_bytes());
+        for (id, seq) in [(ben, 1), (eve, 7), (ben, 2), (ben, 3), (eve, 8)] {
+            let conversation = bytes::Bytes::copy_from_slice(id.as_bytes());
             let message = Message { conversation, seq, ..Message::default() };
-            items.send(Incoming::Message(message)).await.expect("there is room");
+            items.send(ClientEvent::Message(message)).await.expect("the channel has capacity");
         }
         drop(items);
         while let Some(item) = inbox.next().await {
-            if matches!(&item, Incoming::Message(message) if message.seq == 2) {
-                inbox.leave(ben);
+            if matches!(&item, ClientEvent::Message(message) if message.seq == 2) {
+                inbox.stop_confirming(ben);
             }
         }
         drop(commands);
         let mut confirmed = Vec::new();
-        while let Some(Command::Confirm { conversation, reached, .. }) = asked.recv().await {
-            confirmed.push((conversation, reached.seq));
+        while let Some(Command::Confirm { conversation, reached: confirmation, .. }) =
+            received.recv().await
+        {
+            confirmed.push((conversation, confirmation.seq));
         }
         assert_eq!(confirmed, [(ben, Seq(1)), (eve, Seq(7)), (eve, Seq(8))]);
     }

@@ -1,23 +1,31 @@
-//! End-to-end encryption of one device, without IO: in which conversations it has keys, what has to be asked and done until it
-//! has, what it seals and what it can open. MLS (RFC 9420) does the cryptography; the conversation's own log is the order in
-//! which keys change.
+//! The sans-IO key management of one device, for end-to-end encryption with MLS (RFC 9420).
 //!
-//! 1. Nothing is sealed for somebody who is no member, and nothing is said in the clear where keys are wanted or may be.
-//! 2. What was sealed, or said in the clear, is sent as it is until it is answered, and sealed anew only after it was refused:
-//!    two messages under one name are a conflict to the cluster.
-//! 3. What changed is told by [`Keys::changes`], to be in the store before anything that was sealed leaves the device and in one
-//!    transaction with what was opened: a key is used once, whenever the process ends.
-//! 4. What cannot be opened is a state of that message and stops nothing.
+//! It tracks the MLS group of each conversation, decides which requests and handshakes are needed
+//! to obtain or change its keys, and encrypts and decrypts messages. The conversation's log orders
+//! the handshakes.
+//!
+//! Invariants:
+//!
+//! 1. Nothing is encrypted for a non-member, and nothing is sent as plaintext where encryption was
+//!    requested or may be enabled.
+//! 2. A message is retried with the same bytes until it is answered, and encrypted again only after
+//!    a refusal. The cluster treats different bodies with one message id as a conflict.
+//! 3. The result of [`Keyring::take_changes`] must be stored before any ciphertext leaves the
+//!    device, and in the same transaction as decrypted messages. That way no key is used twice,
+//!    even after a crash.
+//! 4. A message that cannot be decrypted is marked as unreadable and blocks nothing.
+//! 5. After an invalid handshake the device replaces the MLS group with a new one (decision 55).
 
-mod circle;
 mod device;
-pub(crate) mod door;
-mod errand;
+mod digests;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod group;
-mod member;
-mod note;
-mod number;
-mod vault;
+mod group_state;
+mod identity;
+mod key_store;
+mod metadata;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,39 +33,40 @@ use std::time::Duration;
 use bytes::Bytes;
 use chat::{Body, ChangeNumber, ConversationId, Handshake, MessageId, Timestamp, UserId};
 
-use proto::frame::SendTo;
+use proto::frame::SendTarget;
 
-use crate::Unreadable;
-use circle::Circle;
-use device::Device;
-use errand::Errand;
-use note::Standing;
-use vault::Values;
+use crate::UnreadableReason;
+use device::LocalDevice;
+use group_state::MlsGroupState;
+use key_store::SecretMap;
+use metadata::MembershipState;
+use requests::PendingKeyWork;
 
-pub(crate) use errand::{Answer, Ask, Packages};
-pub(crate) use member::Member;
+pub(crate) use identity::DeviceIdentity;
+pub(crate) use requests::{KeyRequest, KeyResponse, PackageSelection};
 
-/// What went wrong with keys. Seen by nobody outside: what comes of it is a state of a message, or another attempt.
+/// An internal key management error. The application only sees its effect: an unreadable message,
+/// or a retry.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeysError {
-    /// Bytes from outside are not what they should be.
-    #[error("not what it should be: {0}")]
-    Foreign(String),
-    /// What the store holds makes no sense.
-    #[error("the keys that are kept are damaged: {0}")]
-    Damaged(String),
-    /// The library would not do it.
-    #[error("the keys could not be used: {0}")]
+    /// Input from another device or from the cluster is invalid.
+    #[error("invalid MLS input: {0}")]
+    InvalidInput(String),
+    /// The stored keys cannot be decoded.
+    #[error("the stored keys are corrupt: {0}")]
+    Corrupt(String),
+    /// The MLS library failed.
+    #[error("MLS operation failed: {0}")]
     Failed(String),
 }
 
 impl KeysError {
-    fn foreign(error: impl std::fmt::Display) -> KeysError {
-        KeysError::Foreign(error.to_string())
+    fn invalid_input(error: impl std::fmt::Display) -> KeysError {
+        KeysError::InvalidInput(error.to_string())
     }
 
-    fn damaged(error: impl std::fmt::Display) -> KeysError {
-        KeysError::Damaged(error.to_string())
+    fn corrupt(error: impl std::fmt::Display) -> KeysError {
+        KeysError::Corrupt(error.to_string())
     }
 
     fn failed(error: impl std::fmt::Display) -> KeysError {
@@ -65,177 +74,197 @@ impl KeysError {
     }
 }
 
-/// One secret as it is recorded: of the device, or of a conversation.
+/// An update of one stored secret. It belongs to a conversation or, without one, to the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SecretChange {
-    pub(crate) of: Option<ConversationId>,
+    pub(crate) conversation: Option<ConversationId>,
     pub(crate) name: Vec<u8>,
-    /// `None`: it is gone.
+    /// `None` if the secret was deleted.
     pub(crate) value: Option<Vec<u8>>,
 }
 
-/// All keys of a device.
-pub(crate) struct Keys {
-    device: Device,
-    circles: BTreeMap<ConversationId, Circle>,
-    /// Conversations whose secrets may have changed since they were told last.
-    touched: BTreeSet<ConversationId>,
-    errands: BTreeMap<ConversationId, Errand>,
-    publishing: Errand,
-    published: Option<Vec<u8>>,
-    /// Conversations whose change of keys has yet to be sent.
-    unsent: BTreeSet<ConversationId>,
+/// All MLS state of one device.
+pub(crate) struct Keyring {
+    device: LocalDevice,
+    groups: BTreeMap<ConversationId, MlsGroupState>,
+    /// Conversations whose secrets may have changed since the last [`Keyring::take_changes`].
+    dirty: BTreeSet<ConversationId>,
+    pending_work: BTreeMap<ConversationId, PendingKeyWork>,
+    publish_work: PendingKeyWork,
+    published_package: Option<Vec<u8>>,
+    /// Conversations with a handshake that has not been sent yet.
+    unsent_handshakes: BTreeSet<ConversationId>,
 }
 
-impl std::fmt::Debug for Keys {
+impl std::fmt::Debug for Keyring {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Keys").field("circles", &self.circles.len()).finish_non_exhaustive()
+        f.debug_struct("Keyring").field("groups", &self.groups.len()).finish_non_exhaustive()
     }
 }
 
-impl Keys {
-    /// The keys that an earlier life of this device left, or those of a new device.
+impl Keyring {
+    /// Restores the keys from stored secrets. Without any, creates those of a new device.
     ///
     /// # Errors
-    /// [`KeysError::Damaged`].
+    /// [`KeysError::Corrupt`] if the secrets cannot be decoded.
     pub(crate) fn restore(
-        own: Member,
+        own_member: DeviceIdentity,
         secrets: impl IntoIterator<Item = (Option<ConversationId>, Vec<u8>, Vec<u8>)>,
-    ) -> Result<Keys, KeysError> {
-        let mut scopes: BTreeMap<Option<ConversationId>, Values> = BTreeMap::new();
-        for (of, name, value) in secrets {
-            scopes.entry(of).or_default().insert(name, value);
+    ) -> Result<Keyring, KeysError> {
+        let mut scopes: BTreeMap<Option<ConversationId>, SecretMap> = BTreeMap::new();
+        for (conversation, name, value) in secrets {
+            scopes.entry(conversation).or_default().insert(name, value);
         }
-        let device = Device::restored(own, scopes.remove(&None).unwrap_or_default())?;
-        let circles = scopes.into_iter().filter_map(|(of, values)| {
-            let id = of?;
-            Some(Circle::restored(id, values).map(|circle| (id, circle)))
+        let device = LocalDevice::restore(own_member, scopes.remove(&None).unwrap_or_default())?;
+        let groups = scopes.into_iter().filter_map(|(conversation, values)| {
+            let id = conversation?;
+            Some(MlsGroupState::restore(id, values).map(|group| (id, group)))
         });
-        let circles: BTreeMap<_, _> = circles.collect::<Result<_, _>>()?;
-        // What waited for an answer, or was about to be asked, goes on.
-        let errands = circles.keys().map(|id| (*id, Errand::default())).collect();
-        let unsent = circles.iter().filter(|(_, circle)| circle.is_changing());
-        let unsent = unsent.map(|(id, _)| *id).collect();
-        Ok(Keys {
+        let groups: BTreeMap<_, _> = groups.collect::<Result<_, _>>()?;
+        // Resume the requests and handshakes that the previous run left unfinished.
+        let pending_work = groups.keys().map(|id| (*id, PendingKeyWork::default())).collect();
+        let unsent_handshakes = groups.iter().filter(|(_, group)| group.has_pending_handshake());
+        let unsent_handshakes = unsent_handshakes.map(|(id, _)| *id).collect();
+        Ok(Keyring {
             device,
-            circles,
-            touched: BTreeSet::new(),
-            errands,
-            publishing: Errand::default(),
-            published: None,
-            unsent,
+            groups,
+            dirty: BTreeSet::new(),
+            pending_work,
+            publish_work: PendingKeyWork::default(),
+            published_package: None,
+            unsent_handshakes,
         })
     }
 
-    /// The cluster's clock. A device that has no fresh key package makes one.
-    pub(crate) fn at(&mut self, now: Timestamp) -> Result<(), KeysError> {
-        if self.device.is_package_due(now) {
+    /// Creates a new key package if the device has no fresh one at the cluster time `now`.
+    pub(crate) fn renew_package_if_due(&mut self, now: Timestamp) -> Result<(), KeysError> {
+        if self.device.needs_new_package(now) {
             self.device.renew_package()?;
         }
         Ok(())
     }
 
-    /// Everything that changed since the last call.
-    pub(crate) fn changes(&mut self) -> Result<Vec<SecretChange>, KeysError> {
-        let told =
-            |of: Option<ConversationId>| move |(name, value)| SecretChange { of, name, value };
-        let mut changes: Vec<_> = self.device.vault.changes().into_iter().map(told(None)).collect();
-        for id in std::mem::take(&mut self.touched) {
-            if let Some(circle) = self.circles.get_mut(&id) {
-                changes.extend(circle.changes()?.into_iter().map(told(Some(id))));
+    /// Returns the secrets that changed since the last call.
+    pub(crate) fn take_changes(&mut self) -> Result<Vec<SecretChange>, KeysError> {
+        let to_change = |conversation: Option<ConversationId>| {
+            move |(name, value)| SecretChange { conversation, name, value }
+        };
+        let mut changes: Vec<_> =
+            self.device.key_store.take_changes().into_iter().map(to_change(None)).collect();
+        for id in std::mem::take(&mut self.dirty) {
+            if let Some(group) = self.groups.get_mut(&id) {
+                changes.extend(group.take_changes()?.into_iter().map(to_change(Some(id))));
             }
         }
         Ok(changes)
     }
 
-    fn circle(&mut self, id: ConversationId) -> Result<&mut Circle, KeysError> {
-        self.touched.insert(id);
-        match self.circles.entry(id) {
+    fn group_mut(&mut self, id: ConversationId) -> Result<&mut MlsGroupState, KeysError> {
+        self.dirty.insert(id);
+        match self.groups.entry(id) {
             std::collections::btree_map::Entry::Occupied(known) => Ok(known.into_mut()),
             std::collections::btree_map::Entry::Vacant(new) => {
-                Ok(new.insert(Circle::restored(id, Values::new())?))
+                Ok(new.insert(MlsGroupState::restore(id, SecretMap::new())?))
             }
         }
     }
 
-    /// Something is to be said there.
-    pub(crate) fn attend(&mut self, id: ConversationId, to: &SendTo) -> Result<(), KeysError> {
-        // Most of what is said goes where everything is known: nothing is to be recorded for it.
-        let is_known = |circle: &Circle| circle.peer().as_ref() == Some(to);
-        if !self.circles.get(&id).is_some_and(is_known) {
-            self.circle(id)?.known_as(to);
+    /// Starts tracking a conversation to which a message is about to be sent.
+    pub(crate) fn track(&mut self, id: ConversationId, to: &SendTarget) -> Result<(), KeysError> {
+        // Avoid a store write in the common case that the recipient is already known.
+        let is_known = |group: &MlsGroupState| group.recipient().as_ref() == Some(to);
+        if !self.groups.get(&id).is_some_and(is_known) {
+            self.group_mut(id)?.set_recipient(to);
         }
-        self.wake(id);
+        self.schedule(id);
         Ok(())
     }
 
-    /// Something waits to be said there.
-    pub(crate) fn wake(&mut self, id: ConversationId) {
-        self.errands.entry(id).or_default();
+    /// Schedules a check of whether the conversation needs key work.
+    pub(crate) fn schedule(&mut self, id: ConversationId) {
+        self.pending_work.entry(id).or_default();
     }
 
-    /// Under which name the cluster knows the conversation.
-    pub(crate) fn peer(&self, id: ConversationId) -> SendTo {
-        let peer = self.circles.get(&id).and_then(Circle::peer);
-        peer.unwrap_or(SendTo::Conversation(id))
+    /// Returns the recipient by which the conversation is addressed.
+    pub(crate) fn recipient(&self, id: ConversationId) -> SendTarget {
+        let peer = self.groups.get(&id).and_then(MlsGroupState::recipient);
+        peer.unwrap_or(SendTarget::Conversation(id))
     }
 
-    /// The application wants keys there: nothing is said in the clear any more.
-    pub(crate) fn want(&mut self, id: ConversationId, to: &SendTo) -> Result<(), KeysError> {
-        self.arrive(id, to)?;
-        self.circle(id)?.want();
+    /// Requests encryption for a conversation. Nothing is sent to it as plaintext afterwards.
+    pub(crate) fn require_encryption(
+        &mut self,
+        id: ConversationId,
+        to: &SendTarget,
+    ) -> Result<(), KeysError> {
+        self.schedule_now(id, to)?;
+        self.group_mut(id)?.request_encryption();
         Ok(())
     }
 
-    /// Whether there are keys is asked at once, whatever was given up there before.
-    pub(crate) fn arrive(&mut self, id: ConversationId, to: &SendTo) -> Result<(), KeysError> {
-        self.attend(id, to)?;
-        self.errands.entry(id).or_default().hurry();
+    /// Schedules the conversation's key work immediately, even if it was given up before.
+    pub(crate) fn schedule_now(
+        &mut self,
+        id: ConversationId,
+        to: &SendTarget,
+    ) -> Result<(), KeysError> {
+        self.track(id, to)?;
+        self.pending_work.entry(id).or_default().retry_now();
         Ok(())
     }
 
-    /// Whether something can be said there now, sealed or not.
-    pub(crate) fn may_speak(&self, id: ConversationId) -> bool {
-        self.circles.get(&id).is_some_and(|circle| match circle.standing() {
-            Standing::Open => !circle.is_wanted(),
-            // Whoever was just taken in is to read what is said next.
-            Standing::Inside => {
-                let waits = |errand: &Errand| !errand.newcomers.is_empty() && !errand.given_up;
-                !self.errands.get(&id).is_some_and(waits)
-                    && circle.strangers(&self.device).is_empty()
+    /// Whether a message can be sent to the conversation now, encrypted or not.
+    pub(crate) fn can_send(&self, id: ConversationId) -> bool {
+        self.groups.get(&id).is_some_and(|group| match group.membership() {
+            MembershipState::NotEncrypted => !group.is_encryption_requested(),
+            // Wait until new members have the keys, so that they can read the next message.
+            MembershipState::Joined => {
+                let is_adding_members =
+                    |work: &PendingKeyWork| !work.users_to_add.is_empty() && !work.given_up;
+                !self.pending_work.get(&id).is_some_and(is_adding_members)
+                    && group.non_member_leaves(&self.device).is_empty()
             }
-            Standing::Unknown | Standing::Outside => false,
+            MembershipState::Unknown | MembershipState::NotJoined => false,
         })
     }
 
-    /// Something sealed was shown that has not come in its turn: there are keys, and a Welcome may be on its way.
-    pub(crate) fn shown(&mut self, now: Duration, id: ConversationId) -> Result<(), KeysError> {
-        if self.is_sealed(id) != Some(true) {
-            self.circle(id)?.told(true);
-            self.errands.entry(id).or_default().wait(now);
+    /// Notes that history has an encrypted message that was not delivered yet. The conversation is
+    /// encrypted, and a Welcome may still arrive.
+    pub(crate) fn note_encrypted_history(
+        &mut self,
+        now: Duration,
+        id: ConversationId,
+    ) -> Result<(), KeysError> {
+        if self.is_encrypted(id) != Some(true) {
+            self.group_mut(id)?.set_encrypted(true);
+            self.pending_work.entry(id).or_default().defer(now);
         }
         Ok(())
     }
 
-    /// Whether nothing is said there in the clear; `None`: nobody has said yet.
-    pub(crate) fn is_sealed(&self, id: ConversationId) -> Option<bool> {
-        let circle = self.circles.get(&id)?;
-        match circle.standing() {
-            _ if circle.is_wanted() => Some(true),
-            Standing::Unknown => None,
-            Standing::Open => Some(false),
-            Standing::Outside | Standing::Inside => Some(true),
+    /// Returns whether messages to the conversation must be encrypted, or `None` if that is
+    /// unknown.
+    pub(crate) fn is_encrypted(&self, id: ConversationId) -> Option<bool> {
+        let group = self.groups.get(&id)?;
+        match group.membership() {
+            _ if group.is_encryption_requested() => Some(true),
+            MembershipState::Unknown => None,
+            MembershipState::NotEncrypted => Some(false),
+            MembershipState::NotJoined | MembershipState::Joined => Some(true),
         }
     }
 
-    /// Whether this device has the keys there.
+    /// Whether this device is in the conversation's MLS group.
     pub(crate) fn has_keys(&self, id: ConversationId) -> bool {
-        self.circles.get(&id).is_some_and(|circle| circle.standing() == Standing::Inside)
+        self.groups.get(&id).is_some_and(|group| group.membership() == MembershipState::Joined)
     }
 
-    /// Says it as it can be said there: sealed, where there are keys. The same bytes again until [`Keys::unseal`] or
-    /// [`Keys::settled`], whatever becomes of the process. Only where [`Keys::may_speak`].
-    pub(crate) fn seal(
+    /// Returns the body to send: encrypted if the device has the keys, otherwise unchanged.
+    /// Requires [`Keyring::can_send`].
+    ///
+    /// The result is persisted, so retries get the same bytes until [`Keyring::discard_ciphertext`]
+    /// or [`Keyring::finish_send`], even after a restart.
+    pub(crate) fn encrypt(
         &mut self,
         id: ConversationId,
         ticket: u64,
@@ -243,72 +272,75 @@ impl Keys {
         body: Body,
     ) -> Result<Body, KeysError> {
         let device = &self.device;
-        let Some(circle) = self.circles.get_mut(&id) else { return Ok(body) };
-        let name = sealed_name(ticket);
-        match circle.kept(&name) {
-            Some(kept) if kept == IN_THE_CLEAR => return Ok(body),
-            Some(kept) => {
-                return proto::frame::decode_body(Bytes::from(kept)).map_err(KeysError::damaged);
+        let Some(group) = self.groups.get_mut(&id) else { return Ok(body) };
+        let name = ciphertext_entry_name(ticket);
+        match group.entry(&name) {
+            Some(cached) if cached == PLAINTEXT_MARKER => return Ok(body),
+            Some(cached) => {
+                return proto::frame::decode_body(Bytes::from(cached)).map_err(KeysError::corrupt);
             }
-            None => self.touched.insert(id),
+            None => self.dirty.insert(id),
         };
-        if circle.standing() != Standing::Inside {
-            circle.keep(&name, Some(IN_THE_CLEAR.to_vec()));
+        if group.membership() != MembershipState::Joined {
+            group.set_entry(&name, Some(PLAINTEXT_MARKER.to_vec()));
             return Ok(body);
         }
-        let sealed = circle.seal(device, message_id, body)?;
-        circle.keep(&name, Some(proto::frame::encode_body(sealed.clone()).to_vec()));
-        Ok(sealed)
+        let encrypted = group.encrypt(device, message_id, body)?;
+        group.set_entry(&name, Some(proto::frame::encode_body(encrypted.clone()).to_vec()));
+        Ok(encrypted)
     }
 
-    /// It was refused as it was sealed: the next attempt is sealed anew.
-    pub(crate) fn unseal(&mut self, id: ConversationId, ticket: u64) {
-        self.settled(id, ticket);
-        self.wake(id);
+    /// Drops the ciphertext of a refused message, so that the next attempt is encrypted again.
+    pub(crate) fn discard_ciphertext(&mut self, id: ConversationId, ticket: u64) {
+        self.finish_send(id, ticket);
+        self.schedule(id);
     }
 
-    /// The cluster takes nothing in the clear there.
-    pub(crate) fn told_encrypted(&mut self, id: ConversationId) -> Result<(), KeysError> {
-        self.circle(id)?.told(true);
-        self.wake(id);
+    /// Notes that the cluster only accepts encrypted messages in the conversation.
+    pub(crate) fn mark_encrypted(&mut self, id: ConversationId) -> Result<(), KeysError> {
+        self.group_mut(id)?.set_encrypted(true);
+        self.schedule(id);
         Ok(())
     }
 
-    /// It was answered for good. The epoch that it was sealed in, if it was.
-    pub(crate) fn settled(&mut self, id: ConversationId, ticket: u64) -> Option<u64> {
-        let circle = self.circles.get_mut(&id)?;
-        let name = sealed_name(ticket);
-        let kept = circle.kept(&name)?;
-        circle.keep(&name, None);
-        self.touched.insert(id);
-        let body = proto::frame::decode_body(Bytes::from(kept)).ok()?;
-        body.sealed.map(|sealed| sealed.epoch.0)
+    /// Drops the ciphertext of a completed send and returns its epoch, if it was encrypted.
+    pub(crate) fn finish_send(&mut self, id: ConversationId, ticket: u64) -> Option<u64> {
+        let group = self.groups.get_mut(&id)?;
+        let name = ciphertext_entry_name(ticket);
+        let cached = group.entry(&name)?;
+        group.set_entry(&name, None);
+        self.dirty.insert(id);
+        let body = proto::frame::decode_body(Bytes::from(cached)).ok()?;
+        body.encrypted.map(|sealed| sealed.epoch.0)
     }
 
-    /// Opens what came in.
-    pub(crate) fn open(
+    /// Decrypts an incoming message.
+    pub(crate) fn decrypt(
         &mut self,
         id: ConversationId,
-        sender: &Member,
+        sender: &DeviceIdentity,
         message_id: &str,
         epoch: u64,
-        sealed: &[u8],
-    ) -> Result<Body, Unreadable> {
-        let circle = self.circle(id).map_err(|_| Unreadable::Forged)?;
-        let opened = circle.open(sender, message_id, epoch, sealed);
-        if circle.standing() != Standing::Inside {
-            self.wake(id);
+        ciphertext: &[u8],
+    ) -> Result<Body, UnreadableReason> {
+        let group = self.group_mut(id).map_err(|_| UnreadableReason::AuthenticationFailed)?;
+        let decrypted = group.decrypt(sender, message_id, epoch, ciphertext);
+        if group.membership() != MembershipState::Joined {
+            self.schedule(id);
         }
-        opened
+        decrypted
     }
 
-    /// Whether what came in there in the clear must not be.
-    pub(crate) fn is_sealed_at(&self, id: ConversationId, seq: u64) -> bool {
-        self.circles.get(&id).is_some_and(|circle| circle.is_sealed_at(seq))
+    /// Whether a message at `seq` must be encrypted.
+    pub(crate) fn is_encrypted_at(&self, id: ConversationId, seq: u64) -> bool {
+        self.groups.get(&id).is_some_and(|group| group.is_encrypted_at(seq))
     }
 
-    /// Somebody else's change of the keys came in.
-    pub(crate) fn follow(
+    /// Applies another device's handshake.
+    ///
+    /// # Errors
+    /// [`KeysError::InvalidInput`] if it is invalid. This device then resets the group.
+    pub(crate) fn apply_handshake(
         &mut self,
         now: Duration,
         id: ConversationId,
@@ -316,128 +348,138 @@ impl Keys {
         epoch: u64,
         handshake: &Handshake,
     ) -> Result<(), KeysError> {
-        self.circle(id)?;
-        let circle = self.circles.get_mut(&id).expect("made above");
-        let followed = circle.follow(&mut self.device, seq, epoch, handshake);
-        if circle.standing() != Standing::Inside {
-            self.errands.entry(id).or_default().wait(now);
+        self.group_mut(id)?;
+        let group = self.groups.get_mut(&id).expect("inserted above");
+        let result = group.process_handshake(&mut self.device, seq, epoch, handshake);
+        if group.membership() != MembershipState::Joined {
+            self.pending_work.entry(id).or_default().defer(now);
         }
-        followed
+        result
     }
 
-    /// Members of a group came or went.
-    pub(crate) fn members_changed(
+    /// Notes that `users` were added to or removed from a group by change number `change`.
+    pub(crate) fn on_members_changed(
         &mut self,
         id: ConversationId,
         users: &[String],
         are_members: bool,
         change: u64,
     ) {
-        if let Some(circle) = self.circles.get_mut(&id) {
-            circle.members_changed(users, are_members, change);
-            self.touched.insert(id);
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.apply_membership_change(users, are_members, change);
+            self.dirty.insert(id);
         }
     }
 
-    /// The next change of keys to be sent, until there is none: once in each life of the process, and until it is answered.
-    pub(crate) fn next_step(&mut self) -> Option<(ConversationId, MessageId, Body)> {
-        while let Some(id) = self.unsent.pop_first() {
-            if let Some(Ok(Some((name, body)))) = self.circles.get(&id).map(Circle::step) {
-                return Some((id, name, body));
+    /// Returns the next handshake to send. An unanswered handshake is returned once per run.
+    pub(crate) fn next_handshake(&mut self) -> Option<(ConversationId, MessageId, Body)> {
+        while let Some(id) = self.unsent_handshakes.pop_first() {
+            if let Some(Ok(Some((message_id, body)))) =
+                self.groups.get(&id).map(MlsGroupState::pending_handshake)
+            {
+                return Some((id, message_id, body));
             }
         }
         None
     }
 
-    /// Whether something sealed at this place is new to this device. What is not was opened before, and is in the store.
-    pub(crate) fn hear(&mut self, id: ConversationId, seq: u64) -> bool {
-        self.circle(id).is_ok_and(|circle| circle.hear(seq))
+    /// Marks the encrypted message at `seq` as processed. Returns false if it already was, in which
+    /// case the result is in the store.
+    pub(crate) fn mark_processed(&mut self, id: ConversationId, seq: u64) -> bool {
+        self.group_mut(id).is_ok_and(|group| group.mark_processed(seq))
     }
 
-    /// The conversation's history turned out to be another one: its keys are of nothing that is.
-    pub(crate) fn rewritten(&mut self, id: ConversationId) {
-        if let Some(circle) = self.circles.get_mut(&id) {
-            circle.rewritten();
-            self.touched.insert(id);
-            self.errands.insert(id, Errand::default());
+    /// Discards the keys of a conversation whose history was rewritten.
+    pub(crate) fn on_history_rewritten(&mut self, id: ConversationId) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.discard_history();
+            self.dirty.insert(id);
+            self.pending_work.insert(id, PendingKeyWork::default());
         }
     }
 
-    /// The change of keys that was sent there was taken.
-    pub(crate) fn taken(&mut self, id: ConversationId, seq: u64) -> Result<(), KeysError> {
-        if let Some(errand) = self.errands.get_mut(&id) {
-            errand.done();
+    /// Handles the acceptance of this device's handshake at `seq`.
+    pub(crate) fn on_handshake_accepted(
+        &mut self,
+        id: ConversationId,
+        seq: u64,
+    ) -> Result<(), KeysError> {
+        if let Some(work) = self.pending_work.get_mut(&id) {
+            work.complete();
         }
-        self.circle(id)?.taken(Some(seq))
+        self.group_mut(id)?.handshake_accepted(Some(seq))
     }
 
-    /// It was refused.
-    pub(crate) fn refused(
+    /// Handles the refusal of this device's handshake.
+    pub(crate) fn on_handshake_refused(
         &mut self,
         now: Duration,
         id: ConversationId,
-        refusal: StepRefusal,
+        refusal: HandshakeRefusal,
     ) -> Result<(), KeysError> {
-        let circle = self.circle(id)?;
-        circle.refused(refusal == StepRefusal::StaleEpoch)?;
-        if let StepRefusal::StaleMembers(change) = refusal {
-            circle.knows_change(ChangeNumber(change));
+        let group = self.group_mut(id)?;
+        group.handshake_refused(refusal == HandshakeRefusal::StaleEpoch)?;
+        if let HandshakeRefusal::StaleMembers(change) = refusal {
+            group.advance_last_change(ChangeNumber(change));
         }
-        let errand = self.errands.entry(id).or_default();
+        let work = self.pending_work.entry(id).or_default();
         match refusal {
-            // Whoever won may have done what this was for.
-            StepRefusal::StaleEpoch => {
-                errand.rekey = false;
-                errand.wait(now);
+            // The winning handshake may already have done what this one was for.
+            HandshakeRefusal::StaleEpoch => {
+                work.needs_rekey = false;
+                work.defer(now);
             }
-            StepRefusal::StaleMembers(_) => {}
-            StepRefusal::ForGood => errand.give_up(now),
+            HandshakeRefusal::StaleMembers(_) => {}
+            HandshakeRefusal::Permanent => work.give_up(now),
         }
         Ok(())
     }
 
-    /// The cluster takes nothing there before the keys were changed.
-    pub(crate) fn rekey(&mut self, id: ConversationId) {
-        let errand = self.errands.entry(id).or_default();
-        errand.rekey = true;
+    /// Schedules a key rotation, which the cluster requires before it accepts more messages.
+    pub(crate) fn request_rekey(&mut self, id: ConversationId) {
+        let work = self.pending_work.entry(id).or_default();
+        work.needs_rekey = true;
     }
 
-    /// These users are to have the keys, too.
-    pub(crate) fn take_in(&mut self, id: ConversationId, users: &[UserId]) {
-        self.errands.entry(id).or_default().newcomers.extend(users.iter().cloned());
+    /// Schedules adding the devices of `users` to the MLS group.
+    pub(crate) fn add_members(&mut self, id: ConversationId, users: &[UserId]) {
+        self.pending_work.entry(id).or_default().users_to_add.extend(users.iter().cloned());
     }
 
-    /// Whether somebody waits in vain for keys there: the cluster would not have them made by this device.
-    pub(crate) fn is_given_up(&self, id: ConversationId) -> bool {
-        self.errands.get(&id).is_some_and(|errand| errand.given_up)
+    /// Whether the device has stopped trying to get the conversation's keys for now, because the
+    /// cluster refused or no other member can decrypt.
+    pub(crate) fn has_given_up(&self, id: ConversationId) -> bool {
+        self.pending_work.get(&id).is_some_and(|work| work.given_up)
     }
 
-    /// What two people can compare, over another way than this one: 60 digits of all devices of the two that have the keys of
-    /// this conversation. `None` while this device has none.
+    /// Returns the 60-digit safety number, computed over all devices of this user and `other` in
+    /// the MLS group. Returns `None` unless both this device and a device of `other` are in it.
     pub(crate) fn safety_number(&self, id: ConversationId, other: &UserId) -> Option<String> {
-        let devices = self.circles.get(&id)?.devices();
-        let own = &self.device.member().user;
-        let both = devices.into_iter().filter(|(one, _)| one.user == *own || one.user == *other);
-        let both: BTreeMap<Member, Vec<u8>> = both.collect();
-        both.keys().any(|one| one.user == *other).then(|| number::of(&both))
+        let devices = self.groups.get(&id)?.devices();
+        let own_user = &self.device.identity().user;
+        let both = devices
+            .into_iter()
+            .filter(|(member, _)| member.user == *own_user || member.user == *other);
+        let both: BTreeMap<DeviceIdentity, Vec<u8>> = both.collect();
+        both.keys().any(|member| member.user == *other).then(|| digests::safety_number(&both))
     }
 }
 
-/// Why a change of keys was refused.
+/// Why the cluster refused a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StepRefusal {
-    /// Another one was taken in its epoch.
+pub(crate) enum HandshakeRefusal {
+    /// Another handshake was accepted for the same epoch.
     StaleEpoch,
-    /// Somebody was removed: the members as of this change have to be known.
+    /// A member was removed. The handshake must reflect the members as of this change number.
     StaleMembers(u64),
-    /// It cannot be done by this device.
-    ForGood,
+    /// This device is not allowed to make the change.
+    Permanent,
 }
 
-/// Kept in place of what was sealed: it was said as it is.
-const IN_THE_CLEAR: &[u8] = b"";
+/// Stored instead of a ciphertext for a message that was sent as plaintext.
+const PLAINTEXT_MARKER: &[u8] = b"";
 
-fn sealed_name(ticket: u64) -> String {
+fn ciphertext_entry_name(ticket: u64) -> String {
     format!("sealed/{ticket:016x}")
 }
 

@@ -1,44 +1,54 @@
-//! The Rust client of Synod: sends each message once, in order, across lost links and lost nodes, and receives each message
-//! once, in order.
+//! The Rust client for Synod. It sends and receives each message exactly once and in order, across
+//! connection and node failures.
 //!
-//! [`Client::connect`] starts one task that owns the link. What must be right lives in a core without IO (`core`); the
-//! task moves its frames and its time. A message that was handed over is tried again at node after node under the same
-//! message id until it is stored or patience ends, and then the answer says honestly what is known.
+//! [`Client::connect`] spawns one task that owns the connection, and returns a [`Client`] for
+//! requests and an [`Inbox`] of [`ClientEvent`]s. A message is retried on one node after another,
+//! under the same message id, until it is stored or the send timeout expires. A [`SendError`] says
+//! whether the message may have been stored anyway.
 //!
-//! A client that is begun on a [`store`] ([`Client::connect_kept`]) survives its own end: what waits to be sent, what was
-//! received and how far it got are in the store before anything is promised to anybody. Without one everything is in memory:
-//! an application that must survive keeps message ids of its own and sends again.
+//! # Persistence
+//!
+//! A client started with a [`store`] ([`Client::connect_with_store`]) survives restarts. It
+//! persists its outbox, received messages and cursors before it acknowledges anything to the
+//! application or the cluster. Without a store all state is in memory: to resend safely after a
+//! restart, the application must choose and persist its own message ids.
+//!
+//! # Design
+//!
+//! The protocol logic is a sans-IO state machine (`core`). The task feeds it frames and time, and
+//! performs the actions that it returns.
 
+mod admin;
 mod client;
 mod config;
-mod connect;
+mod connector;
 mod core;
 #[cfg(feature = "mls")]
-pub mod doors;
-#[cfg(feature = "mls")]
 mod encryption;
+mod encryption_status;
 mod entropy;
 mod error;
+#[cfg(all(feature = "fuzzing", feature = "mls"))]
+pub mod fuzzing;
 mod inbox;
-mod kept;
 #[cfg(feature = "mls")]
 mod keys;
 mod message;
-mod operations;
+mod persistence;
 mod rest;
-mod seal;
 pub mod store;
 mod task;
 
-pub use client::{Client, Sending, login, register};
-pub use config::{ASK_PATIENCE, Config, Credentials, SEND_PATIENCE, Transport};
-pub use connect::{Connect, dial};
+pub use admin::AdminClient;
+pub use client::{Client, SendFuture, login, register};
+pub use config::{Config, Credentials, DEFAULT_REQUEST_TIMEOUT, DEFAULT_SEND_TIMEOUT, Transport};
+pub use connector::{Connector, dial};
+pub use encryption_status::{EncryptionStatus, UnreadableReason};
 pub use entropy::new_message_id;
-pub use error::{AskError, CallError, Certainty, EncryptError, Retry, SendError};
+pub use error::{Certainty, EncryptError, RequestError, RestError, Retry, SendError};
 pub use inbox::Inbox;
-pub use kept::BeginError;
 pub use message::{
-    Consistency, Group, HistoryQuery, Incoming, Outgoing, Page, Receipt, Standing, To,
+    ClientEvent, Consistency, Cursors, GroupIds, HistoryQuery, MessagePage, OutgoingMessage,
+    Recipient, SendReceipt,
 };
-pub use operations::Operations;
-pub use seal::{Seal, Unreadable};
+pub use persistence::StartError;

@@ -1,195 +1,204 @@
-//! What goes into a client and what comes out, in the words of the application.
+//! The values that an application passes to the client and receives from it.
 
 use chat::{Body, ConversationId, GroupId, MessageId, Order, Seq, Timestamp, UserId};
-use proto::frame::SendTo;
+use proto::frame::SendTarget;
 use proto::frames;
 
-/// Where a message is to go.
+/// The destination of a message, which identifies a conversation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum To {
+pub enum Recipient {
     /// The direct conversation with this user.
     User(UserId),
-    /// A group.
+    /// The conversation of this group.
     Group(GroupId),
-    /// A conversation that is known by its id. A direct one must exist already.
+    /// A conversation given by its id. A direct conversation must already exist.
     Conversation(ConversationId),
 }
 
-impl To {
-    /// The conversation, as `own` sees it.
-    pub fn conversation(&self, own: &UserId) -> ConversationId {
+impl Recipient {
+    /// Returns the id of the conversation in which `sender` reaches this recipient.
+    pub fn conversation(&self, sender: &UserId) -> ConversationId {
         match self {
-            To::User(user) => ConversationId::direct(own, user),
-            To::Group(group) => ConversationId::group(group),
-            To::Conversation(id) => *id,
+            Recipient::User(user) => ConversationId::direct(sender, user),
+            Recipient::Group(group) => ConversationId::group(group),
+            Recipient::Conversation(id) => *id,
         }
     }
 }
 
-impl From<To> for SendTo {
-    fn from(to: To) -> SendTo {
+impl From<Recipient> for SendTarget {
+    fn from(to: Recipient) -> SendTarget {
         match to {
-            To::User(user) => SendTo::Receiver(user),
-            To::Group(group) => SendTo::Group(group),
-            To::Conversation(id) => SendTo::Conversation(id),
+            Recipient::User(user) => SendTarget::Receiver(user),
+            Recipient::Group(group) => SendTarget::Group(group),
+            Recipient::Conversation(id) => SendTarget::Conversation(id),
         }
     }
 }
 
-/// A message to be sent.
+/// A message to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outgoing {
-    /// Where to.
-    pub to: To,
-    /// The application's own id of it; sending the same id again stores it once. `None`: a [new one](crate::new_message_id).
+pub struct OutgoingMessage {
+    /// The user, group or conversation to send to.
+    pub to: Recipient,
+    /// The idempotency key: a message that is sent again with the same id is stored only once. If
+    /// `None`, the client [generates one](crate::new_message_id).
     pub message_id: Option<MessageId>,
-    /// What is said.
+    /// The content.
     pub body: Body,
 }
 
-impl Outgoing {
-    /// A message of text alone.
-    pub fn text(to: To, text: impl Into<String>) -> Outgoing {
+impl OutgoingMessage {
+    /// Creates a text message, for which the client generates the id.
+    pub fn text(to: Recipient, text: impl Into<String>) -> OutgoingMessage {
         let body = Body { text: text.into(), ..Body::default() };
-        Outgoing { to, message_id: None, body }
+        OutgoingMessage { to, message_id: None, body }
     }
 }
 
-/// A message is on the stable storage of a quorum, and this is its place for ever.
+/// Confirmation that a message is on the stable storage of a quorum. Its position in the
+/// conversation is final.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Receipt {
-    /// Where.
+pub struct SendReceipt {
+    /// The conversation that holds the message.
     pub conversation: ConversationId,
-    /// Its place there.
+    /// The message's position in the conversation, counted from 1.
     pub seq: Seq,
-    /// When, by the cluster's clock.
+    /// When the message was stored, by the cluster's clock.
     pub at: Timestamp,
-    /// The id it was sent under.
+    /// The id with which the message was sent.
     pub message_id: MessageId,
-    /// As the how-manieth of this device there.
+    /// The message's position among those that this device sent to the conversation, counted
+    /// from 1.
     pub order: Order,
 }
 
-/// Where this device's cursors stand in a conversation.
+/// This device's delivery and read cursors in one conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Standing {
-    /// It has everything up to here.
+pub struct Cursors {
+    /// The device has received all messages up to and including this seq.
     pub delivered: Seq,
-    /// Its user has read everything up to here.
+    /// The user has read all messages up to and including this seq.
     pub read: Seq,
 }
 
-/// What comes in, in order.
-#[expect(clippy::large_enum_variant, reason = "nearly all items are messages")]
+/// An event that the application receives, in order, from the [`Inbox`](crate::Inbox).
+#[expect(clippy::large_enum_variant, reason = "nearly all events are messages")]
 #[derive(Debug, Clone, PartialEq)]
-pub enum Incoming {
-    /// A message, the next of its conversation: each exactly once, without a gap.
+pub enum ClientEvent {
+    /// The next message of a conversation. Messages arrive exactly once, in order and without gaps.
     Message(frames::Message),
-    /// Own messages of a conversation have got further with everybody else. Never goes back.
-    Status {
-        /// Where.
+    /// The delivery status of this user's messages advanced. It never moves backwards.
+    DeliveryStatus {
+        /// The conversation that the status applies to.
         conversation: ConversationId,
-        /// Every other member has own messages up to here.
+        /// Every other member has received this user's messages up to this seq.
         delivered: Seq,
-        /// Every other member has read own messages up to here.
+        /// Every other member has read this user's messages up to this seq.
         read: Seq,
     },
-    /// Something was changed: edited, deleted, reacted to, or in the group. Each exactly once, ascending in its
-    /// conversation, after the messages that were said before it.
+    /// An edit, a deletion, a reaction, or a change to the group. Changes arrive exactly once, in
+    /// order within their conversation, and after the messages that preceded them.
     Change(frames::Change),
-    /// This user is no member of a conversation any more: they left, or were removed. Nothing more of it comes.
+    /// This user left a conversation or was removed from it. No further events follow for it.
     Left {
-        /// Where.
+        /// The conversation that the user is no longer a member of.
         conversation: ConversationId,
     },
-    /// How somebody is who is watched: at first, and whenever it is news.
+    /// The presence of a watched user. Sent when watching starts and on every change.
     Presence {
-        /// Who.
+        /// The watched user.
         user: UserId,
-        /// Has a link somewhere.
+        /// Whether the user is connected to any node.
         online: bool,
-        /// The last sign of life, if there was one.
+        /// When the user was last active, if known.
         last_seen: Option<Timestamp>,
-        /// Whether they are this user's to watch. If not, nothing else is said of them.
+        /// Whether this user may see the watched user's presence. If false, `online` and
+        /// `last_seen` carry no information.
         allowed: bool,
     },
-    /// The node does not watch whom it was asked to.
-    NotWatching {
-        /// Why.
+    /// The node refused the request to watch presence.
+    WatchRefused {
+        /// A human-readable explanation.
         reason: String,
     },
-    /// All that was stored before this link began has come in.
+    /// Everything that was stored before the current connection opened has been delivered.
     CaughtUp,
-    /// A link stands and carries everything from now on. Also said when it took the place of another.
-    LinkUp {
-        /// The node's own id.
+    /// A connection is established and now carries all traffic. Also emitted when it replaces
+    /// another connection.
+    Connected {
+        /// The id of the node at the other end.
         node: u64,
     },
-    /// No link stands; another is being sought.
-    LinkDown {
-        /// Why.
+    /// There is no connection. The client reconnects automatically.
+    Disconnected {
+        /// A human-readable explanation.
         reason: String,
     },
-    /// The cluster's history of this conversation is not what it was (a restore, a recovery with one survivor): what was
-    /// handed over of it before is void. The store has forgotten it and fills itself again; what this device has not
-    /// confirmed comes next. Only with a store.
-    Rewritten {
-        /// Where.
+    /// The cluster's history of a conversation differs from what was delivered earlier, after a
+    /// restore from a backup or a recovery from one surviving node.
+    ///
+    /// The application should discard what it received for this conversation. The store has deleted
+    /// its copy and fills again; messages that this device has not confirmed are delivered next.
+    /// Only a client with a store emits this event.
+    HistoryRewritten {
+        /// The conversation whose history changed.
         conversation: ConversationId,
     },
-    /// The store cannot be written: the client stops, since it could keep no promise. Nothing comes after this.
+    /// The store failed, so the client has stopped: it could no longer guarantee durability. This
+    /// is the last event.
     StoreFailed {
-        /// Why.
+        /// The store's error message.
         reason: String,
     },
-    /// The session is over: nothing comes after this. The only way on is to log in again.
+    /// The session has ended, and the application must log in again. This is the last event.
     SessionEnded {
-        /// Why.
+        /// A human-readable explanation.
         reason: String,
     },
 }
 
-/// Whose history, and which part of it.
+/// Selects a page of a conversation's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryQuery {
-    /// Which conversation.
-    pub of: To,
-    /// Above this sequence, ascending from there; 0 from the beginning.
+    /// The conversation to read.
+    pub conversation: Recipient,
+    /// Reads the first messages after this seq. Use 0 to start at the beginning.
     pub after: Seq,
-    /// The last ones below this sequence instead; not together with `after`.
+    /// Reads the last messages before this seq instead. Cannot be combined with `after`.
     pub before: Option<Seq>,
-    /// 1 to 100.
+    /// The maximum number of messages, from 1 to 100.
     pub limit: u32,
-    /// What the answer must have seen.
+    /// How up to date the result must be.
     pub consistency: Consistency,
 }
 
-/// What a read of history must have seen.
+/// The consistency level of a history read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consistency {
-    /// Every message acknowledged before the read began.
+    /// The read sees every message that was acknowledged before it started.
     #[default]
     Linearizable,
-    /// At least this sequence.
+    /// The read sees at least the messages up to this seq.
     AtLeast(Seq),
-    /// Whatever the node has.
+    /// The read sees the node's local replica, which may be stale.
     Local,
 }
 
-/// A page of history, ascending.
+/// A page of history, read from the cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Page {
-    /// The messages.
+pub struct MessagePage {
+    /// The messages, in ascending order of seq.
     pub messages: Vec<frames::Message>,
-    /// The conversation's last sequence as far as the read saw.
+    /// The conversation's latest seq as seen by this read.
     pub last_seq: Seq,
 }
 
-/// A group that was made.
+/// The ids of a group that was created or joined.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Group {
-    /// Its id.
+pub struct GroupIds {
+    /// The id of the group.
     pub group: GroupId,
-    /// Its conversation.
+    /// The id of the group's conversation.
     pub conversation: ConversationId,
 }

@@ -1,64 +1,81 @@
-//! The REST calls: accounts, sessions, groups. Each is tried at one node after the other until one gives a final answer or
-//! patience ends. What may have been done is never reported as not done.
+//! REST client for accounts, sessions and groups, with failover.
+//!
+//! A request is tried on one node after another until one returns a final response or the timeout
+//! expires. A request that may have taken effect is never reported as a definite failure.
 
-mod answer;
 #[cfg(feature = "mls")]
 mod keys;
+mod response;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use api_types::accounts::{LoginRequest, RefreshRequest, RegisterRequest};
+use api_types::groups::{
+    AcceptInvitationRequest, AddMembersRequest, CreateGroupRequest, CreateInvitationRequest,
+    HistoryVisibility,
+};
+use api_types::scalars::{InvitationToken, Name};
 use bytes::Bytes;
 use chat::{ConversationId, GroupId, UserId};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use transport::http::{Client, Method, Response};
 use transport::{Certainty, DialError};
 
-use crate::{CallError, Config, Credentials};
+use crate::{Config, Credentials, RestError};
 
-/// Pause after every node was tried once; doubles up to [`PAUSE_MAX`].
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-/// Longest pause between rounds: a cluster that elects a leader is back within a second.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Delay after the first round over all nodes. Doubles up to [`BACKOFF_MAX`].
+const BACKOFF_INITIAL: Duration = Duration::from_millis(50);
+/// Longest delay between rounds. A leader election takes less than a second.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// A REST client over all nodes. Cheap to clone.
+/// A REST client that fails over between nodes. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Rest {
+pub(crate) struct RestClient {
     http: Client,
     nodes: Vec<SocketAddr>,
-    /// Where the cluster is by now, once a link was told so; clones share it.
-    told: Arc<Mutex<Vec<SocketAddr>>>,
-    patience: Duration,
+    /// The addresses to try, in order, once the cluster has announced some or a failover has
+    /// happened. If empty, `nodes` is used. Shared between clones.
+    preferred_nodes: Arc<Mutex<Vec<SocketAddr>>>,
+    timeout: Duration,
 }
 
-/// One call. `repeatable`: doing it twice is like doing it once, or close enough to be worth an answer.
-struct Call<'a> {
+/// One REST request. `idempotent` means that repeating it is harmless enough to retry after an
+/// unknown outcome.
+struct RestRequest<'a> {
     method: Method,
     path: String,
     bearer: Option<&'a str>,
     body: Option<Bytes>,
-    repeatable: bool,
+    idempotent: bool,
 }
 
-/// What one attempt came to.
-enum Attempt {
+/// The outcome of sending a request to one node.
+enum AttemptOutcome {
     Final(Response),
-    /// Definitely not done; another node may do it.
-    NotDone(String),
-    /// Perhaps done.
+    /// The request definitely had no effect, so another node can be tried.
+    NotExecuted(String),
+    /// The request may have taken effect.
     Unknown(String),
 }
 
-impl Rest {
-    pub(crate) fn new(config: &Config) -> Result<Rest, CallError> {
+impl RestClient {
+    pub(crate) fn new(config: &Config) -> Result<RestClient, RestError> {
         let tls = config.tls()?;
         if config.nodes.is_empty() {
-            return Err(CallError::BadConfig("no node is named".to_owned()));
+            return Err(RestError::InvalidConfig("no node address is configured".to_owned()));
         }
         let (http, nodes) = (Client::new(tls), config.nodes.clone());
-        Ok(Rest { http, nodes, told: Arc::default(), patience: config.ask_patience })
+        Ok(RestClient {
+            http,
+            nodes,
+            preferred_nodes: Arc::default(),
+            timeout: config.request_timeout,
+        })
     }
 
     pub(crate) fn http(&self) -> &Client {
@@ -69,38 +86,38 @@ impl Rest {
         &self.nodes
     }
 
-    /// The same at one node, over the same connections.
-    pub(crate) fn at(&self, node: SocketAddr) -> Rest {
+    /// Returns a client that contacts only `node` and shares the connection pool.
+    pub(crate) fn for_node(&self, node: SocketAddr) -> RestClient {
         let (http, nodes) = (self.http.clone(), vec![node]);
-        Rest { http, nodes, told: Arc::default(), patience: self.patience }
+        RestClient { http, nodes, preferred_nodes: Arc::default(), timeout: self.timeout }
     }
 
-    /// From now on these nodes are asked, the first first, by all clones.
-    pub(crate) fn follow(&self, nodes: &[SocketAddr]) {
-        *self.told.lock().expect("nobody panics with it") = nodes.to_vec();
+    /// Sets the nodes that this client and its clones try, in order.
+    pub(crate) fn set_nodes(&self, nodes: &[SocketAddr]) {
+        *self.preferred_nodes.lock().expect("lock is not poisoned") = nodes.to_vec();
     }
 
-    /// This one has answered where others did not: it is asked first from now on. An address that leads nowhere would cost
-    /// every call a few seconds.
+    /// Moves a node that responded after a failover to the front. Otherwise an unreachable address
+    /// would delay every request by a few seconds.
     fn prefer(&self, node: SocketAddr) {
-        let mut told = self.told.lock().expect("nobody panics with it");
-        if told.is_empty() {
-            told.clone_from(&self.nodes);
+        let mut preferred_nodes = self.preferred_nodes.lock().expect("lock is not poisoned");
+        if preferred_nodes.is_empty() {
+            preferred_nodes.clone_from(&self.nodes);
         }
-        told.retain(|other| *other != node);
-        told.insert(0, node);
+        preferred_nodes.retain(|other| *other != node);
+        preferred_nodes.insert(0, node);
     }
 
-    /// Whom to ask now.
-    fn present(&self) -> Vec<SocketAddr> {
-        let told = self.told.lock().expect("nobody panics with it");
-        if told.is_empty() { self.nodes.clone() } else { told.clone() }
+    /// Returns the nodes to try, in order.
+    fn current_nodes(&self) -> Vec<SocketAddr> {
+        let preferred_nodes = self.preferred_nodes.lock().expect("lock is not poisoned");
+        if preferred_nodes.is_empty() { self.nodes.clone() } else { preferred_nodes.clone() }
     }
 
-    pub(crate) async fn register(&self, user: &UserId, password: &str) -> Result<(), CallError> {
-        let body = json!({"userId": user.as_str(), "password": password});
-        // Not repeatable: a second attempt would find the name taken by the first.
-        self.call(post("/v1/users", None, body, false)).await.map(drop)
+    pub(crate) async fn register(&self, user: &UserId, password: &str) -> Result<(), RestError> {
+        let body = RegisterRequest { user_id: user.into(), password: password.to_owned() };
+        // Not idempotent: a retry would find the name taken by the first attempt.
+        self.execute(post("/v1/users", None, body, false)).await.map(drop)
     }
 
     pub(crate) async fn login(
@@ -108,26 +125,30 @@ impl Rest {
         user: &UserId,
         password: &str,
         device_name: &str,
-    ) -> Result<Credentials, CallError> {
-        let body =
-            json!({"userId": user.as_str(), "password": password, "deviceName": device_name});
-        // A second attempt opens a second session and leaves the first unused.
-        let answer = self.call(post("/v1/sessions", None, body, true)).await?;
-        answer::credentials(&answer, None)
+    ) -> Result<Credentials, RestError> {
+        let body = LoginRequest {
+            user_id: user.into(),
+            password: password.to_owned(),
+            device_name: Some(device_name.to_owned()),
+        };
+        // A retry opens a second session and leaves the first unused.
+        let response_body = self.execute(post("/v1/sessions", None, body, true)).await?;
+        response::parse_credentials(&response_body, None)
     }
 
-    pub(crate) async fn refresh(&self, old: &Credentials) -> Result<Credentials, CallError> {
-        let body = json!({"refreshToken": old.refresh});
-        let answer = self.call(post("/v1/sessions/refresh", None, body, true)).await?;
-        answer::credentials(&answer, Some(old))
+    pub(crate) async fn refresh(&self, old: &Credentials) -> Result<Credentials, RestError> {
+        let body = RefreshRequest { refresh_token: old.refresh_token.clone() };
+        let response_body = self.execute(post("/v1/sessions/refresh", None, body, true)).await?;
+        response::parse_credentials(&response_body, Some(old))
     }
 
-    pub(crate) async fn logout(&self, access: &str) -> Result<(), CallError> {
+    pub(crate) async fn logout(&self, access: &str) -> Result<(), RestError> {
         let path = "/v1/sessions/current".to_owned();
         let bearer = Some(access);
-        let call = Call { method: Method::DELETE, path, bearer, body: None, repeatable: true };
-        match self.call(call).await {
-            // The session that an earlier attempt ended is ended.
+        let request =
+            RestRequest { method: Method::DELETE, path, bearer, body: None, idempotent: true };
+        match self.execute(request).await {
+            // The session has already ended, possibly through an earlier attempt.
             Err(error) if error.ends_session() => Ok(()),
             other => other.map(drop),
         }
@@ -139,17 +160,16 @@ impl Rest {
         group: Option<&GroupId>,
         name: &str,
         members: &[UserId],
-        sees_all: bool,
-    ) -> Result<crate::Group, CallError> {
-        let mut body = json!({"name": name, "members": names(members)});
-        if let Some(group) = group {
-            body["groupId"] = group.as_str().into();
-        }
-        if sees_all {
-            body["history"] = "all".into();
-        }
-        let answer = self.call(post("/v1/groups", Some(access), body, false)).await?;
-        answer::group(&answer)
+        full_history: bool,
+    ) -> Result<crate::GroupIds, RestError> {
+        let body = CreateGroupRequest {
+            group_id: group.map(Into::into),
+            name: Some(name.to_owned()),
+            members: Some(user_ids(members)),
+            history: full_history.then_some(HistoryVisibility::All),
+        };
+        let response_body = self.execute(post("/v1/groups", Some(access), body, false)).await?;
+        response::parse_group(&response_body)
     }
 
     pub(crate) async fn add_members(
@@ -157,10 +177,10 @@ impl Rest {
         access: &str,
         group: &GroupId,
         members: &[UserId],
-    ) -> Result<(), CallError> {
-        let path = format!("/v1/groups/{}/members", segment(group.as_str()));
-        let body = json!({"members": names(members)});
-        self.call(post(&path, Some(access), body, true)).await.map(drop)
+    ) -> Result<(), RestError> {
+        let path = format!("/v1/groups/{}/members", encode_segment(group.as_str()));
+        let body = AddMembersRequest { members: user_ids(members) };
+        self.execute(post(&path, Some(access), body, true)).await.map(drop)
     }
 
     pub(crate) async fn remove_member(
@@ -168,11 +188,11 @@ impl Rest {
         access: &str,
         group: &GroupId,
         member: &UserId,
-    ) -> Result<(), CallError> {
-        let (group, member) = (segment(group.as_str()), segment(member.as_str()));
+    ) -> Result<(), RestError> {
+        let (group, member) = (encode_segment(group.as_str()), encode_segment(member.as_str()));
         let path = format!("/v1/groups/{group}/members/{member}");
-        // Whoever left is refused when they ask again.
-        self.ask(Method::DELETE, &path, Some(access), None).await.map(drop)
+        // A user who has left is refused on a retry, which `request_json` reports as unknown.
+        self.request_json(Method::DELETE, &path, Some(access), None).await.map(drop)
     }
 
     pub(crate) async fn invite(
@@ -180,143 +200,174 @@ impl Rest {
         access: &str,
         group: &GroupId,
         ttl: Option<Duration>,
-    ) -> Result<String, CallError> {
-        let path = format!("/v1/groups/{}/invitations", segment(group.as_str()));
-        let body = json!({"ttl": ttl.map(|ttl| ttl.as_secs())});
-        // A second attempt makes a second invitation, which is worth as much as the first.
-        let answer = self.call(post(&path, Some(access), body, true)).await?;
-        answer::invitation(&answer)
+    ) -> Result<String, RestError> {
+        let path = format!("/v1/groups/{}/invitations", encode_segment(group.as_str()));
+        let body = CreateInvitationRequest { ttl: ttl.map(|ttl| ttl.as_secs()) };
+        // A retry creates a second invitation, which is as good as the first.
+        let response_body = self.execute(post(&path, Some(access), body, true)).await?;
+        response::parse_invitation(&response_body)
     }
 
-    pub(crate) async fn accept(
+    pub(crate) async fn accept_invitation(
         &self,
         access: &str,
         invitation: &str,
-    ) -> Result<crate::Group, CallError> {
-        let body = json!({"token": invitation});
-        let answer = self.call(post("/v1/invitations", Some(access), body, true)).await?;
-        answer::group(&answer)
+    ) -> Result<crate::GroupIds, RestError> {
+        let body = AcceptInvitationRequest { token: InvitationToken(invitation.to_owned()) };
+        let response_body = self.execute(post("/v1/invitations", Some(access), body, true)).await?;
+        response::parse_group(&response_body)
     }
 
-    /// Reads what a user may see.
-    pub(crate) async fn look_up(&self, access: &str, path: &str) -> Result<Value, CallError> {
-        self.ask(Method::GET, path, Some(access), None).await
+    /// Sends a GET request with a user's access token.
+    pub(crate) async fn fetch_json<T: DeserializeOwned>(
+        &self,
+        access: &str,
+        path: &str,
+    ) -> Result<T, RestError> {
+        let (path, bearer) = (path.to_owned(), Some(access));
+        let request =
+            RestRequest { method: Method::GET, path, bearer, body: None, idempotent: true };
+        response::parse(&self.execute(request).await?)
     }
 
-    /// Any call that may be repeated, for those who know the paths themselves. Answers JSON; an empty body is `null`.
-    /// A change that is refused when it is asked for again may have been made the first time: that is told as unknown.
-    pub(crate) async fn ask(
+    /// Sends an idempotent request and parses the response as JSON. An empty body yields `null`.
+    ///
+    /// If a write is refused after an attempt with an unknown outcome, that attempt may have
+    /// succeeded, so the error is [`RestError::Unknown`].
+    pub(crate) async fn request_json(
         &self,
         method: Method,
         path: &str,
         bearer: Option<&str>,
         body: Option<Value>,
-    ) -> Result<Value, CallError> {
+    ) -> Result<Value, RestError> {
         let body = body.map(|body| Bytes::from(body.to_string()));
-        let call = Call { method, path: path.to_owned(), bearer, body, repeatable: true };
-        let answer = match self.answered(&call).await {
-            (Err(CallError::Refused { problem, .. }), Some(lost)) if call.method != Method::GET => {
-                let why = format!("{lost}; asked again: {}", problem.detail);
-                return Err(CallError::Unknown(why));
+        let request = RestRequest { method, path: path.to_owned(), bearer, body, idempotent: true };
+        let response_body = match self.execute_with_retries(&request).await {
+            (Err(RestError::Refused { problem, .. }), Some(lost))
+                if request.method != Method::GET =>
+            {
+                let detail = format!("{lost}; the retry was refused: {}", problem.detail);
+                return Err(RestError::Unknown(detail));
             }
-            (answer, _) => answer?,
+            (response_body, _) => response_body?,
         };
-        if answer.is_empty() {
+        if response_body.is_empty() {
             return Ok(Value::Null);
         }
-        serde_json::from_slice(&answer).map_err(|error| CallError::BadAnswer(error.to_string()))
+        serde_json::from_slice(&response_body)
+            .map_err(|error| RestError::InvalidResponse(error.to_string()))
     }
 
-    /// A page as it is written, whatever it is.
-    pub(crate) async fn text(&self, path: &str, bearer: Option<&str>) -> Result<String, CallError> {
+    /// Sends a GET request and returns the response body as text.
+    pub(crate) async fn fetch_text(
+        &self,
+        path: &str,
+        bearer: Option<&str>,
+    ) -> Result<String, RestError> {
         let path = path.to_owned();
-        let call = Call { method: Method::GET, path, bearer, body: None, repeatable: true };
-        let page = self.call(call).await?;
-        String::from_utf8(page.into()).map_err(|error| CallError::BadAnswer(error.to_string()))
+        let request =
+            RestRequest { method: Method::GET, path, bearer, body: None, idempotent: true };
+        let page = self.execute(request).await?;
+        String::from_utf8(page.into())
+            .map_err(|error| RestError::InvalidResponse(error.to_string()))
     }
 
-    /// Tries the nodes in turn.
-    async fn call(&self, call: Call<'_>) -> Result<Bytes, CallError> {
-        self.answered(&call).await.0
+    /// Sends the request with failover, and returns the body of a successful response.
+    async fn execute(&self, request: RestRequest<'_>) -> Result<Bytes, RestError> {
+        self.execute_with_retries(&request).await.0
     }
 
-    /// The same; beside the answer, why an attempt before it had none, if there was one that may have been carried out.
-    async fn answered(&self, call: &Call<'_>) -> (Result<Bytes, CallError>, Option<String>) {
-        let deadline = Instant::now() + self.patience;
-        let mut pause = PAUSE_FIRST;
+    /// Tries the nodes in rounds until one gives a final response. With that response, also returns
+    /// the error of an earlier attempt that may have taken effect, if there was one.
+    async fn execute_with_retries(
+        &self,
+        request: &RestRequest<'_>,
+    ) -> (Result<Bytes, RestError>, Option<String>) {
+        let deadline = Instant::now() + self.timeout;
+        let mut backoff = BACKOFF_INITIAL;
         let mut unknown = None;
         loop {
             let mut reason = String::new();
-            for (tried, node) in self.present().into_iter().enumerate() {
-                // As many as were configured have their chance, however long each of them takes.
+            for (tried, node) in self.current_nodes().into_iter().enumerate() {
+                // Each round tries at least as many nodes as were configured, even past the
+                // deadline.
                 if tried >= self.nodes.len() && Instant::now() >= deadline {
                     break;
                 }
-                match self.attempt(call, node).await {
-                    Attempt::Final(response) => {
+                match self.attempt(request, node).await {
+                    AttemptOutcome::Final(response) => {
                         if tried > 0 {
                             self.prefer(node);
                         }
-                        return (answer::body(response), unknown);
+                        return (response::success_body(response), unknown);
                     }
-                    Attempt::NotDone(why) => reason = why,
-                    Attempt::Unknown(why) if call.repeatable => {
-                        unknown = Some(why.clone());
-                        reason = why;
+                    AttemptOutcome::NotExecuted(detail) => reason = detail,
+                    AttemptOutcome::Unknown(detail) if request.idempotent => {
+                        unknown = Some(detail.clone());
+                        reason = detail;
                     }
-                    Attempt::Unknown(why) => return (Err(CallError::Unknown(why)), None),
+                    AttemptOutcome::Unknown(detail) => {
+                        return (Err(RestError::Unknown(detail)), None);
+                    }
                 }
             }
-            if Instant::now() + pause >= deadline {
-                let error = unknown.map_or(CallError::Unavailable(reason), CallError::Unknown);
+            if Instant::now() + backoff >= deadline {
+                let error = unknown.map_or(RestError::Unavailable(reason), RestError::Unknown);
                 return (Err(error), None);
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    async fn attempt(&self, call: &Call<'_>, node: SocketAddr) -> Attempt {
-        let (method, body) = (call.method.clone(), call.body.clone());
-        let sent = self.http.request(method, node, &call.path, call.bearer, body).await;
-        match sent {
+    async fn attempt(&self, request: &RestRequest<'_>, node: SocketAddr) -> AttemptOutcome {
+        let (method, body) = (request.method.clone(), request.body.clone());
+        let result = self.http.request(method, node, &request.path, request.bearer, body).await;
+        match result {
             Ok(response) => match response.status {
-                429 | 503 => Attempt::NotDone(answer::detail(&response)),
-                504 => Attempt::Unknown(answer::detail(&response)),
-                _ => Attempt::Final(response),
+                429 | 503 => AttemptOutcome::NotExecuted(response::error_summary(&response)),
+                504 => AttemptOutcome::Unknown(response::error_summary(&response)),
+                _ => AttemptOutcome::Final(response),
             },
-            Err(error) => failed(&error),
+            Err(error) => classify_error(&error),
         }
     }
 }
 
-fn failed(error: &DialError) -> Attempt {
+fn classify_error(error: &DialError) -> AttemptOutcome {
     match error.certainty() {
-        Certainty::Definite => Attempt::NotDone(error.to_string()),
-        Certainty::Unknown => Attempt::Unknown(error.to_string()),
+        Certainty::Definite => AttemptOutcome::NotExecuted(error.to_string()),
+        Certainty::Unknown => AttemptOutcome::Unknown(error.to_string()),
     }
 }
 
-fn post<'a>(path: &str, bearer: Option<&'a str>, body: Value, repeatable: bool) -> Call<'a> {
-    let body = Some(Bytes::from(body.to_string()));
-    Call { method: Method::POST, path: path.to_owned(), bearer, body, repeatable }
+fn post<'a>(
+    path: &str,
+    bearer: Option<&'a str>,
+    body: impl Serialize,
+    idempotent: bool,
+) -> RestRequest<'a> {
+    let body = Some(Bytes::from(serde_json::to_vec(&body).expect("a request is valid JSON")));
+    RestRequest { method: Method::POST, path: path.to_owned(), bearer, body, idempotent }
 }
 
-fn names(members: &[UserId]) -> Vec<&str> {
-    members.iter().map(UserId::as_str).collect()
+fn user_ids(members: &[UserId]) -> Vec<Name> {
+    members.iter().map(Name::from).collect()
 }
 
-/// The path of a question for messages: in this conversation, or in all.
-pub(crate) fn search(question: &str, of: Option<ConversationId>, limit: u32) -> String {
-    let path = match of {
+/// Returns the path and query string of a search in one conversation, or in all.
+pub(crate) fn search_path(query: &str, conversation: Option<ConversationId>, limit: u32) -> String {
+    let path = match conversation {
         Some(id) => format!("/v1/conversations/{id}/search"),
         None => "/v1/search".to_owned(),
     };
-    format!("{path}?q={}&limit={limit}", segment(question))
+    format!("{path}?q={}&limit={limit}", encode_segment(query))
 }
 
-/// One segment of a path: everything but RFC 3986's unreserved characters is encoded, `/` above all.
-pub(crate) fn segment(text: &str) -> String {
+/// Percent-encodes a path segment: everything except the unreserved characters of RFC 3986, and in
+/// particular `/`.
+pub(crate) fn encode_segment(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -333,49 +384,52 @@ pub(crate) fn segment(text: &str) -> String {
 mod tests {
     use futures::future::BoxFuture;
     use tokio_util::sync::CancellationToken;
-    use transport::authority::Authority;
-    use transport::{BrowserIdentity, ClientTls, Link, ServerIdentity, client_plane};
+    use transport::ca::CertificateAuthority;
+    use transport::{
+        BrowserIdentity, ClientTls, FramedConnection, ServerIdentity, client_listener,
+    };
 
     use super::*;
 
-    /// Some node's client plane, which has no call at all.
-    async fn node(authority: &Authority, stop: &CancellationToken) -> SocketAddr {
-        let issued = authority.issue_client_plane(&[]).expect("issued");
+    /// Starts a client listener without any REST routes.
+    async fn start_node(ca: &CertificateAuthority, stop: &CancellationToken) -> SocketAddr {
+        let issued = ca.issue_server_certificate(&[]).expect("issued");
         let (chain, key) = (issued.certificate_pem.as_bytes(), issued.key_pem.as_bytes());
-        let config = client_plane::Config {
+        let config = client_listener::Config {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             plain_listen: None,
             tls: ServerIdentity::from_pem(chain, key).expect("usable"),
-            browsers: BrowserIdentity::draw(0).expect("drawn"),
+            browser_identity: BrowserIdentity::generate(0).expect("generated"),
             limits: Default::default(),
-            aside: None,
+            proxies: Default::default(),
+            background_runtime: None,
         };
-        let on_link = |_: Link| -> BoxFuture<'static, ()> { Box::pin(async {}) };
-        let (on_link, stop) = (Arc::new(on_link), stop.clone());
-        let served = client_plane::serve(config, Default::default(), on_link, stop).await;
+        let on_connection = |_: FramedConnection| -> BoxFuture<'static, ()> { Box::pin(async {}) };
+        let (on_connection, stop) = (Arc::new(on_connection), stop.clone());
+        let served = client_listener::serve(config, Default::default(), on_connection, stop).await;
         served.expect("a free port").address()
     }
 
     #[tokio::test]
-    async fn an_address_that_leads_nowhere_costs_one_call_its_patience_and_not_all() {
-        let (authority, _) = Authority::create("test").expect("created");
+    async fn node_that_responds_after_failover_is_tried_first() {
+        let (ca, _) = CertificateAuthority::create("test").expect("created");
         let stop = CancellationToken::new();
-        let there = node(&authority, &stop).await;
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let nowhere = silent.local_addr().expect("bound");
-        let tls = ClientTls::from_ca_pem(authority.certificate_pem().as_bytes()).expect("usable");
-        let http = Client::with_deadline(tls, Duration::from_secs(1));
-        let (nodes, patience) = (vec![nowhere, there], Duration::from_secs(20));
-        let rest = Rest { http, nodes, told: Arc::default(), patience };
-        let answer = rest.text("/nothing", None).await;
-        assert!(matches!(answer, Err(CallError::Refused { status: 404, .. })), "{answer:?}");
-        assert_eq!(rest.clone().present(), [there, nowhere]);
+        let reachable = start_node(&ca, &stop).await;
+        let idle_listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let unresponsive = idle_listener.local_addr().expect("bound");
+        let tls = ClientTls::from_ca_pem(ca.certificate_pem().as_bytes()).expect("usable");
+        let http = Client::with_timeout(tls, Duration::from_secs(1));
+        let (nodes, timeout) = (vec![unresponsive, reachable], Duration::from_secs(20));
+        let rest = RestClient { http, nodes, preferred_nodes: Arc::default(), timeout };
+        let result = rest.fetch_text("/nothing", None).await;
+        assert!(matches!(result, Err(RestError::Refused { status: 404, .. })), "{result:?}");
+        assert_eq!(rest.clone().current_nodes(), [reachable, unresponsive]);
         stop.cancel();
     }
 
     #[test]
-    fn ids_of_the_specification_fit_one_segment_of_a_path() {
-        assert_eq!(segment("rLCkwH/SKG+k="), "rLCkwH%2FSKG%2Bk%3D");
-        assert_eq!(segment("alice_1.x-y"), "alice_1.x-y");
+    fn base64_ids_are_encoded_as_one_path_segment() {
+        assert_eq!(encode_segment("rLCkwH/SKG+k="), "rLCkwH%2FSKG%2Bk%3D");
+        assert_eq!(encode_segment("alice_1.x-y"), "alice_1.x-y");
     }
 }

@@ -1,17 +1,21 @@
-//! What a device remembers across its own end: the port, and what goes through it. The core says what is to be recorded, the
-//! client's task writes the records of one turn in one transaction before it does anything else that the turn wants done.
-//! [`Memory`] forgets with its process; [`Sqlite`] (feature `sqlite`) is a file of one device.
+//! Persistent client state: the [`Store`] trait, the records written to it, and the values read
+//! back.
 //!
-//! The laws of a store, whatever it is made of:
+//! The client writes all records of one event loop iteration in one transaction, before it performs
+//! any other action of that iteration. [`MemoryStore`] lasts as long as the process;
+//! [`SqliteStore`] (feature `sqlite`) uses one file per device.
 //!
-//! 1. A [`Commit::Durable`] that returned survives a kill and a power loss, and so does every commit before it. A commit is
-//!    there whole or not at all.
-//! 2. It belongs to one device of one user, and to one process at a time; everybody else is refused by name.
-//! 3. A message that was told stays as it was told: one that contradicts it (another chain value at the same place) changes
-//!    nothing and is reported, so that two histories are never mixed.
+//! Every implementation must guarantee the following:
+//!
+//! 1. Commits are atomic. Once a [`CommitMode::Durable`] commit returns, it and all earlier commits
+//!    survive a crash or power loss.
+//! 2. A store belongs to one device of one user, and to one process at a time. Any other is refused
+//!    with a specific error.
+//! 3. A message that conflicts with a stored one (a different chain value at the same seq) is not
+//!    written but reported, so two histories are never mixed.
 
-mod fold;
 mod memory;
+mod merge;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 
@@ -21,385 +25,408 @@ use chat::{ConversationId, DeviceId, Order, Seq, UserId};
 use proto::frame::SendRequest;
 use proto::frames::{self, Problem};
 
-use crate::{Receipt, Standing};
+use crate::{Cursors, SendReceipt};
 
-pub use memory::Memory;
+pub use memory::MemoryStore;
 #[cfg(feature = "sqlite")]
-pub use sqlite::Sqlite;
+pub use sqlite::SqliteStore;
 
-/// The newest messages of one conversation that are kept, counted in sequences: months of a busy one. Older ones are read
-/// from the cluster again.
-pub const KEPT_OF_CONVERSATION_MAX: u64 = 10_000;
-/// Messages that are kept of all conversations together, some 200 MB of the usual size. Beyond it the oldest tenth goes.
-pub const KEPT_MAX: u64 = 200_000;
-/// Refused messages that are kept to be shown. Beyond it the oldest goes.
-pub const REFUSED_MAX: usize = 256;
+/// How many of a conversation's latest seqs are stored: months of a busy conversation. Older
+/// messages must be read from the cluster.
+pub const MESSAGES_PER_CONVERSATION_MAX: u64 = 10_000;
+/// Default limit on stored messages over all conversations, about 200 MB at typical sizes. Above
+/// it, the SQLite store evicts the oldest tenth.
+pub const STORED_MESSAGES_MAX: u64 = 200_000;
+/// How many refused messages are retained for display. Above it, the oldest is evicted.
+pub const REFUSED_MESSAGES_MAX: usize = 256;
 
-/// Whose store it is.
+/// The user and device that a store belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owner {
+pub struct StoreOwner {
     /// The user.
     pub user: UserId,
-    /// The device. Orders and cursors are of one device and mean nothing to another.
+    /// The device. Order numbers and cursors are per device, so devices cannot share a store.
     pub device: DeviceId,
 }
 
-/// How far a commit has to have got before it returns.
+/// The durability that a commit must reach before it returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Commit {
-    /// It survives the end of the process.
-    Soon,
-    /// It survives the end of the machine, and all commits before it do.
+pub enum CommitMode {
+    /// The commit survives a crash of the process, but not necessarily a power loss.
+    Buffered,
+    /// The commit and all earlier ones survive a power loss (fsync).
     Durable,
 }
 
-/// One thing to remember.
+/// One update to a store. See [`Store::commit`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Record {
-    /// A message is to be sent. Tickets rise in the order of sending.
+    /// Adds a message to the outbox.
     Queued {
-        /// Names it in this store for ever.
+        /// Identifies the message in this store. Tickets increase in send order and are never
+        /// reused.
         ticket: u64,
-        /// Where to.
+        /// The conversation to send to.
         conversation: ConversationId,
-        /// What. Its order is recorded apart, when it has one.
+        /// The message. Its order number is recorded separately, by [`Record::OrderAssigned`].
         request: Box<SendRequest>,
     },
-    /// It is sent under this order from now on, or under none again.
-    Numbered {
-        /// Which.
+    /// Sets or clears the order number with which an outbox message is sent.
+    OrderAssigned {
+        /// The outbox message.
         ticket: u64,
-        /// The order.
+        /// The order number, or `None` to clear it.
         order: Option<Order>,
     },
-    /// The order that the next message of this conversation has; `None` when only the cluster knows.
-    Counting {
-        /// Where.
+    /// Sets a conversation's order counter.
+    OrderCounter {
+        /// The conversation that the counter belongs to.
         conversation: ConversationId,
-        /// The next order.
+        /// The order number of the next message, or `None` if only the cluster knows it.
         next: Option<u64>,
-        /// The highest that the cluster was heard to have stored; 0 for none.
+        /// The highest order number that the cluster is known to have stored, or 0.
         highest: u64,
     },
-    /// The cluster has it: it leaves the outbox and is part of history.
+    /// Moves a message that the cluster has stored from the outbox to the history.
     Sent {
-        /// Which.
+        /// The outbox message.
         ticket: u64,
-        /// Where it is.
-        receipt: Box<Receipt>,
-        /// The epoch of the conversation's keys in which it was sealed; `None` when it was said in the clear.
+        /// The cluster's acknowledgement.
+        receipt: Box<SendReceipt>,
+        /// The epoch in which the message was encrypted, or `None` if it was sent in plaintext.
         epoch: Option<u64>,
     },
-    /// The cluster refused it for good: it leaves the outbox and is kept to be shown.
+    /// Moves a message that the cluster permanently refused from the outbox to the list of refused
+    /// messages.
     Refused {
-        /// Which.
+        /// The outbox message.
         ticket: u64,
-        /// Why.
+        /// The reason for the refusal.
         problem: Box<Problem>,
     },
-    /// A node told this message: new, again, or as it reads now.
+    /// Stores a message received from a node. It may be new, a duplicate, or a more recent version
+    /// of a stored one.
     Message(Box<frames::Message>),
-    /// A node told this change, ascending in each conversation, perhaps again.
+    /// Applies a change received from a node. Changes arrive in order per conversation, but may be
+    /// repeated.
     Change(Box<frames::Change>),
-    /// Messages up to here expired.
+    /// Deletes expired messages.
     Expired {
-        /// Where.
+        /// The conversation to delete from.
         conversation: ConversationId,
-        /// The last of them.
+        /// The last expired seq, inclusive.
         up_to: Seq,
     },
-    /// How far the application has got, and how much of that the cluster knows.
-    Standing {
-        /// Where.
+    /// Sets a conversation's delivery and read cursors.
+    Cursors {
+        /// The conversation that the cursors belong to.
         conversation: ConversationId,
-        /// How far.
-        wanted: Standing,
-        /// How far the cluster knows.
-        confirmed: Standing,
+        /// The cursors as the application has advanced them.
+        local: Cursors,
+        /// The cursors as the cluster has acknowledged them.
+        confirmed: Cursors,
     },
-    /// The same of changes.
-    ChangesTaken {
-        /// Where.
+    /// Sets a conversation's change cursor.
+    ChangeCursor {
+        /// The conversation that the cursor belongs to.
         conversation: ConversationId,
-        /// How far.
-        wanted: u64,
-        /// How far the cluster knows.
+        /// The number of the last change that the application has processed.
+        local: u64,
+        /// The number of the last change whose confirmation the cluster has acknowledged.
         confirmed: u64,
     },
-    /// Everybody else has own messages up to here.
-    Status {
-        /// Where.
+    /// Sets the delivery status of this user's messages.
+    DeliveryStatus {
+        /// The conversation that the status applies to.
         conversation: ConversationId,
-        /// Delivered up to here.
+        /// Every other member has received them up to this seq.
         delivered: Seq,
-        /// Read up to here.
+        /// Every other member has read them up to this seq.
         read: Seq,
     },
-    /// What the next link begins with.
-    Resume(String),
-    /// Where the cluster said that it is, the newest first, in place of what was recorded before.
+    /// Sets the resume token for the next connection.
+    ResumeToken(String),
+    /// Replaces the node addresses that the cluster announced, most recent first.
     Nodes(Vec<SocketAddr>),
-    /// A secret of the device's keys changed.
+    /// Writes or deletes an MLS secret.
     Secret {
-        /// The conversation that it is of; `None`: of the device itself.
-        of: Option<ConversationId>,
-        /// Which.
+        /// The conversation that the secret belongs to, or `None` for a secret of the device.
+        conversation: Option<ConversationId>,
+        /// The secret's name, unique within its conversation or the device.
         name: Vec<u8>,
-        /// `None`: it is gone, and nothing may be left of it.
+        /// The new value. `None` deletes the secret, and no copy of it may remain.
         value: Option<Vec<u8>>,
     },
-    /// Everything that was told of this conversation is void. What waits to be sent there stays.
-    Forget(ConversationId),
+    /// Deletes a conversation's messages, cursors and order counter. Its outbox messages and
+    /// secrets remain.
+    ResetConversation(ConversationId),
 }
 
-/// What a client begins with.
+/// The state that a client loads from its store at startup.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Kept {
-    /// The highest ticket that was ever used.
+pub struct StoredState {
+    /// The highest ticket ever used.
     pub last_ticket: u64,
-    /// The newest resume token; empty for none.
-    pub resume: String,
-    /// Where the cluster said last that it is; empty when it never did.
+    /// The latest resume token, or an empty string.
+    pub resume_token: String,
+    /// The node addresses that the cluster last announced. Empty if it never did.
     pub nodes: Vec<SocketAddr>,
-    /// What waits to be sent, in the order of sending.
-    pub outbox: Vec<KeptSend>,
-    /// Where each conversation stands.
-    pub lanes: Vec<KeptLane>,
-    /// The secrets of the device's keys.
-    pub secrets: Vec<KeptSecret>,
+    /// The unacknowledged messages, in send order.
+    pub outbox: Vec<OutboxMessage>,
+    /// The counters and cursors of each conversation.
+    pub conversations: Vec<ConversationProgress>,
+    /// The MLS secrets of the device and its conversations.
+    pub secrets: Vec<StoredSecret>,
 }
 
-/// A secret of the device's keys: of which conversation, if of any, its name, and what it is.
-pub type KeptSecret = (Option<ConversationId>, Vec<u8>, Vec<u8>);
+/// An MLS secret as `(conversation, name, value)`. The conversation is `None` for a secret of the
+/// device.
+pub type StoredSecret = (Option<ConversationId>, Vec<u8>, Vec<u8>);
 
-/// A message that waits to be sent, or to be answered.
+/// A message that is waiting to be sent or acknowledged.
 #[derive(Debug, Clone, PartialEq)]
-pub struct KeptSend {
-    /// Its name.
+pub struct OutboxMessage {
+    /// Identifies the message in this store.
     pub ticket: u64,
-    /// Where to.
+    /// The conversation to send to.
     pub conversation: ConversationId,
-    /// What, with the order that it was sent under, if any.
+    /// The message, with the order number under which it was sent, if any.
     pub request: SendRequest,
 }
 
-/// Where one conversation stands.
+/// This device's order counter and cursors in one conversation.
 #[derive(Debug, Clone, PartialEq)]
-pub struct KeptLane {
-    /// Which.
+pub struct ConversationProgress {
+    /// The conversation that they belong to.
     pub conversation: ConversationId,
-    /// The order of the next message.
+    /// The order number of the next message, or `None` if only the cluster knows it.
     pub next_order: Option<u64>,
-    /// The highest order that the cluster was heard to have stored.
+    /// The highest order number that the cluster is known to have stored, or 0.
     pub highest_order: u64,
-    /// How far the application has got.
-    pub wanted: Standing,
-    /// How much of that the cluster knows.
-    pub confirmed: Standing,
-    /// How far it has got with changes.
-    pub changes_wanted: u64,
-    /// How much of that the cluster knows.
+    /// The cursors as the application has advanced them.
+    pub local: Cursors,
+    /// The cursors as the cluster has acknowledged them.
+    pub confirmed: Cursors,
+    /// The number of the last change that the application has processed.
+    pub changes_local: u64,
+    /// The number of the last change whose confirmation the cluster has acknowledged.
     pub changes_confirmed: u64,
-    /// The last status: delivered, read.
+    /// The latest delivery status of this user's messages, as `(delivered, read)`.
     pub status: (Seq, Seq),
 }
 
-/// The last message of a conversation whose chain value is known.
+/// The latest stored message of a conversation that has a chain value. The client compares it with
+/// the cluster to detect a rewritten history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Head {
-    /// Where.
+pub struct ChainHead {
+    /// The conversation that holds the message.
     pub conversation: ConversationId,
-    /// Its place.
+    /// The message's seq.
     pub seq: Seq,
-    /// The chain value after it.
+    /// The conversation's running hash after the message.
     pub chain: bytes::Bytes,
 }
 
-/// A conversation as it is kept here.
+/// A summary of a stored conversation, for a conversation list.
 #[derive(Debug, Clone, PartialEq)]
-pub struct KeptConversation {
-    /// Which.
+pub struct StoredConversation {
+    /// The id of the conversation.
     pub conversation: ConversationId,
-    /// Its newest message that is kept.
-    pub last: Option<frames::Message>,
-    /// How far this device's application has got.
-    pub standing: Standing,
-    /// How far everybody else has own messages: delivered, read.
+    /// The latest stored message, if any.
+    pub last_message: Option<frames::Message>,
+    /// This device's cursors, as the application has advanced them.
+    pub cursors: Cursors,
+    /// How far all other members have received and read this user's messages, as
+    /// `(delivered, read)`.
     pub status: (Seq, Seq),
-    /// Messages that wait to be sent there.
+    /// The number of outbox messages for this conversation.
     pub pending: usize,
 }
 
-/// A part of history as it is kept here.
+/// A page of history, read from the local store.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct KeptPage {
-    /// Ascending.
+pub struct StoredPage {
+    /// The messages, in ascending order of seq.
     pub messages: Vec<frames::Message>,
-    /// No sequence is missing between the first and the last, nor up to where it was asked for. What is missing was never
-    /// told to this device, or has expired: the cluster knows.
-    pub whole: bool,
+    /// Whether the messages have no gaps and reach up to the requested `before`. Missing messages
+    /// were never delivered to this device or have expired; read them from the cluster.
+    pub complete: bool,
 }
 
-/// A message that the cluster refused for good.
+/// A message that the cluster permanently refused.
 #[derive(Debug, Clone, PartialEq)]
-pub struct KeptRefusal {
-    /// What was to be sent.
-    pub send: KeptSend,
-    /// Why it was not.
+pub struct RefusedMessage {
+    /// The message as it was in the outbox.
+    pub message: OutboxMessage,
+    /// The reason for the refusal.
     pub problem: Problem,
 }
 
-/// Why a store cannot be used. Nothing was changed.
+/// An error from a [`Store`]. The failed operation changed nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Another process has it open.
+    /// Another process has the store open.
     #[error("the store is in use by another process")]
     InUse,
-    /// It is the store of somebody else.
-    #[error("the store belongs to {held}, not to {asked}")]
+    /// The store belongs to another user.
+    #[error("the store belongs to {owner}, not to {requested}")]
     OtherAccount {
-        /// Whose it is.
-        held: UserId,
-        /// Who wants it.
-        asked: UserId,
+        /// The user that owns the store.
+        owner: UserId,
+        /// The user that tried to use it.
+        requested: UserId,
     },
-    /// It is this user's, on another device: orders and cursors of one device mean nothing to another.
-    #[error("the store belongs to device {held}, not to device {asked}")]
+    /// The store belongs to another device of the same user. Order numbers and cursors are per
+    /// device, so it cannot be shared.
+    #[error("the store belongs to device {owner}, not to device {requested}")]
     OtherDevice {
-        /// Whose it is.
-        held: DeviceId,
-        /// Who wants it.
-        asked: DeviceId,
+        /// The device that owns the store.
+        owner: DeviceId,
+        /// The device that tried to use it.
+        requested: DeviceId,
     },
-    /// A later version of this client wrote it.
-    #[error("the store has version {found}; this client knows versions up to {known}")]
-    Newer {
-        /// What is there.
+    /// A newer version of this client wrote the store.
+    #[error(
+        "the store has schema version {found}, but this client supports only versions up to \
+         {supported}; upgrade the client"
+    )]
+    UnsupportedVersion {
+        /// The store's schema version.
         found: u32,
-        /// What this client knows.
-        known: u32,
+        /// The highest schema version that this client supports.
+        supported: u32,
     },
-    /// The file is something else.
-    #[error("the file is no store of this client")]
-    Foreign,
-    /// What is there makes no sense.
-    #[error("the store is damaged: {0}")]
-    Damaged(String),
-    /// The disk, or what lies above it, would not do it.
-    #[error("the store cannot be used: {0}")]
+    /// The file is not a store of this client.
+    #[error("the file is not a Synod client store")]
+    NotAStore,
+    /// The stored data is corrupt or violates a constraint.
+    #[error("the store is corrupt: {0}")]
+    Corrupt(String),
+    /// An I/O or database operation failed.
+    #[error("store operation failed: {0}")]
     Failed(String),
 }
 
-/// What keeps a device's memory. One client has it; its calls block for as long as the disk takes.
+/// Persistent storage for one device. The [module documentation](self) lists what an implementation
+/// must guarantee.
+///
+/// One client owns the store. Its methods may block on disk I/O.
 pub trait Store: Send + 'static {
-    /// Says who comes, and reads what there is. The first who comes owns the store from then on.
+    /// Checks that the store belongs to `owner`, and returns its state. A new store is assigned to
+    /// the first caller.
     ///
     /// # Errors
-    /// [`StoreError`].
-    fn begin(&mut self, who: &Owner) -> Result<Kept, StoreError>;
+    /// [`StoreError::OtherAccount`] or [`StoreError::OtherDevice`] if it has another owner. Any
+    /// other [`StoreError`] if it cannot be read.
+    fn load(&mut self, owner: &StoreOwner) -> Result<StoredState, StoreError>;
 
-    /// Remembers all of this or nothing. Conversations with a message that contradicts what is kept are returned.
+    /// Applies `records` in order and atomically. Returns the conversations in which a message
+    /// conflicted with a stored one; those messages are skipped.
     ///
     /// # Errors
-    /// [`StoreError`]; the caller stops.
+    /// [`StoreError`] if the write fails. The client then stops.
     fn commit(
         &mut self,
         records: &[Record],
-        how: Commit,
+        mode: CommitMode,
     ) -> Result<Vec<ConversationId>, StoreError>;
 
-    /// The last message with a chain value of each conversation.
+    /// Returns, for each conversation, the latest message that has a chain value.
     ///
     /// # Errors
-    /// [`StoreError`].
-    fn heads(&mut self) -> Result<Vec<Head>, StoreError>;
+    /// [`StoreError`] if the store cannot be read.
+    fn chain_heads(&mut self) -> Result<Vec<ChainHead>, StoreError>;
 
-    /// The newest messages below `before`, or of all, ascending.
+    /// Returns the latest `limit` messages of a conversation, in ascending order. With `before`,
+    /// considers only lower seqs.
     ///
     /// # Errors
-    /// [`StoreError`].
+    /// [`StoreError`] if the store cannot be read.
     fn history(
         &mut self,
         conversation: ConversationId,
         before: Option<Seq>,
         limit: usize,
-    ) -> Result<KeptPage, StoreError>;
+    ) -> Result<StoredPage, StoreError>;
 
-    /// All conversations that something is kept of, those with the latest news first.
+    /// Returns all stored conversations, the one with the most recent message first.
     ///
     /// # Errors
-    /// [`StoreError`].
-    fn conversations(&mut self) -> Result<Vec<KeptConversation>, StoreError>;
+    /// [`StoreError`] if the store cannot be read.
+    fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError>;
 
-    /// What waits to be sent, in the order of sending.
+    /// Returns the outbox, in send order.
     ///
     /// # Errors
-    /// [`StoreError`].
-    fn pending(&mut self) -> Result<Vec<KeptSend>, StoreError>;
+    /// [`StoreError`] if the store cannot be read.
+    fn pending(&mut self) -> Result<Vec<OutboxMessage>, StoreError>;
 
-    /// What was refused, the oldest first.
+    /// Returns the refused messages, oldest first.
     ///
     /// # Errors
-    /// [`StoreError`].
-    fn refusals(&mut self) -> Result<Vec<KeptRefusal>, StoreError>;
+    /// [`StoreError`] if the store cannot be read.
+    fn refusals(&mut self) -> Result<Vec<RefusedMessage>, StoreError>;
 }
 
-fn check_owner(held: &Owner, asked: &Owner) -> Result<(), StoreError> {
-    if held.user != asked.user {
-        let (held, asked) = (held.user.clone(), asked.user.clone());
-        return Err(StoreError::OtherAccount { held, asked });
+fn check_owner(owner: &StoreOwner, requested: &StoreOwner) -> Result<(), StoreError> {
+    if owner.user != requested.user {
+        let (owner, requested) = (owner.user.clone(), requested.user.clone());
+        return Err(StoreError::OtherAccount { owner, requested });
     }
-    if held.device != asked.device {
-        return Err(StoreError::OtherDevice { held: held.device, asked: asked.device });
+    if owner.device != requested.device {
+        return Err(StoreError::OtherDevice { owner: owner.device, requested: requested.device });
     }
     Ok(())
 }
 
-/// A conversation of which nothing is known yet.
-fn no_lane(conversation: ConversationId) -> KeptLane {
-    KeptLane {
+pub(crate) fn empty_progress(conversation: ConversationId) -> ConversationProgress {
+    ConversationProgress {
         conversation,
         next_order: None,
         highest_order: 0,
-        wanted: Standing::default(),
-        confirmed: Standing::default(),
-        changes_wanted: 0,
+        local: Cursors::default(),
+        confirmed: Cursors::default(),
+        changes_local: 0,
         changes_confirmed: 0,
         status: (Seq(0), Seq(0)),
     }
 }
 
-/// The records that are about nothing but a lane.
-fn note_standing(lane: &mut KeptLane, record: &Record) {
+/// Applies a record that only updates counters or cursors. Ignores all others.
+fn apply_progress_record(progress: &mut ConversationProgress, record: &Record) {
     match record {
-        Record::Standing { wanted, confirmed, .. } => {
-            (lane.wanted, lane.confirmed) = (*wanted, *confirmed);
+        Record::Cursors { local, confirmed, .. } => {
+            (progress.local, progress.confirmed) = (*local, *confirmed);
         }
-        Record::ChangesTaken { wanted, confirmed, .. } => {
-            (lane.changes_wanted, lane.changes_confirmed) = (*wanted, *confirmed);
+        Record::ChangeCursor { local, confirmed, .. } => {
+            (progress.changes_local, progress.changes_confirmed) = (*local, *confirmed);
         }
-        Record::Counting { next, highest, .. } => {
-            (lane.next_order, lane.highest_order) = (*next, *highest);
+        Record::OrderCounter { next, highest, .. } => {
+            (progress.next_order, progress.highest_order) = (*next, *highest);
         }
-        Record::Status { delivered, read, .. } => lane.status = (*delivered, *read),
+        Record::DeliveryStatus { delivered, read, .. } => progress.status = (*delivered, *read),
         _ => {}
     }
 }
 
-/// Sequences are dense, so that what is missing shows.
-fn is_whole(messages: &[frames::Message], before: Option<Seq>) -> bool {
-    let dense = messages.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
-    let reaches = match (before, messages.last()) {
+/// Returns whether a page has no gaps and reaches up to `before`. Seqs are consecutive, so a gap
+/// means a missing message.
+fn is_complete(messages: &[frames::Message], before: Option<Seq>) -> bool {
+    let contiguous = messages.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
+    let reaches_end = match (before, messages.last()) {
         (Some(before), Some(last)) => last.seq + 1 == before.0,
         (Some(before), None) => before.0 <= 1,
         (None, _) => true,
     };
-    dense && reaches
+    contiguous && reaches_end
 }
 
-fn newest_first(conversations: &mut [KeptConversation]) {
-    let at = |kept: &KeptConversation| kept.last.as_ref().map_or(0, |message| message.at_ms);
-    conversations.sort_by_key(|kept| std::cmp::Reverse((at(kept), kept.conversation)));
+fn sort_newest_first(conversations: &mut [StoredConversation]) {
+    let last_activity = |stored: &StoredConversation| {
+        stored.last_message.as_ref().map_or(0, |message| message.at_ms)
+    };
+    conversations
+        .sort_by_key(|stored| std::cmp::Reverse((last_activity(stored), stored.conversation)));
 }
 
 #[cfg(test)]

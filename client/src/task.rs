@@ -1,10 +1,11 @@
-//! The one task of a client: it owns the links, the clock and the answers that somebody waits for, and does what the core
-//! says. Nothing is decided here.
+//! The async driver of the sans-IO core. One task per client owns the connections, the clock, the
+//! store and the reply channels. It feeds inputs to the core and performs the actions that the core
+//! returns; it makes no protocol decisions.
 
+mod connections;
 #[cfg_attr(not(feature = "mls"), path = "task/keys/none.rs")]
 mod keys;
-mod ledger;
-mod slot;
+mod store_writer;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,332 +19,362 @@ use futures::stream::FuturesUnordered;
 use proto::frame::SendRequest;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
-use transport::{CloseReason, DialError, Link, LinkError, Retry};
+use transport::{CloseReason, DialError, FramedConnection, Retry, TransportError};
 
-use crate::connect::Connect;
-use crate::core::{Action, Core, LinkId, Query, Reached, Settled, Ticket, Word};
-use crate::{AskError, CallError, Credentials, Incoming, Page, Receipt, SendError, Standing};
+use crate::connector::Connector;
+use crate::core::{
+    Action, AddressSource, Completion, Confirmation, ConnectionId, Core, HistoryRequest, Ticket,
+};
+use crate::{
+    ClientEvent, Credentials, Cursors, MessagePage, RequestError, RestError, SendError, SendReceipt,
+};
 
 use crate::store::{Store, StoreError};
 
-use keys::Asks;
+use connections::{ConnectionEvent, ConnectionPool};
+use keys::KeyRequestSet;
 #[cfg(feature = "mls")]
 pub(crate) use keys::KeysCommand;
-pub(crate) use ledger::Question;
-use ledger::{Ledger, Turn};
-use slot::{Slots, What};
+pub(crate) use store_writer::StoreQuery;
+use store_writer::{StoreWriter, WriteBatch};
 
-/// Requests that are taken before anything is written: their frames share a write.
-const COMMANDS_AT_ONCE: usize = 64;
+/// Commands handled per loop iteration, so that their frames share one write.
+const COMMAND_BATCH_MAX: usize = 64;
 
-/// What the application asks for.
+/// A request from the application to the client task.
 #[derive(Debug)]
 pub(crate) enum Command {
     Send {
         conversation: ConversationId,
         request: Box<SendRequest>,
-        reply: oneshot::Sender<Result<Receipt, SendError>>,
-        /// Told when the store has it.
+        reply: oneshot::Sender<Result<SendReceipt, SendError>>,
+        /// Signalled when the message is durable in the store.
         durable: Option<oneshot::Sender<()>>,
     },
-    /// To be answered by the store.
-    Question(Question),
+    /// A read from the store.
+    QueryStore(StoreQuery),
     Confirm {
         conversation: ConversationId,
-        reached: Reached,
-        reply: Option<oneshot::Sender<Result<Standing, AskError>>>,
+        reached: Confirmation,
+        reply: Option<oneshot::Sender<Result<Cursors, RequestError>>>,
     },
     ConfirmChanges {
         conversation: ConversationId,
         number: u64,
     },
     Watch(Vec<UserId>),
+    /// Replace the access token.
+    PresentToken(String),
     #[cfg(feature = "mls")]
     Keys(KeysCommand),
-    Read {
-        query: Box<Query>,
-        reply: oneshot::Sender<Result<Page, AskError>>,
+    ReadHistory {
+        query: Box<HistoryRequest>,
+        reply: oneshot::Sender<Result<MessagePage, RequestError>>,
     },
     Stop,
 }
 
-/// Who waits for an answer.
-enum Waiting {
-    Sent(oneshot::Sender<Result<Receipt, SendError>>),
-    Confirmed(oneshot::Sender<Result<Standing, AskError>>),
-    Page(oneshot::Sender<Result<Page, AskError>>),
+/// The reply channel of a command that is in progress.
+enum PendingReply {
+    Sent(oneshot::Sender<Result<SendReceipt, SendError>>),
+    Confirmed(oneshot::Sender<Result<Cursors, RequestError>>),
+    Page(oneshot::Sender<Result<MessagePage, RequestError>>),
     #[cfg(feature = "mls")]
     Encrypted(oneshot::Sender<Result<(), crate::EncryptError>>),
 }
 
-type Dialled = (LinkId, Result<Link, DialError>);
-type Refreshed = Result<Credentials, CallError>;
+type DialResult = (ConnectionId, Result<FramedConnection, DialError>);
+type RefreshResult = Result<Credentials, RestError>;
 
-pub(crate) struct Task {
+pub(crate) struct ClientTask {
     core: Core,
-    connect: Arc<dyn Connect>,
+    connect: Arc<dyn Connector>,
     commands: mpsc::Receiver<Command>,
-    /// `None` when the application does not want to hear anything.
-    items: Option<mpsc::Sender<Incoming>>,
+    /// `None` once the application has dropped its inbox.
+    events: Option<mpsc::Sender<ClientEvent>>,
     credentials: watch::Sender<Credentials>,
-    began: Instant,
-    slots: Slots,
-    dials: FuturesUnordered<BoxFuture<'static, Dialled>>,
-    refreshes: FuturesUnordered<BoxFuture<'static, Refreshed>>,
-    /// Who is where the cluster said last that it is.
-    lookups: FuturesUnordered<BoxFuture<'static, (Vec<SocketAddr>, Word)>>,
-    waiting: BTreeMap<Ticket, Waiting>,
-    ticket: Ticket,
-    ledger: Ledger,
-    asks: Asks,
+    started_at: Instant,
+    connections: ConnectionPool,
+    dials: FuturesUnordered<BoxFuture<'static, DialResult>>,
+    refreshes: FuturesUnordered<BoxFuture<'static, RefreshResult>>,
+    /// DNS lookups of the node addresses that the cluster last announced.
+    lookups: FuturesUnordered<BoxFuture<'static, (Vec<SocketAddr>, AddressSource)>>,
+    pending_replies: BTreeMap<Ticket, PendingReply>,
+    last_ticket: Ticket,
+    store_writer: StoreWriter,
+    key_requests: KeyRequestSet,
 }
 
-impl Task {
+impl ClientTask {
     pub(crate) fn new(
         core: Core,
-        connect: Arc<dyn Connect>,
+        connect: Arc<dyn Connector>,
         commands: mpsc::Receiver<Command>,
-        items: mpsc::Sender<Incoming>,
+        events: mpsc::Sender<ClientEvent>,
         credentials: watch::Sender<Credentials>,
-    ) -> Task {
-        Task {
+    ) -> ClientTask {
+        ClientTask {
             core,
             connect,
             commands,
-            items: Some(items),
+            events: Some(events),
             credentials,
-            began: Instant::now(),
-            slots: Slots::default(),
+            started_at: Instant::now(),
+            connections: ConnectionPool::default(),
             dials: FuturesUnordered::new(),
             refreshes: FuturesUnordered::new(),
             lookups: FuturesUnordered::new(),
-            waiting: BTreeMap::new(),
-            ticket: 0,
-            ledger: Ledger::default(),
-            asks: Asks::default(),
+            pending_replies: BTreeMap::new(),
+            last_ticket: 0,
+            store_writer: StoreWriter::default(),
+            key_requests: KeyRequestSet::default(),
         }
     }
 
-    /// With this store, and tickets that go on after its last one.
-    pub(crate) fn keeping(mut self, store: Option<Box<dyn Store>>, last_ticket: Ticket) -> Task {
-        self.ledger = Ledger::new(store);
-        self.ticket = last_ticket;
+    /// Sets the store. New tickets continue after `last_ticket`.
+    pub(crate) fn with_store(
+        mut self,
+        store: Option<Box<dyn Store>>,
+        last_ticket: Ticket,
+    ) -> ClientTask {
+        self.store_writer = StoreWriter::new(store);
+        self.last_ticket = last_ticket;
         self
     }
 
-    /// With this way to ask the cluster for what keys need.
+    /// Sets the REST client for key requests.
     #[cfg(feature = "mls")]
-    pub(crate) fn asking(mut self, rest: Option<Arc<crate::rest::Rest>>) -> Task {
-        self.asks.rest = rest;
+    pub(crate) fn with_rest_client(
+        mut self,
+        rest: Option<Arc<crate::rest::RestClient>>,
+    ) -> ClientTask {
+        self.key_requests.rest = rest;
         self
     }
 
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     pub(crate) async fn run(mut self) {
         self.core.tick(self.now());
         loop {
-            self.act().await;
+            self.run_actions().await;
             if self.core.is_stopped() {
                 break;
             }
-            self.wait().await;
+            self.handle_next_input().await;
         }
-        self.finish().await;
+        self.shut_down().await;
     }
 
-    /// Waits for whatever happens next and tells the core.
-    async fn wait(&mut self) {
-        let deadline = self.core.poll_timeout().map(|at| self.began + at);
+    /// Waits for the next input and passes it to the core.
+    async fn handle_next_input(&mut self) {
+        let deadline = self.core.poll_timeout().map(|at| self.started_at + at);
         let reading = !self.core.is_congested();
-        let handing_over = self.core.has_incoming() && self.items.is_some();
+        let delivering = self.core.has_incoming() && self.events.is_some();
         tokio::select! {
             command = self.commands.recv() => match command {
-                Some(command) => self.commands(command),
+                Some(command) => self.handle_command_batch(command),
                 None => self.core.stop(),
             },
-            (id, what) = self.slots.next(reading) => self.happened(id, what),
-            Some((id, dialled)) = self.dials.next(), if !self.dials.is_empty() => {
-                self.dialled(id, dialled);
+            (id, event) = self.connections.next(reading) => self.handle_connection_event(id, event),
+            Some((id, result)) = self.dials.next(), if !self.dials.is_empty() => {
+                self.handle_dial_result(id, result);
             }
             Some(refreshed) = self.refreshes.next(), if !self.refreshes.is_empty() => {
                 let now = self.now();
-                self.core.refreshed(now, refreshed);
+                self.core.on_token_refreshed(now, refreshed);
                 self.credentials.send_replace(self.core.credentials().clone());
             }
-            Some((nodes, word)) = self.lookups.next(), if !self.lookups.is_empty() => {
-                self.core.follow(nodes, word);
+            Some((nodes, kind)) = self.lookups.next(), if !self.lookups.is_empty() => {
+                self.core.update_nodes(nodes, kind);
             }
-            told = self.asks.next() => self.told_for_keys(told),
-            permit = reserve(self.items.clone()), if handing_over => self.hand_over(permit),
-            () = sleep_until(deadline.unwrap_or(self.began)), if deadline.is_some() => {
+            response = self.key_requests.next() => self.handle_key_reply(response),
+            permit = reserve_permit(self.events.clone()), if delivering => self.deliver_events(permit),
+            () = sleep_until(deadline.unwrap_or(self.started_at)), if deadline.is_some() => {
                 let now = self.now();
                 self.core.tick(now);
             }
         }
     }
 
-    /// One request and those that wait behind it, so that their frames travel together.
-    fn commands(&mut self, first: Command) {
-        self.command(first);
-        for _ in 1..COMMANDS_AT_ONCE {
+    /// Handles `first` and the commands queued behind it, so that their frames are written
+    /// together.
+    fn handle_command_batch(&mut self, first: Command) {
+        self.handle_command(first);
+        for _ in 1..COMMAND_BATCH_MAX {
             match self.commands.try_recv() {
-                Ok(command) => self.command(command),
+                Ok(command) => self.handle_command(command),
                 Err(_) => return,
             }
         }
     }
 
-    /// As much as the application has room for. `None`: it does not listen any more.
-    fn hand_over(&mut self, permit: Option<mpsc::OwnedPermit<Incoming>>) {
+    /// Moves events to the inbox until it is full. A `permit` of `None` means that the application
+    /// has dropped the inbox.
+    fn deliver_events(&mut self, permit: Option<mpsc::OwnedPermit<ClientEvent>>) {
         let mut next = permit;
         while let Some(permit) = next {
-            let Some(item) = self.core.poll_incoming() else { return };
-            next = match permit.send(item).try_reserve_owned() {
+            let Some(event) = self.core.poll_incoming() else { return };
+            next = match permit.send(event).try_reserve_owned() {
                 Ok(permit) => Some(permit),
                 Err(mpsc::error::TrySendError::Full(_)) => return,
                 Err(mpsc::error::TrySendError::Closed(_)) => None,
             };
         }
-        self.items = None;
+        self.events = None;
     }
 
-    fn command(&mut self, command: Command) {
+    fn handle_command(&mut self, command: Command) {
         let now = self.now();
         match command {
             Command::Send { conversation, request, reply, durable } => {
-                let ticket = self.wait_for(Waiting::Sent(reply));
-                let taken = self.core.send(now, ticket, conversation, *request);
-                // Who is not told sees it dropped.
-                if let Some(durable) = durable.filter(|_| taken) {
-                    self.ledger.when_durable(durable);
+                let ticket = self.register_reply(PendingReply::Sent(reply));
+                let accepted = self.core.send(now, ticket, conversation, *request);
+                // If the message was not accepted, the caller sees the channel close.
+                if let Some(durable) = durable.filter(|_| accepted) {
+                    self.store_writer.notify_when_durable(durable);
                 }
             }
-            Command::Question(question) => self.ledger.ask(question),
+            Command::QueryStore(query) => self.store_writer.enqueue_query(query),
             Command::Confirm { conversation, reached, reply } => {
-                let ticket = reply.map(|reply| self.wait_for(Waiting::Confirmed(reply)));
+                let ticket = reply.map(|reply| self.register_reply(PendingReply::Confirmed(reply)));
                 self.core.confirm(now, ticket, conversation, reached);
             }
-            Command::Read { query, reply } => {
-                let ticket = self.wait_for(Waiting::Page(reply));
-                self.core.read(now, ticket, *query);
+            Command::ReadHistory { query, reply } => {
+                let ticket = self.register_reply(PendingReply::Page(reply));
+                self.core.read_history(now, ticket, *query);
             }
             Command::ConfirmChanges { conversation, number } => {
                 self.core.confirm_changes(now, conversation, number);
             }
-            Command::Watch(users) => self.core.watch(users),
+            Command::Watch(users) => self.core.watch_presence(users),
+            Command::PresentToken(access) => {
+                let mut credentials = self.core.credentials().clone();
+                (credentials.access_token, credentials.expires_at) = (access, None);
+                self.core.on_token_refreshed(now, Ok(credentials));
+                self.credentials.send_replace(self.core.credentials().clone());
+            }
             #[cfg(feature = "mls")]
-            Command::Keys(command) => self.keys_command(command),
+            Command::Keys(command) => self.handle_keys_command(command),
             Command::Stop => self.core.stop(),
         }
     }
 
-    fn wait_for(&mut self, waiting: Waiting) -> Ticket {
-        self.ticket += 1;
-        self.waiting.insert(self.ticket, waiting);
-        self.ticket
+    fn register_reply(&mut self, reply: PendingReply) -> Ticket {
+        self.last_ticket += 1;
+        self.pending_replies.insert(self.last_ticket, reply);
+        self.last_ticket
     }
 
-    fn dialled(&mut self, id: LinkId, dialled: Result<Link, DialError>) {
+    fn handle_dial_result(
+        &mut self,
+        id: ConnectionId,
+        result: Result<FramedConnection, DialError>,
+    ) {
         let now = self.now();
-        match dialled {
-            Ok(link) => {
-                // The core may have given up the dialling meanwhile; then the link is dropped.
-                if self.core.dialled(now, id) {
-                    self.slots.insert(id, link);
+        match result {
+            Ok(connection) => {
+                // If the core has abandoned this dial in the meantime, the connection is dropped.
+                if self.core.on_dialled(now, id) {
+                    self.connections.insert(id, connection);
                 }
             }
             Err(DialError::Refused { status: 401 }) => {
-                self.core.link_refused(now, id, "HTTP status 401".to_owned());
+                self.core.on_token_rejected(now, id, "HTTP status 401".to_owned());
             }
-            Err(error) => self.core.link_lost(now, id, error.to_string()),
+            Err(error) => self.core.on_connection_lost(now, id, error.to_string()),
         }
     }
 
-    fn happened(&mut self, id: LinkId, what: What) {
+    fn handle_connection_event(&mut self, id: ConnectionId, event: ConnectionEvent) {
         let now = self.now();
-        match what {
-            What::Frame(bytes) => match proto::frame::decode_server_frame(bytes) {
+        match event {
+            ConnectionEvent::Frame(bytes) => match proto::frame::decode_server_frame(bytes) {
                 Ok(Some(mut frame)) => {
-                    self.core.as_told(&mut frame);
-                    self.ledger.told(&frame);
-                    self.core.frame(now, id, frame);
+                    self.core.sanitize_frame(&mut frame);
+                    self.store_writer.record_frame(&frame);
+                    self.core.on_frame(now, id, frame);
                 }
-                // A node of a later version may say what this one does not understand.
+                // Ignore unknown frame types from newer nodes.
                 Ok(None) => {}
                 Err(error) => {
-                    self.slots.remove(id);
-                    self.core.link_lost(now, id, error.to_string());
+                    self.connections.remove(id);
+                    self.core.on_connection_lost(now, id, error.to_string());
                 }
             },
-            What::Ended(error) => {
-                self.slots.remove(id);
-                let reason = error.as_ref().map_or("closed".to_owned(), LinkError::to_string);
+            ConnectionEvent::Closed(error) => {
+                self.connections.remove(id);
+                let reason = error.as_ref().map_or("closed".to_owned(), TransportError::to_string);
                 match error {
-                    Some(error) if is_about_token(&error) => {
-                        self.core.link_refused(now, id, reason);
+                    Some(error) if is_unauthenticated(&error) => {
+                        self.core.on_token_rejected(now, id, reason);
                     }
-                    _ => self.core.link_lost(now, id, reason),
+                    _ => self.core.on_connection_lost(now, id, reason),
                 }
             }
         }
     }
 
-    /// Does all that the core wants done.
-    async fn act(&mut self) {
-        self.record().await;
-        while let Some(action) = self.core.poll() {
+    /// Persists the core's records, then performs all its actions.
+    async fn run_actions(&mut self) {
+        self.persist().await;
+        while let Some(action) = self.core.poll_action() {
             match action {
                 Action::Dial(id, node) => {
                     let dial = self.connect.dial(node);
                     self.dials.push(Box::pin(async move { (id, dial.await) }));
                 }
-                Action::Write(id, frame) => self.slots.write(id, frame),
-                Action::Close(id) => self.slots.close(id),
-                Action::Settle(mut settled) => {
-                    if let Settled::Page(_, Ok(page)) = &mut settled {
-                        self.recall(&mut page.messages).await;
+                Action::Write(id, frame) => self.connections.write(id, frame),
+                Action::Close(id) => self.connections.close(id),
+                Action::Complete(mut settled) => {
+                    if let Completion::Page(_, Ok(page)) = &mut settled {
+                        self.restore_decrypted_page(&mut page.messages).await;
                     }
-                    self.settle(settled);
+                    self.send_reply(settled);
                 }
-                Action::LookUp(places, word) => {
-                    let found = self.connect.look_up(places);
-                    // What was said before is out of date.
+                Action::Resolve(hosts, kind) => {
+                    let found = self.connect.resolve(hosts);
+                    // Earlier announcements are outdated.
                     self.lookups.clear();
-                    self.lookups.push(Box::pin(async move { (found.await, word) }));
+                    self.lookups.push(Box::pin(async move { (found.await, kind) }));
                 }
-                Action::Follow(nodes) => {
-                    // What names lead to was asked for before this was known.
+                Action::SetNodes(nodes) => {
+                    // Lookups in flight predate these addresses.
                     self.lookups.clear();
-                    self.connect.follow(&nodes);
+                    self.connect.set_nodes(&nodes);
                 }
-                Action::Heads => self.heads().await,
-                Action::Refresh(old) => self.refreshes.push(self.connect.refresh(old)),
+                Action::ReadHeads => self.compare_chain_heads().await,
+                Action::RefreshToken(old) => self.refreshes.push(self.connect.refresh(old)),
                 #[cfg(feature = "mls")]
-                Action::Ask(id, ask) => self.asks.ask(id, ask, self.core.credentials()),
+                Action::RequestKeys(id, request) => {
+                    self.key_requests.start(id, request, self.core.credentials())
+                }
             }
         }
-        if self.items.is_none() {
+        if self.events.is_none() {
             while self.core.poll_incoming().is_some() {}
         }
     }
 
-    /// Before anything of this turn is done, all of it is in the store. What is done only says what is recorded.
-    async fn record(&mut self) {
-        // A contradiction makes more records, which contradict nothing.
+    /// Writes this iteration's records to the store. This precedes all actions, so nothing leaves
+    /// the client that the store does not reflect.
+    async fn persist(&mut self) {
+        // Handling a conflict produces more records, which cannot conflict again.
         loop {
-            for item in self.core.unrecorded() {
-                self.ledger.incoming(item);
+            for event in self.core.unrecorded_incoming() {
+                self.store_writer.record_event(event);
             }
-            let (records, durably) = self.core.records();
-            match self.ledger.write(Turn { records, durably }).await {
-                Ok(contradicted) if contradicted.is_empty() => return self.recall_incoming().await,
-                Ok(contradicted) => {
+            let (records, durable) = self.core.take_records();
+            match self.store_writer.write(WriteBatch { records, durable }).await {
+                Ok(conflicts) if conflicts.is_empty() => {
+                    return self.restore_decrypted_events().await;
+                }
+                Ok(conflicts) => {
                     let now = self.now();
-                    for conversation in contradicted {
-                        self.core.contradicted(now, conversation);
+                    for conversation in conflicts {
+                        self.core.on_contradiction(now, conversation);
                     }
                 }
                 Err(error) => return self.store_failed(&error),
@@ -351,67 +382,70 @@ impl Task {
         }
     }
 
-    async fn heads(&mut self) {
-        match self.ledger.heads().await {
+    async fn compare_chain_heads(&mut self) {
+        match self.store_writer.chain_heads().await {
             Ok(heads) => {
                 let now = self.now();
-                self.core.compare(now, heads);
+                self.core.on_heads(now, heads);
             }
             Err(error) => self.store_failed(&error),
         }
     }
 
     fn store_failed(&mut self, error: &StoreError) {
-        self.core.store_failed(error.to_string());
+        self.core.on_store_failed(error.to_string());
     }
 
-    fn settle(&mut self, settled: Settled) {
-        // Whoever does not wait any more is not told.
-        match settled {
-            Settled::Sent(ticket, result) => {
-                if let Some(Waiting::Sent(reply)) = self.waiting.remove(&ticket) {
+    fn send_reply(&mut self, completion: Completion) {
+        // A send error means that the caller has stopped waiting.
+        match completion {
+            Completion::Sent(ticket, result) => {
+                if let Some(PendingReply::Sent(reply)) = self.pending_replies.remove(&ticket) {
                     let _ = reply.send(result);
                 }
             }
-            Settled::Confirmed(ticket, result) => {
-                if let Some(Waiting::Confirmed(reply)) = self.waiting.remove(&ticket) {
+            Completion::Confirmed(ticket, result) => {
+                if let Some(PendingReply::Confirmed(reply)) = self.pending_replies.remove(&ticket) {
                     let _ = reply.send(result);
                 }
             }
-            Settled::Page(ticket, result) => {
-                if let Some(Waiting::Page(reply)) = self.waiting.remove(&ticket) {
+            Completion::Page(ticket, result) => {
+                if let Some(PendingReply::Page(reply)) = self.pending_replies.remove(&ticket) {
                     let _ = reply.send(result);
                 }
             }
             #[cfg(feature = "mls")]
-            Settled::Encrypted(ticket, result) => {
-                if let Some(Waiting::Encrypted(reply)) = self.waiting.remove(&ticket) {
+            Completion::Encrypted(ticket, result) => {
+                if let Some(PendingReply::Encrypted(reply)) = self.pending_replies.remove(&ticket) {
                     let _ = reply.send(result);
                 }
             }
         }
     }
 
-    /// The last words: what came in is handed over as far as the application still listens, and links are closed.
-    async fn finish(mut self) {
+    /// Persists the last records, closes the connections, and delivers the remaining events while
+    /// the application still receives them.
+    async fn shut_down(mut self) {
         self.commands.close();
-        self.record().await;
-        self.slots.close_all(CloseReason::Normal).await;
-        let Some(items) = self.items else { return };
-        while let Some(item) = self.core.poll_incoming() {
-            if items.send(item).await.is_err() {
+        self.persist().await;
+        self.connections.close_all(CloseReason::Normal).await;
+        let Some(events) = self.events else { return };
+        while let Some(event) = self.core.poll_incoming() {
+            if events.send(event).await.is_err() {
                 return;
             }
         }
     }
 }
 
-async fn reserve(items: Option<mpsc::Sender<Incoming>>) -> Option<mpsc::OwnedPermit<Incoming>> {
-    items?.reserve_owned().await.ok()
+async fn reserve_permit(
+    events: Option<mpsc::Sender<ClientEvent>>,
+) -> Option<mpsc::OwnedPermit<ClientEvent>> {
+    events?.reserve_owned().await.ok()
 }
 
-fn is_about_token(error: &LinkError) -> bool {
+fn is_unauthenticated(error: &TransportError) -> bool {
     let code = CloseReason::Unauthenticated.code();
-    matches!(error, LinkError::Closed { code: told } if *told == u64::from(code))
+    matches!(error, TransportError::Closed { code: actual } if *actual == u64::from(code))
         && error.retry() == Retry::Never
 }

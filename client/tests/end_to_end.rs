@@ -1,4 +1,5 @@
-//! The whole client, its task included, over links in memory against a small cluster of scripted nodes, in virtual time.
+//! Tests of the whole client, including its task, against scripted nodes. They use in-memory
+//! connections and virtual time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -8,20 +9,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId, Seq, UserId};
 use client::{
-    CallError, Client, Config, Connect, Consistency, Credentials, HistoryQuery, Inbox, Incoming,
-    Outgoing, To,
+    Client, ClientEvent, Config, Connector, Consistency, Credentials, HistoryQuery, Inbox,
+    OutgoingMessage, Recipient, RestError,
 };
 use futures::future::BoxFuture;
 use proto::frame::{ClientFrame, ServerFrame, decode_client_frame, encode_server_frame};
 use proto::frames;
 use tokio::time::{sleep, timeout};
-use transport::{DialError, Link, LinkWriter, memory_link};
+use transport::{DialError, FrameWriter, FramedConnection, memory_connection};
 
-/// No test waits longer, in virtual time.
-const DEADLINE: Duration = Duration::from_secs(60);
+/// Upper bound on any wait, in virtual time.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn user(name: &str) -> UserId {
-    UserId::parse(name).expect("legal")
+    UserId::parse(name).expect("valid")
 }
 
 fn with_bob() -> ConversationId {
@@ -32,32 +33,32 @@ fn alice() -> Credentials {
     Credentials {
         user: user("alice"),
         device: DeviceId(1),
-        access: "good".into(),
-        refresh: "refresh".into(),
+        access_token: "good".into(),
+        refresh_token: "refresh".into(),
         expires_at: None,
     }
 }
 
-/// What all nodes of the cluster share: one conversation.
+/// The state that all nodes share: one conversation.
 #[derive(Default)]
-struct State {
-    /// Alice's own messages and Bob's, by sequence from 1.
+struct ClusterState {
+    /// The messages of Alice and Bob. Index 0 holds seq 1.
     messages: Vec<frames::Message>,
     last_order: u64,
     confirmed: u64,
-    /// Nodes that take frames and never answer.
-    mute: BTreeSet<u16>,
-    /// A node drops its link after it has carried out this many sends and answered none of them.
+    /// Ports of the nodes that accept frames but never respond.
+    unresponsive: BTreeSet<u16>,
+    /// If set, a node executes this many sends without responding, then drops the connection.
     drop_after: Option<usize>,
-    links: usize,
+    connections: usize,
 }
 
 #[derive(Clone, Default)]
-struct Cluster(Arc<Mutex<State>>);
+struct FakeCluster(Arc<Mutex<ClusterState>>);
 
-impl Cluster {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no test panics with it")
+impl FakeCluster {
+    fn state(&self) -> MutexGuard<'_, ClusterState> {
+        self.0.lock().expect("lock is not poisoned")
     }
 
     fn config() -> Config {
@@ -67,11 +68,12 @@ impl Cluster {
 
     fn client(&self) -> (Client, Inbox) {
         let connect = Arc::new(self.clone());
-        Client::connect_with(&Cluster::config(), alice(), connect).expect("nodes are named")
+        Client::connect_with_connector(&FakeCluster::config(), alice(), connect)
+            .expect("node addresses are configured")
     }
 
-    /// Bob says something.
-    fn say(&self, count: u64) {
+    /// Appends `count` messages from Bob.
+    fn append_from_bob(&self, count: u64) {
         let mut state = self.state();
         for _ in 0..count {
             let seq = state.messages.len() as u64 + 1;
@@ -92,38 +94,38 @@ fn message(seq: u64, sender: &str, id: &str, order: u64) -> frames::Message {
     }
 }
 
-impl Connect for Cluster {
-    fn dial(&self, node: SocketAddr) -> BoxFuture<'static, Result<Link, DialError>> {
+impl Connector for FakeCluster {
+    fn dial(&self, node: SocketAddr) -> BoxFuture<'static, Result<FramedConnection, DialError>> {
         let cluster = self.clone();
         Box::pin(async move {
-            let (near, far) = memory_link();
-            cluster.state().links += 1;
-            tokio::spawn(serve(cluster, node.port(), far));
-            Ok(near)
+            let (client_end, node_end) = memory_connection();
+            cluster.state().connections += 1;
+            tokio::spawn(serve(cluster, node.port(), node_end));
+            Ok(client_end)
         })
     }
 
-    fn refresh(&self, _: Credentials) -> BoxFuture<'static, Result<Credentials, CallError>> {
-        Box::pin(async { Err(CallError::Unavailable("not in this test".into())) })
+    fn refresh(&self, _: Credentials) -> BoxFuture<'static, Result<Credentials, RestError>> {
+        Box::pin(async { Err(RestError::Unavailable("not in this test".into())) })
     }
 }
 
-async fn say(writer: &mut LinkWriter, frame: ServerFrame) -> bool {
+async fn send_frame(writer: &mut FrameWriter, frame: ServerFrame) -> bool {
     let mut frames = VecDeque::from([encode_server_frame(frame)]);
     writer.send(&mut frames).await.is_ok()
 }
 
-/// One link of one node. Delivers everything after what was confirmed, but for messages that came by this very link, and
-/// answers.
-async fn serve(cluster: Cluster, node: u16, mut link: Link) {
-    let Ok(Some(_hello)) = link.reader.next().await else { return };
-    if cluster.state().mute.contains(&node) {
+/// Serves one connection: responds to requests, and delivers all messages after the confirmed
+/// cursor, except those sent on this connection.
+async fn serve(cluster: FakeCluster, node: u16, mut connection: FramedConnection) {
+    let Ok(Some(_hello)) = connection.reader.next().await else { return };
+    if cluster.state().unresponsive.contains(&node) {
         std::future::pending::<()>().await;
     }
     let welcome = frames::Welcome { node: node.into(), ..Default::default() };
-    say(&mut link.writer, ServerFrame::Welcome(welcome)).await;
+    send_frame(&mut connection.writer, ServerFrame::Welcome(welcome)).await;
     let mut delivered = cluster.state().confirmed;
-    let mut carried_out = 0;
+    let mut executed = 0;
     let mut own = BTreeSet::new();
     loop {
         let next: Vec<_> = {
@@ -136,46 +138,46 @@ async fn serve(cluster: Cluster, node: u16, mut link: Link) {
             let messages =
                 next.into_iter().filter(|message| !own.contains(&message.message_id)).collect();
             let deliver = frames::Deliver { messages, catching_up: false };
-            if !say(&mut link.writer, ServerFrame::Deliver(deliver)).await {
+            if !send_frame(&mut connection.writer, ServerFrame::Deliver(deliver)).await {
                 return;
             }
             continue;
         }
-        let frame = match timeout(Duration::from_millis(5), link.reader.next()).await {
+        let frame = match timeout(Duration::from_millis(5), connection.reader.next()).await {
             Err(_) => continue,
             Ok(Ok(Some(frame))) => decode_client_frame(frame).expect("a frame"),
             Ok(_) => return,
         };
-        if cluster.state().mute.contains(&node) {
+        if cluster.state().unresponsive.contains(&node) {
             continue;
         }
         if let ClientFrame::Send(send) = &frame {
             own.insert(send.message_id.clone());
         }
-        let answer = cluster.state().answer(frame);
-        if let ServerFrame::Sent(_) = &answer {
-            carried_out += 1;
+        let response = cluster.state().respond(frame);
+        if let ServerFrame::Sent(_) = &response {
+            executed += 1;
             let limit = cluster.state().drop_after;
             if limit.is_some() {
-                if limit == Some(carried_out) {
+                if limit == Some(executed) {
                     cluster.state().drop_after = None;
                     return;
                 }
                 continue;
             }
         }
-        if !say(&mut link.writer, answer).await {
+        if !send_frame(&mut connection.writer, response).await {
             return;
         }
     }
 }
 
-impl State {
-    fn answer(&mut self, frame: ClientFrame) -> ServerFrame {
+impl ClusterState {
+    fn respond(&mut self, frame: ClientFrame) -> ServerFrame {
         let conversation = Bytes::copy_from_slice(with_bob().as_bytes());
         match frame {
             ClientFrame::Send(send) => {
-                let result = self.decide(&send);
+                let result = self.apply_send(&send);
                 let (tag, message_id) = (send.tag, send.message_id);
                 let result = Some(result);
                 ServerFrame::Sent(frames::Sent { tag, conversation, message_id, result })
@@ -183,7 +185,7 @@ impl State {
             ClientFrame::ChangeMessage(_)
             | ClientFrame::ConfirmChanges(_)
             | ClientFrame::WatchPresence(_)
-            | ClientFrame::Typing(_) => unreachable!("this client says no such thing"),
+            | ClientFrame::Typing(_) => unreachable!("these tests do not send this frame"),
             ClientFrame::Ping(ping) => ServerFrame::Pong(frames::Pong { tag: ping.tag }),
             ClientFrame::Confirm(confirm) => {
                 self.confirmed = self.confirmed.max(confirm.seq);
@@ -208,11 +210,11 @@ impl State {
                     ..Default::default()
                 })
             }
-            ClientFrame::Hello(_) => panic!("said once"),
+            ClientFrame::Hello(_) => panic!("unexpected second Hello"),
         }
     }
 
-    fn decide(&mut self, send: &frames::Send) -> frames::sent::Result {
+    fn apply_send(&mut self, send: &frames::Send) -> frames::sent::Result {
         let stored = |message: &frames::Message| {
             let (seq, order) = (message.seq, message.order);
             frames::sent::Result::Stored(frames::Stored {
@@ -220,17 +222,20 @@ impl State {
                 order,
                 at_ms: 1,
                 duplicate: false,
-                in_turn: false,
+                contiguous: false,
             })
         };
-        if let Some(known) = self.messages.iter().find(|m| m.message_id == send.message_id) {
-            return stored(known);
+        if let Some(existing) = self.messages.iter().find(|m| m.message_id == send.message_id) {
+            return stored(existing);
         }
         if send.order > self.last_order + 1 {
-            let problem = proto::Problem::of(proto::ProblemCode::OutOfOrder);
+            let problem = proto::Problem::from_code(proto::ProblemCode::OutOfOrder);
             return frames::sent::Result::Problem(problem.into());
         }
-        assert!(send.order == 0 || send.order == self.last_order + 1, "a number is used once");
+        assert!(
+            send.order == 0 || send.order == self.last_order + 1,
+            "an order number must not be reused"
+        );
         self.last_order += 1;
         let seq = self.messages.len() as u64 + 1;
         let message = message(seq, "alice", &send.message_id, self.last_order);
@@ -239,16 +244,16 @@ impl State {
     }
 }
 
-async fn next(inbox: &mut Inbox) -> Incoming {
-    let item = timeout(DEADLINE, inbox.next()).await.expect("something comes in");
-    item.expect("the client lives")
+async fn next_event(inbox: &mut Inbox) -> ClientEvent {
+    let item = timeout(TEST_TIMEOUT, inbox.next()).await.expect("an event arrives in time");
+    item.expect("the client is still running")
 }
 
-/// The sequences of the next messages.
+/// Returns the seqs of the next `count` messages.
 async fn receive(inbox: &mut Inbox, count: usize) -> Vec<u64> {
     let mut seqs = Vec::new();
     while seqs.len() < count {
-        if let Incoming::Message(message) = next(inbox).await {
+        if let ClientEvent::Message(message) = next_event(inbox).await {
             seqs.push(message.seq);
         }
     }
@@ -256,17 +261,19 @@ async fn receive(inbox: &mut Inbox, count: usize) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_survive_a_link_that_is_dropped_in_the_middle() {
-    let cluster = Cluster::default();
+async fn pipelined_sends_survive_a_dropped_connection() {
+    let cluster = FakeCluster::default();
     let (client, _inbox) = cluster.client();
-    client.send(To::User(user("bob")), "first").await.expect("stored");
+    client.send(Recipient::User(user("bob")), "first").await.expect("stored");
     cluster.state().drop_after = Some(7);
     let sent: Vec<_> = (0..100)
-        .map(|at| client.submit(Outgoing::text(To::User(user("bob")), format!("{at}"))))
+        .map(|at| {
+            client.submit(OutgoingMessage::text(Recipient::User(user("bob")), format!("{at}")))
+        })
         .collect();
     let mut seqs = Vec::new();
     for sending in sent {
-        let receipt = timeout(DEADLINE, sending.expect("room")).await.expect("in time");
+        let receipt = timeout(TEST_TIMEOUT, sending.expect("enough space")).await.expect("in time");
         seqs.push(receipt.expect("stored").seq.0);
     }
     assert_eq!(seqs, (2..=101).collect::<Vec<_>>(), "in order, each once");
@@ -274,72 +281,74 @@ async fn messages_survive_a_link_that_is_dropped_in_the_middle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_falls_silent_is_left_within_a_second() {
-    let cluster = Cluster::default();
+async fn client_fails_over_from_unresponsive_node_within_a_second() {
+    let cluster = FakeCluster::default();
     let (client, mut inbox) = cluster.client();
-    client.send(To::User(user("bob")), "first").await.expect("stored");
-    assert_eq!(next(&mut inbox).await, Incoming::LinkUp { node: 7400 });
-    cluster.state().mute.insert(7400);
-    let sent = timeout(Duration::from_secs(1), client.send(To::User(user("bob")), "second"));
+    client.send(Recipient::User(user("bob")), "first").await.expect("stored");
+    assert_eq!(next_event(&mut inbox).await, ClientEvent::Connected { node: 7400 });
+    cluster.state().unresponsive.insert(7400);
+    let sent = timeout(Duration::from_secs(1), client.send(Recipient::User(user("bob")), "second"));
     let receipt = sent.await.expect("another node answers").expect("stored");
     assert_eq!(receipt.seq, Seq(2));
-    assert_eq!(next(&mut inbox).await, Incoming::LinkUp { node: 7401 });
+    assert_eq!(next_event(&mut inbox).await, ClientEvent::Connected { node: 7401 });
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_first_node_does_not_stop_a_client_from_connecting() {
-    let cluster = Cluster::default();
-    cluster.state().mute.insert(7400);
+async fn client_connects_although_the_first_node_is_down() {
+    let cluster = FakeCluster::default();
+    cluster.state().unresponsive.insert(7400);
     let (client, _inbox) = cluster.client();
-    let sent = timeout(Duration::from_secs(1), client.send(To::User(user("bob")), "hello"));
+    let sent = timeout(Duration::from_secs(1), client.send(Recipient::User(user("bob")), "hello"));
     assert!(sent.await.expect("another node answers").is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn deliveries_come_once_across_links_and_are_confirmed() {
-    let cluster = Cluster::default();
-    cluster.say(5);
+async fn messages_arrive_once_across_reconnects_and_are_confirmed() {
+    let cluster = FakeCluster::default();
+    cluster.append_from_bob(5);
     let (client, mut inbox) = cluster.client();
     assert_eq!(receive(&mut inbox, 5).await, [1, 2, 3, 4, 5]);
     cluster.state().drop_after = Some(1);
-    let sending = client.submit(Outgoing::text(To::User(user("bob")), "mine")).expect("room");
+    let sending = client
+        .submit(OutgoingMessage::text(Recipient::User(user("bob")), "mine"))
+        .expect("enough space");
     assert_eq!(sending.await.expect("stored").seq, Seq(6));
-    cluster.say(3);
-    assert_eq!(receive(&mut inbox, 3).await, [7, 8, 9], "nothing again, and nothing missing");
-    let asking = timeout(Duration::from_millis(200), inbox.next()).await;
-    assert!(asking.is_err(), "nothing more comes in: {asking:?}");
-    assert_eq!(cluster.state().confirmed, 9, "asking for more confirmed what was taken");
-    assert_eq!(cluster.state().links, 2);
+    cluster.append_from_bob(3);
+    assert_eq!(receive(&mut inbox, 3).await, [7, 8, 9], "no duplicates and no gaps");
+    let extra = timeout(Duration::from_millis(200), inbox.next()).await;
+    assert!(extra.is_err(), "unexpected event: {extra:?}");
+    assert_eq!(cluster.state().confirmed, 9, "polling the inbox confirms the previous message");
+    assert_eq!(cluster.state().connections, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_application_slows_its_link_and_loses_nothing() {
-    let cluster = Cluster::default();
-    cluster.say(5_000);
+async fn slow_reader_applies_backpressure_and_loses_nothing() {
+    let cluster = FakeCluster::default();
+    cluster.append_from_bob(5_000);
     let (_client, mut inbox) = cluster.client();
     sleep(Duration::from_secs(30)).await;
-    let wanted: Vec<u64> = (1..=5_000).collect();
-    assert_eq!(receive(&mut inbox, 5_000).await, wanted);
-    assert_eq!(cluster.state().links, 1, "a slow reader is no reason for another link");
+    let expected: Vec<u64> = (1..=5_000).collect();
+    assert_eq!(receive(&mut inbox, 5_000).await, expected);
+    assert_eq!(cluster.state().connections, 1, "a slow reader must not cause a reconnect");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_application_that_does_not_listen_may_still_send() {
-    let cluster = Cluster::default();
-    cluster.say(500);
+async fn sending_works_after_the_inbox_is_dropped() {
+    let cluster = FakeCluster::default();
+    cluster.append_from_bob(500);
     let (client, inbox) = cluster.client();
     drop(inbox);
-    let receipt = timeout(DEADLINE, client.send(To::User(user("bob")), "x")).await;
+    let receipt = timeout(TEST_TIMEOUT, client.send(Recipient::User(user("bob")), "x")).await;
     assert!(receipt.expect("in time").is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn pages_and_confirmations_are_answered() {
-    let cluster = Cluster::default();
-    cluster.say(30);
+async fn history_reads_and_confirmations_return_results() {
+    let cluster = FakeCluster::default();
+    cluster.append_from_bob(30);
     let (client, _inbox) = cluster.client();
     let query = HistoryQuery {
-        of: To::User(user("bob")),
+        conversation: Recipient::User(user("bob")),
         after: Seq(10),
         before: None,
         limit: 5,
@@ -348,46 +357,48 @@ async fn pages_and_confirmations_are_answered() {
     let page = client.history(query).await.expect("read");
     assert_eq!(page.messages.iter().map(|m| m.seq).collect::<Vec<_>>(), [11, 12, 13, 14, 15]);
     assert_eq!(page.last_seq, Seq(30));
-    let standing = client.confirm(with_bob(), Seq(12), false).await.expect("taken");
-    assert_eq!(standing.delivered, Seq(12));
+    let cursors = client.confirm(with_bob(), Seq(12), false).await.expect("accepted");
+    assert_eq!(cursors.delivered, Seq(12));
 }
 
 #[tokio::test(start_paused = true)]
-async fn stopping_ends_the_stream_and_every_request() {
-    let cluster = Cluster::default();
+async fn stop_closes_the_inbox_and_fails_later_sends() {
+    let cluster = FakeCluster::default();
     let (client, mut inbox) = cluster.client();
-    client.send(To::User(user("bob")), "first").await.expect("stored");
+    client.send(Recipient::User(user("bob")), "first").await.expect("stored");
     client.stop().await;
-    let refused = client.send(To::User(user("bob")), "second").await;
+    let refused = client.send(Recipient::User(user("bob")), "second").await;
     assert_eq!(refused, Err(client::SendError::Stopped));
-    let drained = timeout(DEADLINE, async { while inbox.next().await.is_some() {} }).await;
+    let drained = timeout(TEST_TIMEOUT, async { while inbox.next().await.is_some() {} }).await;
     assert!(drained.is_ok(), "the stream ends");
 }
 
-/// What the nodes hold is what the client was told, whichever nodes fall silent and come back.
+/// The client's receipts match what the cluster stored, while the nodes become unresponsive in
+/// turn.
 #[tokio::test(start_paused = true)]
-async fn a_storm_of_silent_nodes_loses_nothing() {
-    let cluster = Cluster::default();
+async fn repeated_node_outages_lose_no_message() {
+    let cluster = FakeCluster::default();
     let (client, _inbox) = cluster.client();
-    let storm = {
+    let outages = {
         let cluster = cluster.clone();
         tokio::spawn(async move {
             for round in 0..12_u16 {
-                cluster.state().mute = BTreeSet::from([7400 + round % 3]);
+                cluster.state().unresponsive = BTreeSet::from([7400 + round % 3]);
                 sleep(Duration::from_millis(700)).await;
             }
-            cluster.state().mute.clear();
+            cluster.state().unresponsive.clear();
         })
     };
-    let mut told = BTreeMap::new();
+    let mut receipts = BTreeMap::new();
     for at in 0..400 {
-        let to = To::User(user("bob"));
-        let receipt = client.send(to, format!("{at}")).await.expect("stored in the end");
-        told.insert(receipt.seq.0, receipt.message_id.as_str().to_owned());
+        let to = Recipient::User(user("bob"));
+        let receipt =
+            client.send(to, format!("{at}")).await.expect("the message is eventually stored");
+        receipts.insert(receipt.seq.0, receipt.message_id.as_str().to_owned());
         sleep(Duration::from_millis(20)).await;
     }
-    storm.await.expect("the storm passes");
+    outages.await.expect("the outage task finishes");
     let state = cluster.state();
     let stored = state.messages.iter().map(|m| (m.seq, m.message_id.clone()));
-    assert_eq!(told, stored.collect::<BTreeMap<_, _>>());
+    assert_eq!(receipts, stored.collect::<BTreeMap<_, _>>());
 }

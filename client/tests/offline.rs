@@ -1,4 +1,5 @@
-//! A client with a store and no node in reach: what it promises, and what it says when it cannot.
+//! Tests of a client that has a store but cannot reach any node: its durability guarantees and its
+//! errors.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,138 +7,147 @@ use std::time::Duration;
 
 use chat::{ConversationId, DeviceId, Seq, UserId};
 use client::store::{
-    Commit, Head, Kept, KeptConversation, KeptPage, KeptRefusal, KeptSend, Memory, Owner, Record,
-    Store, StoreError,
+    ChainHead, CommitMode, MemoryStore, OutboxMessage, Record, RefusedMessage, Store, StoreError,
+    StoreOwner, StoredConversation, StoredPage, StoredState,
 };
 use client::{
-    AskError, BeginError, CallError, Client, Config, Connect, Credentials, Inbox, Incoming,
-    Outgoing, SendError, To,
+    Client, ClientEvent, Config, Connector, Credentials, Inbox, OutgoingMessage, Recipient,
+    RequestError, RestError, SendError, StartError,
 };
 use futures::future::BoxFuture;
 use tokio::time::timeout;
-use transport::{DialError, Link};
+use transport::{DialError, FramedConnection};
 
-/// A test that waits longer has failed.
-const DEADLINE: Duration = Duration::from_secs(20);
+/// Upper bound on any wait.
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Where no node is.
-struct Nowhere;
+/// A network on which every connection attempt fails.
+struct UnreachableNetwork;
 
-impl Connect for Nowhere {
-    fn dial(&self, _: SocketAddr) -> BoxFuture<'static, Result<Link, DialError>> {
+impl Connector for UnreachableNetwork {
+    fn dial(&self, _: SocketAddr) -> BoxFuture<'static, Result<FramedConnection, DialError>> {
         Box::pin(async { Err(DialError::Refused { status: 503 }) })
     }
 
-    fn refresh(&self, _: Credentials) -> BoxFuture<'static, Result<Credentials, CallError>> {
-        Box::pin(async { Err(CallError::Unavailable("nowhere".into())) })
+    fn refresh(&self, _: Credentials) -> BoxFuture<'static, Result<Credentials, RestError>> {
+        Box::pin(async { Err(RestError::Unavailable("nowhere".into())) })
     }
 }
 
 fn user(name: &str) -> UserId {
-    UserId::parse(name).expect("legal")
+    UserId::parse(name).expect("valid")
 }
 
-fn begin(name: &str, store: Box<dyn Store>) -> Result<(Client, Inbox), BeginError> {
+fn start_client(name: &str, store: Box<dyn Store>) -> Result<(Client, Inbox), StartError> {
     let mut config = Config::new(vec![([127, 0, 0, 1], 9).into()], Vec::new());
-    config.send_patience = Duration::from_millis(50);
+    config.send_timeout = Duration::from_millis(50);
     let credentials = Credentials {
         user: user(name),
         device: DeviceId(1),
-        access: "good".into(),
-        refresh: "none".into(),
+        access_token: "good".into(),
+        refresh_token: "none".into(),
         expires_at: None,
     };
-    Client::connect_kept_with(&config, credentials, Arc::new(Nowhere), store)
+    Client::connect_with_connector_and_store(
+        &config,
+        credentials,
+        Arc::new(UnreachableNetwork),
+        store,
+    )
 }
 
-fn hello(text: &str) -> Outgoing {
-    Outgoing::text(To::User(user("bob")), text)
+fn text_to_bob(text: &str) -> OutgoingMessage {
+    OutgoingMessage::text(Recipient::User(user("bob")), text)
 }
 
-async fn texts(client: &Client) -> Vec<String> {
-    let pending = client.pending().await.expect("there is a store");
-    pending.into_iter().map(|kept| kept.request.body.text).collect()
+async fn pending_texts(client: &Client) -> Vec<String> {
+    let pending = client.pending_sends().await.expect("the client has a store");
+    pending.into_iter().map(|stored| stored.request.body.text).collect()
 }
 
 #[tokio::test]
-async fn what_is_enqueued_without_a_node_is_pending_in_this_life_and_the_next() {
-    let memory = Memory::new();
-    let (client, _inbox) = begin("alice", Box::new(memory.clone())).expect("hers");
-    let first = client.enqueue(hello("one")).await.expect("there is room");
-    let sent = timeout(DEADLINE, client.send_message(hello("two"))).await.expect("in time");
-    assert_eq!(sent, Err(SendError::Pending), "patience ends, the message stays");
-    assert_eq!(texts(&client).await, ["one", "two"]);
+async fn message_enqueued_offline_stays_pending_across_a_restart() {
+    let memory = MemoryStore::new();
+    let (client, _inbox) = start_client("alice", Box::new(memory.clone())).expect("permitted");
+    let first = client.enqueue(text_to_bob("one")).await.expect("the outbox has capacity");
+    let sent =
+        timeout(TEST_TIMEOUT, client.send_message(text_to_bob("two"))).await.expect("in time");
+    assert_eq!(sent, Err(SendError::Pending), "the send times out but the message stays queued");
+    assert_eq!(pending_texts(&client).await, ["one", "two"]);
     client.stop().await;
-    assert_eq!(timeout(DEADLINE, first).await.expect("in time"), Err(SendError::Pending));
+    assert_eq!(timeout(TEST_TIMEOUT, first).await.expect("in time"), Err(SendError::Pending));
 
-    let (client, _inbox) = begin("alice", Box::new(memory.clone())).expect("hers");
-    client.enqueue(hello("three")).await.expect("there is room");
-    assert_eq!(texts(&client).await, ["one", "two", "three"]);
-    let list = client.kept_conversations().await.expect("there is a store");
+    let (client, _inbox) = start_client("alice", Box::new(memory.clone())).expect("permitted");
+    client.enqueue(text_to_bob("three")).await.expect("the outbox has capacity");
+    assert_eq!(pending_texts(&client).await, ["one", "two", "three"]);
+    let list = client.stored_conversations().await.expect("the client has a store");
     assert_eq!((list.len(), list[0].pending), (1, 3));
     client.stop().await;
 
-    let refused = begin("carol", Box::new(memory)).expect_err("alice's");
-    assert!(matches!(refused, BeginError::Store(StoreError::OtherAccount { .. })), "{refused}");
+    let refused = start_client("carol", Box::new(memory)).expect_err("alice's");
+    assert!(matches!(refused, StartError::Store(StoreError::OtherAccount { .. })), "{refused}");
 }
 
 #[tokio::test]
-async fn the_message_beyond_the_last_place_is_refused_and_the_others_stay() {
-    let (client, _inbox) = begin("alice", Box::new(Memory::new())).expect("hers");
+async fn full_outbox_refuses_new_messages_and_retains_the_rest() {
+    let (client, _inbox) = start_client("alice", Box::new(MemoryStore::new())).expect("permitted");
     for at in 0..4096 {
-        client.enqueue(hello(&at.to_string())).await.expect("there is room");
+        client.enqueue(text_to_bob(&at.to_string())).await.expect("the outbox has capacity");
     }
-    let refused = client.enqueue(hello("one too many")).await.err();
+    let refused = client.enqueue(text_to_bob("one too many")).await.err();
     assert_eq!(refused, Some(SendError::OutboxFull));
-    assert_eq!(texts(&client).await.len(), 4096);
+    assert_eq!(pending_texts(&client).await.len(), 4096);
     client.stop().await;
 }
 
 #[tokio::test]
-async fn a_client_without_a_store_promises_nothing() {
+async fn enqueue_and_pending_fail_without_a_store() {
     let config = Config::new(vec![([127, 0, 0, 1], 9).into()], Vec::new());
     let credentials = Credentials {
         user: user("alice"),
         device: DeviceId(1),
-        access: "good".into(),
-        refresh: "none".into(),
+        access_token: "good".into(),
+        refresh_token: "none".into(),
         expires_at: None,
     };
-    let connect = Arc::new(Nowhere);
-    let (client, _inbox) = Client::connect_with(&config, credentials, connect).expect("named");
-    assert_eq!(client.enqueue(hello("x")).await.err(), Some(SendError::Stopped));
-    assert_eq!(client.pending().await, Err(AskError::Stopped));
+    let connect = Arc::new(UnreachableNetwork);
+    let (client, _inbox) =
+        Client::connect_with_connector(&config, credentials, connect).expect("named");
+    assert_eq!(client.enqueue(text_to_bob("x")).await.err(), Some(SendError::Stopped));
+    assert_eq!(client.pending_sends().await, Err(RequestError::Stopped));
     client.stop().await;
 }
 
 #[tokio::test]
-async fn a_store_that_cannot_be_written_stops_the_client_with_the_reason() {
-    let (client, mut inbox) = begin("alice", Box::new(Full(Memory::new()))).expect("hers");
-    let refused = timeout(DEADLINE, client.enqueue(hello("x"))).await.expect("in time").err();
+async fn store_write_failure_stops_the_client_and_reports_the_reason() {
+    let (client, mut inbox) =
+        start_client("alice", Box::new(FullDiskStore(MemoryStore::new()))).expect("permitted");
+    let refused =
+        timeout(TEST_TIMEOUT, client.enqueue(text_to_bob("x"))).await.expect("in time").err();
     assert!(matches!(refused, Some(SendError::Unknown | SendError::Stopped)), "{refused:?}");
     let mut reason = None;
-    while let Some(item) = timeout(DEADLINE, inbox.next()).await.expect("in time") {
-        if let Incoming::StoreFailed { reason: said } = item {
-            reason = Some(said);
+    while let Some(item) = timeout(TEST_TIMEOUT, inbox.next()).await.expect("in time") {
+        if let ClientEvent::StoreFailed { reason: reported } = item {
+            reason = Some(reported);
         }
     }
-    assert!(reason.expect("it is said").contains("the disk is full"));
+    assert!(reason.expect("the failure is reported").contains("the disk is full"));
 }
 
 /// A store on a full disk.
-struct Full(Memory);
+struct FullDiskStore(MemoryStore);
 
-impl Store for Full {
-    fn begin(&mut self, who: &Owner) -> Result<Kept, StoreError> {
-        self.0.begin(who)
+impl Store for FullDiskStore {
+    fn load(&mut self, owner: &StoreOwner) -> Result<StoredState, StoreError> {
+        self.0.load(owner)
     }
 
-    fn commit(&mut self, _: &[Record], _: Commit) -> Result<Vec<ConversationId>, StoreError> {
+    fn commit(&mut self, _: &[Record], _: CommitMode) -> Result<Vec<ConversationId>, StoreError> {
         Err(StoreError::Failed("the disk is full".into()))
     }
 
-    fn heads(&mut self) -> Result<Vec<Head>, StoreError> {
-        self.0.heads()
+    fn chain_heads(&mut self) -> Result<Vec<ChainHead>, StoreError> {
+        self.0.chain_heads()
     }
 
     fn history(
@@ -145,19 +155,19 @@ impl Store for Full {
         conversation: ConversationId,
         before: Option<Seq>,
         limit: usize,
-    ) -> Result<KeptPage, StoreError> {
+    ) -> Result<StoredPage, StoreError> {
         self.0.history(conversation, before, limit)
     }
 
-    fn conversations(&mut self) -> Result<Vec<KeptConversation>, StoreError> {
+    fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError> {
         self.0.conversations()
     }
 
-    fn pending(&mut self) -> Result<Vec<KeptSend>, StoreError> {
+    fn pending(&mut self) -> Result<Vec<OutboxMessage>, StoreError> {
         self.0.pending()
     }
 
-    fn refusals(&mut self) -> Result<Vec<KeptRefusal>, StoreError> {
+    fn refusals(&mut self) -> Result<Vec<RefusedMessage>, StoreError> {
         self.0.refusals()
     }
 }

@@ -1,5 +1,6 @@
-//! The client over the real transports of this machine, against scripted nodes behind real client planes: what links in
-//! memory cannot show, above all how a client gets its link and notices that it is gone.
+//! Tests of the client over real transports on loopback, against scripted nodes behind real client
+//! listeners. They cover what in-memory connections cannot: mainly how the client connects and
+//! detects a lost connection.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -8,101 +9,110 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::{DeviceId, UserId};
-use client::{CallError, Client, Config, Credentials, Incoming, SendError, To, Transport};
+use client::{
+    Client, ClientEvent, Config, Credentials, Recipient, RestError, SendError, Transport,
+};
 use proto::frame::{ClientFrame, ServerFrame, decode_client_frame, encode_server_frame};
 use proto::frames;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use transport::authority::Authority;
-use transport::client_plane::{self, Handle};
-use transport::{BrowserIdentity, Link, ServerIdentity};
+use transport::ca::CertificateAuthority;
+use transport::client_listener::{self, ClientListener};
+use transport::{BrowserIdentity, FramedConnection, ServerIdentity};
 
-/// A test that waits longer has failed.
-const DEADLINE: Duration = Duration::from_secs(20);
+/// Upper bound on any wait.
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Message ids in the order in which the cluster stored them.
-type Stored = Arc<Mutex<Vec<String>>>;
+type StoredIds = Arc<Mutex<Vec<String>>>;
 
-fn bob() -> To {
-    To::User(UserId::parse("bob").expect("legal"))
+fn bob() -> Recipient {
+    Recipient::User(UserId::parse("bob").expect("valid"))
 }
 
 fn alice(access: &str) -> Credentials {
     Credentials {
-        user: UserId::parse("alice").expect("legal"),
+        user: UserId::parse("alice").expect("valid"),
         device: DeviceId(1),
-        access: access.into(),
-        refresh: "none".into(),
+        access_token: access.into(),
+        refresh_token: "none".into(),
         expires_at: None,
     }
 }
 
-struct Node {
-    handle: Handle,
+struct FakeNode {
+    handle: ClientListener,
     stop: CancellationToken,
 }
 
-async fn node(authority: &Authority, stored: &Stored) -> Node {
-    node_before(authority, stored, None).await
+async fn start_node(ca: &CertificateAuthority, stored: &StoredIds) -> FakeNode {
+    start_redirecting_node(ca, stored, None).await
 }
 
-/// A node that wants to be left for another one, if one is named.
-async fn node_before(authority: &Authority, stored: &Stored, next: Option<String>) -> Node {
-    let issued = authority.issue_client_plane(&[]).expect("issued");
+/// Starts a node. If `redirect` is set, it sends a `GoAway` with that address after every response.
+async fn start_redirecting_node(
+    ca: &CertificateAuthority,
+    stored: &StoredIds,
+    redirect: Option<String>,
+) -> FakeNode {
+    let issued = ca.issue_server_certificate(&[]).expect("issued");
     let (chain, key) = (issued.certificate_pem.as_bytes(), issued.key_pem.as_bytes());
-    let config = client_plane::Config {
+    let config = client_listener::Config {
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         plain_listen: None,
         tls: ServerIdentity::from_pem(chain, key).expect("usable"),
-        browsers: BrowserIdentity::draw(0).expect("drawn"),
+        browser_identity: BrowserIdentity::generate(0).expect("generated"),
         limits: Default::default(),
-        aside: None,
+        proxies: Default::default(),
+        background_runtime: None,
     };
     let stored = Arc::clone(stored);
-    let on_link = move |link: Link| -> futures::future::BoxFuture<'static, ()> {
-        Box::pin(serve(link, Arc::clone(&stored), next.clone()))
-    };
+    let on_connection =
+        move |connection: FramedConnection| -> futures::future::BoxFuture<'static, ()> {
+            Box::pin(serve(connection, Arc::clone(&stored), redirect.clone()))
+        };
     let stop = CancellationToken::new();
     let served =
-        client_plane::serve(config, Default::default(), Arc::new(on_link), stop.clone()).await;
-    Node { handle: served.expect("a free port"), stop }
+        client_listener::serve(config, Default::default(), Arc::new(on_connection), stop.clone())
+            .await;
+    FakeNode { handle: served.expect("a free port"), stop }
 }
 
-async fn serve(mut link: Link, stored: Stored, next: Option<String>) {
-    while let Ok(Some(frame)) = link.reader.next().await {
-        let answer = match decode_client_frame(frame).expect("a frame") {
+async fn serve(mut connection: FramedConnection, stored: StoredIds, redirect: Option<String>) {
+    while let Ok(Some(frame)) = connection.reader.next().await {
+        let response = match decode_client_frame(frame).expect("a frame") {
             ClientFrame::Hello(hello) if hello.token == "good" => {
                 ServerFrame::Welcome(frames::Welcome { node: 1, ..Default::default() })
             }
             ClientFrame::Hello(_) => {
-                let problem = proto::Problem::of(proto::ProblemCode::Unauthenticated);
+                let problem = proto::Problem::from_code(proto::ProblemCode::Unauthenticated);
                 ServerFrame::Problem(problem.into())
             }
-            ClientFrame::Send(send) => ServerFrame::Sent(store(&stored, send)),
+            ClientFrame::Send(send) => ServerFrame::Sent(store_message(&stored, send)),
             ClientFrame::Ping(ping) => ServerFrame::Pong(frames::Pong { tag: ping.tag }),
             other => panic!("not in this test: {other:?}"),
         };
-        let mut frames = VecDeque::from([encode_server_frame(answer)]);
-        if let Some(next) = &next {
-            let addresses = vec![next.clone()];
-            let away = frames::GoAway { addresses, ..Default::default() };
-            frames.push_back(encode_server_frame(ServerFrame::GoAway(away)));
+        let mut frames = VecDeque::from([encode_server_frame(response)]);
+        if let Some(redirect) = &redirect {
+            let addresses = vec![redirect.clone()];
+            let go_away = frames::GoAway { addresses, ..Default::default() };
+            frames.push_back(encode_server_frame(ServerFrame::GoAway(go_away)));
         }
-        if link.writer.send(&mut frames).await.is_err() {
+        if connection.writer.send(&mut frames).await.is_err() {
             return;
         }
     }
 }
 
-fn store(stored: &Stored, send: frames::Send) -> frames::Sent {
-    let mut stored = stored.lock().expect("nobody panics with it");
-    let place = stored.iter().position(|id| *id == send.message_id).unwrap_or_else(|| {
+fn store_message(stored: &StoredIds, send: frames::Send) -> frames::Sent {
+    let mut stored = stored.lock().expect("lock is not poisoned");
+    let index = stored.iter().position(|id| *id == send.message_id).unwrap_or_else(|| {
         stored.push(send.message_id.clone());
         stored.len() - 1
     });
-    let seq = place as u64 + 1;
-    let result = frames::Stored { seq, at_ms: 1, duplicate: false, order: seq, in_turn: false };
+    let seq = index as u64 + 1;
+    let result = frames::Stored { seq, at_ms: 1, duplicate: false, order: seq, contiguous: false };
     frames::Sent {
         tag: send.tag,
         conversation: Bytes::new(),
@@ -111,48 +121,48 @@ fn store(stored: &Stored, send: frames::Send) -> frames::Sent {
     }
 }
 
-async fn survives_the_loss_of_a_node(transport: Transport) {
-    let (authority, _) = Authority::create("test").expect("created");
-    let stored = Stored::default();
-    let (first, second) = (node(&authority, &stored).await, node(&authority, &stored).await);
+async fn check_failover(transport: Transport) {
+    let (ca, _) = CertificateAuthority::create("test").expect("created");
+    let stored = StoredIds::default();
+    let (first, second) = (start_node(&ca, &stored).await, start_node(&ca, &stored).await);
     let nodes = vec![first.handle.address(), second.handle.address()];
-    let ca_pem = authority.certificate_pem().as_bytes().to_vec();
+    let ca_pem = ca.certificate_pem().as_bytes().to_vec();
     let config = Config { transport, ..Config::new(nodes, ca_pem) };
     let (client, mut inbox) = Client::connect(config, alice("good")).expect("usable");
-    assert_eq!(inbox.next().await, Some(Incoming::LinkUp { node: 1 }));
+    assert_eq!(inbox.next().await, Some(ClientEvent::Connected { node: 1 }));
     for at in 1..=20 {
-        let receipt = timeout(DEADLINE, client.send(bob(), "before")).await.expect("in time");
+        let receipt = timeout(TEST_TIMEOUT, client.send(bob(), "before")).await.expect("in time");
         assert_eq!(receipt.expect("stored").seq.0, at);
     }
     first.stop.cancel();
     for at in 21..=40 {
-        let receipt = timeout(DEADLINE, client.send(bob(), "after")).await.expect("in time");
+        let receipt = timeout(TEST_TIMEOUT, client.send(bob(), "after")).await.expect("in time");
         assert_eq!(receipt.expect("stored").seq.0, at);
     }
-    assert_eq!(stored.lock().expect("nobody panics with it").len(), 40);
+    assert_eq!(stored.lock().expect("lock is not poisoned").len(), 40);
     client.stop().await;
     second.stop.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_over_quic_survives_the_loss_of_a_node() {
-    survives_the_loss_of_a_node(Transport::Quic).await;
+async fn quic_client_fails_over_when_its_node_stops() {
+    check_failover(Transport::Quic).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_over_websocket_survives_the_loss_of_a_node() {
-    survives_the_loss_of_a_node(Transport::WebSocket).await;
+async fn websocket_client_fails_over_when_its_node_stops() {
+    check_failover(Transport::WebSocket).await;
 }
 
-/// A way to this node on which UDP does not pass.
-async fn without_udp(node: SocketAddr) -> SocketAddr {
+/// Starts a TCP proxy to `node` and returns its address, at which UDP is unreachable.
+async fn start_tcp_proxy(node: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             tokio::spawn(async move {
-                let mut node = TcpStream::connect(node).await.expect("it listens");
-                // Either end may just go.
+                let mut node = TcpStream::connect(node).await.expect("the node is listening");
+                // Either side may disconnect at any time.
                 let _ = tokio::io::copy_bidirectional(&mut client, &mut node).await;
             });
         }
@@ -161,78 +171,80 @@ async fn without_udp(node: SocketAddr) -> SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_udp_does_not_pass_a_client_comes_by_websocket() {
-    let (authority, _) = Authority::create("test").expect("created");
-    let stored = Stored::default();
-    let node = node(&authority, &stored).await;
-    let way = without_udp(node.handle.address()).await;
-    let config = Config::new(vec![way], authority.certificate_pem().as_bytes().to_vec());
+async fn client_falls_back_to_websocket_when_udp_is_blocked() {
+    let (ca, _) = CertificateAuthority::create("test").expect("created");
+    let stored = StoredIds::default();
+    let node = start_node(&ca, &stored).await;
+    let proxy = start_tcp_proxy(node.handle.address()).await;
+    let config = Config::new(vec![proxy], ca.certificate_pem().as_bytes().to_vec());
     let (client, _inbox) = Client::connect(config, alice("good")).expect("usable");
-    let receipt = timeout(DEADLINE, client.send(bob(), "x")).await.expect("in time");
+    let receipt = timeout(TEST_TIMEOUT, client.send(bob(), "x")).await.expect("in time");
     assert_eq!(receipt.expect("stored").seq.0, 1);
     client.stop().await;
     node.stop.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_every_configured_node_is_gone_links_and_calls_go_where_the_cluster_is() {
-    goes_on_at_the_next_one(|next| next.to_string()).await;
+async fn connections_and_rest_calls_follow_a_redirect_to_a_new_node() {
+    check_redirect(|next| next.to_string()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_makes_itself_known_by_a_name_is_found_by_it() {
-    goes_on_at_the_next_one(|next| format!("localhost:{}", next.port())).await;
+async fn client_follows_a_redirect_to_a_host_name() {
+    check_redirect(|next| format!("localhost:{}", next.port())).await;
 }
 
-/// The only node that is configured sends its clients to another one, told like this, and is gone.
-async fn goes_on_at_the_next_one(told: impl Fn(SocketAddr) -> String) {
-    let (authority, _) = Authority::create("test").expect("created");
-    let stored = Stored::default();
-    let new = node(&authority, &stored).await;
-    let old = node_before(&authority, &stored, Some(told(new.handle.address()))).await;
-    let ca_pem = authority.certificate_pem().as_bytes().to_vec();
+/// The only configured node redirects the client to another node, whose address `format_address`
+/// renders, and then stops.
+async fn check_redirect(format_address: impl Fn(SocketAddr) -> String) {
+    let (ca, _) = CertificateAuthority::create("test").expect("created");
+    let stored = StoredIds::default();
+    let new = start_node(&ca, &stored).await;
+    let old =
+        start_redirecting_node(&ca, &stored, Some(format_address(new.handle.address()))).await;
+    let ca_pem = ca.certificate_pem().as_bytes().to_vec();
     let config = Config::new(vec![old.handle.address()], ca_pem);
     let (client, mut inbox) = Client::connect(config, alice("good")).expect("usable");
     for _ in ["the old one", "the new one"] {
-        let up = timeout(DEADLINE, inbox.next()).await.expect("in time");
-        assert_eq!(up, Some(Incoming::LinkUp { node: 1 }));
+        let event = timeout(TEST_TIMEOUT, inbox.next()).await.expect("in time");
+        assert_eq!(event, Some(ClientEvent::Connected { node: 1 }));
     }
     old.stop.cancel();
-    let receipt = timeout(DEADLINE, client.send(bob(), "after")).await.expect("in time");
+    let receipt = timeout(TEST_TIMEOUT, client.send(bob(), "after")).await.expect("in time");
     assert_eq!(receipt.expect("stored").seq.0, 1);
-    let asked = timeout(DEADLINE, client.create_group(None, "club", &[], false)).await;
-    // These nodes have no such call, and say so.
-    let answer = asked.expect("in time").expect_err("nobody makes groups");
-    assert!(matches!(answer, CallError::Refused { status: 404, .. }), "{answer}");
+    let result = timeout(TEST_TIMEOUT, client.create_group(None, "club", &[], false)).await;
+    // The fake nodes have no REST routes, so a 404 shows that the request reached the new node.
+    let error = result.expect("in time").expect_err("the fake node cannot create groups");
+    assert!(matches!(error, RestError::Refused { status: 404, .. }), "{error}");
     client.stop().await;
     new.stop.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_token_without_rest_leaves_the_send_undone_and_honest() {
-    let (authority, _) = Authority::create("test").expect("created");
-    let stored = Stored::default();
-    let node = node(&authority, &stored).await;
-    let ca_pem = authority.certificate_pem().as_bytes().to_vec();
+async fn send_fails_definitely_when_the_token_cannot_be_refreshed() {
+    let (ca, _) = CertificateAuthority::create("test").expect("created");
+    let stored = StoredIds::default();
+    let node = start_node(&ca, &stored).await;
+    let ca_pem = ca.certificate_pem().as_bytes().to_vec();
     let config = Config {
-        send_patience: Duration::from_secs(2),
+        send_timeout: Duration::from_secs(2),
         ..Config::new(vec![node.handle.address()], ca_pem)
     };
     let (client, _inbox) = Client::connect(config, alice("bad")).expect("usable");
-    let sent = timeout(DEADLINE, client.send(bob(), "x")).await.expect("in time");
+    let sent = timeout(TEST_TIMEOUT, client.send(bob(), "x")).await.expect("in time");
     assert!(
         matches!(sent, Err(SendError::Unreachable | SendError::Stopped)),
-        "nothing was sent: {sent:?}"
+        "expected a definite failure: {sent:?}"
     );
-    assert!(stored.lock().expect("nobody panics with it").is_empty());
+    assert!(stored.lock().expect("lock is not poisoned").is_empty());
     node.stop.cancel();
 }
 
 #[tokio::test]
-async fn a_configuration_that_cannot_work_is_refused_at_once() {
+async fn invalid_config_is_rejected_immediately() {
     let config = Config::new(vec![SocketAddr::from(([127, 0, 0, 1], 1))], b"no PEM".to_vec());
     assert!(Client::connect(config, alice("good")).is_err());
-    let (authority, _) = Authority::create("test").expect("created");
-    let ca_pem = authority.certificate_pem().as_bytes().to_vec();
+    let (ca, _) = CertificateAuthority::create("test").expect("created");
+    let ca_pem = ca.certificate_pem().as_bytes().to_vec();
     assert!(Client::connect(Config::new(Vec::new(), ca_pem), alice("good")).is_err());
 }

@@ -1,81 +1,96 @@
-//! The machine of group 0: total, synchronous, the same on every node. It neither reads a clock nor draws a key:
-//! time and secrets arrive with the command.
+//! The state machine of the metadata group (group 0): applies commands to the cluster config.
+//!
+//! It is synchronous and deterministic. It reads no clock and generates no keys; timestamps and
+//! secrets arrive with the command.
 
-mod entering;
-mod moving;
-mod naming;
-mod raising;
-mod recovering;
-mod splitting;
-mod trusting;
+mod acme;
+mod admission;
+mod certificates;
+mod membership;
+mod recovery;
+mod split;
+mod upgrade;
 
 use std::collections::BTreeMap;
 
 use crate::config::{
-    AUDIT_RECORDS_MAX, CLUSTER_VOTERS_MAX, NODES_MAX, REPLICATION_MAX, SHARDS_MAX, TOKEN_KEYS_MAX,
+    AUDIT_RECORDS_MAX, META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX, SHARDS_MAX, TOKEN_KEYS_MAX,
 };
 use crate::{
-    Applied, AuditRecord, ClusterConfig, Command, Event, GroupId, Node, NodeId, NodeState, Outcome,
-    PublicNames, Refusal, Settings, TokenKey, place,
+    AcmeState, AuditRecord, ClusterConfig, Command, ConfigApplyResult, Event, GroupId, Node,
+    NodeId, NodeState, Outcome, Refusal, Settings, TokenKey, place_shards,
 };
 
-/// Longest `host:port`, in bytes: a DNS name of 253 and a port.
+/// Maximum length of a `host:port` address: a DNS name of 253 bytes plus a port.
 const ADDRESS_BYTES_MAX: usize = 260;
-/// Longest zone or actor name, in bytes: they are kept in each audit record.
+/// Maximum length of a zone or operator name. Actor names are stored in every audit record.
 const NAME_BYTES_MAX: usize = 128;
 
-/// Carries out one command at a time that the proposer stamped, in the name of `actor`.
+/// Applies one command on behalf of `actor`, at the time `at_ms` that the proposer stamped on it.
+///
+/// `state` is `None` until the cluster is bootstrapped. An accepted command increments the epoch
+/// and appends an audit record.
 pub fn apply(
-    this: &mut Option<ClusterConfig>,
+    state: &mut Option<ClusterConfig>,
     at_ms: u64,
     actor: &str,
     command: &Command,
-) -> Applied {
-    let epoch_before = this.as_ref().map_or(0, |config| config.epoch);
-    let decided = match (&mut *this, command) {
-        (None, Command::Bootstrap { .. }) => found(command).map(|config| {
-            *this = Some(config);
-            Some(Event::Founded)
+) -> ConfigApplyResult {
+    let epoch_before = state.as_ref().map_or(0, |config| config.epoch);
+    let result = match (&mut *state, command) {
+        (None, Command::Bootstrap { .. }) => bootstrap(command).map(|config| {
+            *state = Some(config);
+            Some(Event::Bootstrapped)
         }),
-        (None, _) => Err(Refusal::NotFounded),
-        (Some(config), command) => change(config, at_ms, command),
+        (None, _) => Err(Refusal::NotBootstrapped),
+        (Some(config), command) => apply_to_config(config, at_ms, command),
     };
-    let applied = match (decided, this.as_mut()) {
+    let applied = match (result, state.as_mut()) {
         (Ok(Some(event)), Some(config)) => {
             config.epoch = epoch_before + 1;
-            record(config, at_ms, actor, describe(&event, config));
-            config.assert_sound();
-            Applied { outcome: Outcome::Accepted { epoch: config.epoch }, event: Some(event) }
+            append_audit_record(config, at_ms, actor, describe(&event, config));
+            config.assert_invariants();
+            ConfigApplyResult {
+                outcome: Outcome::Accepted { epoch: config.epoch },
+                event: Some(event),
+            }
         }
-        (Ok(_), _) => Applied { outcome: Outcome::Unchanged { epoch: epoch_before }, event: None },
-        (Err(refusal), _) => Applied { outcome: Outcome::Refused(refusal), event: None },
+        (Ok(_), _) => {
+            ConfigApplyResult { outcome: Outcome::Unchanged { epoch: epoch_before }, event: None }
+        }
+        (Err(refusal), _) => ConfigApplyResult { outcome: Outcome::Refused(refusal), event: None },
     };
-    let epoch_after = this.as_ref().map_or(0, |config| config.epoch);
+    let epoch_after = state.as_ref().map_or(0, |config| config.epoch);
     let accepted = matches!(applied.outcome, Outcome::Accepted { .. });
-    assert_eq!(epoch_after, epoch_before + u64::from(accepted), "an epoch is an accepted command");
+    assert_eq!(
+        epoch_after,
+        epoch_before + u64::from(accepted),
+        "exactly the accepted commands increment the epoch"
+    );
     applied
 }
 
-fn found(command: &Command) -> Result<ClusterConfig, Refusal> {
-    let Command::Bootstrap { cluster, nodes, shards, replication, token_key, door } = command
+fn bootstrap(command: &Command) -> Result<ClusterConfig, Refusal> {
+    let Command::Bootstrap { cluster, nodes, shards, replication, token_key, admission } = command
     else {
-        unreachable!("called for Bootstrap alone");
+        unreachable!("only called for Bootstrap");
     };
-    within((1..=NODES_MAX).contains(&nodes.len()), "nodes")?;
-    within((1..=SHARDS_MAX).contains(shards), "shards")?;
-    within((1..=REPLICATION_MAX).contains(replication), "replication")?;
-    within(!token_key.retired, "token_key")?;
-    for founder in nodes.values() {
-        check_founder(founder)?;
+    check_bound((1..=NODES_MAX).contains(&nodes.len()), "nodes")?;
+    check_bound((1..=SHARDS_MAX).contains(shards), "shards")?;
+    check_bound((1..=REPLICATION_MAX).contains(replication), "replication")?;
+    check_bound(!token_key.retired, "token_key")?;
+    for spec in nodes.values() {
+        check_node_spec(spec)?;
     }
-    let nodes: BTreeMap<NodeId, Node> = nodes.iter().map(|(id, f)| (*id, node_of(f))).collect();
-    let shards = place(&nodes, *shards, *replication);
+    let nodes: BTreeMap<NodeId, Node> =
+        nodes.iter().map(|(id, f)| (*id, bootstrap_node(f))).collect();
+    let shards = place_shards(&nodes, *shards, *replication);
     let config = ClusterConfig {
         cluster: cluster.clone(),
         epoch: 0,
         history_epoch: 0,
         raised: None,
-        voters: voters(&nodes),
+        voters: initial_meta_voters(&nodes),
         voters_moving: None,
         last_node: NodeId::default(),
         replication: *replication,
@@ -84,95 +99,102 @@ fn found(command: &Command) -> Result<ClusterConfig, Refusal> {
         settings: Settings::default(),
         keys: vec![token_key.clone()],
         push_key: None,
-        door: door.clone(),
-        public: PublicNames::default(),
+        admission: admission.clone(),
+        acme: AcmeState::default(),
         audit: Vec::new(),
     };
-    entering::check_door(&config)?;
+    admission::check_admission(&config)?;
     Ok(config)
 }
 
-/// A founder as a node: ready at once.
-pub(crate) fn node_of(founder: &crate::Founder) -> Node {
+/// Builds the record of a bootstrap node, which is ready immediately.
+pub(crate) fn bootstrap_node(spec: &crate::NodeSpec) -> Node {
     Node {
-        addresses: founder.addresses.clone(),
-        zone: founder.zone.clone(),
-        weight: founder.weight,
+        addresses: spec.addresses.clone(),
+        zone: spec.zone.clone(),
+        weight: spec.weight,
         state: NodeState::Ready,
         identity: None,
     }
 }
 
-/// The voters of group 0: spread like one shard's replicas, an odd number unless there are but two nodes.
-pub(crate) fn voters(nodes: &BTreeMap<NodeId, Node>) -> Vec<NodeId> {
-    let count = u32::try_from(nodes.len()).expect("nodes are bounded").min(CLUSTER_VOTERS_MAX);
+/// Chooses the voters of the metadata group, placed like the replicas of one shard. The count is
+/// odd unless there are only two nodes.
+pub(crate) fn initial_meta_voters(nodes: &BTreeMap<NodeId, Node>) -> Vec<NodeId> {
+    let count = u32::try_from(nodes.len()).expect("nodes are bounded").min(META_VOTERS_MAX);
     let count = if count > 2 && count.is_multiple_of(2) { count - 1 } else { count };
-    place(nodes, 1, count).remove(&GroupId(1)).expect("one shard was asked for").replicas
+    place_shards(nodes, 1, count).remove(&GroupId(1)).expect("one shard was requested").replicas
 }
 
-/// `None`: it was so already.
-fn change(
+/// Applies a command to a bootstrapped cluster. Returns `None` if it changes nothing.
+fn apply_to_config(
     config: &mut ClusterConfig,
     at_ms: u64,
     command: &Command,
 ) -> Result<Option<Event>, Refusal> {
     match command {
-        Command::Bootstrap { .. } => Err(Refusal::FoundedAlready),
+        Command::Bootstrap { .. } => Err(Refusal::AlreadyBootstrapped),
         Command::SetNodeState { node, state } => set_node_state(config, *node, *state),
         Command::SetAddresses { node, addresses } => {
             check_addresses(addresses)?;
-            let known = config.nodes.get_mut(node).ok_or(Refusal::NoSuchNode(*node))?;
-            if known.addresses == *addresses {
+            let existing = config.nodes.get_mut(node).ok_or(Refusal::NoSuchNode(*node))?;
+            if existing.addresses == *addresses {
                 return Ok(None);
             }
-            known.addresses = addresses.clone();
+            existing.addresses = addresses.clone();
             Ok(Some(Event::AddressesChanged { node: *node }))
         }
         Command::ChangeSetting(setting) => {
-            within(setting.is_within_bounds(), setting.name())?;
+            check_bound(setting.is_within_bounds(), setting.name())?;
             let before = config.settings.clone();
             config.settings.change(*setting);
             Ok((before != config.settings).then_some(Event::SettingChanged(*setting)))
         }
         Command::AddTokenKey(key) => add_token_key(config, key),
         Command::RetireTokenKey { id } => retire_token_key(config, *id),
-        // Whoever comes second takes the key that is there.
+        // The first key wins; later proposers use the existing one.
         Command::SetPushKey(_) if config.push_key.is_some() => Ok(None),
         Command::SetPushKey(key) => {
-            within(key.is_within_bounds(), "push_key")?;
+            check_bound(key.is_within_bounds(), "push_key")?;
             config.push_key = Some(key.clone());
             Ok(Some(Event::PushKeySet))
         }
-        Command::AddJoinToken(token) => entering::add_join_token(config, at_ms, token),
-        Command::Admit { secret, identity, node, speaks } => {
-            entering::admit(config, at_ms, (*secret, *identity), node, *speaks)
+        Command::AddJoinToken(token) => admission::add_join_token(config, at_ms, token),
+        Command::Admit { secret, identity, node, max_level } => {
+            admission::admit(config, at_ms, (*secret, *identity), node, *max_level)
         }
-        Command::Introduce { node, identity } => entering::introduce(config, *node, *identity),
-        Command::AddClaim(claim) => entering::add_claim(config, at_ms, claim),
-        Command::Claim { secret, name, token } => {
-            entering::claim(config, at_ms, *secret, name, *token)
+        Command::RegisterIdentity { node, identity } => {
+            admission::register_identity(config, *node, *identity)
         }
-        Command::RemoveOperator { name } => entering::remove_operator(config, name),
+        Command::AddClaim(claim) => admission::add_claim(config, at_ms, claim),
+        Command::RedeemClaim { secret, name, token } => {
+            admission::redeem_claim(config, at_ms, *secret, name, *token)
+        }
+        Command::RemoveOperator { name } => admission::remove_operator(config, name),
         Command::MoveShard { group, to, if_epoch } => {
-            moving::move_shard(config, *group, to, *if_epoch)
+            membership::move_shard(config, *group, to, *if_epoch)
         }
-        Command::FinishMove { group, replicas } => moving::finish_move(config, *group, replicas),
-        Command::CancelMove { group } => moving::cancel_move(config, *group),
-        Command::FreezeShard { group, frozen } => moving::freeze(config, *group, *frozen),
+        Command::FinishMove { group, replicas } => {
+            membership::finish_move(config, *group, replicas)
+        }
+        Command::CancelMove { group } => membership::cancel_move(config, *group),
+        Command::FreezeShard { group, frozen } => membership::freeze(config, *group, *frozen),
         Command::SplitShard { group, slots, if_epoch } => {
-            splitting::split(config, *group, slots, *if_epoch)
+            split::start_split(config, *group, slots, *if_epoch)
         }
-        Command::FinishSplit { group, to } => splitting::finish(config, *group, *to),
-        Command::RemoveNode { node } => moving::remove_node(config, *node),
-        Command::Recover { survivor } => recovering::recover(config, *survivor),
-        Command::HoldCertificate { node, held } => trusting::hold(config, *node, held),
-        Command::RenewCertificate { node } => trusting::renew(config, at_ms, *node),
-        Command::RotateAuthority { next } => trusting::rotate(config, next),
-        Command::KeepAcmeAccount(account) => naming::keep_account(config, account),
-        Command::ProveNames { proofs } => naming::prove(config, proofs),
-        Command::ShowPublicCertificate(certificate) => naming::show(config, certificate),
-        Command::RaiseLevel { from, to, release, speak } => {
-            raising::raise(config, (*from, *to), release, speak)
+        Command::FinishSplit { group, to } => split::finish_split(config, *group, *to),
+        Command::RemoveNode { node } => membership::remove_node(config, *node),
+        Command::Recover { survivor } => recovery::recover(config, *survivor),
+        Command::ReportCertificate { node, status } => {
+            certificates::record_status(config, *node, status)
+        }
+        Command::RenewCertificate { node } => certificates::request_renewal(config, at_ms, *node),
+        Command::RotateCa { next } => certificates::start_rotation(config, next),
+        Command::SetAcmeAccount(account) => acme::set_account(config, account),
+        Command::SetAcmeChallenges { challenges } => acme::set_challenges(config, challenges),
+        Command::SetPublicCertificate(certificate) => acme::set_certificate(config, certificate),
+        Command::RaiseLevel { from, to, release, max_levels } => {
+            upgrade::raise_level(config, (*from, *to), release, max_levels)
         }
     }
 }
@@ -182,38 +204,38 @@ fn set_node_state(
     node: NodeId,
     to: NodeState,
 ) -> Result<Option<Event>, Refusal> {
-    let known = config.nodes.get_mut(&node).ok_or(Refusal::NoSuchNode(node))?;
-    let from = known.state;
+    let existing = config.nodes.get_mut(&node).ok_or(Refusal::NoSuchNode(node))?;
+    let from = existing.state;
     if from == to {
         return Ok(None);
     }
     use NodeState::{Draining, Joining, Leaving, Lost, Ready};
-    let legal = match (from, to) {
+    let allowed = match (from, to) {
         (Joining, Ready | Leaving | Lost) => true,
         (Ready, Draining | Leaving | Lost) => true,
         (Draining, Ready | Leaving | Lost) => true,
-        // A node that was given up may come back only to be taken away in order.
+        // A lost node may return to service or be decommissioned.
         (Lost, Ready | Leaving) => true,
-        // A node that has not gone yet may be asked to stay.
+        // A decommission can be cancelled until the node is removed.
         (Leaving, Ready | Lost) => true,
         _ => false,
     };
-    if !legal {
-        return Err(Refusal::NoSuchStep { node, from, to });
+    if !allowed {
+        return Err(Refusal::InvalidTransition { node, from, to });
     }
-    known.state = to;
+    existing.state = to;
     Ok(Some(Event::NodeStateChanged { node, before: from, after: to }))
 }
 
 fn add_token_key(config: &mut ClusterConfig, key: &TokenKey) -> Result<Option<Event>, Refusal> {
-    within(!key.retired, "token_key")?;
-    if let Some(known) = config.keys.iter().find(|known| known.id == key.id) {
-        return if known == key { Ok(None) } else { Err(Refusal::KeyExists(key.id)) };
+    check_bound(!key.retired, "token_key")?;
+    if let Some(existing) = config.keys.iter().find(|existing| existing.id == key.id) {
+        return if existing == key { Ok(None) } else { Err(Refusal::KeyExists(key.id)) };
     }
-    // Ids rise, so that an id that was dropped below is never taken again.
-    within(config.keys.last().is_none_or(|newest| key.id > newest.id), "token_key id")?;
+    // Ids must increase, so that the id of a key evicted below is never reused.
+    check_bound(config.keys.last().is_none_or(|newest| key.id > newest.id), "token_key id")?;
     if config.keys.len() == TOKEN_KEYS_MAX {
-        let oldest_retired = config.keys.iter().position(|known| known.retired);
+        let oldest_retired = config.keys.iter().position(|existing| existing.retired);
         config.keys.remove(oldest_retired.ok_or_else(|| out_of_bounds("token keys"))?);
     }
     config.keys.push(key.clone());
@@ -233,19 +255,25 @@ fn retire_token_key(config: &mut ClusterConfig, id: u64) -> Result<Option<Event>
     Ok(Some(Event::TokenKeyRetired(id)))
 }
 
-pub(crate) fn record(config: &mut ClusterConfig, at_ms: u64, actor: &str, what: String) {
+pub(crate) fn append_audit_record(
+    config: &mut ClusterConfig,
+    at_ms: u64,
+    actor: &str,
+    description: String,
+) {
     if config.audit.len() >= AUDIT_RECORDS_MAX {
         config.audit.drain(..=config.audit.len() - AUDIT_RECORDS_MAX);
     }
     let actor = actor.chars().take(NAME_BYTES_MAX / 4).collect();
-    config.audit.push(AuditRecord { epoch: config.epoch, at_ms, actor, what });
+    config.audit.push(AuditRecord { epoch: config.epoch, at_ms, actor, what: description });
 }
 
-/// One line for the audit log. Names no secret.
+/// Formats an event as one line for the audit log, without secrets.
+#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 fn describe(event: &Event, config: &ClusterConfig) -> String {
     match event {
-        Event::Founded => format!(
-            "cluster {} founded: {} nodes, {} shards",
+        Event::Bootstrapped => format!(
+            "cluster {} bootstrapped: {} nodes, {} shards",
             config.cluster,
             config.nodes.len(),
             config.shards.len()
@@ -258,90 +286,109 @@ fn describe(event: &Event, config: &ClusterConfig) -> String {
         Event::TokenKeyAdded(id) => format!("token key {id} added"),
         Event::TokenKeyRetired(id) => format!("token key {id} retired"),
         Event::PushKeySet => "push key set".to_owned(),
-        Event::JoinTokenAdded { uses, replaces: None } => format!("join token for {uses} nodes"),
+        Event::JoinTokenAdded { uses, replaces: None } => {
+            format!("join token created for {uses} nodes")
+        }
         Event::JoinTokenAdded { replaces: Some(old), .. } => {
-            format!("join token for a node in the place of {old}")
+            format!("join token created to replace node {old}")
         }
         Event::NodeAdmitted { node, replaces: None } => format!("node {node} admitted"),
         Event::NodeAdmitted { node, replaces: Some(old) } => {
-            format!("node {node} admitted in the place of {old}, which leaves")
+            format!("node {node} admitted to replace node {old}")
         }
-        Event::NodeIntroduced { node } => format!("node {node} is known by its key"),
-        Event::ClaimAdded => "claim for one operator".to_owned(),
+        Event::IdentityRegistered { node } => format!("node {node} registered its identity key"),
+        Event::ClaimAdded => "operator claim created".to_owned(),
         Event::OperatorAdded(name) => format!("operator {name} added"),
         Event::OperatorRemoved(name) => format!("operator {name} removed"),
         Event::LeaderPreferred { group, node } => {
-            format!("{}: node {node} should lead", name(*group))
+            format!("{}: preferred leader is node {node}", group_label(*group))
         }
-        Event::MoveBegun { group, to } => {
-            let (from, to) = (list(config.replicas(*group)), list(to));
-            format!("{}: on its way from nodes {from} to {to}", name(*group))
+        Event::MoveStarted { group, to } => {
+            let (from, to) = (node_list(config.replicas(*group)), node_list(to));
+            format!("{}: moving from nodes {from} to {to}", group_label(*group))
         }
         Event::MoveFinished { group } => {
-            format!("{}: nodes {} vote", name(*group), list(config.replicas(*group)))
+            format!(
+                "{}: move finished, voters are nodes {}",
+                group_label(*group),
+                node_list(config.replicas(*group))
+            )
         }
         Event::MoveCancelled { group } => {
-            format!("{}: stays with nodes {}", name(*group), list(config.replicas(*group)))
+            format!(
+                "{}: move cancelled, voters are nodes {}",
+                group_label(*group),
+                node_list(config.replicas(*group))
+            )
         }
-        Event::ShardFrozen { group, frozen: true } => format!("{}: frozen", name(*group)),
+        Event::ShardFrozen { group, frozen: true } => format!("{}: frozen", group_label(*group)),
         Event::ShardFrozen { group, frozen: false } => {
-            format!("{}: no longer frozen", name(*group))
+            format!("{}: unfrozen", group_label(*group))
         }
-        Event::SplitBegun { group, to, slots } => {
+        Event::SplitStarted { group, to, slots } => {
             let (first, last) = (slots.start, slots.end - 1);
-            format!("{}: slots {first} to {last} become {}", name(*group), name(*to))
+            format!(
+                "{}: splitting slots {first} to {last} into {}",
+                group_label(*group),
+                group_label(*to)
+            )
         }
-        Event::SplitFinished { group, to } => format!("{}: split off {}", name(*to), name(*group)),
+        Event::SplitFinished { group, to } => {
+            format!("{}: split from {} finished", group_label(*to), group_label(*group))
+        }
         Event::NodeRemoved { node } => format!("node {node} removed"),
         Event::Recovered { survivor, lost } => format!(
-            "recovered with node {survivor} alone; given up: nodes {}; history epoch {}",
-            list(lost),
+            "recovered from node {survivor} alone; removed nodes {}; history epoch {}",
+            node_list(lost),
             config.history_epoch
         ),
-        Event::CertificateHeld { node, .. } => format!("node {node} has a new certificate"),
-        Event::RenewalAsked { node } => format!("node {node} shall get a new certificate"),
-        Event::RotationBegun => "another authority: every node learns to trust it".to_owned(),
-        Event::AuthorityChanged { generation } => {
-            format!("authority {generation} signs: every node gets a certificate of it")
+        Event::CertificateReported { node, .. } => format!("node {node} has a new certificate"),
+        Event::RenewalRequested { node } => format!("node {node}: certificate renewal requested"),
+        Event::RotationStarted => "CA rotation started: distributing the new CA".to_owned(),
+        Event::CaChanged { generation } => {
+            format!("CA generation {generation} is now the issuer: reissuing node certificates")
         }
-        Event::RotationEnded { generation } => format!("authority {generation} alone is trusted"),
-        Event::Named(naming) => naming.to_string(),
-        Event::LevelRaised { level } => format!("feature level {level}"),
+        Event::RotationFinished { generation } => {
+            format!("CA rotation finished: only generation {generation} is trusted")
+        }
+        Event::Acme(acme_event) => acme_event.to_string(),
+        Event::LevelRaised { level } => format!("feature level raised to {level}"),
     }
 }
 
-fn name(group: GroupId) -> String {
-    if group.is_cluster() { "group 0".to_owned() } else { format!("shard {group}") }
+fn group_label(group: GroupId) -> String {
+    if group.is_meta() { "group 0".to_owned() } else { format!("shard {group}") }
 }
 
-fn list(nodes: &[NodeId]) -> String {
+fn node_list(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
-pub(crate) fn check_founder(founder: &crate::Founder) -> Result<(), Refusal> {
-    within(founder.weight >= 1, "weight")?;
-    within(founder.zone.as_ref().is_none_or(|zone| is_name(zone)), "zone")?;
-    check_addresses(&founder.addresses)
+pub(crate) fn check_node_spec(spec: &crate::NodeSpec) -> Result<(), Refusal> {
+    check_bound(spec.weight >= 1, "weight")?;
+    check_bound(spec.zone.as_ref().is_none_or(|zone| is_valid_name(zone)), "zone")?;
+    check_addresses(&spec.addresses)
 }
 
 fn check_addresses(addresses: &crate::Addresses) -> Result<(), Refusal> {
-    let legal = |address: &str| {
+    let is_valid = |address: &str| {
         address.len() <= ADDRESS_BYTES_MAX
             && address.rsplit_once(':').is_some_and(|(host, port)| {
                 !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
             })
     };
-    within(legal(&addresses.client), "addresses.client")?;
-    within(legal(&addresses.peer), "addresses.peer")?;
-    within(legal(&addresses.operations), "addresses.operations")
+    check_bound(is_valid(&addresses.client), "addresses.client")?;
+    check_bound(is_valid(&addresses.peer), "addresses.peer")?;
+    check_bound(is_valid(&addresses.operations), "addresses.operations")
 }
 
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
 }
 
-pub(crate) fn within(holds: bool, what: &str) -> Result<(), Refusal> {
-    if holds { Ok(()) } else { Err(out_of_bounds(what)) }
+/// Refuses with `OutOfBounds` for `what` unless `in_bounds` is true.
+pub(crate) fn check_bound(in_bounds: bool, what: &str) -> Result<(), Refusal> {
+    if in_bounds { Ok(()) } else { Err(out_of_bounds(what)) }
 }
 
 fn out_of_bounds(what: &str) -> Refusal {

@@ -1,4 +1,5 @@
-//! Commands to group 0 and what comes of them. Bytes for the log are made elsewhere.
+//! Commands of the metadata group, with their outcomes and events. The `proto` crate encodes them
+//! for the log.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,366 +7,385 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AcmeAccount, Addresses, AuthorityKey, Claim, ClusterId, Door, FeatureLevel, Fingerprint,
-    GroupId, Held, JoinToken, Naming, NodeId, NodeState, PublicCertificate, PushKey, Refusal,
-    Setting, TokenKey,
+    AcmeAccount, AcmeEvent, Addresses, AdmissionState, CaKeyPair, CertificateStatus, ClusterId,
+    FeatureLevel, Fingerprint, GroupId, JoinToken, NodeId, NodeState, OperatorClaim,
+    PublicCertificate, PushKey, Refusal, Setting, TokenKey,
 };
 
-/// A node as it is named when the cluster is founded, or when it asks to be let in.
+/// Describes a node at bootstrap or when it asks to join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founder {
-    /// Where it listens.
+pub struct NodeSpec {
+    /// The node's listen addresses.
     pub addresses: Addresses,
-    /// What fails together with it.
+    /// The node's failure domain.
     pub zone: Option<String>,
-    /// How much it should carry relative to others, at least 1.
+    /// The node's share of the load relative to other nodes; at least 1.
     pub weight: u32,
 }
 
-/// A wish to change the cluster.
+/// A command that changes the cluster config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
-    /// Founds the cluster. Everything else is refused before it, and it is refused after itself.
+    /// Creates the cluster. It must be the first command and is accepted only once.
     Bootstrap {
-        /// Name of the cluster.
+        /// The cluster's name.
         cluster: ClusterId,
-        /// The first nodes; ready at once.
-        nodes: BTreeMap<NodeId, Founder>,
-        /// How many shards, for the cluster's life.
+        /// The initial nodes, which are ready immediately.
+        nodes: BTreeMap<NodeId, NodeSpec>,
+        /// The initial number of shards.
         shards: u32,
-        /// Replicas of each shard; with fewer nodes, all of them.
+        /// Replicas per shard. With fewer nodes, every node is a replica.
         replication: u32,
-        /// The first key.
+        /// The first token signing key.
         token_key: TokenKey,
-        /// Who may come in.
-        #[serde(default, skip_serializing_if = "Door::is_empty")]
-        door: Door,
+        /// The initial CA, join tokens and claims.
+        #[serde(rename = "door", default, skip_serializing_if = "AdmissionState::is_empty")]
+        admission: AdmissionState,
     },
-    /// Moves a node along its life.
+    /// Changes a node's lifecycle state.
     SetNodeState {
-        /// Which node.
+        /// The node to update.
         node: NodeId,
-        /// Where it stands from now on.
+        /// The new state.
         state: NodeState,
     },
-    /// A node listens elsewhere.
+    /// Changes a node's addresses.
     SetAddresses {
-        /// Which node.
+        /// The node to update.
         node: NodeId,
-        /// Where it listens from now on.
+        /// The new addresses.
         addresses: Addresses,
     },
     /// Changes one replicated setting.
     ChangeSetting(Setting),
-    /// Adds a key, which signs from now on.
+    /// Adds a token signing key, which signs all new tokens.
     AddTokenKey(TokenKey),
-    /// Ends a key: tokens signed with it are refused.
+    /// Retires a token signing key. Tokens signed with it are rejected.
     RetireTokenKey {
-        /// Which key.
+        /// The key's id.
         id: u64,
     },
-    /// Sets the key by which push services know the cluster: once, for ever.
+    /// Sets the cluster's VAPID key for Web Push. Only the first such command has an effect.
     SetPushKey(PushKey),
-    /// Makes a join token good.
+    /// Adds a join token.
     AddJoinToken(JoinToken),
-    /// Lets a node in; it gets the next id, which [`ClusterConfig::node_of`](crate::ClusterConfig::node_of) tells.
+    /// Admits a node under the next id, which
+    /// [`ClusterConfig::node_by_identity`](crate::ClusterConfig::node_by_identity) then returns.
     Admit {
-        /// Of the token that it shows.
+        /// The hash of the presented join token's secret.
         secret: Fingerprint,
-        /// Of its public key.
+        /// The hash of the node's public key.
         identity: Fingerprint,
-        /// Where it listens and what it can carry.
-        node: Founder,
-        /// The highest feature level that it speaks. Only written where the cluster's is beyond the first.
-        #[serde(default = "FeatureLevel::first", skip_serializing_if = "FeatureLevel::is_first")]
-        speaks: FeatureLevel,
+        /// The node's addresses, zone and weight.
+        node: NodeSpec,
+        /// The highest feature level that the node supports. Written only once the cluster is
+        /// beyond the first level.
+        #[serde(
+            rename = "speaks",
+            default = "FeatureLevel::first",
+            skip_serializing_if = "FeatureLevel::is_first"
+        )]
+        max_level: FeatureLevel,
     },
-    /// A founder says by which key it is known from now on.
-    Introduce {
-        /// Which node.
+    /// Registers the identity key of a bootstrap node.
+    #[serde(rename = "introduce")]
+    RegisterIdentity {
+        /// The bootstrap node.
         node: NodeId,
-        /// Of its public key.
+        /// The hash of its public key.
         identity: Fingerprint,
     },
-    /// Opens a claim.
-    AddClaim(Claim),
-    /// Makes an operator.
-    Claim {
-        /// Of the claim's secret.
+    /// Adds a one-time claim with which an operator can be created.
+    AddClaim(OperatorClaim),
+    /// Redeems a claim to create an operator.
+    #[serde(rename = "claim")]
+    RedeemClaim {
+        /// The hash of the claim's secret.
         secret: Fingerprint,
-        /// Who it will be.
+        /// The new operator's name.
         name: String,
-        /// Of the token that they will show.
+        /// The hash of the new operator's token.
         token: Fingerprint,
     },
-    /// Ends an operator's rights.
+    /// Removes an operator.
     RemoveOperator {
-        /// Whose.
+        /// The operator's name.
         name: String,
     },
-    /// Sends a group's voters, those of group 0 included, on their way to others; or turns a group that is on its way.
-    /// With the same voters in another order it only says which of them should lead.
+    /// Starts moving a group, which may be the metadata group, to other voters, or redirects a move
+    /// in progress. With the same voters in a different order, it only sets the preferred leader.
     MoveShard {
-        /// Which group.
+        /// The group to move.
         group: GroupId,
-        /// An odd number of nodes; the first should lead.
+        /// The target voters: an odd number of nodes, preferred leader first.
         to: Vec<NodeId>,
-        /// The epoch that was planned on. Refused at any other.
+        /// The config epoch that the move was planned at. The command is refused at any other
+        /// epoch.
         if_epoch: u64,
     },
-    /// The group's leader says that those who should vote do.
+    /// Reports that a move has finished. Proposed by the group's leader.
     FinishMove {
-        /// Which group.
+        /// The group that moved.
         group: GroupId,
-        /// Who votes in it now.
+        /// Its current voters.
         replicas: Vec<NodeId>,
     },
-    /// The group's voters stay, or become again, who they were.
+    /// Cancels a move, so that the previous voters are the target again.
     CancelMove {
-        /// Which group.
+        /// The moving group.
         group: GroupId,
     },
-    /// Keeps the planner from a shard, or no longer does.
+    /// Freezes or unfreezes a shard. The planner does not move a frozen shard.
     FreezeShard {
-        /// Which group.
+        /// The shard.
         group: GroupId,
-        /// Whether it is left where it is.
+        /// Whether to freeze it.
         frozen: bool,
     },
-    /// Splits slots off a shard, which become one of their own with the same voters. Asked again it changes nothing.
+    /// Starts splitting slots off a shard into a new shard with the same voters. Idempotent.
     SplitShard {
-        /// Which group.
+        /// The shard to split.
         group: GroupId,
-        /// Some but not all of its slots, at one end: `start..end`.
+        /// The slots to split off: a proper prefix or suffix of the shard's range.
         slots: Range<u16>,
-        /// The epoch that was looked at. Refused at any other.
+        /// The config epoch that the split was planned at. The command is refused at any other
+        /// epoch.
         if_epoch: u64,
     },
-    /// The new group's leader says that it serves.
+    /// Reports that a split has finished. Proposed by the new group's leader.
     FinishSplit {
-        /// Which group was split.
+        /// The shard that was split.
         group: GroupId,
-        /// The new one.
+        /// The new shard.
         to: GroupId,
     },
-    /// Forgets a node that is leaving or lost and votes nowhere.
+    /// Removes a leaving or lost node that is not a voter of any group.
     RemoveNode {
-        /// Which node.
+        /// The node to remove.
         node: NodeId,
     },
-    /// The quorum is lost for good: the cluster goes on with one node, as its logs are. Written into the survivor's log by hand,
-    /// since nobody can agree on it.
+    /// Continues the cluster from one node's logs after a permanent loss of quorum. It is written
+    /// directly into the survivor's log, since no quorum can commit it.
     Recover {
-        /// Which node.
+        /// The surviving node.
         survivor: NodeId,
     },
-    /// A node says which certificates it shows and trusts.
-    HoldCertificate {
-        /// Which node.
+    /// Reports which certificate a node presents and which CAs it trusts.
+    #[serde(rename = "hold_certificate")]
+    ReportCertificate {
+        /// The reporting node.
         node: NodeId,
-        /// What it holds.
-        held: Held,
+        /// Its certificate status.
+        #[serde(rename = "held")]
+        status: CertificateStatus,
     },
-    /// Has a node get a new certificate.
+    /// Asks a node to renew its certificate.
     RenewCertificate {
-        /// Which node.
+        /// The node that must renew.
         node: NodeId,
     },
-    /// Has another authority take the present one's place, step by step.
-    RotateAuthority {
-        /// What will sign.
-        next: AuthorityKey,
+    /// Starts a rotation to a new CA.
+    #[serde(rename = "rotate_authority")]
+    RotateCa {
+        /// The new CA.
+        next: CaKeyPair,
     },
-    /// A public authority knows the cluster by this account.
-    KeepAcmeAccount(AcmeAccount),
-    /// Has every node show what a public authority is about to look for.
-    ProveNames {
-        /// SHA-256 of the key authorization, by name; replaces those before.
-        proofs: BTreeMap<String, Fingerprint>,
+    /// Stores the cluster's ACME account.
+    #[serde(rename = "keep_acme_account")]
+    SetAcmeAccount(AcmeAccount),
+    /// Sets the ACME challenge responses that every node serves.
+    #[serde(rename = "prove_names")]
+    SetAcmeChallenges {
+        /// The SHA-256 of the key authorization for each DNS name. Replaces the previous set.
+        #[serde(rename = "proofs")]
+        challenges: BTreeMap<String, Fingerprint>,
     },
-    /// Has every node show this certificate to clients that come by one of its names.
-    ShowPublicCertificate(PublicCertificate),
-    /// Lets the nodes write what another feature level brings.
+    /// Sets the certificate that every node presents to clients that connect with one of its names.
+    #[serde(rename = "show_public_certificate")]
+    SetPublicCertificate(PublicCertificate),
+    /// Raises the cluster's feature level, which allows nodes to write that level's formats.
     RaiseLevel {
-        /// The level that was looked at. Refused at any other.
+        /// The expected current level. The command is refused at any other level.
         from: FeatureLevel,
-        /// The level from now on.
+        /// The new level.
         to: FeatureLevel,
-        /// The release that asks for it, which speaks that level.
+        /// The proposer's release, which supports the new level.
         release: String,
-        /// The highest level that each node has said it speaks. Refused unless all nodes are here.
-        speak: BTreeMap<NodeId, FeatureLevel>,
+        /// The highest level that each node reported supporting. The command is refused unless
+        /// every node is listed with at least `to`.
+        #[serde(rename = "speak")]
+        max_levels: BTreeMap<NodeId, FeatureLevel>,
     },
 }
 
-/// What a command came to.
+/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// Done; the configuration has this epoch now.
+    /// The command changed the config.
     Accepted {
-        /// The epoch it began.
+        /// The new config epoch.
         epoch: u64,
     },
-    /// It was so already; nothing changed.
+    /// The command was already in effect, so nothing changed.
     Unchanged {
-        /// The epoch it was so at.
+        /// The current config epoch.
         epoch: u64,
     },
-    /// Not done.
+    /// The command was refused.
     Refused(Refusal),
 }
 
-/// What happened, for those who act on it.
+/// Describes how an accepted command changed the config.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The cluster exists.
-    Founded,
-    /// A node moved along its life.
+    /// The cluster was bootstrapped.
+    Bootstrapped,
+    /// A node's lifecycle state changed.
     NodeStateChanged {
-        /// Which node.
+        /// The affected node.
         node: NodeId,
-        /// Where it stood.
+        /// The previous state.
         before: NodeState,
-        /// Where it stands.
+        /// The new state.
         after: NodeState,
     },
-    /// A node listens elsewhere.
+    /// A node's addresses changed.
     AddressesChanged {
-        /// Which node.
+        /// The affected node.
         node: NodeId,
     },
     /// A setting has a new value.
     SettingChanged(Setting),
-    /// The key of this id signs from now on.
+    /// The token signing key with this id was added and signs new tokens.
     TokenKeyAdded(u64),
-    /// Tokens of this key are refused from now on.
+    /// The token signing key with this id was retired.
     TokenKeyRetired(u64),
-    /// Push services know the cluster by a key from now on.
+    /// The VAPID key was set.
     PushKeySet,
-    /// Nodes may come in.
+    /// A join token was added.
     JoinTokenAdded {
-        /// How many.
+        /// The number of nodes that it admits.
         uses: u32,
-        /// In whose place.
+        /// The node that the new one will replace.
         replaces: Option<NodeId>,
     },
-    /// A node came in.
+    /// A node was admitted.
     NodeAdmitted {
-        /// Its id.
+        /// The new node's id.
         node: NodeId,
-        /// In whose place; that node leaves.
+        /// The replaced node, which is now leaving.
         replaces: Option<NodeId>,
     },
-    /// A founder is known by its key.
-    NodeIntroduced {
-        /// Which node.
+    /// A bootstrap node registered its identity key.
+    IdentityRegistered {
+        /// The bootstrap node.
         node: NodeId,
     },
-    /// Somebody may become an operator.
+    /// An operator claim was added.
     ClaimAdded,
-    /// An operator came in.
+    /// An operator was created.
     OperatorAdded(String),
-    /// An operator has no rights any more.
+    /// An operator was removed.
     OperatorRemoved(String),
-    /// Another of a group's voters should lead.
+    /// The order of a group's voters changed, which sets its preferred leader.
     LeaderPreferred {
-        /// Which group.
+        /// The affected group.
         group: GroupId,
-        /// Who.
+        /// The preferred leader.
         node: NodeId,
     },
-    /// A group is on its way to other voters.
-    MoveBegun {
-        /// Which group.
+    /// A move to other voters was started or redirected.
+    MoveStarted {
+        /// The moving group.
         group: GroupId,
-        /// To whom.
+        /// The target voters.
         to: Vec<NodeId>,
     },
-    /// A group has arrived.
+    /// A move finished.
     MoveFinished {
-        /// Which group.
+        /// The group that moved.
         group: GroupId,
     },
-    /// A group stays where it was.
+    /// A move was cancelled.
     MoveCancelled {
-        /// Which group.
+        /// The affected group.
         group: GroupId,
     },
-    /// A shard is left where it is, or no longer is.
+    /// A shard was frozen or unfrozen.
     ShardFrozen {
-        /// Which group.
+        /// The affected shard.
         group: GroupId,
-        /// Whether.
+        /// Whether it is now frozen.
         frozen: bool,
     },
-    /// Slots are on their way to a group of their own.
-    SplitBegun {
-        /// Off which group.
+    /// A split was started.
+    SplitStarted {
+        /// The shard being split.
         group: GroupId,
-        /// The new one.
+        /// The new shard.
         to: GroupId,
-        /// Which.
+        /// The slots that the new shard will own.
         slots: Range<u16>,
     },
-    /// A shard is two.
+    /// A split finished.
     SplitFinished {
-        /// Which was split.
+        /// The shard that was split.
         group: GroupId,
-        /// The new one.
+        /// The new shard.
         to: GroupId,
     },
-    /// A node is no part of the cluster any more.
+    /// A node was removed from the cluster.
     NodeRemoved {
-        /// Which node.
+        /// The removed node.
         node: NodeId,
     },
-    /// The cluster goes on with one node.
+    /// The cluster was recovered from a single node.
     Recovered {
-        /// Which.
+        /// The surviving node.
         survivor: NodeId,
-        /// Whose logs are given up.
+        /// The removed nodes, whose logs are abandoned.
         lost: Vec<NodeId>,
     },
-    /// A node shows and trusts other certificates than before.
-    CertificateHeld {
-        /// Which node.
+    /// A node reported a new certificate status.
+    CertificateReported {
+        /// The reporting node.
         node: NodeId,
-        /// When they run out, milliseconds since 1970.
+        /// When its certificate expires, in Unix milliseconds.
         expires_at_ms: u64,
     },
-    /// A node shall get a new certificate.
-    RenewalAsked {
-        /// Which node.
+    /// A node was asked to renew its certificate.
+    RenewalRequested {
+        /// The node that must renew.
         node: NodeId,
     },
-    /// Every node learns to trust another authority.
-    RotationBegun,
-    /// Every node trusts both, and the new one signs.
-    AuthorityChanged {
-        /// The new one's.
+    /// A CA rotation started: nodes must add the new CA to their trust stores.
+    RotationStarted,
+    /// Every node trusts both CAs, and the new one now issues certificates.
+    CaChanged {
+        /// The new CA's generation.
         generation: u32,
     },
-    /// Every node shows a certificate of the new one, and the old one is trusted no more.
-    RotationEnded {
-        /// The new one's.
+    /// Every node has a certificate from the new CA, and the old CA is no longer trusted.
+    RotationFinished {
+        /// The new CA's generation.
         generation: u32,
     },
-    /// The names that the world knows have to do with it.
-    Named(Naming),
-    /// Nodes may write more than before.
+    /// The ACME state changed.
+    Acme(AcmeEvent),
+    /// The feature level was raised.
     LevelRaised {
-        /// The level from now on.
+        /// The new level.
         level: FeatureLevel,
     },
 }
 
-/// An outcome with its event. There is an event exactly when the outcome is `Accepted`.
+/// The result of applying a command. There is an event exactly when the outcome is `Accepted`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
-    /// For whoever asked.
+pub struct ConfigApplyResult {
+    /// The response to the proposer.
     pub outcome: Outcome,
-    /// For everybody else.
+    /// The change, for components that react to it.
     pub event: Option<Event>,
 }

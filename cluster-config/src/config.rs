@@ -1,5 +1,8 @@
-//! The state of group 0: who belongs to the cluster and who carries what. Read by every node, changed by commands alone.
-//! It does not know which node leads a group at this moment: that is Raft's to say.
+//! The cluster config, which is the state of the metadata group: the nodes, the shards and their
+//! voters.
+//!
+//! Every node reads it, and only commands change it. It does not record the current leader of a
+//! group; Raft decides that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -7,73 +10,80 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Door, Fingerprint, GroupId, Node, NodeId, PublicNames, PushKey, Raised, SLOTS,
-    Settings, Slot, TokenKey,
+    AcmeState, AdmissionState, ClusterId, Fingerprint, GroupId, Node, NodeId, PushKey, RaisedLevel,
+    SLOTS, Settings, Slot, TokenKey,
 };
 
-/// Most nodes of one cluster. A planning pass is quadratic in it and everything here is copied to each of them.
+/// Maximum number of nodes. Planning is quadratic in this number, and the whole config is
+/// replicated to every node.
 pub const NODES_MAX: usize = 256;
-/// Most shards: each is a Raft group with timers and a log position of its own.
+/// Maximum number of shards. Each is a Raft group with its own timers and log.
 pub const SHARDS_MAX: u32 = 256;
-/// Most replicas of a group: each write waits for a majority of them.
+/// Maximum number of voters per group. Each write waits for a majority of them.
 pub const REPLICATION_MAX: u32 = 7;
-/// Voters of group 0: five stand two losses, and more only make each decision slower.
-pub const CLUSTER_VOTERS_MAX: u32 = 5;
-/// Keys kept at once: the newest signs, older ones check until the last token of theirs has expired.
+/// Maximum number of voters of the metadata group. Five tolerate two failures, and more would only
+/// slow commits.
+pub const META_VOTERS_MAX: u32 = 5;
+/// Maximum number of token signing keys. The newest signs; older ones verify tokens until those
+/// have expired.
 pub const TOKEN_KEYS_MAX: usize = 8;
-/// Audit records kept; the oldest gives way. About 100 KiB, small beside a snapshot of any shard.
+/// Number of audit records retained, evicting the oldest. They take about 100 KiB, little compared
+/// with a shard snapshot.
 pub const AUDIT_RECORDS_MAX: usize = 512;
 
 const _: () = assert!(SHARDS_MAX <= SLOTS as u32, "every shard owns at least one slot");
 const _: () = assert!(SLOTS.is_power_of_two(), "a slot is a prefix of a hash");
-const _: () = assert!(SLOTS <= 1 << 14, "two bits of a key prefix stay free for rows of no slot");
-const _: () = assert!(CLUSTER_VOTERS_MAX <= REPLICATION_MAX, "one bound for every group");
+const _: () =
+    assert!(SLOTS <= 1 << 14, "two bits of a key prefix are reserved for rows without a slot");
+const _: () = assert!(
+    META_VOTERS_MAX <= REPLICATION_MAX,
+    "the replication limit also covers the metadata group"
+);
 
-/// A contiguous set of slots and the nodes that carry it.
+/// A contiguous range of slots and the nodes that vote in its Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
-    /// `start..end`, never empty.
+    /// The shard's slots; never empty.
     pub slots: Range<u16>,
-    /// The nodes that vote on it; the first is the preferred leader.
+    /// The voters, preferred leader first.
     pub replicas: Vec<NodeId>,
-    /// The nodes that shall vote on it instead, while it is on its way to them.
+    /// The target voters while a move is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Vec<NodeId>>,
-    /// How often its voters have changed. While it is 0, they are those who founded it.
-    #[serde(default, skip_serializing_if = "is_never")]
+    /// The number of times the voters have changed. While it is 0, they are the initial voters.
+    #[serde(default, skip_serializing_if = "is_zero_count")]
     pub moves: u32,
-    /// An operator wants it left where it is.
-    #[serde(default, skip_serializing_if = "is_not")]
+    /// Whether an operator has excluded the shard from planning.
+    #[serde(default, skip_serializing_if = "is_false")]
     pub frozen: bool,
-    /// What is being split off it.
+    /// The split in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splitting: Option<Split>,
-    /// The group that it was split off.
+    /// The shard that this one was split from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<GroupId>,
 }
 
-/// Slots on their way to a group of their own.
+/// A split in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Split {
-    /// The group that they will be.
+    /// The id of the new group.
     pub to: GroupId,
-    /// `start..end`, at one end of the shard's.
+    /// The slots to split off: a prefix or suffix of the shard's range.
     pub slots: Range<u16>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_never(moves: &u32) -> bool {
+fn is_zero_count(moves: &u32) -> bool {
     *moves == 0
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_not(flag: &bool) -> bool {
+fn is_false(flag: &bool) -> bool {
     !*flag
 }
 
 impl Shard {
-    /// A shard as it is founded.
     pub(crate) fn new(slots: Range<u16>, replicas: Vec<NodeId>) -> Shard {
         Shard {
             slots,
@@ -86,79 +96,80 @@ impl Shard {
         }
     }
 
-    /// Whether the planner leaves its voters alone.
-    pub(crate) fn is_fixed(&self) -> bool {
+    /// Returns whether the planner must not change the shard's voters.
+    pub(crate) fn is_pinned(&self) -> bool {
         self.frozen || self.splitting.is_some()
     }
 }
 
-/// One change of the cluster, for whoever asks later who did it.
+/// An audit log entry: one accepted change and who requested it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// The epoch that the change began.
+    /// The config epoch after the change.
     pub epoch: u64,
-    /// Milliseconds since 1970.
+    /// The time of the change, in Unix milliseconds.
     pub at_ms: u64,
-    /// Who asked for it: an operator or `system`.
+    /// The requesting operator, or `system`.
     pub actor: String,
-    /// What was done, one line, without secrets.
+    /// A one-line description without secrets.
     pub what: String,
 }
 
-/// What a cluster is. Exists from its bootstrap on.
+/// The replicated configuration of a cluster. It exists once the cluster is bootstrapped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterConfig {
-    /// Name of the cluster.
+    /// The cluster's name.
     pub cluster: ClusterId,
-    /// Rises by one with each accepted command; two nodes with the same epoch hold the same value.
+    /// Incremented by each accepted command. Two nodes with the same epoch have the same config.
     pub epoch: u64,
-    /// How often this cluster's state was taken from a backup, or from one survivor: what was said after the backup is not in it, so that whoever
-    /// remembers a later place must ask anew.
+    /// How often the cluster was restored from a backup or recovered from one survivor. Either can
+    /// lose recent messages, so clients must not trust positions from an earlier history epoch.
     #[serde(default, skip_serializing_if = "is_none")]
     pub history_epoch: u64,
-    /// What its nodes may write beyond the first feature level; see [`level`](Self::level).
+    /// The feature level, if it was raised beyond the first; see [`level`](Self::level).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub raised: Option<Raised>,
+    pub raised: Option<RaisedLevel>,
     /// All nodes, by id.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// The voters of group 0, preferred leader first.
+    /// The voters of the metadata group, preferred leader first.
     pub voters: Vec<NodeId>,
-    /// The nodes that shall vote in group 0 instead, while it is on its way to them.
+    /// The target voters of the metadata group while it is moving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters_moving: Option<Vec<NodeId>>,
-    /// Shards by their group. Numbers begin at 1 and rise: one that was split off has a higher one than what it came of.
+    /// The shards by group id. Ids start at 1, and a shard created by a split has a higher id than
+    /// its parent.
     pub shards: BTreeMap<GroupId, Shard>,
-    /// Voters that each shard should have, where there are so many nodes.
-    #[serde(default = "replication_before", skip_serializing_if = "is_replication_before")]
+    /// The desired number of voters per shard, given enough nodes.
+    #[serde(default = "default_replication", skip_serializing_if = "is_default_replication")]
     pub replication: u32,
-    /// The highest id that was given to a node which came in, or had a node that is gone.
+    /// The highest id of any admitted or removed node, so that ids are never reused.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_node: NodeId,
     /// Replicated settings.
     pub settings: Settings,
     /// Token-signing keys, oldest first; the last one that is not retired signs.
     pub keys: Vec<TokenKey>,
-    /// The key by which push services know the cluster; `None` until a node has made it.
+    /// The VAPID key for Web Push; `None` until a node has generated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub push_key: Option<PushKey>,
-    /// Who may come in.
-    #[serde(default, skip_serializing_if = "Door::is_empty")]
-    pub door: Door,
-    /// The names that the world knows it by.
-    #[serde(default, skip_serializing_if = "PublicNames::is_empty")]
-    pub public: PublicNames,
+    /// The CA, join tokens, claims and operators.
+    #[serde(rename = "door", default, skip_serializing_if = "AdmissionState::is_empty")]
+    pub admission: AdmissionState,
+    /// The ACME state for the cluster's public DNS names.
+    #[serde(rename = "public", default, skip_serializing_if = "AcmeState::is_empty")]
+    pub acme: AcmeState,
     /// The latest changes, oldest first, at most [`AUDIT_RECORDS_MAX`].
     pub audit: Vec<AuditRecord>,
 }
 
-/// What every cluster had before it was written down.
-fn replication_before() -> u32 {
+/// The replication factor of clusters created before the field existed.
+fn default_replication() -> u32 {
     3
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_replication_before(replication: &u32) -> bool {
-    *replication == replication_before()
+fn is_default_replication(replication: &u32) -> bool {
+    *replication == default_replication()
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -170,140 +181,158 @@ fn is_zero(node: &NodeId) -> bool {
     *node == NodeId::default()
 }
 
-/// Whether `part` is some but not all of `whole`, at one of its ends.
-pub(crate) fn is_end_of(part: &Range<u16>, whole: &Range<u16>) -> bool {
+/// Returns whether `part` is a non-empty proper prefix or suffix of `whole`.
+pub(crate) fn is_prefix_or_suffix(part: &Range<u16>, whole: &Range<u16>) -> bool {
     let within = part.start < part.end && whole.start <= part.start && part.end <= whole.end;
     within && (part.start == whole.start) != (part.end == whole.end)
 }
 
 impl ClusterConfig {
-    /// The node that is known by this key.
-    pub fn node_of(&self, identity: Fingerprint) -> Option<NodeId> {
+    /// Returns the node with this key fingerprint.
+    pub fn node_by_identity(&self, identity: Fingerprint) -> Option<NodeId> {
         let mut nodes = self.nodes.iter();
         nodes.find(|(_, node)| node.identity == Some(identity)).map(|(id, _)| *id)
     }
 
-    /// The id that the next node gets: above all that were ever given.
-    pub fn next_node(&self) -> NodeId {
-        let here = self.nodes.keys().next_back().copied().unwrap_or_default();
-        NodeId(self.last_node.max(here).0 + 1)
+    /// Returns the id for the next node, which is higher than any id ever assigned.
+    pub fn next_node_id(&self) -> NodeId {
+        let highest = self.nodes.keys().next_back().copied().unwrap_or_default();
+        NodeId(self.last_node.max(highest).0 + 1)
     }
 
-    /// The group that owns a slot.
+    /// Returns whether `node` was removed from the cluster. Ids increase and are never reused, so
+    /// an assigned id that is missing was removed. A higher id belongs to a joining node that this
+    /// config does not include yet.
+    #[must_use]
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        !self.nodes.contains_key(&node) && node < self.next_node_id()
+    }
+
+    /// Returns every node that was removed from the cluster.
+    pub fn removed_nodes(&self) -> impl Iterator<Item = NodeId> {
+        (1..self.next_node_id().0).map(NodeId).filter(|node| self.is_removed(*node))
+    }
+
+    /// Returns the group that owns a slot.
     ///
     /// # Panics
-    /// When the slot is not below [`SLOTS`].
+    /// If the slot is not below [`SLOTS`].
     pub fn shard_of(&self, slot: Slot) -> GroupId {
         assert!(slot.0 < SLOTS, "slot {slot} does not exist");
         let owner = self.shards.iter().find(|(_, shard)| shard.slots.contains(&slot.0));
         *owner.expect("shards cover all slots: checked by every change").0
     }
 
-    /// Who votes in a group, preferred leader first. Empty for a group that does not exist.
+    /// Returns the current voters of a group, preferred leader first. Empty if the group does not
+    /// exist.
     pub fn replicas(&self, group: GroupId) -> &[NodeId] {
-        if group.is_cluster() {
+        if group.is_meta() {
             return &self.voters;
         }
         self.shards.get(&group).map_or(&[], |shard| &shard.replicas)
     }
 
-    /// Whom a group is on its way to, preferred leader first.
-    pub fn moving(&self, group: GroupId) -> Option<&[NodeId]> {
-        if group.is_cluster() {
+    /// Returns the target voters of a move in progress, preferred leader first.
+    pub fn move_target(&self, group: GroupId) -> Option<&[NodeId]> {
+        if group.is_meta() {
             return self.voters_moving.as_deref();
         }
         self.shards.get(&group)?.moving.as_deref()
     }
 
-    /// Who should vote in a group once it stands still, preferred leader first. Empty for a group that does not exist.
-    pub fn voters_wished(&self, group: GroupId) -> &[NodeId] {
-        self.moving(group).unwrap_or_else(|| self.replicas(group))
+    /// Returns the voters that a group should have: the target of a move in progress, or else the
+    /// current voters. The preferred leader is first. Empty if the group does not exist.
+    pub fn target_voters(&self, group: GroupId) -> &[NodeId] {
+        self.move_target(group).unwrap_or_else(|| self.replicas(group))
     }
 
-    /// The slots that a group has before it has applied anything: its own, and those of all that came of it since.
-    pub fn slots_at_first(&self, group: GroupId) -> Option<Range<u16>> {
+    /// Returns the slots that a group owned at the start of its log: its current slots plus those
+    /// of all its descendants.
+    pub fn initial_slots(&self, group: GroupId) -> Option<Range<u16>> {
         let mut slots = self.shards.get(&group)?.slots.clone();
-        // Whatever came of a group has a higher number than it.
-        let mut line = BTreeSet::from([group]);
+        // A descendant has a higher id than its ancestors, so one ascending pass finds all.
+        let mut lineage = BTreeSet::from([group]);
         for (id, shard) in &self.shards {
-            if shard.parent.is_some_and(|parent| line.contains(&parent)) {
-                line.insert(*id);
+            if shard.parent.is_some_and(|parent| lineage.contains(&parent)) {
+                lineage.insert(*id);
                 slots = slots.start.min(shard.slots.start)..slots.end.max(shard.slots.end);
             }
         }
         Some(slots)
     }
 
-    /// The group off which `group` is being split, and what; `None` where nothing is.
-    pub fn split_into(&self, group: GroupId) -> Option<(GroupId, &Split)> {
-        let wished = |(id, shard)| {
+    /// Returns the parent and the details of the split in progress that will create `group`, if
+    /// any.
+    pub fn pending_split_into(&self, group: GroupId) -> Option<(GroupId, &Split)> {
+        let pending = |(id, shard)| {
             let (id, shard): (&GroupId, &Shard) = (id, shard);
             shard.splitting.as_ref().filter(|split| split.to == group).map(|split| (*id, split))
         };
-        self.shards.iter().find_map(wished)
+        self.shards.iter().find_map(pending)
     }
 
-    /// The group that exactly these slots of `group` became, or are about to.
-    pub fn split_off(&self, group: GroupId, slots: &Range<u16>) -> Option<GroupId> {
-        let wished = self.shards.get(&group)?.splitting.as_ref();
-        let wished = wished.filter(|split| split.slots == *slots).map(|split| split.to);
-        let came = |(id, shard): (&GroupId, &Shard)| {
-            let is_it = shard.parent == Some(group) && self.slots_at_first(*id)? == *slots;
-            is_it.then_some(*id)
+    /// Returns the group that was or is being created by splitting exactly `slots` off `group`.
+    pub fn split_child(&self, group: GroupId, slots: &Range<u16>) -> Option<GroupId> {
+        let pending = self.shards.get(&group)?.splitting.as_ref();
+        let pending = pending.filter(|split| split.slots == *slots).map(|split| split.to);
+        let finished = |(id, shard): (&GroupId, &Shard)| {
+            let is_match = shard.parent == Some(group) && self.initial_slots(*id)? == *slots;
+            is_match.then_some(*id)
         };
-        wished.or_else(|| self.shards.iter().find_map(came))
+        pending.or_else(|| self.shards.iter().find_map(finished))
     }
 
-    /// The number that the next group gets: above all that were ever given, for none is ever taken away.
-    pub(crate) fn next_group(&self) -> GroupId {
-        let wished = self.shards.values().filter_map(|shard| Some(shard.splitting.as_ref()?.to));
-        let highest = self.shards.keys().copied().chain(wished).max().unwrap_or(GroupId::CLUSTER);
+    /// Returns the id for the next group. Groups are never deleted, so it is higher than any id
+    /// ever assigned.
+    pub(crate) fn next_group_id(&self) -> GroupId {
+        let pending = self.shards.values().filter_map(|shard| Some(shard.splitting.as_ref()?.to));
+        let highest = self.shards.keys().copied().chain(pending).max().unwrap_or(GroupId::META);
         GroupId(highest.0 + 1)
     }
 
-    /// All groups: 0 and every shard's.
+    /// Returns all groups: the metadata group, then the shards.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
-        std::iter::once(GroupId::CLUSTER).chain(self.shards.keys().copied())
+        std::iter::once(GroupId::META).chain(self.shards.keys().copied())
     }
 
-    /// The groups in which a node votes or shall vote.
-    pub fn votes_of(&self, node: NodeId) -> Vec<GroupId> {
-        let votes = |group: &GroupId| {
-            self.replicas(*group).contains(&node) || self.voters_wished(*group).contains(&node)
+    /// Returns the groups in which a node is a current or target voter.
+    pub fn voting_groups(&self, node: NodeId) -> Vec<GroupId> {
+        let is_voter = |group: &GroupId| {
+            self.replicas(*group).contains(&node) || self.target_voters(*group).contains(&node)
         };
-        self.groups().filter(votes).collect()
+        self.groups().filter(is_voter).collect()
     }
 
-    /// Of a group that exists.
+    /// Panics if the group does not exist.
     pub(crate) fn replicas_mut(&mut self, group: GroupId) -> &mut Vec<NodeId> {
-        if group.is_cluster() {
+        if group.is_meta() {
             return &mut self.voters;
         }
-        &mut self.shards.get_mut(&group).expect("the group exists: checked").replicas
+        &mut self.shards.get_mut(&group).expect("the caller checked that the group exists").replicas
     }
 
-    /// Of a group that exists.
-    pub(crate) fn moving_mut(&mut self, group: GroupId) -> &mut Option<Vec<NodeId>> {
-        if group.is_cluster() {
+    /// Panics if the group does not exist.
+    pub(crate) fn move_target_mut(&mut self, group: GroupId) -> &mut Option<Vec<NodeId>> {
+        if group.is_meta() {
             return &mut self.voters_moving;
         }
-        &mut self.shards.get_mut(&group).expect("the group exists: checked").moving
+        &mut self.shards.get_mut(&group).expect("the caller checked that the group exists").moving
     }
 
-    /// The groups that a node carries, group 0 included.
+    /// Returns the groups in which a node is a current voter, including the metadata group.
     pub fn groups_of(&self, node: NodeId) -> Vec<GroupId> {
-        let own = self.voters.contains(&node).then_some(GroupId::CLUSTER);
+        let meta = self.voters.contains(&node).then_some(GroupId::META);
         let shards = self.shards.iter().filter(|(_, shard)| shard.replicas.contains(&node));
-        own.into_iter().chain(shards.map(|(group, _)| *group)).collect()
+        meta.into_iter().chain(shards.map(|(group, _)| *group)).collect()
     }
 
-    /// The key that signs new tokens.
+    /// Returns the key that signs new tokens.
     pub fn signing_key(&self) -> &TokenKey {
         let newest = self.keys.iter().rev().find(|key| !key.retired);
-        newest.expect("the last key cannot be retired: refused")
+        newest.expect("the last active key cannot be retired")
     }
 
-    /// The key of this id, if tokens signed with it are still good.
+    /// Returns the key with this id, unless it is retired.
     pub fn verifying_key(&self, id: u64) -> Option<&TokenKey> {
         self.keys.iter().find(|key| key.id == id && !key.retired)
     }
@@ -313,46 +342,49 @@ impl ClusterConfig {
         let mut in_order: Vec<_> = self.shards.iter().collect();
         in_order.sort_by_key(|(_, shard)| shard.slots.start);
         for (group, shard) in in_order {
-            assert!(!group.is_cluster(), "group 0 owns no slot");
+            assert!(!group.is_meta(), "group 0 owns no slot");
             assert_eq!(shard.slots.start, next, "no gap and no overlap between shards");
             assert!(shard.slots.start < shard.slots.end, "a shard owns a slot");
             assert!(!shard.replicas.is_empty(), "a shard has replicas");
-            assert!(shard.parent.is_none_or(|parent| parent < *group), "numbers rise");
+            assert!(
+                shard.parent.is_none_or(|parent| parent < *group),
+                "a shard has a higher id than its parent"
+            );
             next = shard.slots.end;
             let Some(Split { to, slots }) = &shard.splitting else { continue };
             assert!(!self.shards.contains_key(to) && to > group, "a split makes a new group");
-            assert!(is_end_of(slots, &shard.slots), "a split leaves two shards");
-            assert!(shard.moving.is_none(), "what splits stands still");
+            assert!(is_prefix_or_suffix(slots, &shard.slots), "a split leaves two shards");
+            assert!(shard.moving.is_none(), "a splitting shard is not moving");
         }
         assert_eq!(next, SLOTS, "shards cover all slots");
-        assert!(self.groups_to_be() <= SHARDS_MAX as usize, "shards are bounded");
+        assert!(self.planned_shard_count() <= SHARDS_MAX as usize, "shards are bounded");
     }
 
-    /// Shards, with those that are being split off.
-    pub(crate) fn groups_to_be(&self) -> usize {
+    /// Returns the number of shards, including those that splits in progress will create.
+    pub(crate) fn planned_shard_count(&self) -> usize {
         let splitting = self.shards.values().filter(|shard| shard.splitting.is_some());
         self.shards.len() + splitting.count()
     }
 
-    /// Breaks the process when a law of this state does not hold.
-    pub(crate) fn assert_sound(&self) {
+    /// Panics if an invariant of the config is violated.
+    pub(crate) fn assert_invariants(&self) {
         assert!(!self.nodes.is_empty() && self.nodes.len() <= NODES_MAX, "nodes are bounded");
         assert!(!self.voters.is_empty(), "group 0 has voters");
         self.assert_shards();
         for group in self.groups() {
-            for voters in [self.replicas(group), self.voters_wished(group)] {
+            for voters in [self.replicas(group), self.target_voters(group)] {
                 let distinct: BTreeSet<&NodeId> = voters.iter().collect();
-                assert_eq!(distinct.len(), voters.len(), "nobody votes twice");
+                assert_eq!(distinct.len(), voters.len(), "voters are distinct");
                 assert!(
                     voters.iter().all(|node| self.nodes.contains_key(node)),
                     "voters are nodes"
                 );
             }
-            let moving = self.moving(group).map_or(1, <[NodeId]>::len);
-            assert!(moving % 2 == 1, "nobody is on the way to an even number of voters");
+            let target_len = self.move_target(group).map_or(1, <[NodeId]>::len);
+            assert!(target_len % 2 == 1, "a move targets an odd number of voters");
         }
-        assert!(self.door.is_within_bounds(), "rights to come in are bounded");
-        assert!(self.keys.iter().any(|key| !key.retired), "one key signs");
+        assert!(self.admission.is_within_bounds(), "the admission state is within bounds");
+        assert!(self.keys.iter().any(|key| !key.retired), "at least one token key is active");
         assert!(self.keys.len() <= TOKEN_KEYS_MAX && self.audit.len() <= AUDIT_RECORDS_MAX);
     }
 }

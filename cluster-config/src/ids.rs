@@ -1,17 +1,16 @@
-//! The names of a cluster's parts: cluster, node, Raft group, slot. Serves DESIGN sections 2 and 7.
-//! None of them is derived here; ids are handed in with the commands that first speak of them.
+//! Identifiers of clusters, nodes, Raft groups and slots.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// How many slots the hash of an id is spread over. A shard owns a contiguous set of them.
+/// The number of hash slots. Each shard owns a contiguous range of them.
 pub const SLOTS: u16 = 16_384;
 
-/// Longest name of a cluster, in bytes: it becomes part of DNS names (RFC 1035: 63 per label).
+/// Maximum length of a cluster name, which is used as a DNS label (RFC 1035).
 pub const CLUSTER_ID_BYTES_MAX: usize = 63;
 
-/// A node of the cluster. Never used again for another node, not even after a decommission.
+/// A node id. It is never reused, even after the node is decommissioned.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -32,7 +31,7 @@ impl FromStr for NodeId {
     }
 }
 
-/// A Raft group: 0 decides the cluster configuration itself, shard `s` is group `s` (1 to N).
+/// A Raft group id. Group 0 is the metadata group, and shard `s` is group `s`, counting from 1.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -40,12 +39,12 @@ impl FromStr for NodeId {
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// The group whose machine is this room's [`ClusterConfig`](crate::ClusterConfig).
-    pub const CLUSTER: GroupId = GroupId(0);
+    /// The metadata group, whose state is the [`ClusterConfig`](crate::ClusterConfig).
+    pub const META: GroupId = GroupId(0);
 
-    /// Whether this is the cluster's own group, not a shard.
-    pub fn is_cluster(self) -> bool {
-        self == GroupId::CLUSTER
+    /// Returns whether this is the metadata group rather than a shard.
+    pub fn is_meta(self) -> bool {
+        self == GroupId::META
     }
 }
 
@@ -55,7 +54,7 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// A slot, `0..SLOTS`.
+/// A hash slot in `0..SLOTS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Slot(pub u16);
@@ -66,32 +65,36 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The cluster's name: 1 to 63 of `a-z 0-9 -`, not beginning or ending with `-`.
+/// A cluster name: 1 to 63 characters of `a-z 0-9 -`, not starting or ending with `-`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ClusterId(String);
 
-/// A text is no cluster name.
+/// The text is not a valid cluster name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a cluster name is 1 to 63 of a-z 0-9 and '-', and neither begins nor ends with '-'")]
+#[error(
+    "a cluster name must be 1 to 63 characters of a-z, 0-9 and '-', and must not start or end \
+     with '-'"
+)]
 pub struct ClusterIdError;
 
 impl ClusterId {
-    /// Checks a name.
+    /// Parses and validates a cluster name.
     ///
     /// # Errors
-    /// [`ClusterIdError`] when the text could not be a DNS label in lower case.
+    /// [`ClusterIdError`] if the text is not a lowercase DNS label.
     pub fn parse(text: &str) -> Result<ClusterId, ClusterIdError> {
-        let legal = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        let is_allowed =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         let fits = (1..=CLUSTER_ID_BYTES_MAX).contains(&text.len());
-        if fits && text.bytes().all(legal) && !text.starts_with('-') && !text.ends_with('-') {
+        if fits && text.bytes().all(is_allowed) && !text.starts_with('-') && !text.ends_with('-') {
             Ok(ClusterId(text.to_owned()))
         } else {
             Err(ClusterIdError)
         }
     }
 
-    /// The name as text.
+    /// Returns the name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -1,18 +1,19 @@
-//! Feature levels: what the nodes of a cluster may write, so that each of them can read it.
+//! Feature levels, which gate new formats during rolling upgrades so that every node can read what
+//! any other writes.
 //!
-//! A level is a number that the cluster has and a range that a build speaks. Nothing of a level is written, neither to a
-//! log nor into a row, a snapshot or a call between nodes, before the cluster has that level; and it gets it when every
-//! node has said that it speaks it. A level never falls.
+//! The cluster has one level, and each build supports a range of levels. A level's formats are not
+//! written to a log, row, snapshot or peer RPC until the cluster is at that level, which requires
+//! every node to have reported support for it. The level never decreases.
 //!
-//! | level | what it brings |
+//! | level | adds |
 //! |---|---|
-//! | 1 | what was written before the last commands that came without a level: no split, no word of certificates |
-//! | 2 | `RaiseLevel`, group 0's row in an envelope that says its level first, `speaks` of a node that comes in, splits of shards, `HoldCertificate`, `RenewCertificate`, `RotateAuthority`, the setting `upgrade_automatic` |
-//! | 3 | what is end-to-end encrypted: `sealed` of a message, key packages, and their rows |
-//! | 4 | names of a public authority: `KeepAcmeAccount`, `ProveNames`, `ShowPublicCertificate` |
-//! | 5 | grants of assets are revoked: `RaiseFence`, `RevokeAsset`, `fence` of a grant and of a message, and their rows |
-//! | 6 | users' lists know stays apart: `joined` and `left` of `LinkConversation` and `UnlinkConversation`, and their row |
-//! | 7 | dead letters are forgotten: `ForgetPush` |
+//! | 1 | the original formats, without splits or certificate reports |
+//! | 2 | `RaiseLevel`, a level prefix on the metadata group's row, a joining node's supported level, shard splits, `ReportCertificate`, `RenewCertificate`, `RotateCa`, the setting `upgrade_automatic` |
+//! | 3 | end-to-end encryption: encrypted message payloads, key packages, and their rows |
+//! | 4 | ACME certificates: `SetAcmeAccount`, `SetAcmeChallenges`, `SetPublicCertificate` |
+//! | 5 | revocation of asset grants: `RaiseFence`, `RevokeAsset`, the `fence` of grants and messages, and their rows |
+//! | 6 | versioned conversation list entries: `joined` and `left` of `LinkConversation` and `UnlinkConversation`, and their row |
+//! | 7 | discarding dead letters: `DiscardDeadLetter` |
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,36 +22,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterConfig, NodeId};
 
-/// Longest name of a release, in bytes: it stands in the configuration and in the audit log.
+/// Maximum length of a release name, which is stored in the cluster config.
 pub const RELEASE_BYTES_MAX: usize = 64;
 
-/// How much of what the formats can say may be said.
+/// A version number for the set of formats that nodes may write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// Of every cluster whose level was never raised, and of every node that does not say what it speaks.
+    /// The level of a cluster that was never upgraded, and of a node that does not report one.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
-    /// Shards may be split, and the level itself is written down.
+    /// Shards can be split, and the level itself is stored.
     pub const SPLITS: FeatureLevel = FeatureLevel(2);
-    /// Nodes say which certificates they hold, and certificates and the authority are renewed by the cluster.
+    /// Nodes report their certificate status, and the cluster renews certificates and rotates the
+    /// CA.
     pub const CERTIFICATES: FeatureLevel = FeatureLevel(2);
-    /// Messages may be encrypted end to end: a node that does not know it would store an empty text in their place.
+    /// Messages can be end-to-end encrypted. An older node would store an empty text instead.
     pub const ENCRYPTION: FeatureLevel = FeatureLevel(3);
-    /// A public authority's certificate is one for all nodes.
-    pub const PUBLIC_NAMES: FeatureLevel = FeatureLevel(4);
-    /// Assets that no message names are let go: a node that does not know of fences would take messages that rely on
-    /// them.
+    /// All nodes share one ACME certificate for the cluster's public names.
+    pub const ACME: FeatureLevel = FeatureLevel(4);
+    /// Grants of assets that no message refers to are revoked. An older node ignores fences and
+    /// would accept messages that rely on a revoked grant.
     pub const FENCES: FeatureLevel = FeatureLevel(5);
-    /// What puts a conversation on a user's list, or takes it away, says which stay it means: a node that does not know it would
-    /// take it away from who is a member again.
-    pub const STAYS: FeatureLevel = FeatureLevel(6);
-    /// Dead letters may be forgotten.
-    pub const FORGETTING: FeatureLevel = FeatureLevel(7);
-    /// The lowest that this program reads and writes.
+    /// Updates of a user's conversation list carry a change number. An older node would apply a
+    /// delayed removal to a user who has since rejoined.
+    pub const VERSIONED_LINKS: FeatureLevel = FeatureLevel(6);
+    /// Dead letters can be discarded.
+    pub const DISCARD_DEAD_LETTERS: FeatureLevel = FeatureLevel(7);
+    /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);
-    /// The highest that this program reads and writes.
+    /// The highest level that this build supports.
     pub const MAX: FeatureLevel = FeatureLevel(7);
 
     pub(crate) fn first() -> FeatureLevel {
@@ -69,46 +71,46 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-/// The level of a cluster that is beyond the first.
+/// A cluster's feature level once it has been raised beyond the first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Raised {
+pub struct RaisedLevel {
     /// The level.
     pub level: FeatureLevel,
-    /// The release that raised it; it and every later one can read the cluster.
+    /// The release that raised it. That release and all later ones can read the cluster's data.
     pub release: String,
 }
 
-/// The cluster's level is one that this program does not speak.
+/// The cluster is at a feature level that this build does not support.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster is at feature level {level}, and this program speaks {min} to {max}: start synod \
-     {release} or a later release here. Nothing was changed"
+    "the cluster is at feature level {level}, but this build supports levels {min} to {max}: \
+     run synod {release} or later on this node; nothing was changed"
 )]
-pub struct Unspoken {
-    /// The cluster's.
+pub struct UnsupportedLevel {
+    /// The cluster's level.
     pub level: FeatureLevel,
-    /// The lowest that is spoken.
+    /// The lowest supported level.
     pub min: FeatureLevel,
-    /// The highest that is spoken.
+    /// The highest supported level.
     pub max: FeatureLevel,
-    /// A release that speaks it.
+    /// A release that supports the cluster's level.
     pub release: String,
 }
 
 impl ClusterConfig {
-    /// What its nodes may write.
+    /// Returns the cluster's feature level.
     pub fn level(&self) -> FeatureLevel {
         self.raised.as_ref().map_or(FeatureLevel::FIRST, |raised| raised.level)
     }
 
-    /// The nodes that have not said that they speak `level`, of all that the cluster has: one that is silent or lost may come
-    /// back as it was.
-    pub fn cannot_speak(
+    /// Returns the nodes that have not reported support for `level` in `max_levels`. Unreachable
+    /// and lost nodes are included, because they may come back with an old build.
+    pub fn nodes_not_supporting(
         &self,
         level: FeatureLevel,
-        speak: &BTreeMap<NodeId, FeatureLevel>,
+        max_levels: &BTreeMap<NodeId, FeatureLevel>,
     ) -> Vec<NodeId> {
-        let cannot = |node: &NodeId| speak.get(node).is_none_or(|spoken| *spoken < level);
-        self.nodes.keys().copied().filter(cannot).collect()
+        let lacks_support = |node: &NodeId| max_levels.get(node).is_none_or(|max| *max < level);
+        self.nodes.keys().copied().filter(lacks_support).collect()
     }
 }

@@ -1,47 +1,50 @@
-//! What a cluster means: its nodes, the map from slots to shards to nodes, replicated settings, token keys, an audit log.
+//! The cluster config and its state machine: nodes, the assignment of slots to shards and of shards
+//! to nodes, replicated settings, token keys and an audit log.
 //!
-//! This is the state machine of group 0, which stands where other systems need a coordination service beside them. It is
-//! pure: values in, values out. It opens no connection, reads no clock, draws no random number, and does not know how its
-//! commands become bytes (`proto` does) or how they are agreed upon (`raft` does).
+//! The metadata group (Raft group 0) runs this state machine, so the cluster needs no external
+//! coordination service. The crate is pure: it does no IO and uses no clock or randomness. The
+//! `proto` crate encodes its commands and the `raft` crate replicates them.
 //!
-//! Votes move by commands like everything else: each step of a plan is one small accepted change.
+//! Rebalancing also works through commands: each step of a plan is one small change to the config.
 
+mod acme;
+mod admission;
 mod apply;
+mod backup_key;
 mod command;
 mod config;
-mod door;
 mod ids;
 mod level;
 mod node;
-mod place;
+mod placement;
 mod plan;
-mod public;
 mod push_key;
-mod refound;
 mod refusal;
+mod restore;
 mod settings;
 mod token_key;
 mod trust;
 
+pub use acme::{AcmeAccount, AcmeEvent, AcmeState, PUBLIC_NAMES_MAX, PublicCertificate};
+pub use admission::{
+    AdmissionState, CaKeyPair, Fingerprint, FingerprintError, JOIN_TOKEN_USES_MAX, JoinToken,
+    Operator, OperatorClaim,
+};
 pub use apply::apply;
-pub use command::{Applied, Command, Event, Founder, Outcome};
+pub use backup_key::BackupKey;
+pub use command::{Command, ConfigApplyResult, Event, NodeSpec, Outcome};
 pub use config::{
-    AUDIT_RECORDS_MAX, AuditRecord, CLUSTER_VOTERS_MAX, ClusterConfig, NODES_MAX, REPLICATION_MAX,
+    AUDIT_RECORDS_MAX, AuditRecord, ClusterConfig, META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX,
     SHARDS_MAX, Shard, Split, TOKEN_KEYS_MAX,
 };
-pub use door::{
-    AuthorityKey, Claim, Door, Fingerprint, FingerprintError, JOIN_TOKEN_USES_MAX, JoinToken,
-    Operator,
-};
 pub use ids::{CLUSTER_ID_BYTES_MAX, ClusterId, ClusterIdError, GroupId, NodeId, SLOTS, Slot};
-pub use level::{FeatureLevel, RELEASE_BYTES_MAX, Raised, Unspoken};
+pub use level::{FeatureLevel, RELEASE_BYTES_MAX, RaisedLevel, UnsupportedLevel};
 pub use node::{Addresses, Node, NodeState};
-pub use place::place;
-pub use plan::{PlanLimits, foresee, plan};
-pub use public::{AcmeAccount, Naming, PUBLIC_NAMES_MAX, PublicCertificate, PublicNames};
+pub use placement::place_shards;
+pub use plan::{PlanLimits, plan, preview_plan};
 pub use push_key::PushKey;
-pub use refound::Refounding;
 pub use refusal::Refusal;
+pub use restore::RestoreSpec;
 pub use settings::{ACCESS_TOKEN_TTL_MAX, Setting, Settings};
 pub use token_key::TokenKey;
-pub use trust::{Held, Rotation, Trust};
+pub use trust::{CaRotation, CertificateStatus, TrustState};

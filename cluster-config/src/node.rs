@@ -1,62 +1,63 @@
-//! What the cluster knows of one node. Whether it is alive right now is not known here: that is measured, not decided.
+//! The replicated record of a node. Liveness is not part of it, because it is measured rather than
+//! agreed on.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Fingerprint;
 
-/// Where a node listens, each `host:port`.
+/// A node's listen addresses, each `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
-    /// The client plane: one TCP and one UDP port of this number.
+    /// The client listener, which uses this port for both TCP and UDP.
     pub client: String,
-    /// The peer plane.
+    /// The peer transport.
     pub peer: String,
-    /// Metrics and health, plain HTTP, for operators.
+    /// The operations port: metrics and health over plain HTTP.
     pub operations: String,
 }
 
-/// A node as the cluster decided it.
+/// A node's entry in the cluster config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Where it listens.
+    /// The node's listen addresses.
     pub addresses: Addresses,
-    /// What fails together with it (a rack, a data centre); replicas are spread over zones.
+    /// The node's failure domain, such as a rack or data centre. Replicas are spread over zones.
     pub zone: Option<String>,
-    /// How much it should carry relative to others, at least 1.
+    /// The node's share of the load relative to other nodes; at least 1.
     pub weight: u32,
-    /// Where it stands in its life.
+    /// The node's lifecycle state.
     pub state: NodeState,
-    /// Of its public key; `None` until a founder has introduced itself.
+    /// The hash of the node's public key; `None` until a bootstrap node has registered it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Fingerprint>,
 }
 
-/// Where a node stands in its life.
+/// The lifecycle state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// Admitted, and not yet carrying replicas.
+    /// Admitted, but not yet hosting replicas.
     Joining,
-    /// Carries replicas and serves clients.
+    /// Hosts replicas and serves clients.
     Ready,
-    /// Gives away its leaderships and its clients, and keeps its replicas.
+    /// Hands off its leaderships and clients, but keeps its replicas.
     Draining,
-    /// Gives away its replicas too, for good.
+    /// Being decommissioned: hands off its replicas too.
     Leaving,
-    /// Silent for so long that its replicas are made again elsewhere.
+    /// Unreachable for so long that its replicas are replaced on other nodes.
     Lost,
 }
 
 impl NodeState {
-    /// Whether the planner may give replicas to a node in this state.
-    pub fn takes_replicas(self) -> bool {
+    /// Returns whether a node in this state may be given replicas.
+    pub fn accepts_replicas(self) -> bool {
         match self {
             NodeState::Joining | NodeState::Ready => true,
             NodeState::Draining | NodeState::Leaving | NodeState::Lost => false,
         }
     }
 
-    /// Stable name, as operators read it.
+    /// Returns the stable name shown to operators.
     pub fn as_str(self) -> &'static str {
         match self {
             NodeState::Joining => "joining",

@@ -1,165 +1,178 @@
-//! The planner: which groups should vote elsewhere, and the next few commands that say so. A pure function of the
-//! configuration. It compares what is with what should be and remembers nothing, so that whoever leads group 0 next plans
-//! on from where the last one stopped. [`place`](crate::place()) founds; this moves, and as little as it can.
+//! The rebalancing planner: computes the desired voters of each group and the next commands that
+//! lead there.
 //!
-//! What should be: each group has an odd number of voters, as many as the cluster was asked for and its nodes allow; no
-//! two in one zone while another is free; nobody leaving or lost among them where somebody else can take the vote; votes
-//! and leaderships spread by weight. A lost voter is replaced, never just dropped: fewer voters would stand fewer losses.
+//! It is a pure, stateless function of the config, so a new leader of the metadata group simply
+//! continues where the previous one stopped. Unlike [`place_shards`](crate::place_shards), it
+//! starts from the current placement and moves as little as possible.
+//!
+//! In the desired state:
+//!
+//! - Each group has an odd number of voters, as many as the replication factor and the nodes allow.
+//! - No two voters share a zone while another zone is available.
+//! - No leaving or lost node is a voter if another node can replace it. A lost voter is replaced
+//!   rather than just dropped, because fewer voters tolerate fewer failures.
+//! - Voters and leaderships are balanced by weight.
 
 mod balance;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::config::CLUSTER_VOTERS_MAX;
+use crate::config::META_VOTERS_MAX;
 use crate::{ClusterConfig, Command, GroupId, NodeId, NodeState, apply};
 
-use voters::Votes;
+use voters::VoteCounts;
 
-/// Commands of one plan: what is proposed before the map is looked at again.
+/// Maximum number of commands per plan. The config is read again after they are proposed.
 const COMMANDS_MAX: usize = 32;
 
-/// How much may be under way at once.
+/// Concurrency limits for the planner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlanLimits {
-    /// Moves that a node may take part in at once, as one who comes or one who goes.
+    /// Maximum number of concurrent moves in which one node is added or removed.
     pub moves_per_node: usize,
 }
 
 impl Default for PlanLimits {
     fn default() -> PlanLimits {
-        // One to be carried out while the next one is being decided; more would only crowd its disk.
+        // One move runs while the next is being committed. More would only compete for the node's
+        // disk.
         PlanLimits { moves_per_node: 2 }
     }
 }
 
-/// The next commands on the way to what should be; empty when nothing is to do. To be proposed in this order, and no
-/// further than the first that is not accepted: each names the epoch that the one before it begins.
+/// Returns the next commands towards the desired state, or none if it is reached.
+///
+/// Propose them in order and stop at the first that is not accepted: each move expects the epoch
+/// that the previous command produces.
 pub fn plan(config: &ClusterConfig, limits: PlanLimits) -> Vec<Command> {
-    let wanted = wanted(config);
-    let mut room = Room::of(config, limits);
+    let desired = desired_voters(config);
+    let mut budget = MoveBudget::new(config, limits);
     let mut commands = Vec::new();
     let mut groups: Vec<GroupId> = config.groups().collect();
-    // What has lost a voter first, then group 0, then the shards in their order.
-    groups.sort_by_key(|group| (!is_ailing(config, *group), *group));
+    // Groups with a leaving or lost voter go first, then the metadata group, then the shards by id.
+    groups.sort_by_key(|group| (!has_departing_voter(config, *group), *group));
     for group in groups {
-        let to = &wanted[&group];
-        let frozen = config.shards.get(&group).is_some_and(|shard| shard.is_fixed());
-        if frozen || commands.len() == COMMANDS_MAX || config.voters_wished(group) == to {
+        let to = &desired[&group];
+        let pinned = config.shards.get(&group).is_some_and(|shard| shard.is_pinned());
+        if pinned || commands.len() == COMMANDS_MAX || config.target_voters(group) == to {
             continue;
         }
-        let from = set(config.replicas(group));
-        let free = match config.moving(group) {
-            // A group on its way is turned only when where it goes is no good any more.
-            Some(moving) => set(moving) != set(to),
-            None => from == set(to) || room.take(&from, &set(to)),
+        let from = to_set(config.replicas(group));
+        let allowed = match config.move_target(group) {
+            // A move in progress is redirected only if its target is no longer the desired one.
+            Some(moving) => to_set(moving) != to_set(to),
+            None => from == to_set(to) || budget.try_reserve(&from, &to_set(to)),
         };
-        if free {
+        if allowed {
             let if_epoch = config.epoch + commands.len() as u64;
             commands.push(Command::MoveShard { group, to: to.clone(), if_epoch });
         }
     }
-    let gone = |id: &NodeId| {
+    let removable = |id: &NodeId| {
         config.nodes[id].state == NodeState::Leaving
-            && config.votes_of(*id).is_empty()
-            && wanted.values().all(|to| !to.contains(id))
+            && config.voting_groups(*id).is_empty()
+            && desired.values().all(|to| !to.contains(id))
     };
-    let gone = config.nodes.keys().filter(|id| gone(id)).take(config.nodes.len() - 1);
-    commands.extend(gone.map(|node| Command::RemoveNode { node: *node }));
+    let removable = config.nodes.keys().filter(|id| removable(id)).take(config.nodes.len() - 1);
+    commands.extend(removable.map(|node| Command::RemoveNode { node: *node }));
     commands.truncate(COMMANDS_MAX);
     commands
 }
 
-/// The voters that each group should have, who should lead first.
-fn wanted(config: &ClusterConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
-    let mut votes = Votes::of(config);
+/// Returns the desired voters of each group, preferred leader first.
+fn desired_voters(config: &ClusterConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
+    let mut counts = VoteCounts::from_config(config);
     let groups: Vec<GroupId> = config.groups().collect();
-    let mut wanted: BTreeMap<GroupId, BTreeSet<NodeId>> = BTreeMap::new();
+    let mut desired: BTreeMap<GroupId, BTreeSet<NodeId>> = BTreeMap::new();
     for group in &groups {
-        let now = set(config.voters_wished(*group));
-        let frozen = config.shards.get(group).is_some_and(|shard| shard.is_fixed());
-        let most = if group.is_cluster() { CLUSTER_VOTERS_MAX } else { config.replication };
-        let to = if frozen { now.clone() } else { votes.wanted(&now, most) };
-        if !group.is_cluster() {
-            votes.moved(&now, &to);
+        let current = to_set(config.target_voters(*group));
+        let pinned = config.shards.get(group).is_some_and(|shard| shard.is_pinned());
+        let max = if group.is_meta() { META_VOTERS_MAX } else { config.replication };
+        let to = if pinned { current.clone() } else { counts.desired_voters(&current, max) };
+        if !group.is_meta() {
+            counts.record_move(&current, &to);
         }
-        wanted.insert(*group, to);
+        desired.insert(*group, to);
     }
-    balance::votes(config, &mut votes, &mut wanted);
-    balance::leaders(config, &wanted)
+    balance::balance_voters(config, &mut counts, &mut desired);
+    balance::assign_leaders(config, &desired)
 }
 
-/// Whether somebody votes here who is leaving or lost.
-fn is_ailing(config: &ClusterConfig, group: GroupId) -> bool {
+/// Returns whether a voter of the group is leaving or lost.
+fn has_departing_voter(config: &ClusterConfig, group: GroupId) -> bool {
     config.replicas(group).iter().any(|id| {
         let state = config.nodes.get(id).map(|node| node.state);
         matches!(state, Some(NodeState::Leaving | NodeState::Lost))
     })
 }
 
-fn set(nodes: &[NodeId]) -> BTreeSet<NodeId> {
+fn to_set(nodes: &[NodeId]) -> BTreeSet<NodeId> {
     nodes.iter().copied().collect()
 }
 
-/// How many more moves each node may take part in.
-struct Room {
-    under_way: BTreeMap<NodeId, usize>,
-    most: usize,
+/// Counts the moves in flight per node, to enforce [`PlanLimits`].
+struct MoveBudget {
+    in_flight: BTreeMap<NodeId, usize>,
+    per_node_max: usize,
 }
 
-impl Room {
-    fn of(config: &ClusterConfig, limits: PlanLimits) -> Room {
-        let mut room = Room { under_way: BTreeMap::new(), most: limits.moves_per_node };
+impl MoveBudget {
+    fn new(config: &ClusterConfig, limits: PlanLimits) -> MoveBudget {
+        let mut budget =
+            MoveBudget { in_flight: BTreeMap::new(), per_node_max: limits.moves_per_node };
         for group in config.groups() {
-            if let Some(moving) = config.moving(group) {
-                room.enter(&set(config.replicas(group)), &set(moving));
+            if let Some(moving) = config.move_target(group) {
+                budget.reserve(&to_set(config.replicas(group)), &to_set(moving));
             }
         }
-        room
+        budget
     }
 
-    /// Takes a place for this move, if everybody who comes or goes has one.
-    fn take(&mut self, from: &BTreeSet<NodeId>, to: &BTreeSet<NodeId>) -> bool {
-        let under_way = |id: &NodeId| self.under_way.get(id).copied().unwrap_or(0);
-        let free = from.symmetric_difference(to).all(|id| under_way(id) < self.most);
+    /// Reserves capacity for a move if every node that it adds or removes has some left.
+    fn try_reserve(&mut self, from: &BTreeSet<NodeId>, to: &BTreeSet<NodeId>) -> bool {
+        let in_flight = |id: &NodeId| self.in_flight.get(id).copied().unwrap_or(0);
+        let free = from.symmetric_difference(to).all(|id| in_flight(id) < self.per_node_max);
         if free {
-            self.enter(from, to);
+            self.reserve(from, to);
         }
         free
     }
 
-    fn enter(&mut self, from: &BTreeSet<NodeId>, to: &BTreeSet<NodeId>) {
+    fn reserve(&mut self, from: &BTreeSet<NodeId>, to: &BTreeSet<NodeId>) {
         for id in from.symmetric_difference(to) {
-            *self.under_way.entry(*id).or_default() += 1;
+            *self.in_flight.entry(*id).or_default() += 1;
         }
     }
 }
 
-/// Rounds of plans that are looked ahead: more than the largest cluster needs at two moves a node.
+/// Maximum number of planning rounds in a preview: more than the largest cluster needs at two moves
+/// per node.
 const ROUNDS_MAX: usize = 4_096;
 
-/// Everything that the planner would do from here, if each move arrives and nothing else happens, and the cluster as it is then: what
-/// an operator is shown before they decide. The commands are those of [`plan`], one round after the other.
-pub fn foresee(config: &ClusterConfig) -> (Vec<Command>, ClusterConfig) {
-    let (mut this, mut all) = (Some(config.clone()), Vec::new());
+/// Simulates the planner to completion, assuming that every move finishes and nothing else changes.
+/// Returns the commands of all rounds of [`plan`] and the resulting config, for showing to an
+/// operator before a change.
+pub fn preview_plan(config: &ClusterConfig) -> (Vec<Command>, ClusterConfig) {
+    let (mut state, mut commands) = (Some(config.clone()), Vec::new());
     for _ in 0..ROUNDS_MAX {
-        let Some(config) = &this else { break };
-        let arrived: Vec<Command> = config
+        let Some(config) = &state else { break };
+        let finishes: Vec<Command> = config
             .groups()
             .filter_map(|group| {
-                let replicas = config.moving(group)?.to_vec();
+                let replicas = config.move_target(group)?.to_vec();
                 Some(Command::FinishMove { group, replicas })
             })
             .collect();
-        if arrived.is_empty() {
+        if finishes.is_empty() {
             let next = plan(config, PlanLimits::default());
             if next.is_empty() {
                 break;
             }
-            next.iter().for_each(|command| drop(apply(&mut this, 0, "", command)));
-            all.extend(next);
+            next.iter().for_each(|command| drop(apply(&mut state, 0, "", command)));
+            commands.extend(next);
         }
-        arrived.iter().for_each(|command| drop(apply(&mut this, 0, "", command)));
+        finishes.iter().for_each(|command| drop(apply(&mut state, 0, "", command)));
     }
-    (all, this.expect("a cluster stays one"))
+    (commands, state.expect("a config is never deleted"))
 }

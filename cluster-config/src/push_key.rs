@@ -1,21 +1,21 @@
-//! The key by which push services know this cluster (RFC 8292). Replicated and never changed, because every browser's
-//! subscription is bound to it. Signing itself is not done here.
+//! The VAPID key (RFC 8292) that identifies the cluster to Web Push services. It is replicated and
+//! never rotated, because every browser subscription is bound to it. Signing happens elsewhere.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Longest key, in bytes: PKCS#8 of a P-256 key takes 138.
+/// Maximum size of the private key. A P-256 key in PKCS#8 takes 138 bytes.
 pub(crate) const PRIVATE_BYTES_MAX: usize = 256;
-/// An uncompressed point of P-256.
+/// Size of an uncompressed P-256 point.
 pub(crate) const PUBLIC_BYTES: usize = 65;
 
-/// A P-256 key pair. Its `Debug` never shows the private half.
+/// A P-256 key pair. Its `Debug` output omits the private key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushKey {
-    /// PKCS#8, version 1.
+    /// The private key in PKCS#8 version 1.
     pub private: Vec<u8>,
-    /// The uncompressed point, 65 bytes.
+    /// The public key as an uncompressed point of 65 bytes.
     pub public: Vec<u8>,
 }
 

@@ -1,185 +1,213 @@
-//! Why group 0 does not do what it is asked: results like any other.
+//! The reasons for which the metadata group refuses a command.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{FeatureLevel, GroupId, NodeId, NodeState};
 
-/// Why a command was not carried out. A result like any other: the same on every node.
+/// The reason why a command was refused. Refusals are deterministic, so every node computes the
+/// same one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
-    /// There is no cluster yet.
-    #[error("the cluster has not been founded yet")]
-    NotFounded,
-    /// There is a cluster already.
-    #[error("the cluster was founded already")]
-    FoundedAlready,
-    /// No such node.
-    #[error("there is no node {0}: `synod node ls` lists them")]
+    /// The cluster has not been bootstrapped.
+    #[error("the cluster has not been bootstrapped yet")]
+    #[serde(rename = "not_founded")]
+    NotBootstrapped,
+    /// The cluster is already bootstrapped.
+    #[error("the cluster is already bootstrapped")]
+    #[serde(rename = "founded_already")]
+    AlreadyBootstrapped,
+    /// The node does not exist.
+    #[error("node {0} does not exist: list the nodes with `synod node ls`")]
     NoSuchNode(NodeId),
-    /// No such token key.
+    /// The token key does not exist.
     #[error("token key {0} does not exist")]
     NoSuchKey(u64),
-    /// A key of this id exists or existed.
-    #[error("token key {0} exists already")]
+    /// A different token key has this id.
+    #[error("token key {0} already exists")]
     KeyExists(u64),
-    /// The one key that signs cannot be retired.
+    /// The only active token key cannot be retired.
     #[error("the only signing key cannot be retired: add another first")]
     LastKey,
-    /// A node in its present state cannot go there.
+    /// The node state transition is not allowed.
     #[error("node {node} is {from} and cannot become {to}", from = from.as_str(), to = to.as_str())]
-    NoSuchStep {
-        /// Which node.
+    #[serde(rename = "no_such_step")]
+    InvalidTransition {
+        /// The affected node.
         node: NodeId,
-        /// Where it stands.
+        /// Its current state.
         from: NodeState,
-        /// Where it was to go.
+        /// The requested state.
         to: NodeState,
     },
-    /// Nobody here can sign for a node.
+    /// The cluster has no CA key with which to sign a node's certificate.
     #[error(
-        "the cluster does not hold its authority's key, so no node can join by token: \
-         it was founded without tls.authority_key"
+        "nodes cannot join by token because the cluster does not have the CA's private key: \
+         it was bootstrapped without tls.ca_key_file"
     )]
-    NoAuthority,
-    /// No such join token.
+    #[serde(rename = "no_authority")]
+    NoCaKey,
+    /// The join token is not valid.
     #[error(
-        "the join token is unknown, used up or expired: make another with `synod node join-token`"
+        "the join token is unknown, used up or expired: create a new one with `synod node \
+         join-token`"
     )]
     NoSuchJoinToken,
-    /// The node is known by another key.
+    /// The identity key does not match the one registered for the node.
     #[error(
-        "node {0} is known by another key: this is not its disk. An id is never used again; \
-         replace the node with `synod node replace {0}`"
+        "node {0} is registered with a different identity key, so this data directory does \
+         not belong to it; node ids are never reused: replace the node with `synod node \
+         replace {0}`"
     )]
-    OtherIdentity(NodeId),
-    /// No such claim.
+    #[serde(rename = "other_identity")]
+    IdentityMismatch(NodeId),
+    /// The operator claim is not valid.
     #[error(
-        "the claim is unknown, used or expired: make another with `synod operator invite`, or, when \
-         nobody is operator, with `synod operator invite --config FILE` where a node runs"
+        "the claim is unknown, used or expired: create a new one with `synod operator \
+         invite`, or, if there is no operator yet, run `synod operator invite --config FILE` \
+         on a node's host"
     )]
     NoSuchClaim,
-    /// An operator of this name exists.
+    /// An operator already has this name or token.
     #[error(
-        "operator {0} is there already, or the token is another's: take another name and --ctx"
+        "operator {0} already exists, or the token belongs to another operator: use a \
+         different name and --ctx"
     )]
     NameTaken(String),
-    /// No such operator.
-    #[error("there is no operator {0}: `synod operator ls` lists them")]
+    /// The operator does not exist.
+    #[error("operator {0} does not exist: list the operators with `synod operator ls`")]
     NoSuchOperator(String),
-    /// No such group.
-    #[error("there is no shard {0}: `synod shard ls` lists them")]
+    /// The group does not exist.
+    #[error("shard {0} does not exist: list the shards with `synod shard ls`")]
     NoSuchGroup(GroupId),
-    /// The cluster has changed since this was planned.
-    #[error("planned at epoch {planned_at}, but the cluster is at {epoch}: plan again")]
+    /// The config has changed since the command was planned.
+    #[error(
+        "the change was planned at config epoch {planned_at}, but the cluster is now at epoch \
+         {epoch}: plan it again"
+    )]
     StalePlan {
-        /// The epoch that was planned on.
+        /// The epoch that the command expected.
         planned_at: u64,
-        /// The epoch now.
+        /// The current epoch.
         epoch: u64,
     },
-    /// An even number of voters stands no more losses than one fewer would.
-    #[error("voters must be an odd number")]
+    /// The number of voters is even, which tolerates no more failures than one voter fewer.
+    #[error("the number of voters must be odd")]
     EvenVoters,
-    /// A node in this state is given no vote.
-    #[error("node {node} is {state} and takes no replicas", state = state.as_str())]
-    TakesNoReplicas {
-        /// Which node.
+    /// A node in this state cannot become a voter.
+    #[error("node {node} is {state} and cannot be given replicas", state = state.as_str())]
+    #[serde(rename = "takes_no_replicas")]
+    NodeNotEligible {
+        /// The affected node.
         node: NodeId,
-        /// Where it stands.
+        /// Its current state.
         state: NodeState,
     },
-    /// The group is not on its way to those who were named.
-    #[error("shard {0} is not on its way to these nodes")]
+    /// The group is not moving to the given voters.
+    #[error("shard {0} is not moving to these nodes")]
     NotMoving(GroupId),
-    /// A group that is on its way to other voters is not split.
-    #[error("shard {0} is on its way to other nodes: wait until it has arrived")]
-    StillMoves(GroupId),
-    /// A shard that is being split is not split again, and its voters stay.
-    #[error("shard {0} is being split: wait until that is done")]
-    StillSplits(GroupId),
-    /// A shard that an operator wants left as it is.
-    #[error("shard {0} is frozen: `synod shard freeze {0} --off` first")]
+    /// A group cannot be split while it is moving.
+    #[error("shard {0} is moving to other nodes: wait for the move to finish")]
+    #[serde(rename = "still_moves")]
+    MoveInProgress(GroupId),
+    /// A shard cannot be moved or split again while it is being split.
+    #[error("shard {0} is being split: wait for the split to finish")]
+    #[serde(rename = "still_splits")]
+    SplitInProgress(GroupId),
+    /// An operator has frozen the shard.
+    #[error("shard {0} is frozen: unfreeze it with `synod shard freeze {0} --off`")]
     Frozen(GroupId),
-    /// These slots are not being split off that shard.
-    #[error("shard {0} is not being split like this")]
+    /// No split of the shard into the given group is in progress.
+    #[error("shard {0} has no matching split in progress")]
     NotSplitting(GroupId),
-    /// A node that votes cannot be forgotten.
-    #[error("node {node} still votes in group {group}")]
-    StillVotes {
-        /// Which node.
+    /// A node cannot be removed while it is a voter.
+    #[error("node {node} is still a voter of group {group}")]
+    #[serde(rename = "still_votes")]
+    StillVoter {
+        /// The affected node.
         node: NodeId,
-        /// One of the groups.
+        /// One of the groups in which it votes.
         group: GroupId,
     },
-    /// A node that is neither leaving nor lost cannot be forgotten.
+    /// Only a leaving or lost node can be removed.
     #[error("node {node} is {state}: decommission it first", state = state.as_str())]
-    StillServes {
-        /// Which node.
+    #[serde(rename = "still_serves")]
+    NotDecommissioned {
+        /// The affected node.
         node: NodeId,
-        /// Where it stands.
+        /// Its current state.
         state: NodeState,
     },
-    /// The last operator stays.
-    #[error("the last operator cannot be removed: let another in first")]
+    /// The last operator cannot be removed.
+    #[error("the last operator cannot be removed: invite another one first")]
     LastOperator,
-    /// One change of the authority at a time, and nobody comes in meanwhile.
+    /// During a CA rotation, no other rotation can start and no node can join.
     #[error(
-        "the authority is being changed: wait until `synod cert ls` says that it is done. A node \
-         that is away holds it up until it is back, or decommissioned"
+        "a CA rotation is in progress: wait until `synod cert ls` shows that it has finished; \
+         an unreachable node blocks it until the node returns or is decommissioned"
     )]
-    RotationUnderWay,
-    /// A node would be left behind.
-    #[error("node {node} cannot take part: {why}")]
-    NotYetAll {
-        /// Which node.
+    #[serde(rename = "rotation_under_way")]
+    RotationInProgress,
+    /// A node cannot take part in a certificate renewal or CA rotation.
+    #[error("cannot renew the certificate of node {node}: {reason}")]
+    #[serde(rename = "not_yet_all")]
+    CannotRenew {
+        /// The affected node.
         node: NodeId,
-        /// Why not.
-        why: String,
+        /// The reason.
+        #[serde(rename = "why")]
+        reason: String,
     },
-    /// The cluster's feature level is not the one that was looked at.
-    #[error("planned at feature level {planned_at}, but the cluster is at {level}: look again")]
-    OtherLevel {
-        /// What was looked at.
-        planned_at: FeatureLevel,
-        /// The level now.
-        level: FeatureLevel,
-    },
-    /// A newcomer's program is too old.
+    /// The cluster's feature level is not the expected one, or is above the requested one.
     #[error(
-        "the cluster is at feature level {level}, and the node that asks to come in speaks \
-         {speaks}: start synod {release} or a later release there"
+        "the upgrade was planned at feature level {planned_at}, but the cluster is at level \
+         {level}: check the current level and try again"
     )]
-    SpeaksTooLittle {
-        /// The cluster's.
+    #[serde(rename = "other_level")]
+    LevelMismatch {
+        /// The level that the command expected.
+        planned_at: FeatureLevel,
+        /// The current level.
         level: FeatureLevel,
-        /// The newcomer's highest.
-        speaks: FeatureLevel,
-        /// A release that will do.
+    },
+    /// The joining node's build is too old.
+    #[error(
+        "the cluster is at feature level {level}, but the joining node supports only up to \
+         level {max_level}: run synod {release} or later on that node"
+    )]
+    #[serde(rename = "speaks_too_little")]
+    JoiningNodeTooOld {
+        /// The cluster's level.
+        level: FeatureLevel,
+        /// The highest level that the node supports.
+        #[serde(rename = "speaks")]
+        max_level: FeatureLevel,
+        /// A release that supports the cluster's level.
         release: String,
     },
-    /// Nodes would be left behind.
+    /// Some nodes do not support the requested feature level.
     #[error(
-        "feature level {level} is not spoken by {}: start a newer release there, or remove them \
-         from the cluster",
-        named(.nodes)
+        "feature level {level} is not supported by {}: upgrade to a newer release there, or \
+         remove them from the cluster",
+        format_nodes(.nodes)
     )]
-    CannotSpeak {
-        /// The level that was asked for.
+    #[serde(rename = "cannot_speak")]
+    LevelNotSupported {
+        /// The requested level.
         level: FeatureLevel,
-        /// Who has not said that it speaks it.
+        /// The nodes that have not reported support for it.
         nodes: Vec<NodeId>,
     },
-    /// A number or text lies outside its documented bounds.
+    /// A value is outside its documented bounds.
     #[error("{what} is out of bounds")]
     OutOfBounds {
-        /// Which one.
+        /// The name of the value.
         what: String,
     },
 }
 
-/// Nodes as a person names them.
-fn named(nodes: &[NodeId]) -> String {
+/// Formats nodes as `node 1` or `nodes 1, 2`.
+fn format_nodes(nodes: &[NodeId]) -> String {
     let list = nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     format!("node{} {list}", if nodes.len() == 1 { "" } else { "s" })
 }

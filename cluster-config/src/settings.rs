@@ -1,54 +1,55 @@
-//! Replicated settings: those about which two nodes may not disagree. What one node may decide for itself is in
-//! its own file and unknown here.
+//! Replicated cluster settings, on which all nodes must agree. Per-node settings are in each node's
+//! config file.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// How long an access token is good for while nobody has said.
-const ACCESS_TOKEN_TTL: Duration = Duration::from_secs(60 * 60);
-/// The longest that somebody may say.
+/// The default lifetime of an access token.
+const ACCESS_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(60 * 60);
+/// The longest configurable lifetime of an access token.
 pub const ACCESS_TOKEN_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long a device may be away while nobody has said.
-const REFRESH_TOKEN_TTL: Duration = Duration::from_secs(90 * 24 * 60 * 60);
-/// What every cluster is founded with, in place of these two. Earlier builds showed it and did not heed it, and write it to this
-/// day; so it means that nobody has said.
-const ACCESS_UNSAID: Duration = Duration::from_secs(15 * 60);
-const REFRESH_UNSAID: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// The default lifetime of a refresh token.
+const REFRESH_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+/// This and the next value are sentinels for "not configured". Every cluster is bootstrapped with
+/// them, because earlier builds stored and displayed these values without enforcing them.
+const ACCESS_TTL_UNSET: Duration = Duration::from_secs(15 * 60);
+const REFRESH_TTL_UNSET: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The settings of a cluster, each with its default.
+/// The replicated settings of a cluster. Missing fields have their defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
     access_token_ttl: Duration,
     refresh_token_ttl: Duration,
-    /// How long a node must be silent before its replicas are made again elsewhere.
+    /// How long a node must be unreachable before its replicas are replaced on other nodes.
     pub repair_after: Duration,
-    /// Nobody heeds these two: how fast one may send is said by each node's file, since each node counts for itself. Earlier
-    /// builds write them, and the row has to be the same on all nodes.
+    /// This and `send_burst` are unused: rate limits are per node and come from the config file.
+    /// They remain because earlier builds write them, and the row must be identical on all nodes.
     send_rate_per_s: u32,
     send_burst: u32,
-    /// Whether strangers may register accounts.
+    /// Whether anyone may register an account.
     pub open_registration: bool,
-    /// Whether the cluster moves votes and leaderships by itself.
-    #[serde(skip_serializing_if = "is_on")]
+    /// Whether the cluster rebalances voters and leaderships automatically.
+    #[serde(skip_serializing_if = "is_true")]
     pub rebalance: bool,
-    /// Whether the feature level rises by itself some time after the last node speaks the next one.
-    #[serde(skip_serializing_if = "is_on")]
+    /// Whether the feature level is raised automatically some time after all nodes support the next
+    /// one.
+    #[serde(skip_serializing_if = "is_true")]
     pub upgrade_automatic: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_on(flag: &bool) -> bool {
+fn is_true(flag: &bool) -> bool {
     *flag
 }
 
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
-            access_token_ttl: ACCESS_UNSAID,
-            refresh_token_ttl: REFRESH_UNSAID,
+            access_token_ttl: ACCESS_TTL_UNSET,
+            refresh_token_ttl: REFRESH_TTL_UNSET,
             repair_after: Duration::from_secs(10 * 60),
             send_rate_per_s: 2_000,
             send_burst: 4_000,
@@ -63,36 +64,39 @@ impl Default for Settings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Setting {
-    /// See [`Settings::access_token_ttl`]; 10 seconds to 1 day. Made by [`Setting::access_token_ttl`].
+    /// See [`Settings::access_token_ttl`]; 10 seconds to 1 day. Construct it with
+    /// [`Setting::access_token_ttl`].
     AccessTokenTtl(Duration),
-    /// See [`Settings::refresh_token_ttl`]; 1 minute to 366 days. Made by [`Setting::refresh_token_ttl`].
+    /// See [`Settings::refresh_token_ttl`]; 1 minute to 366 days. Construct it with
+    /// [`Setting::refresh_token_ttl`].
     RefreshTokenTtl(Duration),
     /// See [`Settings::repair_after`]; 10 seconds to 30 days.
     RepairAfter(Duration),
-    /// Of an earlier build, and heeded by nobody; at least 1.
+    /// Unused, but written by earlier builds; at least 1.
     SendRatePerS(u32),
-    /// Likewise.
+    /// Unused, but written by earlier builds; at least 1.
     SendBurst(u32),
     /// See [`Settings::open_registration`].
     OpenRegistration(bool),
     /// See [`Settings::rebalance`].
     Rebalance(bool),
-    /// See [`Settings::upgrade_automatic`]. Of [`FeatureLevel::SPLITS`](crate::FeatureLevel::SPLITS).
+    /// See [`Settings::upgrade_automatic`]. Requires
+    /// [`FeatureLevel::SPLITS`](crate::FeatureLevel::SPLITS).
     UpgradeAutomatic(bool),
 }
 
 impl Setting {
-    /// An access token is good for so long.
+    /// Creates a setting for the lifetime of access tokens.
     pub fn access_token_ttl(ttl: Duration) -> Setting {
-        Setting::AccessTokenTtl(said(ttl, ACCESS_UNSAID))
+        Setting::AccessTokenTtl(avoid_sentinel(ttl, ACCESS_TTL_UNSET))
     }
 
-    /// A device may be away for so long.
+    /// Creates a setting for the lifetime of refresh tokens.
     pub fn refresh_token_ttl(ttl: Duration) -> Setting {
-        Setting::RefreshTokenTtl(said(ttl, REFRESH_UNSAID))
+        Setting::RefreshTokenTtl(avoid_sentinel(ttl, REFRESH_TTL_UNSET))
     }
 
-    /// Stable name, as operators type it.
+    /// Returns the stable name that operators use.
     pub fn name(&self) -> &'static str {
         match self {
             Setting::AccessTokenTtl(_) => "access_token_ttl",
@@ -106,8 +110,8 @@ impl Setting {
         }
     }
 
-    /// The least and the most seconds that may be said of a setting that is a time.
-    pub fn seconds(&self) -> Option<RangeInclusive<u64>> {
+    /// Returns the allowed range in seconds, if the setting is a duration.
+    pub fn seconds_range(&self) -> Option<RangeInclusive<u64>> {
         match self {
             Setting::AccessTokenTtl(_) => Some(10..=ACCESS_TOKEN_TTL_MAX.as_secs()),
             Setting::RefreshTokenTtl(_) => Some(60..=366 * 86_400),
@@ -116,12 +120,12 @@ impl Setting {
         }
     }
 
-    /// Whether the value lies within its documented bounds.
+    /// Returns whether the value is within its documented bounds.
     pub fn is_within_bounds(&self) -> bool {
-        let bounds = self.seconds().map(RangeInclusive::into_inner);
+        let bounds = self.seconds_range().map(RangeInclusive::into_inner);
         let within = |time: &Duration| {
-            bounds.is_none_or(|(least, most)| {
-                (Duration::from_secs(least)..=Duration::from_secs(most)).contains(time)
+            bounds.is_none_or(|(min, max)| {
+                (Duration::from_secs(min)..=Duration::from_secs(max)).contains(time)
             })
         };
         match self {
@@ -136,28 +140,37 @@ impl Setting {
     }
 }
 
-/// A time that somebody says. Where it is the one that stands for none, it gets a millisecond more.
-fn said(ttl: Duration, unsaid: Duration) -> Duration {
-    if ttl == unsaid { ttl + Duration::from_millis(1) } else { ttl }
+/// Adds a millisecond to a configured `ttl` that equals the "not configured" sentinel, to tell the
+/// two apart.
+fn avoid_sentinel(ttl: Duration, sentinel: Duration) -> Duration {
+    if ttl == sentinel { ttl + Duration::from_millis(1) } else { ttl }
 }
 
 impl Settings {
-    /// How long an access token is good for. Also bounds how long a stolen one is.
+    /// Returns the lifetime of an access token, which also bounds how long a stolen one can be
+    /// used.
     pub fn access_token_ttl(&self) -> Duration {
-        let is_said = self.access_token_ttl != ACCESS_UNSAID;
-        if is_said { self.access_token_ttl } else { ACCESS_TOKEN_TTL }
+        let is_set = self.access_token_ttl != ACCESS_TTL_UNSET;
+        if is_set { self.access_token_ttl } else { ACCESS_TOKEN_TTL_DEFAULT }
     }
 
-    /// How long a device may be away, once its last access token has ended, and still come back by its refresh token.
+    /// Returns how long after its last access token expired a device can still use its refresh
+    /// token.
     pub fn refresh_token_ttl(&self) -> Duration {
-        let is_said = self.refresh_token_ttl != REFRESH_UNSAID;
-        if is_said { self.refresh_token_ttl } else { REFRESH_TOKEN_TTL }
+        let is_set = self.refresh_token_ttl != REFRESH_TTL_UNSET;
+        if is_set { self.refresh_token_ttl } else { REFRESH_TOKEN_TTL_DEFAULT }
     }
 
-    /// Takes a value that is within its bounds.
+    /// Returns how long a device may be inactive before its session expires. It has no reason to
+    /// refresh while its access token is valid, so both lifetimes count.
+    pub fn session_idle_timeout(&self) -> Duration {
+        self.access_token_ttl() + self.refresh_token_ttl()
+    }
+
+    /// Changes one setting.
     ///
     /// # Panics
-    /// When it is not.
+    /// If the value is out of bounds.
     pub fn change(&mut self, setting: Setting) {
         assert!(setting.is_within_bounds(), "bounds are checked before a setting is changed");
         match setting {
@@ -178,9 +191,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_cluster_was_founded_with_was_never_in_force_until_somebody_says_it() {
+    fn sentinel_ttls_mean_default_unless_set_explicitly() {
         let (quarter, month) = (Duration::from_secs(15 * 60), Duration::from_secs(30 * 86_400));
-        // The golden bytes of group 0's row hold it to this.
+        // The golden bytes of the metadata group's row pin these values.
         let mut settings = Settings::default();
         assert_eq!((settings.access_token_ttl, settings.refresh_token_ttl), (quarter, month));
         assert_eq!(settings.access_token_ttl(), Duration::from_secs(3600));

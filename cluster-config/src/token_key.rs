@@ -1,19 +1,20 @@
-//! Keys that sign access tokens. Replicated, so that every node signs and checks alike. Signing itself is not done here.
+//! Keys that sign access tokens. They are replicated, so that every node can sign and verify
+//! tokens. Signing happens elsewhere.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An Ed25519 key by its seed. Its `Debug` never shows the seed.
+/// An Ed25519 signing key, stored as its seed. Its `Debug` output omits the seed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenKey {
-    /// Names the key inside a token (`kid`). Never used again.
+    /// The key id that tokens carry as `kid`. Never reused.
     pub id: u64,
     /// The 32 secret bytes of RFC 8032.
     pub seed: [u8; 32],
-    /// Milliseconds since 1970.
+    /// The creation time, in Unix milliseconds.
     pub created_at_ms: u64,
-    /// Checks old tokens no longer, and signs none.
+    /// Whether the key is retired. A retired key neither signs nor verifies tokens.
     pub retired: bool,
 }
 

@@ -1,61 +1,65 @@
-//! By which certificates nodes know each other: what each of them holds, and how one authority takes another's place.
+//! The state of the cluster's internal PKI: each node's certificate status, and CA rotation.
 //!
-//! A change of authority has two steps, and the cluster takes each when every node has said that it is where the step wants
-//! it. First everybody trusts both; then the new one signs, and everybody gets a certificate of it; then the old one is
-//! dropped. At no moment does anybody show what somebody else does not trust. Generations count authorities from 0.
+//! A rotation has two phases, and each ends when every node has reported that it is ready. First,
+//! all nodes trust both CAs. Then the new CA issues a certificate to every node, after which the
+//! old CA is dropped. No node ever presents a certificate that another does not trust. CAs are
+//! numbered by generation, starting at 0.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::door::AUTHORITY_BYTES_MAX;
-use crate::{AuthorityKey, ClusterConfig, Door, NodeId};
+use crate::admission::PEM_BYTES_MAX;
+use crate::{AdmissionState, CaKeyPair, ClusterConfig, NodeId};
 
-/// What a node says of the certificates that it shows and trusts.
+/// A node's report of the certificate it presents and the CAs it trusts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
-    /// Generation of the authority that signed what it shows.
+pub struct CertificateStatus {
+    /// The generation of the CA that issued the node's certificate.
     pub issuer: u32,
-    /// Generations of the authorities that it trusts, ascending.
+    /// The generations of the CAs that the node trusts, ascending.
     pub trusts: Vec<u32>,
-    /// Milliseconds since 1970.
+    /// When the certificate was issued, in Unix milliseconds.
     pub issued_at_ms: u64,
-    /// Milliseconds since 1970.
+    /// When the certificate expires, in Unix milliseconds.
     pub expires_at_ms: u64,
 }
 
-/// A change of authority that is under way.
+/// The phase of a CA rotation in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Rotation {
-    /// Every node learns to trust the next one, which signs nothing yet.
-    Spreading {
-        /// What will sign.
-        next: AuthorityKey,
+pub enum CaRotation {
+    /// Nodes are adding the new CA to their trust stores. It issues nothing yet.
+    #[serde(rename = "spreading")]
+    Distributing {
+        /// The new CA.
+        next: CaKeyPair,
     },
-    /// The next one has become the authority; every node gets a certificate of it.
+    /// The new CA is active and is issuing a certificate to every node.
     Issuing {
-        /// Certificate of the one before, PEM; trusted until the end.
+        /// The old CA's certificate, PEM-encoded. It is trusted until the rotation finishes.
         old: String,
     },
 }
 
-/// Everything about certificates but the authority itself.
+/// The PKI state, apart from the active CA itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Trust {
-    /// Authorities before the present one.
+pub struct TrustState {
+    /// The generation of the active CA, which is the number of its predecessors.
     #[serde(skip_serializing_if = "is_first")]
     pub generation: u32,
-    /// What each node holds. Nodes whose certificates come from files of their own are not here.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub held: BTreeMap<NodeId, Held>,
-    /// Who was asked for a new certificate, and when, milliseconds since 1970.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub asked: BTreeMap<NodeId, u64>,
-    /// A change of authority that is under way.
+    /// The certificate status of each node. Nodes with externally managed certificate files are
+    /// absent.
+    #[serde(rename = "held", skip_serializing_if = "BTreeMap::is_empty")]
+    pub certificates: BTreeMap<NodeId, CertificateStatus>,
+    /// The nodes that were asked to renew their certificate, with the time of the request in Unix
+    /// milliseconds.
+    #[serde(rename = "asked", skip_serializing_if = "BTreeMap::is_empty")]
+    pub renewal_requests: BTreeMap<NodeId, u64>,
+    /// The CA rotation in progress, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub rotation: Option<Rotation>,
+    pub rotation: Option<CaRotation>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -63,48 +67,53 @@ fn is_first(generation: &u32) -> bool {
     *generation == 0
 }
 
-impl Trust {
+impl TrustState {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     pub(crate) fn is_within_bounds(&self) -> bool {
         match &self.rotation {
-            Some(Rotation::Spreading { next }) => next.is_within_bounds(),
-            Some(Rotation::Issuing { old }) => old.len() <= AUTHORITY_BYTES_MAX,
+            Some(CaRotation::Distributing { next }) => next.is_within_bounds(),
+            Some(CaRotation::Issuing { old }) => old.len() <= PEM_BYTES_MAX,
             None => true,
         }
     }
 }
 
-impl Door {
-    /// The authorities that nodes trust now: generation and certificate, ascending.
-    pub fn trusted(&self) -> Vec<(u32, &str)> {
-        let Some(authority) = &self.authority else { return Vec::new() };
-        let (now, signs) = (self.trust.generation, authority.certificate.as_str());
+impl AdmissionState {
+    /// Returns the generation and certificate of each currently trusted CA, ascending.
+    pub fn trusted_cas(&self) -> Vec<(u32, &str)> {
+        let Some(ca) = &self.ca else { return Vec::new() };
+        let (generation, active) = (self.trust.generation, ca.certificate.as_str());
         match &self.trust.rotation {
-            None => vec![(now, signs)],
-            Some(Rotation::Spreading { next }) => {
-                vec![(now, signs), (now + 1, next.certificate.as_str())]
+            None => vec![(generation, active)],
+            Some(CaRotation::Distributing { next }) => {
+                vec![(generation, active), (generation + 1, next.certificate.as_str())]
             }
-            Some(Rotation::Issuing { old }) => vec![(now - 1, old.as_str()), (now, signs)],
+            Some(CaRotation::Issuing { old }) => {
+                vec![(generation - 1, old.as_str()), (generation, active)]
+            }
         }
     }
 }
 
 impl ClusterConfig {
-    /// The nodes for which the step under way waits; empty when none is.
+    /// Returns the nodes that the current rotation phase is waiting for; empty if no rotation is in
+    /// progress.
     pub fn rotation_waits_for(&self) -> Vec<NodeId> {
-        let trust = &self.door.trust;
-        let is_there = |held: &Held| match &trust.rotation {
+        let trust = &self.admission.trust;
+        let is_ready = |status: &CertificateStatus| match &trust.rotation {
             None => true,
-            Some(Rotation::Spreading { .. }) => held.trusts.contains(&(trust.generation + 1)),
-            Some(Rotation::Issuing { .. }) => held.issuer == trust.generation,
+            Some(CaRotation::Distributing { .. }) => {
+                status.trusts.contains(&(trust.generation + 1))
+            }
+            Some(CaRotation::Issuing { .. }) => status.issuer == trust.generation,
         };
         if trust.rotation.is_none() {
             return Vec::new();
         }
-        let waits = |id: &NodeId| !trust.held.get(id).is_some_and(is_there);
-        self.nodes.keys().copied().filter(waits).collect()
+        let is_pending = |id: &NodeId| !trust.certificates.get(id).is_some_and(is_ready);
+        self.nodes.keys().copied().filter(is_pending).collect()
     }
 }

@@ -1,6 +1,7 @@
-//! The cluster's map as those who change it use it: every file of this folder as a module of one program. The longest of them
-//! search for cases with one thread each, and do so beside each other. `cargo xtask verify` knows a file that nobody includes.
+//! Integration tests of the cluster config. All files in this directory are modules of one binary,
+//! so that the long single-threaded property tests run in parallel. `cargo xtask verify` detects a
+//! file that is not included here.
 
 mod planner;
 mod scripts;
-mod splitting;
+mod split;

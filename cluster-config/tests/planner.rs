@@ -1,29 +1,31 @@
-//! The planner on clusters of any shape: every slot has an owner, every shard its replicas, zones are respected, and nobody
-//! carries or leads much more than others. Plans from anywhere end there, and move no more than they must.
+//! Property tests of placement and planning on arbitrary clusters: every slot has an owner, every
+//! shard has its replicas, zones are respected, and load is balanced. Plans converge to such a
+//! state from any start, with no unnecessary moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_config::{
-    Addresses, ClusterConfig, ClusterId, Command, Door, Founder, GroupId, Node, NodeId, NodeState,
-    Outcome, PlanLimits, Refusal, SLOTS, Setting, Shard, TokenKey, apply, foresee, place, plan,
+    Addresses, AdmissionState, ClusterConfig, ClusterId, Command, GroupId, Node, NodeId, NodeSpec,
+    NodeState, Outcome, PlanLimits, Refusal, SLOTS, Setting, Shard, TokenKey, apply, place_shards,
+    plan, preview_plan,
 };
 use proptest::prelude::*;
 
 fn node(zone: Option<String>, weight: u32, state: NodeState) -> Node {
-    let at = || "h:1".to_owned();
-    let addresses = Addresses { client: at(), peer: at(), operations: at() };
+    let address = || "h:1".to_owned();
+    let addresses = Addresses { client: address(), peer: address(), operations: address() };
     Node { addresses, zone, weight, state, identity: None }
 }
 
-fn plain(count: u64) -> BTreeMap<NodeId, Node> {
+fn uniform_nodes(count: u64) -> BTreeMap<NodeId, Node> {
     (1..=count).map(|id| (NodeId(id), node(None, 1, NodeState::Ready))).collect()
 }
 
-fn carried(plan: &BTreeMap<GroupId, Shard>, id: NodeId) -> usize {
+fn replica_count(plan: &BTreeMap<GroupId, Shard>, id: NodeId) -> usize {
     plan.values().filter(|shard| shard.replicas.contains(&id)).count()
 }
 
-fn led(plan: &BTreeMap<GroupId, Shard>, id: NodeId) -> usize {
+fn leader_count(plan: &BTreeMap<GroupId, Shard>, id: NodeId) -> usize {
     plan.values().filter(|shard| shard.replicas[0] == id).count()
 }
 
@@ -42,167 +44,169 @@ fn any_nodes() -> impl Strategy<Value = BTreeMap<NodeId, Node>> {
     let node = (zone, 1..5_u32, any_state())
         .prop_map(|(zone, weight, state)| node(zone.map(str::to_owned), weight, state));
     proptest::collection::btree_map((1..100_u64).prop_map(NodeId), node, 1..12)
-        .prop_filter("somebody must carry", |nodes| {
-            nodes.values().any(|node| node.state.takes_replicas())
+        .prop_filter("at least one node must accept replicas", |nodes| {
+            nodes.values().any(|node| node.state.accepts_replicas())
         })
 }
 
 proptest! {
     #[test]
-    fn every_slot_has_one_owner_and_every_shard_its_replicas(
+    fn placement_covers_all_slots_with_enough_replicas(
         nodes in any_nodes(), shards in 1..80_u32, replication in 1..8_u32,
     ) {
-        let plan = place(&nodes, shards, replication);
+        let plan = place_shards(&nodes, shards, replication);
         prop_assert_eq!(plan.len(), shards as usize);
-        let able = nodes.values().filter(|node| node.state.takes_replicas()).count();
+        let eligible = nodes.values().filter(|node| node.state.accepts_replicas()).count();
         let mut next = 0;
-        for (at, (group, shard)) in plan.iter().enumerate() {
-            prop_assert_eq!(group.0 as usize, at + 1);
+        for (index, (group, shard)) in plan.iter().enumerate() {
+            prop_assert_eq!(group.0 as usize, index + 1);
             prop_assert_eq!(shard.slots.start, next);
             prop_assert!(shard.slots.end > next);
             next = shard.slots.end;
             let distinct: BTreeSet<_> = shard.replicas.iter().collect();
             prop_assert_eq!(distinct.len(), shard.replicas.len());
-            prop_assert_eq!(shard.replicas.len(), able.min(replication as usize));
-            prop_assert!(shard.replicas.iter().all(|id| nodes[id].state.takes_replicas()));
+            prop_assert_eq!(shard.replicas.len(), eligible.min(replication as usize));
+            prop_assert!(shard.replicas.iter().all(|id| nodes[id].state.accepts_replicas()));
         }
         prop_assert_eq!(next, SLOTS);
         prop_assert!(spread(plan.values().map(|s| (s.slots.end - s.slots.start) as usize)) <= 1);
     }
 
     #[test]
-    fn equal_nodes_carry_and_lead_equally(
+    fn equal_nodes_get_equal_replicas_and_leaderships(
         count in 1..12_u64, shards in 1..100_u32, replication in 1..8_u32,
     ) {
-        let nodes = plain(count);
-        let plan = place(&nodes, shards, replication);
-        prop_assert!(spread(nodes.keys().map(|id| carried(&plan, *id))) <= 1);
-        prop_assert!(spread(nodes.keys().map(|id| led(&plan, *id))) <= 1);
+        let nodes = uniform_nodes(count);
+        let plan = place_shards(&nodes, shards, replication);
+        prop_assert!(spread(nodes.keys().map(|id| replica_count(&plan, *id))) <= 1);
+        prop_assert!(spread(nodes.keys().map(|id| leader_count(&plan, *id))) <= 1);
     }
 
     #[test]
     fn no_zone_is_used_twice_while_another_is_free(
         nodes in any_nodes(), shards in 1..40_u32, replication in 1..6_u32,
     ) {
-        let plan = place(&nodes, shards, replication);
-        let able: Vec<_> = nodes.iter().filter(|(_, node)| node.state.takes_replicas()).collect();
+        let plan = place_shards(&nodes, shards, replication);
+        let eligible: Vec<_> = nodes.iter().filter(|(_, node)| node.state.accepts_replicas()).collect();
         for shard in plan.values() {
             let zone_of = |id: &NodeId| nodes[id].zone.clone();
             let mut used: BTreeMap<String, usize> = BTreeMap::new();
             for zone in shard.replicas.iter().filter_map(zone_of) {
                 *used.entry(zone).or_default() += 1;
             }
-            let most = used.values().copied().max().unwrap_or(0);
-            // A node that was passed over could have taken the place in the fullest zone.
-            for (id, node) in able.iter().filter(|(id, _)| !shard.replicas.contains(id)) {
-                let there = node.zone.as_ref().map_or(0, |zone| *used.get(zone).unwrap_or(&0));
-                prop_assert!(most <= there + 1, "{id} was passed over for a fuller zone");
+            let fullest = used.values().copied().max().unwrap_or(0);
+            // No unused node may be in a zone that would have been a better choice than the fullest
+            // one.
+            for (id, node) in eligible.iter().filter(|(id, _)| !shard.replicas.contains(id)) {
+                let in_zone = node.zone.as_ref().map_or(0, |zone| *used.get(zone).unwrap_or(&0));
+                prop_assert!(fullest <= in_zone + 1, "{id} was passed over for a fuller zone");
             }
         }
     }
 
     #[test]
-    fn the_plan_depends_on_nothing_else(nodes in any_nodes(), shards in 1..40_u32) {
-        prop_assert_eq!(place(&nodes, shards, 3), place(&nodes.clone(), shards, 3));
+    fn placement_is_deterministic(nodes in any_nodes(), shards in 1..40_u32) {
+        prop_assert_eq!(place_shards(&nodes, shards, 3), place_shards(&nodes.clone(), shards, 3));
     }
 }
 
 #[test]
-fn leaders_follow_weight() {
-    let mut nodes = plain(3);
-    nodes.get_mut(&NodeId(1)).expect("there").weight = 2;
-    let plan = place(&nodes, 16, 3);
-    assert_eq!(nodes.keys().map(|id| led(&plan, *id)).collect::<Vec<_>>(), [8, 4, 4]);
+fn leaderships_are_proportional_to_weight() {
+    let mut nodes = uniform_nodes(3);
+    nodes.get_mut(&NodeId(1)).expect("present").weight = 2;
+    let plan = place_shards(&nodes, 16, 3);
+    assert_eq!(nodes.keys().map(|id| leader_count(&plan, *id)).collect::<Vec<_>>(), [8, 4, 4]);
 }
 
 #[test]
-fn the_three_nodes_of_a_demo_lead_a_third_each() {
-    let plan = place(&plain(3), 16, 3);
-    let led: Vec<usize> = (1..=3).map(|id| led(&plan, NodeId(id))).collect();
-    assert_eq!(led.iter().sum::<usize>(), 16);
-    assert!(led.iter().all(|count| (5..=6).contains(count)), "{led:?}");
+fn three_equal_nodes_each_lead_a_third() {
+    let plan = place_shards(&uniform_nodes(3), 16, 3);
+    let counts: Vec<usize> = (1..=3).map(|id| leader_count(&plan, NodeId(id))).collect();
+    assert_eq!(counts.iter().sum::<usize>(), 16);
+    assert!(counts.iter().all(|count| (5..=6).contains(count)), "{counts:?}");
 }
 
-/// A cluster of these nodes, founded by those of them that take replicas.
-fn founded(nodes: &BTreeMap<NodeId, Node>, shards: u32, replication: u32) -> ClusterConfig {
-    let able = |node: &&Node| node.state.takes_replicas();
-    let founders = nodes.iter().filter(|(_, node)| able(node)).map(|(id, node)| {
+/// Bootstraps a cluster from those of `nodes` that accept replicas.
+fn bootstrap(nodes: &BTreeMap<NodeId, Node>, shards: u32, replication: u32) -> ClusterConfig {
+    let eligible = |node: &&Node| node.state.accepts_replicas();
+    let specs = nodes.iter().filter(|(_, node)| eligible(node)).map(|(id, node)| {
         let (addresses, zone) = (node.addresses.clone(), node.zone.clone());
-        (*id, Founder { addresses, zone, weight: node.weight })
+        (*id, NodeSpec { addresses, zone, weight: node.weight })
     });
     let command = Command::Bootstrap {
-        cluster: ClusterId::parse("planned").expect("a legal name"),
-        nodes: founders.collect(),
+        cluster: ClusterId::parse("planned").expect("a valid cluster name"),
+        nodes: specs.collect(),
         shards,
         replication,
         token_key: TokenKey { id: 1, seed: [1; 32], created_at_ms: 0, retired: false },
-        door: Door::default(),
+        admission: AdmissionState::default(),
     };
     let mut config = None;
     let applied = apply(&mut config, 0, "test", &command);
     assert!(applied.event.is_some(), "{:?}", applied.outcome);
-    config.expect("it was just founded")
+    config.expect("bootstrap was accepted")
 }
 
-/// Plans and carries out until there is nothing to plan; looks at every plan on the way. Counts the votes that moved.
-fn settle(config: ClusterConfig) -> (ClusterConfig, usize) {
-    let (foreseen, after) = foresee(&config);
-    let (mut this, mut moved, mut all) = (Some(config), 0, Vec::new());
+/// Plans and finishes moves until the plan is empty, checking each round. Returns the final config
+/// and the number of voters that moved.
+fn converge(config: ClusterConfig) -> (ClusterConfig, usize) {
+    let (previewed, after) = preview_plan(&config);
+    let (mut state, mut moved, mut all) = (Some(config), 0, Vec::new());
     for _ in 0..400 {
-        let config = this.as_ref().expect("founded");
+        let config = state.as_ref().expect("bootstrapped");
         let commands = plan(config, PlanLimits::default());
         if commands.is_empty() {
-            assert_eq!(all, foreseen, "it was foreseen");
-            assert_eq!(config.shards, after.shards, "and what comes of it");
-            return (this.expect("founded"), moved);
+            assert_eq!(all, previewed, "the preview had the same commands");
+            assert_eq!(config.shards, after.shards, "the preview had the same result");
+            return (state.expect("bootstrapped"), moved);
         }
         all.extend(commands.clone());
         for command in &commands {
-            let applied = apply(&mut this, 0, "planner", command);
+            let applied = apply(&mut state, 0, "planner", command);
             assert!(applied.event.is_some(), "{command:?}: {:?}", applied.outcome);
         }
-        let config = this.as_ref().expect("founded");
-        let mut under_way: BTreeMap<NodeId, usize> = BTreeMap::new();
-        let arrived: Vec<(GroupId, Vec<NodeId>)> = config
+        let config = state.as_ref().expect("bootstrapped");
+        let mut in_flight: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let finished: Vec<(GroupId, Vec<NodeId>)> = config
             .groups()
-            .filter_map(|group| config.moving(group).map(|to| (group, to.to_vec())))
+            .filter_map(|group| config.move_target(group).map(|to| (group, to.to_vec())))
             .collect();
-        for (group, to) in &arrived {
+        for (group, to) in &finished {
             let from: BTreeSet<_> = config.replicas(*group).iter().collect();
             let to: BTreeSet<_> = to.iter().collect();
-            from.symmetric_difference(&to).for_each(|id| *under_way.entry(**id).or_default() += 1);
+            from.symmetric_difference(&to).for_each(|id| *in_flight.entry(**id).or_default() += 1);
             moved += to.difference(&from).count();
         }
-        assert!(under_way.values().all(|moves| *moves <= 2), "{under_way:?}");
-        for (group, replicas) in arrived {
-            apply(&mut this, 0, "leader", &Command::FinishMove { group, replicas });
+        assert!(in_flight.values().all(|moves| *moves <= 2), "{in_flight:?}");
+        for (group, replicas) in finished {
+            apply(&mut state, 0, "leader", &Command::FinishMove { group, replicas });
         }
     }
-    panic!("it does not end: {:?}", this.map(|config| config.shards));
+    panic!("the planner does not converge: {:?}", state.map(|config| config.shards));
 }
 
-/// What must hold wherever the planner has nothing more to do.
-fn check_settled(config: &ClusterConfig) -> Result<(), TestCaseError> {
+/// Checks the properties that must hold once the plan is empty.
+fn check_converged(config: &ClusterConfig) -> Result<(), TestCaseError> {
     let ready = |id: &NodeId| config.nodes[id].state == NodeState::Ready;
     let zone = |id: &NodeId| config.nodes[id].zone.clone();
     let some_ready = config.nodes.keys().any(ready);
     for group in config.groups() {
         let voters = config.replicas(group);
         prop_assert!(voters.len() % 2 == 1 || !some_ready, "{}: {:?}", group, voters);
-        let gone =
+        let is_departing =
             |id: &&NodeId| matches!(config.nodes[id].state, NodeState::Leaving | NodeState::Lost);
         let free: Vec<_> =
             config.nodes.keys().filter(|id| ready(id) && !voters.contains(id)).collect();
         prop_assert!(
-            free.is_empty() || !voters.iter().any(|id| gone(&id)),
-            "{}: {:?} could take a vote of {:?}",
+            free.is_empty() || !voters.iter().any(|id| is_departing(&id)),
+            "{}: {:?} could replace a departing voter of {:?}",
             group,
             free,
             voters
         );
         prop_assert!(
             ready(&voters[0]) || !voters.iter().any(ready),
-            "{} should be led by somebody who is ready",
+            "{} should have a ready node as its preferred leader",
             group
         );
         let used: Vec<_> = voters.iter().filter_map(zone).collect();
@@ -220,30 +224,30 @@ fn check_settled(config: &ClusterConfig) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn plans_end_where_they_should_whatever_becomes_of_the_nodes(
+    fn plans_converge_after_any_node_changes(
         before in any_nodes(), after in any_nodes(), shards in 1..24_u32, replication in 1..8_u32,
     ) {
-        let mut config = founded(&before, shards, replication);
-        // Other nodes came, those that were there are in any state.
+        let mut config = bootstrap(&before, shards, replication);
+        // Add new nodes and put the existing ones in arbitrary states.
         for (id, node) in &after {
-            config.nodes.entry(*id).and_modify(|known| known.state = node.state).or_insert(node.clone());
+            config.nodes.entry(*id).and_modify(|existing| existing.state = node.state).or_insert(node.clone());
         }
-        let (settled, _) = settle(config);
-        check_settled(&settled)?;
+        let (converged, _) = converge(config);
+        check_converged(&converged)?;
     }
 
     #[test]
-    fn a_plan_is_good_for_one_epoch(before in any_nodes(), more in 1..4_u64, shards in 1..24_u32) {
-        let mut config = founded(&before, shards, 3);
+    fn plan_is_refused_at_a_later_epoch(before in any_nodes(), more in 1..4_u64, shards in 1..24_u32) {
+        let mut config = bootstrap(&before, shards, 3);
         for id in 0..more {
             config.nodes.insert(NodeId(200 + id), node(None, 1, NodeState::Ready));
         }
         let commands = plan(&config, PlanLimits::default());
         let mut later = Some(config);
         apply(&mut later, 0, "other", &Command::ChangeSetting(Setting::SendBurst(7)));
-        // A node that votes nowhere may be forgotten at any epoch.
+        // Only moves are tied to an epoch; a node without votes can be removed at any time.
         let moves = |command: &Command| matches!(command, Command::MoveShard { .. });
-        // Nobody proposes further than the first that is not accepted.
+        // A proposer stops at the first refusal, so only the first move matters.
         if let Some(command) = commands.into_iter().find(moves) {
             let outcome = apply(&mut later, 0, "planner", &command).outcome;
             prop_assert!(matches!(outcome, Outcome::Refused(Refusal::StalePlan { .. })), "{:?}", outcome);
@@ -251,51 +255,78 @@ proptest! {
     }
 
     #[test]
-    fn only_what_must_move_does(count in 3..9_u64, shards in 1..40_u32) {
-        let (config, moved) = settle(founded(&plain(count), shards, 3));
-        prop_assert_eq!(moved, 0, "what was founded even stays");
+    fn adding_a_node_moves_only_its_share(count in 3..9_u64, shards in 1..40_u32) {
+        let (config, moved) = converge(bootstrap(&uniform_nodes(count), shards, 3));
+        prop_assert_eq!(moved, 0, "a balanced initial placement is stable");
         let mut grown = config;
-        // Group 0 is another matter: it may be owed more voters.
+        // The metadata group may gain voters, which are not counted.
         let voters = grown.voters.clone();
         grown.nodes.insert(NodeId(100), node(None, 1, NodeState::Ready));
-        let (grown, moved) = settle(grown);
+        let (grown, moved) = converge(grown);
         let votes = 3 * shards as usize;
-        let came = grown.voters.iter().filter(|id| !voters.contains(id)).count();
-        prop_assert!(moved - came <= votes.div_ceil(count as usize + 1), "{} of {}", moved, votes);
-        let share = carried(&grown.shards, NodeId(100));
-        prop_assert_eq!(moved - came, share, "nobody but the newcomer was given votes");
-        prop_assert!(spread(grown.nodes.keys().map(|id| carried(&grown.shards, *id))) <= 1);
-        prop_assert!(spread(grown.nodes.keys().map(|id| led(&grown.shards, *id))) <= 1);
+        let new_meta_voters = grown.voters.iter().filter(|id| !voters.contains(id)).count();
+        prop_assert!(moved - new_meta_voters <= votes.div_ceil(count as usize + 1), "{} of {}", moved, votes);
+        let share = replica_count(&grown.shards, NodeId(100));
+        prop_assert_eq!(moved - new_meta_voters, share, "only the new node gained votes");
+        prop_assert!(spread(grown.nodes.keys().map(|id| replica_count(&grown.shards, *id))) <= 1);
+        prop_assert!(spread(grown.nodes.keys().map(|id| leader_count(&grown.shards, *id))) <= 1);
     }
 }
 
 #[test]
-fn a_move_whose_target_is_lost_is_turned_and_a_good_one_is_left_alone() {
-    let mut config = founded(&plain(3), 1, 3);
+fn move_is_redirected_only_if_its_target_is_lost() {
+    let mut config = bootstrap(&uniform_nodes(3), 1, 3);
     config.nodes.insert(NodeId(4), node(None, 1, NodeState::Ready));
     config.nodes.insert(NodeId(5), node(None, 1, NodeState::Ready));
-    config.nodes.get_mut(&NodeId(3)).expect("there").state = NodeState::Lost;
-    config.shards.get_mut(&GroupId(1)).expect("there").moving =
+    config.nodes.get_mut(&NodeId(3)).expect("present").state = NodeState::Lost;
+    config.shards.get_mut(&GroupId(1)).expect("present").moving =
         Some(vec![NodeId(1), NodeId(2), NodeId(4)]);
-    let of_shard = |config: &ClusterConfig| -> Vec<Command> {
-        let about = |command: &Command| matches!(command, Command::MoveShard { group, .. } if !group.is_cluster());
-        plan(config, PlanLimits::default()).into_iter().filter(about).collect()
+    let shard_moves = |config: &ClusterConfig| -> Vec<Command> {
+        let is_shard_move = |command: &Command| matches!(command, Command::MoveShard { group, .. } if !group.is_meta());
+        plan(config, PlanLimits::default()).into_iter().filter(is_shard_move).collect()
     };
-    assert_eq!(of_shard(&config), [], "it is on its way to where it should be");
-    config.nodes.get_mut(&NodeId(4)).expect("there").state = NodeState::Lost;
-    let turned = of_shard(&config);
-    let [Command::MoveShard { to, .. }] = turned.as_slice() else { panic!("{turned:?}") };
+    assert_eq!(shard_moves(&config), [], "the move already has the desired target");
+    config.nodes.get_mut(&NodeId(4)).expect("present").state = NodeState::Lost;
+    let redirected = shard_moves(&config);
+    let [Command::MoveShard { to, .. }] = redirected.as_slice() else { panic!("{redirected:?}") };
     assert_eq!(*to, [NodeId(1), NodeId(2), NodeId(5)]);
 }
 
 #[test]
-fn a_frozen_shard_is_left_alone() {
-    let mut config = founded(&plain(3), 1, 3);
+fn frozen_shard_is_not_moved() {
+    let mut config = bootstrap(&uniform_nodes(3), 1, 3);
     config.nodes.insert(NodeId(4), node(None, 1, NodeState::Ready));
-    config.nodes.get_mut(&NodeId(1)).expect("there").state = NodeState::Leaving;
-    config.shards.get_mut(&GroupId(1)).expect("there").frozen = true;
+    config.nodes.get_mut(&NodeId(1)).expect("present").state = NodeState::Leaving;
+    config.shards.get_mut(&GroupId(1)).expect("present").frozen = true;
     let before = config.shards.clone();
-    let (settled, _) = settle(config);
-    assert_eq!(settled.shards, before);
-    assert!(settled.nodes.contains_key(&NodeId(1)), "it votes, so it is not forgotten");
+    let (converged, _) = converge(config);
+    assert_eq!(converged.shards, before);
+    assert!(converged.nodes.contains_key(&NodeId(1)), "a voter is not removed");
+}
+
+fn voters_of_all_groups(config: &ClusterConfig) -> BTreeSet<NodeId> {
+    config.groups().flat_map(|group| config.replicas(group).to_vec()).collect()
+}
+
+#[test]
+fn no_vote_moves_until_three_nodes_are_ready() {
+    let mut config = bootstrap(&uniform_nodes(1), 16, 3);
+    config.nodes.insert(NodeId(2), node(None, 4, NodeState::Ready));
+    assert_eq!(plan(&config, PlanLimits::default()), []);
+    config.nodes.insert(NodeId(3), node(None, 1, NodeState::Joining));
+    assert_eq!(plan(&config, PlanLimits::default()), []);
+    config.nodes.insert(NodeId(3), node(None, 1, NodeState::Ready));
+    let (grown, _) = converge(config);
+    assert!(grown.groups().all(|group| grown.replicas(group).len() == 3));
+}
+
+#[test]
+fn two_node_cluster_has_all_votes_on_one_node() {
+    for leaving in 1..=3 {
+        let mut config = bootstrap(&uniform_nodes(3), 16, 3);
+        config.nodes.get_mut(&NodeId(leaving)).expect("present").state = NodeState::Leaving;
+        let (shrunk, _) = converge(config);
+        assert_eq!(shrunk.nodes.len(), 2);
+        assert_eq!(voters_of_all_groups(&shrunk).len(), 1, "{:?}", shrunk.shards);
+    }
 }

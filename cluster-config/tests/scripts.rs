@@ -1,6 +1,7 @@
-//! Golden scripts: what is asked of the machine after `>`, what came of it below. They are documentation that is run.
+//! Golden script tests of the state machine. Each line that starts with `>` is a command, followed
+//! by its expected output. The scripts double as executable documentation.
 //!
-//! `SYNOD_REWRITE=1 cargo test -p cluster-config scripts` first writes the answers of today into them.
+//! `SYNOD_REWRITE=1 cargo test -p cluster-config scripts` overwrites them with the current output.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,23 +9,23 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_config::{
-    AcmeAccount, Addresses, AuthorityKey, Claim, ClusterConfig, ClusterId, Command, Door,
-    FeatureLevel, Fingerprint, Founder, GroupId, Held, JoinToken, NodeId, NodeState, PlanLimits,
-    PublicCertificate, Setting, Slot, TokenKey, apply, plan,
+    AcmeAccount, Addresses, AdmissionState, CaKeyPair, CertificateStatus, ClusterConfig, ClusterId,
+    Command, FeatureLevel, Fingerprint, GroupId, JoinToken, NodeId, NodeSpec, NodeState,
+    OperatorClaim, PlanLimits, PublicCertificate, Setting, Slot, TokenKey, apply, plan,
 };
 
 fn scripts() -> Vec<PathBuf> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    let files = std::fs::read_dir(folder).expect("the scripts lie beside the test");
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let files = std::fs::read_dir(dir).expect("the scripts directory exists");
     let mut files: Vec<PathBuf> = files.map(|file| file.expect("readable").path()).collect();
     files.sort();
     files
 }
 
 #[test]
-fn every_script_comes_to_what_it_says() {
+fn golden_scripts_match() {
     let scripts = scripts();
-    assert!(!scripts.is_empty(), "there are scripts");
+    assert!(!scripts.is_empty(), "the scripts were found");
     for path in scripts {
         let mut text = std::fs::read_to_string(&path).expect("readable");
         let run = run(&text);
@@ -32,23 +33,30 @@ fn every_script_comes_to_what_it_says() {
             std::fs::write(&path, &run).expect("writable");
             text = run.clone();
         }
-        for (at, (said, came)) in text.lines().zip(run.lines()).enumerate() {
-            assert_eq!(came, said, "{}:{}", path.display(), at + 1);
+        for (index, (expected, actual)) in text.lines().zip(run.lines()).enumerate() {
+            assert_eq!(actual, expected, "{}:{}", path.display(), index + 1);
         }
-        assert_eq!(run.lines().count(), text.lines().count(), "{} is whole", path.display());
+        assert_eq!(
+            run.lines().count(),
+            text.lines().count(),
+            "{} has the expected number of lines",
+            path.display()
+        );
     }
 }
 
-/// The script with the answers that its commands come to. Comments and blank lines stay.
+/// Runs a script and returns it with the actual output of each command. Comments and blank lines
+/// are preserved.
 fn run(text: &str) -> String {
     let mut world = World { config: None, at_ms: 0 };
     let mut out = String::new();
     for line in text.lines() {
         if let Some(command) = line.strip_prefix("> ") {
-            let answer = world.run(command);
-            writeln!(out, "{line}\n{}", answer.trim_end()).expect("a string takes all");
+            let output = world.run(command);
+            writeln!(out, "{line}\n{}", output.trim_end())
+                .expect("writing to a String cannot fail");
         } else if line.is_empty() || line.starts_with('#') {
-            writeln!(out, "{line}").expect("a string takes all");
+            writeln!(out, "{line}").expect("writing to a String cannot fail");
         }
     }
     out
@@ -62,20 +70,20 @@ struct World {
 impl World {
     fn run(&mut self, line: &str) -> String {
         let words: Vec<&str> = line.split_whitespace().collect();
-        if let ["show", what @ ..] = words.as_slice() {
-            return self.show(what);
+        if let ["show", args @ ..] = words.as_slice() {
+            return self.show(args);
         }
-        if let ["enter", node] = words.as_slice() {
-            return self.enter(node);
+        if let ["add-node", node] = words.as_slice() {
+            return self.add_node(node);
         }
-        if words == ["settle"] {
-            return self.settle();
+        if words == ["converge"] {
+            return self.converge();
         }
         if let ["wait", hours] = words.as_slice() {
             self.at_ms += 3_600_000 * number::<u64>(hours.strip_prefix("hours=").expect("hours="));
             return format!("{} ms since 1970", self.at_ms);
         }
-        let command = command(&words);
+        let command = parse_command(&words);
         self.at_ms += 1_000;
         let applied = apply(&mut self.config, self.at_ms, "operator", &command);
         match applied.event {
@@ -84,14 +92,18 @@ impl World {
         }
     }
 
-    /// A node comes in and is ready.
-    fn enter(&mut self, node: &str) -> String {
+    /// Admits a node and marks it ready.
+    fn add_node(&mut self, node: &str) -> String {
         let secret = Fingerprint([self.at_ms.to_le_bytes()[0]; 32]);
         let identity = Fingerprint([self.at_ms.to_le_bytes()[1]; 32]);
         let token = JoinToken { secret, uses: 1, expires_at_ms: u64::MAX, replaces: None };
-        let admit =
-            Command::Admit { secret, identity, node: founder(node).1, speaks: FeatureLevel::MAX };
-        let id = self.config.as_ref().expect("a cluster to come into").last_node.0.max(
+        let admit = Command::Admit {
+            secret,
+            identity,
+            node: node_spec(node).1,
+            max_level: FeatureLevel::MAX,
+        };
+        let id = self.config.as_ref().expect("the cluster is bootstrapped").last_node.0.max(
             *self
                 .config
                 .iter()
@@ -109,27 +121,27 @@ impl World {
         format!("node {id}")
     }
 
-    /// Plans, does what was planned, and plans again, until there is nothing to plan.
-    fn settle(&mut self) -> String {
+    /// Plans and finishes moves until the plan is empty.
+    fn converge(&mut self) -> String {
         let mut lines = Vec::new();
         for round in 1.. {
-            assert!(round < 100, "it does not end");
-            let config = self.config.as_ref().expect("a cluster to plan for");
+            assert!(round < 100, "the planner does not converge");
+            let config = self.config.as_ref().expect("the cluster is bootstrapped");
             let commands = plan(config, PlanLimits::default());
             if commands.is_empty() {
                 break;
             }
             lines.push(format!("round {round}"));
             for command in commands {
-                let line = plan_line(self.config.as_ref().expect("there"), &command);
+                let line = plan_line(self.config.as_ref().expect("bootstrapped"), &command);
                 lines.push(format!("  {line}"));
                 let applied = apply(&mut self.config, self.at_ms, "planner", &command);
                 assert!(applied.event.is_some(), "{:?}", applied.outcome);
             }
-            let config = self.config.as_ref().expect("there");
-            let moving = |group: GroupId| config.moving(group).map(|to| (group, to.to_vec()));
-            let arrived: Vec<_> = config.groups().filter_map(moving).collect();
-            for (group, replicas) in arrived {
+            let config = self.config.as_ref().expect("bootstrapped");
+            let moving = |group: GroupId| config.move_target(group).map(|to| (group, to.to_vec()));
+            let finished: Vec<_> = config.groups().filter_map(moving).collect();
+            for (group, replicas) in finished {
                 let command = Command::FinishMove { group, replicas };
                 apply(&mut self.config, self.at_ms, "leader", &command);
             }
@@ -137,9 +149,9 @@ impl World {
         if lines.is_empty() { "nothing to do".to_owned() } else { lines.join("\n") }
     }
 
-    fn show(&self, what: &[&str]) -> String {
-        let config = self.config.as_ref().expect("a cluster to show");
-        let lines: Vec<String> = match what {
+    fn show(&self, args: &[&str]) -> String {
+        let config = self.config.as_ref().expect("the cluster is bootstrapped");
+        let lines: Vec<String> = match args {
             ["shards"] => config.shards.iter().map(|(id, shard)| shard_line(*id, shard)).collect(),
             ["voters"] => vec![ids(&config.voters)],
             ["nodes"] => config
@@ -150,7 +162,7 @@ impl World {
             ["keys"] => config
                 .keys
                 .iter()
-                .map(|key| format!("{} {}", key.id, if key.retired { "retired" } else { "good" }))
+                .map(|key| format!("{} {}", key.id, if key.retired { "retired" } else { "active" }))
                 .chain([format!("{} signs", config.signing_key().id)])
                 .collect(),
             ["audit"] => config
@@ -159,23 +171,32 @@ impl World {
                 .map(|r| format!("{} at {} by {}: {}", r.epoch, r.at_ms, r.actor, r.what))
                 .collect(),
             ["operators"] => {
-                let operators = config.door.operators.iter();
-                operators.map(|who| format!("{} since {}", who.name, who.created_at_ms)).collect()
+                let operators = config.admission.operators.iter();
+                operators
+                    .map(|operator| format!("{} since {}", operator.name, operator.created_at_ms))
+                    .collect()
             }
-            ["at-first", group] => {
-                vec![format!("{:?}", config.slots_at_first(GroupId(number(group))))]
+            ["initial-slots", group] => {
+                vec![format!("{:?}", config.initial_slots(GroupId(number(group))))]
             }
-            ["epochs"] => vec![format!("{} of history {}", config.epoch, config.history_epoch)],
-            ["public"] => vec![format!("{:?}", config.public)],
+            ["epochs"] => {
+                vec![format!("epoch {}, history epoch {}", config.epoch, config.history_epoch)]
+            }
+            ["public"] => vec![format!("{:?}", config.acme)],
             ["trust"] => {
-                let trusted = config.door.trusted().into_iter();
+                let trusted = config.admission.trusted_cas().into_iter();
                 let trusted = trusted.map(|(generation, pem)| format!("{generation} {pem}"));
-                let waits = config.rotation_waits_for();
-                let asked = config.door.trust.asked.keys().copied().collect::<Vec<_>>();
-                let signs = config.door.authority.as_ref().map_or("nobody", |a| &a.certificate);
+                let pending = config.rotation_waits_for();
+                let renewals =
+                    config.admission.trust.renewal_requests.keys().copied().collect::<Vec<_>>();
+                let issuer = config.admission.ca.as_ref().map_or("no CA", |a| &a.certificate);
                 trusted
-                    .chain([format!("{signs} signs")])
-                    .chain([format!("waits for [{}], asked [{}]", ids(&waits), ids(&asked))])
+                    .chain([format!("{issuer} signs")])
+                    .chain([format!(
+                        "waiting for [{}], renewal requested for [{}]",
+                        ids(&pending),
+                        ids(&renewals)
+                    )])
                     .collect()
             }
             ["owner", slot] => vec![config.shard_of(Slot(number(slot))).to_string()],
@@ -183,18 +204,20 @@ impl World {
                 let groups = config.groups_of(NodeId(number(node)));
                 vec![groups.iter().map(GroupId::to_string).collect::<Vec<_>>().join(" ")]
             }
-            other => panic!("show what? {other:?}"),
+            other => panic!("unknown show command: {other:?}"),
         };
         lines.join("\n")
     }
 }
 
 fn shard_line(id: GroupId, shard: &cluster_config::Shard) -> String {
-    let moving = shard.moving.as_deref().map_or_else(String::new, |to| format!(" to {}", ids(to)));
+    let moving =
+        shard.moving.as_deref().map_or_else(String::new, |to| format!(", moving to {}", ids(to)));
     let frozen = if shard.frozen { ", frozen" } else { "" };
-    let split = |split: &cluster_config::Split| format!(", {:?} become {}", split.slots, split.to);
+    let split =
+        |split: &cluster_config::Split| format!(", splitting {:?} into {}", split.slots, split.to);
     let splitting = shard.splitting.as_ref().map_or_else(String::new, split);
-    let parent = shard.parent.map_or_else(String::new, |parent| format!(", was of {parent}"));
+    let parent = shard.parent.map_or_else(String::new, |parent| format!(", split from {parent}"));
     let (start, end) = (shard.slots.start, shard.slots.end);
     let on = ids(&shard.replicas);
     format!("{id}: {start}..{end} on {on}{moving}{frozen}{splitting}{parent}")
@@ -209,8 +232,8 @@ fn plan_line(config: &ClusterConfig, command: &Command) -> String {
         Command::MoveShard { group, to, .. } => {
             format!("{group}: {} -> {}", ids(config.replicas(*group)), ids(to))
         }
-        Command::RemoveNode { node } => format!("node {node} is forgotten"),
-        other => panic!("no planner says {other:?}"),
+        Command::RemoveNode { node } => format!("node {node} removed"),
+        other => panic!("the planner does not emit {other:?}"),
     }
 }
 
@@ -219,53 +242,61 @@ fn ids(nodes: &[NodeId]) -> String {
 }
 
 fn number<T: std::str::FromStr>(text: &str) -> T {
-    text.parse().unwrap_or_else(|_| panic!("{text} is no number"))
+    text.parse().unwrap_or_else(|_| panic!("{text} is not a number"))
 }
 
-fn command(words: &[&str]) -> Command {
+#[allow(clippy::too_many_lines, reason = "one match arm per command")]
+fn parse_command(words: &[&str]) -> Command {
     match words {
         ["bootstrap", cluster, shards, replication, nodes @ ..] => Command::Bootstrap {
-            cluster: ClusterId::parse(cluster).expect("a legal name"),
-            nodes: nodes.iter().map(|node| founder(node)).collect::<BTreeMap<_, _>>(),
+            cluster: ClusterId::parse(cluster).expect("a valid cluster name"),
+            nodes: nodes.iter().map(|node| node_spec(node)).collect::<BTreeMap<_, _>>(),
             shards: number(shards.strip_prefix("shards=").expect("shards=")),
             replication: number(replication.strip_prefix("replication=").expect("replication=")),
             token_key: key("1"),
-            door: Door { authority: Some(authority("a0")), ..Door::default() },
+            admission: AdmissionState { ca: Some(test_ca("a0")), ..AdmissionState::default() },
         },
         ["join-token", secret, uses, hours, replaces @ ..] => Command::AddJoinToken(JoinToken {
-            secret: print(secret),
+            secret: fingerprint(secret),
             uses: number(uses.strip_prefix("uses=").expect("uses=")),
             expires_at_ms: 3_600_000 * number::<u64>(hours.strip_prefix("hours=").expect("hours=")),
             replaces: replaces.first().map(|node| NodeId(number(node))),
         }),
         ["admit", secret, identity, node] => Command::Admit {
-            secret: print(secret),
-            identity: print(identity),
-            node: founder(node).1,
-            speaks: FeatureLevel::FIRST,
+            secret: fingerprint(secret),
+            identity: fingerprint(identity),
+            node: node_spec(node).1,
+            max_level: FeatureLevel::FIRST,
         },
-        ["admit", secret, identity, node, speaks] => Command::Admit {
-            secret: print(secret),
-            identity: print(identity),
-            node: founder(node).1,
-            speaks: level(speaks),
+        ["admit", secret, identity, node, max_level] => Command::Admit {
+            secret: fingerprint(secret),
+            identity: fingerprint(identity),
+            node: node_spec(node).1,
+            max_level: level(max_level),
         },
-        ["raise", from, to, speak @ ..] => Command::RaiseLevel {
+        ["raise-level", from, to, max_levels @ ..] => Command::RaiseLevel {
             from: level(from),
             to: level(to),
             release: "0.2.0".to_owned(),
-            speak: speak.iter().map(|said| speaks(said)).collect(),
+            max_levels: max_levels.iter().map(|pair| node_level(pair)).collect(),
         },
-        ["introduce", node, identity] => {
-            Command::Introduce { node: NodeId(number(node)), identity: print(identity) }
-        }
-        ["open-claim", secret, hours] => Command::AddClaim(Claim {
-            secret: print(secret),
+        ["introduce", node, identity] => Command::RegisterIdentity {
+            node: NodeId(number(node)),
+            identity: fingerprint(identity),
+        },
+        ["register-identity", node, identity] => Command::RegisterIdentity {
+            node: NodeId(number(node)),
+            identity: fingerprint(identity),
+        },
+        ["add-claim", secret, hours] => Command::AddClaim(OperatorClaim {
+            secret: fingerprint(secret),
             expires_at_ms: 3_600_000 * number::<u64>(hours.strip_prefix("hours=").expect("hours=")),
         }),
-        ["claim", secret, name, token] => {
-            Command::Claim { secret: print(secret), name: (*name).to_owned(), token: print(token) }
-        }
+        ["claim", secret, name, token] => Command::RedeemClaim {
+            secret: fingerprint(secret),
+            name: (*name).to_owned(),
+            token: fingerprint(token),
+        },
         ["remove-operator", name] => Command::RemoveOperator { name: (*name).to_owned() },
         ["move", group, epoch, to @ ..] => Command::MoveShard {
             group: GroupId(number(group)),
@@ -287,21 +318,25 @@ fn command(words: &[&str]) -> Command {
         ["finish-split", group, to] => {
             Command::FinishSplit { group: GroupId(number(group)), to: GroupId(number(to)) }
         }
-        ["hold", node, issuer, trusts, at] => Command::HoldCertificate {
+        ["report-cert", node, issuer, trusts, at] => Command::ReportCertificate {
             node: NodeId(number(node)),
-            held: held(issuer, trusts, number(at.strip_prefix("at=").expect("at="))),
+            status: certificate_status(
+                issuer,
+                trusts,
+                number(at.strip_prefix("at=").expect("at=")),
+            ),
         },
         ["renew", node] => Command::RenewCertificate { node: NodeId(number(node)) },
-        ["rotate-ca", name] => Command::RotateAuthority { next: authority(name) },
-        ["acme-account", directory] => Command::KeepAcmeAccount(AcmeAccount {
+        ["rotate-ca", name] => Command::RotateCa { next: test_ca(name) },
+        ["acme-account", directory] => Command::SetAcmeAccount(AcmeAccount {
             directory: (*directory).to_owned(),
             credentials: "secret".to_owned(),
         }),
-        ["prove", names @ ..] => {
-            let proof = |name: &&str| ((*name).to_owned(), print("ab"));
-            Command::ProveNames { proofs: names.iter().map(proof).collect() }
+        ["acme-challenges", names @ ..] => {
+            let proof = |name: &&str| ((*name).to_owned(), fingerprint("ab"));
+            Command::SetAcmeChallenges { challenges: names.iter().map(proof).collect() }
         }
-        ["show-public", at, names @ ..] => Command::ShowPublicCertificate(PublicCertificate {
+        ["public-cert", at, names @ ..] => Command::SetPublicCertificate(PublicCertificate {
             directory: "https://a.example".to_owned(),
             names: names.iter().map(|name| (*name).to_owned()).collect(),
             chain: "chain".to_owned(),
@@ -320,35 +355,39 @@ fn command(words: &[&str]) -> Command {
         ["set", name, value] => Command::ChangeSetting(setting(name, value)),
         ["add-key", id] => Command::AddTokenKey(key(id)),
         ["retire-key", id] => Command::RetireTokenKey { id: number(id) },
-        other => panic!("no such command: {other:?}"),
+        other => panic!("unknown command: {other:?}"),
     }
 }
 
-/// A feature level after any word and `=`.
+/// Parses a feature level, with an optional `word=` prefix.
 fn level(text: &str) -> FeatureLevel {
     FeatureLevel(number(text.split_once('=').map_or(text, |(_, level)| level)))
 }
 
-/// `NODE=LEVEL`.
-fn speaks(text: &str) -> (NodeId, FeatureLevel) {
+/// Parses `NODE=LEVEL`.
+fn node_level(text: &str) -> (NodeId, FeatureLevel) {
     let (node, _) = text.split_once('=').expect("NODE=LEVEL");
     (NodeId(number(node)), level(text))
 }
 
-/// `ID`, `ID@ZONE`, `ID@ZONE*WEIGHT`.
-fn founder(text: &str) -> (NodeId, Founder) {
+/// Parses `ID`, `ID@ZONE` or `ID@ZONE*WEIGHT`.
+fn node_spec(text: &str) -> (NodeId, NodeSpec) {
     let (text, weight) = text.split_once('*').unwrap_or((text, "1"));
     let (id, zone) = match text.split_once('@') {
         Some((id, zone)) => (id, Some(zone.to_owned())),
         None => (text, None),
     };
     let port = (7400 + 10 * number::<u32>(id)).to_string();
-    (NodeId(number(id)), Founder { addresses: addresses(&port), zone, weight: number(weight) })
+    (NodeId(number(id)), NodeSpec { addresses: addresses(&port), zone, weight: number(weight) })
 }
 
 fn addresses(port: &str) -> Addresses {
-    let at = |plane: &str| format!("{plane}:{port}");
-    Addresses { client: at("client"), peer: at("peer"), operations: at("operations") }
+    let address = |host: &str| format!("{host}:{port}");
+    Addresses {
+        client: address("client"),
+        peer: address("peer"),
+        operations: address("operations"),
+    }
 }
 
 fn node_state(text: &str) -> NodeState {
@@ -365,26 +404,26 @@ fn setting(name: &str, value: &str) -> Setting {
         "send_rate_per_s" => Setting::SendRatePerS(number(value)),
         "open_registration" => Setting::OpenRegistration(number(value)),
         "upgrade_automatic" => Setting::UpgradeAutomatic(number(value)),
-        other => panic!("no such setting: {other}"),
+        other => panic!("unknown setting: {other}"),
     }
 }
 
-fn authority(name: &str) -> AuthorityKey {
-    AuthorityKey { certificate: name.to_owned(), key: "key".to_owned(), cross: None }
+fn test_ca(name: &str) -> CaKeyPair {
+    CaKeyPair { certificate: name.to_owned(), key: "key".to_owned(), cross: None }
 }
 
-fn held(issuer: &str, trusts: &str, issued_at_ms: u64) -> Held {
+fn certificate_status(issuer: &str, trusts: &str, issued_at_ms: u64) -> CertificateStatus {
     let trusts = trusts.strip_prefix("trusts=").expect("trusts=");
-    Held {
-        issuer: number(issuer.strip_prefix("by=").expect("by=")),
+    CertificateStatus {
+        issuer: number(issuer.strip_prefix("issuer=").expect("issuer=")),
         trusts: trusts.split(',').map(number).collect(),
         issued_at_ms,
         expires_at_ms: issued_at_ms + 1_000_000,
     }
 }
 
-/// A fingerprint that begins with these letters.
-fn print(text: &str) -> Fingerprint {
+/// Returns a fingerprint whose first bytes are `text`.
+fn fingerprint(text: &str) -> Fingerprint {
     let mut bytes = [0; 32];
     bytes[..text.len()].copy_from_slice(text.as_bytes());
     Fingerprint(bytes)

@@ -1,4 +1,5 @@
-# Three nodes on one machine, for trying out: one disk is no quorum. deploy/README.md says how they find each other.
+# Three nodes on one machine, for evaluation only: they share one disk. deploy/README.md explains
+# how they form a cluster.
 name: synod
 
 x-node: &node
@@ -11,6 +12,9 @@ x-node: &node
   tmpfs: ["/run/synod:uid=65532,gid=65532,mode=0700", "/tmp"]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  secrets:
+    - { source: node-key, target: /run/keys/node.key }
+    - { source: backup-key, target: /run/keys/backup.key }
   stop_grace_period: 90s
   ulimits:
     nofile: 1048576
@@ -19,7 +23,7 @@ services:
   n1:
     <<: *node
     hostname: n1
-    environment: { SYNOD_HOST: n1, SYNOD_FOUND: "yes", SYNOD_JOIN_FILE: /run/join/token }
+    environment: { SYNOD_HOST: n1, SYNOD_BOOTSTRAP: "yes", SYNOD_JOIN_FILE: /run/join/token }
     volumes: ["n1:/var/lib/synod", "./node.toml:/etc/synod/node.toml:ro", "./join:/run/join:ro"]
     ports: ["7400:7400/tcp", "7400:7400/udp"]
   n2:
@@ -39,3 +43,8 @@ volumes:
   n1:
   n2:
   n3:
+
+# 32 random bytes each, created before the first start: see deploy/README.md.
+secrets:
+  node-key: { file: ./keys/node.key }
+  backup-key: { file: ./keys/backup.key }

@@ -1,11 +1,13 @@
 #!/bin/sh
-# A node in a container: `start` founds, joins or goes on, whichever the data folder needs; `drain` moves leaderships and
-# links elsewhere before the end.
+# Container entry point. `start` bootstraps, joins or resumes, depending on the state of the data
+# directory. `drain` moves leadership and client connections to other nodes before shutdown.
 #
-# SYNOD_TEMPLATE  the node's file, in which @HOST@ stands for SYNOD_HOST (default /etc/synod/node.toml)
-# SYNOD_HOST      how other nodes and clients reach this node
-# SYNOD_JOIN_FILE file with the token by which this node joins when its data folder is empty
-# SYNOD_FOUND     `yes`: this node founds the cluster when its data folder is empty and there is no such token
+# SYNOD_TEMPLATE  config file, with @HOST@ replaced by SYNOD_HOST (default /etc/synod/node.toml)
+# SYNOD_HOST      host name by which peers and clients reach this node
+# SYNOD_JOIN_FILE file with the join token, used if the data directory is empty
+# SYNOD_BOOTSTRAP `yes`: bootstrap a cluster if the data directory is empty and there is no token
+#
+# While /run/keys/previous-node.key exists, `start` first rotates from that key to /run/keys/node.key.
 set -eu
 data=/var/lib/synod
 config=/run/synod/node.toml
@@ -15,27 +17,31 @@ sed "s|@HOST@|$host|g" "${SYNOD_TEMPLATE:-/etc/synod/node.toml}" >"$config"
 
 case ${1:-start} in
 start)
+    if [ -e /run/keys/previous-node.key ] && [ -e "$data/data.keys" ]; then
+        synod node rotate-key --config "$config" --node-key /run/keys/previous-node.key --new-key /run/keys/node.key
+    fi
     if [ -e "$identity" ]; then
         exec synod start --config "$config"
     elif [ -e "$data/returning.token" ]; then
-        # Its journal was damaged, and it was on its way back as a new node.
+        # The journal was corrupt, and the node was rejoining under a new id.
         exec synod start --config "$config"
-    elif [ "${SYNOD_FOUND:-no}" = yes ] && [ ! -s "${SYNOD_JOIN_FILE:-}" ]; then
-        # Where there is a token there is a cluster, and the node that founded it may have lost its disk.
+    elif [ "${SYNOD_BOOTSTRAP:-no}" = yes ] && [ ! -s "${SYNOD_JOIN_FILE:-}" ]; then
+        # Never bootstrap if there is a token: the cluster exists, and this node may have lost its
+        # disk.
         synod init --config "$config"
         exec synod start --config "$config"
     fi
-    # Whoever waits for its token looks again and again: started anew each time, it would be let wait for longer and longer.
+    # Poll for the token instead of exiting, which would trigger the runtime's restart backoff.
     trap 'exit 0' TERM INT
-    until [ -s "${SYNOD_JOIN_FILE:?names the file with a join token}" ]; do
-        echo "this node belongs to no cluster yet, and waits for a token in $SYNOD_JOIN_FILE" >&2
+    until [ -s "${SYNOD_JOIN_FILE:?must name the join token file}" ]; do
+        echo "not a member of a cluster yet; waiting for a join token in $SYNOD_JOIN_FILE" >&2
         sleep 5 &
         wait $!
     done
-    # Its name and not what it says: a command line is everybody's to read.
+    # Pass the file name, not the token: other users can read the command line.
     exec synod start --config "$config" --join "@$SYNOD_JOIN_FILE"
     ;;
-# Whoever ends this container does so when this is over: until then links and leaderships go.
+# Run before stopping the container. Returns once connections and leadership have moved.
 drain) exec synod node drain --config "$config" --wait 50s ;;
 *)
     exec synod "$@"

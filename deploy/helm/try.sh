@@ -1,10 +1,13 @@
 #!/bin/bash
-# Installs the chart into a Kubernetes of its own, tries what it promises, and takes all of it down again: `deploy/helm/try.sh IMAGE.tar`.
-# With a command behind the archive (`… IMAGE.tar bash`) that runs instead, with kubectl and helm set up.
+# Tests the Helm chart in a temporary Kubernetes cluster: `deploy/helm/try.sh IMAGE.tar`. If a
+# command follows the archive (`… IMAGE.tar bash`), it runs instead of the tests, with kubectl and
+# helm set up.
 #
-# IMAGE.tar is what `podman save` or `docker save` made of the image that deploy/container/Containerfile builds. Linux, root, and these are needed:
-# etcd, kube-apiserver, kube-controller-manager, kube-scheduler, kubelet, kube-proxy (1.33 or later), kubectl, helm, coredns, containerd, runc,
-# nft, openssl, busybox (a static one), and the CNI plugins in CNI_BIN. All runs in namespaces of its own: the machine's network is not touched.
+# IMAGE.tar is the image of deploy/container/Containerfile, from `podman save` or `docker save`.
+# Needs Linux, root, etcd, kube-apiserver, kube-controller-manager, kube-scheduler, kubelet,
+# kube-proxy (1.33 or later), kubectl, helm, coredns, containerd, runc, nft, openssl, a static
+# busybox, and the CNI plugins in CNI_BIN. Everything runs in separate namespaces, so the host's
+# network is not touched.
 set -Eeuo pipefail
 here=$(dirname "$(readlink -f "$0")")
 archive=$(readlink -f "${1:?names the archive of an image}")
@@ -12,13 +15,13 @@ shift
 export CNI_BIN=${CNI_BIN:-/usr/lib/cni}
 
 for program in etcd kube-{apiserver,controller-manager,scheduler,proxy} kubelet kubectl helm coredns containerd runc nft openssl busybox; do
-    command -v "$program" >/dev/null || { echo "$program is needed, and not in PATH" >&2 && exit 2; }
+    command -v "$program" >/dev/null || { echo "$program is required but not in PATH" >&2 && exit 2; }
 done
 
 if [ -z "${SYNOD_TRY:-}" ]; then
     SYNOD_TRY=$(mktemp -d)
     export SYNOD_TRY
-    # Whatever is started in there ends with its first process, and its mounts and its network with it.
+    # All processes, mounts and interfaces in the namespaces go away when their first process exits.
     unshare --mount --net --uts --ipc --pid --fork --kill-child --mount-proc "$0" "$archive" "$@" && code=0 || code=$?
     for container in $(find "$SYNOD_TRY"/state/*.task/k8s.io -mindepth 1 -maxdepth 1 -printf '%f\n' 2>/dev/null) k8s.io; do
         find /sys/fs/cgroup -depth -type d -name "$container" -exec rmdir {} + 2>/dev/null || true
@@ -40,13 +43,13 @@ run() {
     "$@" >"$work/log/$1" 2>&1 &
 }
 
-# within SECONDS COMMAND …: until it succeeds.
+# within SECONDS COMMAND …: retries the command until it succeeds.
 within() {
     local end=$((SECONDS + $1))
     shift
     until "$@" >"$work/log/within" 2>&1; do
         if [ "$SECONDS" -ge "$end" ]; then
-            echo "not in time: $*" >&2
+            echo "timed out: $*" >&2
             cat "$work/log/within" >&2
             return 1
         fi
@@ -55,10 +58,11 @@ within() {
 }
 
 network() {
-    # What these programs leave outside of the folder goes when the mounts go.
+    # Files that these programs write outside the work directory disappear with these mounts.
     for place in /run /var/lib /var/log; do mount -t tmpfs tmpfs "$place"; done
     ip link set lo up
-    # Without an address of its own it takes another one whenever a pod comes or goes, and packets are lost.
+    # Without a fixed address, the bridge changes it whenever a pod starts or stops, and packets are
+    # lost.
     ip link add cni0 address 02:00:00:00:00:01 type bridge
     ip addr add "$address/24" dev cni0
     ip link set cni0 up
@@ -96,7 +100,8 @@ END
     run coredns -conf "$work/names"
 }
 
-# A node of Kubernetes: containerd, whose sandboxes are a sleeping busybox, and the kubelet.
+# Starts a Kubernetes node: the kubelet, and containerd with a sleeping busybox as the sandbox
+# image.
 node() {
     mkdir -p "$work/pause/bin"
     cp "$(command -v busybox)" "$work/pause/bin/sleep"
@@ -122,7 +127,7 @@ END
     images import "$archive" | sed -n 's/^unpacking \([^ ]*\) .*/\1/p' >"$work/image"
     images tag "$(cat "$work/image")" "docker.io/library/synod:$version" >/dev/null
 
-    # The kubelet would set these for the whole machine.
+    # The kubelet would otherwise change these for the whole host.
     for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
         cat "/proc/sys/$setting" >"$work/$(basename "$setting")"
         mount --bind "$work/$(basename "$setting")" "/proc/sys/$setting"
@@ -141,7 +146,7 @@ END
     within 60 kubectl wait --for=condition=Ready --timeout=1s "node/synod-try"
 }
 
-# disks COUNT: volumes for as many pods.
+# disks COUNT: creates persistent volumes for COUNT pods.
 disks() {
     for at in $(seq "$1"); do
         mkdir -p "$work/disks/$at"
@@ -160,33 +165,36 @@ END
 }
 
 
-# on COMMAND …: as the operator, who is at home in pod 0.
+# on COMMAND …: runs the command in pod 0, which has the operator's credentials.
 on() {
     kubectl exec synod-0 -- "$@"
 }
 
-# admit TOKEN: lets pods in that have an empty volume.
+# admit TOKEN: stores the join token for pods with an empty volume.
 admit() {
     kubectl create secret generic synod-join --from-literal=token="$1" --dry-run=client -o yaml | kubectl apply -f -
 }
 
-# upgrade OPTION …: other values for the chart, and waits until they hold.
+# upgrade OPTION …: changes the chart's values and waits for the rollout.
 upgrade() {
     helm upgrade synod "$here/synod" --reset-then-reuse-values "$@" >/dev/null
     kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
 }
 
-# A user in a pod of her own, who comes by the service. The arguments run there; $AT is how the cluster is reached.
+# Runs the arguments in the client pod. $AT holds the flags that reach the cluster through the
+# service.
 user() {
     kubectl exec -i user -- env AT="--addr synod:7400 --ca /tmp/ca.pem --token-file /tmp/anna" sh -ec "$1"
 }
 
-# All that was sent is there once and in order, also where only one node is asked.
-whole() {
+# Checks that every sent message is stored once and in order, also when reading from a single node.
+check_history() {
     user 'synod history ben --limit 10000 $AT' | awk '{print $NF}' | diff - <(seq "$(user 'cat /tmp/sent')")
 }
 
 install() {
+    kubectl create secret generic synod-keys --from-literal=node.key="$(head -c 24 /dev/urandom | base64)" \
+        --from-literal=backup.key="$(head -c 24 /dev/urandom | base64)"
     helm install synod "$here/synod" --set resources.requests.cpu=100m >/dev/null
     within 120 eval "kubectl logs synod-0 | grep -q sc1"
     admit "$(kubectl logs synod-0 | grep -o 'sj1\.[^ ]*')"
@@ -210,8 +218,8 @@ restarts() {
     kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
     user 'touch /tmp/enough'
     wait "$sending"
-    whole
-    echo "none of $(user 'cat /tmp/sent') messages was lost, doubled or refused while all pods were restarted and one deleted"
+    check_history
+    echo "none of $(user 'cat /tmp/sent') messages was lost, duplicated or refused while all pods were restarted and one deleted"
 }
 
 evictions() {
@@ -222,7 +230,7 @@ evictions() {
     [ "$(kubectl get statefulset synod -o jsonpath='{.status.readyReplicas}')" = 2 ]
     kubectl uncordon synod-try
     kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
-    whole
+    check_history
     echo "one pod at a time may be evicted"
 }
 
@@ -232,8 +240,8 @@ sizes() {
     on synod node decommission 4 --wait
     upgrade --set replicas=3
     within 60 on synod health
-    whole
-    echo "a fourth node came and went"
+    check_history
+    echo "a fourth node joined and was decommissioned"
 }
 
 network

@@ -1,6 +1,7 @@
-# Alert rules of a Synod cluster. Each alert has a page: docs/operating/alerts/<alert>.md. `cargo xtask verify` reads every expression and
-# refuses a metric, a label or a label's value that is not in the list of metrics. Scrape the nodes as job `synod`, every 15 seconds: some
-# rules look at a minute. What a rule says of a history is in alerts_test.yaml.
+# Alert rules for a Synod cluster. Each alert has a runbook, docs/operations/alerts/<alert>.md.
+# `cargo xtask verify` rejects expressions that use an unknown metric, label or label value. Scrape
+# the nodes as job `synod` every 15 seconds, because some rules use a one-minute window. The tests
+# are in alerts_test.yaml.
 groups:
   - name: synod
     rules:
@@ -11,8 +12,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "A node does not answer its operations port"
-          runbook: docs/operating/alerts/SynodNodeDown.md
+          summary: "A node's operations port is unreachable"
+          runbook: docs/operations/alerts/SynodNodeDown.md
       - alert: SynodNodeNotReady
         expr: >-
           synod_ready == 0
@@ -20,8 +21,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A node runs but is not ready"
-          runbook: docs/operating/alerts/SynodNodeNotReady.md
+          summary: "A node is running but not ready"
+          runbook: docs/operations/alerts/SynodNodeNotReady.md
       - alert: SynodGroupWithoutLeader
         expr: >-
           max(synod_groups_without_leader) by (instance) > 0
@@ -29,17 +30,17 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Groups have no leader: their conversations accept nothing"
-          runbook: docs/operating/alerts/SynodGroupWithoutLeader.md
-      - alert: SynodLeadersFlap
+          summary: "Raft groups have no leader, so their conversations reject writes"
+          runbook: docs/operations/alerts/SynodGroupWithoutLeader.md
+      - alert: SynodLeaderFlapping
         expr: >-
           sum by (instance) (rate(raft_leader_changes_total[10m])) > 0.2
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "Leaders change all the time"
-          runbook: docs/operating/alerts/SynodLeadersFlap.md
+          summary: "Leadership changes frequently"
+          runbook: docs/operations/alerts/SynodLeaderFlapping.md
       - alert: SynodCommitSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(raft_commit_seconds_bucket[5m]))) > 0.5
@@ -47,8 +48,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Commits take more than half a second"
-          runbook: docs/operating/alerts/SynodCommitSlow.md
+          summary: "The p99 commit latency is above 500 ms"
+          runbook: docs/operations/alerts/SynodCommitSlow.md
       - alert: SynodDiskSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(synod_disk_sync_seconds_bucket[5m]))) > 0.1
@@ -56,8 +57,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Barriers of a disk take more than 100 ms"
-          runbook: docs/operating/alerts/SynodDiskSlow.md
+          summary: "The p99 fsync latency is above 100 ms"
+          runbook: docs/operations/alerts/SynodDiskSlow.md
       - alert: SynodSlowNode
         expr: >-
           synod_disk_slow == 1
@@ -65,8 +66,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A node gave up its leaderships because its disk is slow"
-          runbook: docs/operating/alerts/SynodSlowNode.md
+          summary: "A node transferred its leadership because its disk is slow"
+          runbook: docs/operations/alerts/SynodSlowNode.md
       - alert: SynodDiskLow
         expr: >-
           synod_disk_low == 1
@@ -74,34 +75,34 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Little of the disk is free (a twentieth, 512 MiB to 4 GiB)"
-          runbook: docs/operating/alerts/SynodDiskLow.md
+          summary: "Free disk space is below the reserve (5%, 512 MiB to 4 GiB)"
+          runbook: docs/operations/alerts/SynodDiskLow.md
       - alert: SynodJournalFull
         expr: >-
           synod_journal_full == 1
         labels:
           severity: critical
         annotations:
-          summary: "The journal has no room for new entries"
-          runbook: docs/operating/alerts/SynodJournalFull.md
-      - alert: SynodJournalStuck
+          summary: "The journal has no space for new entries"
+          runbook: docs/operations/alerts/SynodJournalFull.md
+      - alert: SynodJournalStalled
         expr: >-
-          synod_journal_waiting_bytes > 0 and rate(synod_journal_batches_total[1m]) == 0
+          synod_journal_queued_bytes > 0 and rate(synod_journal_batches_total[1m]) == 0
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "Bytes wait for a disk that does not answer"
-          runbook: docs/operating/alerts/SynodJournalStuck.md
-      - alert: SynodSendsFail
+          summary: "Journal writes are queued, but the disk completes none"
+          runbook: docs/operations/alerts/SynodJournalStalled.md
+      - alert: SynodSendsFailing
         expr: >-
           sum(rate(synod_sends_total{outcome=~"overloaded|unavailable|unknown|stopped"}[5m])) / sum(rate(synod_sends_total[5m])) > 0.01
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "One in a hundred sends fails for our reasons"
-          runbook: docs/operating/alerts/SynodSendsFail.md
+          summary: "More than 1% of sends fail with server errors"
+          runbook: docs/operations/alerts/SynodSendsFailing.md
       - alert: SynodApplyLag
         expr: >-
           max by (instance) (synod_apply_lag_entries) > 10000
@@ -109,43 +110,43 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A replica applies slower than its log grows"
-          runbook: docs/operating/alerts/SynodApplyLag.md
-      - alert: SynodPeerLinkDown
+          summary: "A replica is more than 10,000 entries behind in applying its log"
+          runbook: docs/operations/alerts/SynodApplyLag.md
+      - alert: SynodPeerConnectionDown
         expr: >-
-          min by (instance, peer) (synod_peer_link_up) == 0 and on (instance, peer) synod_peer_up
+          min by (instance, peer) (synod_peer_connection_up) == 0 and on (instance, peer) synod_peer_up
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "A link between two nodes is down"
-          runbook: docs/operating/alerts/SynodPeerLinkDown.md
-      - alert: SynodPushesGivenUp
+          summary: "A connection between two nodes is down"
+          runbook: docs/operations/alerts/SynodPeerConnectionDown.md
+      - alert: SynodPushDeadLetters
         expr: >-
           sum by (kind) (increase(synod_push_dead_letters_total[1h])) > 100
         labels:
           severity: warning
         annotations:
-          summary: "Many pushes are given up"
-          runbook: docs/operating/alerts/SynodPushesGivenUp.md
-      - alert: SynodFilesExhausted
+          summary: "More than 100 push notifications became dead letters in an hour"
+          runbook: docs/operations/alerts/SynodPushDeadLetters.md
+      - alert: SynodFileDescriptorsLow
         expr: >-
           process_open_fds{job="synod"} / process_max_fds{job="synod"} > 0.8
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Four fifths of the file descriptors are in use"
-          runbook: docs/operating/alerts/SynodFilesExhausted.md
+          summary: "More than 80% of the file descriptors are in use"
+          runbook: docs/operations/alerts/SynodFileDescriptorsLow.md
       - alert: SynodConnectionsRefused
         expr: >-
-          sum by (instance, why) (rate(synod_connections_refused_total[5m])) > 1
+          sum by (instance, reason) (rate(synod_connections_refused_total[5m])) > 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Connections are refused for want of places"
-          runbook: docs/operating/alerts/SynodConnectionsRefused.md
+          summary: "Client connections are refused because a limit was reached"
+          runbook: docs/operations/alerts/SynodConnectionsRefused.md
       - alert: SynodInternalErrors
         expr: >-
           sum by (instance) (rate(synod_problems_total{code="internal"}[5m])) > 0
@@ -153,40 +154,40 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Calls are answered with `internal`"
-          runbook: docs/operating/alerts/SynodInternalErrors.md
-      - alert: SynodAssetsDamaged
+          summary: "Requests fail with the error code `internal`"
+          runbook: docs/operations/alerts/SynodInternalErrors.md
+      - alert: SynodAssetRepairFailed
         expr: >-
-          increase(synod_assets_mended_total{kept="no"}[1h]) > 0
+          increase(synod_asset_repairs_total{repaired="no"}[1h]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "An asset could not be mended"
-          runbook: docs/operating/alerts/SynodAssetsDamaged.md
-      - alert: SynodDiskDamage
+          summary: "A missing or corrupt asset could not be repaired"
+          runbook: docs/operations/alerts/SynodAssetRepairFailed.md
+      - alert: SynodDiskCorruption
         expr: >-
           increase(synod_scrub_problems_total[1d]) > 0
         labels:
           severity: critical
         annotations:
-          summary: "Something on a node's disk is not what was written"
-          runbook: docs/operating/alerts/SynodDiskDamage.md
+          summary: "Scrubbing found corrupt data on a node's disk"
+          runbook: docs/operations/alerts/SynodDiskCorruption.md
       - alert: SynodReplicasDiverged
         expr: >-
           max(synod_groups_diverged) > 0
         labels:
           severity: critical
         annotations:
-          summary: "Replicas of a group do not have the same state"
-          runbook: docs/operating/alerts/SynodReplicasDiverged.md
+          summary: "The replicas of a group have different states"
+          runbook: docs/operations/alerts/SynodReplicasDiverged.md
       - alert: SynodRestarts
         expr: >-
           resets(synod_uptime_seconds[1h]) > 3
         labels:
           severity: warning
         annotations:
-          summary: "A node starts again and again"
-          runbook: docs/operating/alerts/SynodRestarts.md
+          summary: "A node restarted more than three times in an hour"
+          runbook: docs/operations/alerts/SynodRestarts.md
       - alert: SynodMixedVersions
         expr: >-
           count(count by (version) (synod_build_info)) > 1
@@ -194,8 +195,8 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "Nodes run different versions for an hour"
-          runbook: docs/operating/alerts/SynodMixedVersions.md
+          summary: "Nodes have been running different versions for an hour"
+          runbook: docs/operations/alerts/SynodMixedVersions.md
       - alert: SynodHintsDropped
         expr: >-
           sum by (instance) (rate(synod_hints_dropped_total[5m])) > 100
@@ -203,27 +204,27 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "Sessions fall behind and read history instead"
-          runbook: docs/operating/alerts/SynodHintsDropped.md
-      - alert: SynodCertificateEnds
+          summary: "Sessions cannot keep up with delivery and fall back to reading history"
+          runbook: docs/operations/alerts/SynodHintsDropped.md
+      - alert: SynodCertificateExpiring
         expr: >-
           synod_certificate_expires_timestamp_seconds - time() < 14 * 86400
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "A certificate runs out within two weeks"
-          runbook: docs/operating/alerts/SynodCertificateEnds.md
-      - alert: SynodClockWrong
+          summary: "A certificate expires within two weeks"
+          runbook: docs/operations/alerts/SynodCertificateExpiring.md
+      - alert: SynodClockSkew
         expr: >-
           abs(synod_clock_timestamp_seconds - timestamp(synod_clock_timestamp_seconds)) > 5
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "The clock of a node is more than five seconds off"
-          runbook: docs/operating/alerts/SynodClockWrong.md
-      - alert: SynodBackupOld
+          summary: "A node's clock is off by more than five seconds"
+          runbook: docs/operations/alerts/SynodClockSkew.md
+      - alert: SynodBackupStale
         expr: >-
           time() - max(synod_backup_newest_timestamp_seconds) > 2 * 86400
         for: 1h
@@ -231,16 +232,16 @@ groups:
           severity: warning
         annotations:
           summary: "The newest backup is older than two days"
-          runbook: docs/operating/alerts/SynodBackupOld.md
-      - alert: SynodBackupLogOld
+          runbook: docs/operations/alerts/SynodBackupStale.md
+      - alert: SynodLogArchiveStale
         expr: >-
           time() - max(synod_backup_log_timestamp_seconds) > 3600
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "What was said in the last hour is not kept beside the backups"
-          runbook: docs/operating/alerts/SynodBackupLogOld.md
+          summary: "The log archive is more than an hour behind"
+          runbook: docs/operations/alerts/SynodLogArchiveStale.md
       - alert: SynodBackupNotCopied
         expr: >-
           time() - max(synod_backup_copied_timestamp_seconds) > 2 * 86400
@@ -248,5 +249,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "No backup of the last two days is in the object store"
-          runbook: docs/operating/alerts/SynodBackupNotCopied.md
+          summary: "No backup has been copied to the object store for two days"
+          runbook: docs/operations/alerts/SynodBackupNotCopied.md

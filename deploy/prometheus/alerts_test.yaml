@@ -1,8 +1,10 @@
-# Which alerts are heard of which history of metrics: `promtool test rules` on this file, as `cargo xtask verify` does. The time begins in 1970.
+# Tests of the alert rules, for `promtool test rules`. `cargo xtask verify` runs them. Time starts
+# at the Unix epoch.
 rule_files: [alerts.yaml]
 evaluation_interval: 5m
 tests:
-  # The first damage that a process finds is heard for a day, and no damage is not.
+  # The first corruption that a process finds fires the alert for a day. A healthy node does not
+  # fire it.
   - interval: 5m
     input_series:
       - series: 'synod_scrub_problems_total{instance="n1",job="synod"}'
@@ -11,20 +13,20 @@ tests:
         values: "0+0x413"
     alert_rule_test:
       - eval_time: 1h
-        alertname: SynodDiskDamage
+        alertname: SynodDiskCorruption
         exp_alerts: []
       - eval_time: 2h
-        alertname: SynodDiskDamage
+        alertname: SynodDiskCorruption
         exp_alerts:
           - exp_labels: { severity: critical, instance: n1, job: synod }
             exp_annotations:
-              summary: "Something on a node's disk is not what was written"
-              runbook: docs/operating/alerts/SynodDiskDamage.md
+              summary: "Scrubbing found corrupt data on a node's disk"
+              runbook: docs/operations/alerts/SynodDiskCorruption.md
       - eval_time: 27h
-        alertname: SynodDiskDamage
+        alertname: SynodDiskCorruption
         exp_alerts: []
 
-  # The clock of one of two machines is a minute ahead of the monitor's.
+  # The clock of one of two nodes is a minute ahead of Prometheus.
   - interval: 5m
     input_series:
       - series: 'synod_clock_timestamp_seconds{instance="n1",job="synod"}'
@@ -33,14 +35,15 @@ tests:
         values: "60+300x12"
     alert_rule_test:
       - eval_time: 30m
-        alertname: SynodClockWrong
+        alertname: SynodClockSkew
         exp_alerts:
           - exp_labels: { severity: warning, instance: n2, job: synod }
             exp_annotations:
-              summary: "The clock of a node is more than five seconds off"
-              runbook: docs/operating/alerts/SynodClockWrong.md
+              summary: "A node's clock is off by more than five seconds"
+              runbook: docs/operations/alerts/SynodClockSkew.md
 
-  # No node ever made a backup: they say 1970, which is too long ago after two days of this test, and at once in any other year.
+  # No node has taken a backup, so the gauge is 0. The alert fires after two days of test time, and
+  # immediately in production.
   - interval: 5m
     input_series:
       - series: 'synod_backup_newest_timestamp_seconds{instance="n1",job="synod"}'
@@ -49,17 +52,17 @@ tests:
         values: "0+0x650"
     alert_rule_test:
       - eval_time: 48h
-        alertname: SynodBackupOld
+        alertname: SynodBackupStale
         exp_alerts: []
       - eval_time: 50h
-        alertname: SynodBackupOld
+        alertname: SynodBackupStale
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "The newest backup is older than two days"
-              runbook: docs/operating/alerts/SynodBackupOld.md
+              runbook: docs/operations/alerts/SynodBackupStale.md
 
-  # One of them made one after 48 hours and a half.
+  # One node takes a backup after 48.5 hours.
   - interval: 5m
     input_series:
       - series: 'synod_backup_newest_timestamp_seconds{instance="n1",job="synod"}'
@@ -68,10 +71,10 @@ tests:
         values: "0+0x650"
     alert_rule_test:
       - eval_time: 50h
-        alertname: SynodBackupOld
+        alertname: SynodBackupStale
         exp_alerts: []
 
-  # The log beside the backups stands still after an hour.
+  # Log archiving stops after an hour.
   - interval: 5m
     input_series:
       - series: 'synod_backup_log_timestamp_seconds{instance="n1",job="synod"}'
@@ -80,17 +83,17 @@ tests:
         values: "0+0x48"
     alert_rule_test:
       - eval_time: 2h
-        alertname: SynodBackupLogOld
+        alertname: SynodLogArchiveStale
         exp_alerts: []
       - eval_time: 150m
-        alertname: SynodBackupLogOld
+        alertname: SynodLogArchiveStale
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: "What was said in the last hour is not kept beside the backups"
-              runbook: docs/operating/alerts/SynodBackupLogOld.md
+              summary: "The log archive is more than an hour behind"
+              runbook: docs/operations/alerts/SynodLogArchiveStale.md
 
-  # Backups are made, and none of them gets into the object store.
+  # Backups succeed, but none is copied to the object store.
   - interval: 5m
     input_series:
       - series: 'synod_backup_newest_timestamp_seconds{instance="n1",job="synod"}'
@@ -106,13 +109,13 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: "No backup of the last two days is in the object store"
-              runbook: docs/operating/alerts/SynodBackupNotCopied.md
+              summary: "No backup has been copied to the object store for two days"
+              runbook: docs/operations/alerts/SynodBackupNotCopied.md
       - eval_time: 50h
-        alertname: SynodBackupOld
+        alertname: SynodBackupStale
         exp_alerts: []
 
-  # One of two nodes, which leads now, had its backup copied after 48 hours and a half.
+  # The current leader copies its backup after 48.5 hours.
   - interval: 5m
     input_series:
       - series: 'synod_backup_copied_timestamp_seconds{instance="n1",job="synod"}'
@@ -124,20 +127,20 @@ tests:
         alertname: SynodBackupNotCopied
         exp_alerts: []
 
-  # Links to a node that was removed from the cluster are missed by nobody.
+  # Connections to a node that was removed from the cluster do not fire the alert.
   - interval: 5m
     input_series:
-      - series: 'synod_peer_link_up{instance="n1",job="synod",lane="raft",peer="2"}'
+      - series: 'synod_peer_connection_up{instance="n1",job="synod",lane="raft",peer="2"}'
         values: "0+0x20"
-      - series: 'synod_peer_link_up{instance="n1",job="synod",lane="raft",peer="3"}'
+      - series: 'synod_peer_connection_up{instance="n1",job="synod",lane="raft",peer="3"}'
         values: "0+0x20"
       - series: 'synod_peer_up{instance="n1",job="synod",peer="3"}'
         values: "0+0x20"
     alert_rule_test:
       - eval_time: 1h
-        alertname: SynodPeerLinkDown
+        alertname: SynodPeerConnectionDown
         exp_alerts:
           - exp_labels: { severity: warning, instance: n1, peer: "3" }
             exp_annotations:
-              summary: "A link between two nodes is down"
-              runbook: docs/operating/alerts/SynodPeerLinkDown.md
+              summary: "A connection between two nodes is down"
+              runbook: docs/operations/alerts/SynodPeerConnectionDown.md

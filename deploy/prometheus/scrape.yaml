@@ -1,6 +1,7 @@
-# A piece of prometheus.yml: the operations port of each node. It is plain HTTP and listens on loopback unless node.toml says
-# otherwise: scrape through the machine's own agent, or bind it to a network that only monitors reach.
-# Or scrape the nodes' client ports, with an operator's token: docs/operating/metrics.md.
+# A fragment of prometheus.yml that scrapes each node's operations port. That port is plain HTTP and
+# listens on loopback by default: use a local agent, or bind it to a network that only monitoring
+# can reach. Alternatively, scrape the client port with an operator token: see
+# docs/reference/metrics.md.
 scrape_configs:
   - job_name: synod
     scrape_interval: 15s

@@ -1,87 +1,104 @@
-//! Tries every fault against a real cluster and prints what was seen: `faults [--nodes N] SYNOD [FAULT …]`, as root.
-//! With `--mix SEED` instead of names, a nemesis breaks an idle cluster for three minutes with a mix of everything, quorum or not.
+//! Injects each fault into a real cluster and prints whether it took effect and healed. Run it as
+//! root: `faults [--nodes N] SYNOD [FAULT …]`.
+//!
+//! With `--mix SEED` instead of fault names, a nemesis runs a mix of all faults against an idle
+//! cluster for three minutes, without preserving a quorum.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use jepsen::cluster::{Cluster, Plan, interrupts};
-use jepsen::nemesis::{Fault, Mode, Nemesis, Terms, catalogue, doctor, named, try_each};
+use jepsen::cluster::{Cluster, ClusterPlan, install_interrupt_flag};
+use jepsen::nemesis::{
+    Fault, Nemesis, ScheduleMode, ScheduleOptions, catalogue, doctor, find_fault, try_each,
+};
 
 fn main() -> ExitCode {
     for finding in doctor() {
         println!("{:<34} {}", finding.mechanism, finding.missing.as_deref().unwrap_or("works"));
     }
-    let mut words: Vec<String> = std::env::args().skip(1).collect();
+    let mut args: Vec<String> = std::env::args().skip(1).collect();
     let mut nodes = 3;
-    if words.first().is_some_and(|word| word == "--nodes") {
-        nodes = words[1].parse().expect("a number of nodes");
-        words.drain(..2);
+    if args.first().is_some_and(|arg| arg == "--nodes") {
+        nodes = args[1].parse().expect("--nodes needs a number");
+        args.drain(..2);
     }
-    let Some(synod) = words.first() else {
+    let Some(synod) = args.first() else {
         println!("usage: faults [--nodes N] SYNOD [FAULT …]");
         return ExitCode::from(3);
     };
     let seed =
-        words.iter().skip_while(|word| *word != "--mix").nth(1).and_then(|word| word.parse().ok());
-    let faults = match &words[1..] {
+        args.iter().skip_while(|arg| *arg != "--mix").nth(1).and_then(|arg| arg.parse().ok());
+    let faults = match &args[1..] {
         [] => Ok(catalogue()),
-        [mix, ..] if mix == "--mix" => Ok(catalogue()),
+        [flag, ..] if flag == "--mix" => Ok(catalogue()),
         names => {
-            let find = |name: &String| named(name).ok_or_else(|| format!("no fault `{name}`"));
+            let find =
+                |name: &String| find_fault(name).ok_or_else(|| format!("unknown fault `{name}`"));
             names.iter().map(find).collect()
         }
     };
-    let mut plan = Plan::new(synod, format!("f{}", std::process::id()));
+    let mut plan = ClusterPlan::new(synod, format!("f{}", std::process::id()));
     plan.nodes = nodes;
-    let raised = faults.and_then(|faults| {
-        Cluster::raise(&plan).map(|cluster| (cluster, faults)).map_err(|error| error.to_string())
+    let started = faults.and_then(|faults| {
+        Cluster::launch(&plan).map(|cluster| (cluster, faults)).map_err(|error| error.to_string())
     });
-    let (mut cluster, faults) = match raised {
-        Ok(raised) => raised,
+    let (mut cluster, faults) = match started {
+        Ok(started) => started,
         Err(error) => {
             println!("{error}");
             return ExitCode::from(3);
         }
     };
-    println!("raised in {}", cluster.home().display());
+    println!("cluster started in {}", cluster.run_dir().display());
     if let Some(seed) = seed {
-        return mix(cluster, faults, seed);
+        return run_mix(cluster, faults, seed);
     }
     let trials = try_each(&mut cluster, faults, 1, &mut |trial| {
-        let (installed, bit) = (&trial.installed, &trial.bit);
+        let (installed, effect) = (&trial.installed, &trial.effect);
         println!(
-            "{:<20} {installed:?}\n{:<20} bit after {:?}: {bit:?}\n{:<20} healed after {:?}: {:?}",
-            trial.name, "", trial.bit_after, "", trial.healed_after, trial.healed
+            "{:<20} {installed:?}\n{:<20} took effect after {:?}: {effect:?}\n{:<20} healed \
+             after {:?}: {:?}",
+            trial.name, "", trial.effect_after, "", trial.healed_after, trial.healed
         );
     });
-    let bitten = trials.iter().filter(|trial| trial.bit.is_ok()).count();
+    let effective = trials.iter().filter(|trial| trial.effect.is_ok()).count();
     println!(
-        "{bitten} of {} bit; {} nodes ended by themselves",
+        "{effective} of {} faults took effect; {} nodes exited on their own",
         trials.len(),
-        cluster.ends().len()
+        cluster.exits().len()
     );
-    for end in cluster.ends() {
-        println!("n{} {}: {}", end.node, end.status, end.last.lines().last().unwrap_or_default());
+    for exit in cluster.exits() {
+        println!(
+            "n{} {}: {}",
+            exit.node,
+            exit.status,
+            exit.log_tail.lines().last().unwrap_or_default()
+        );
     }
     cluster.teardown();
     ExitCode::SUCCESS
 }
 
-fn mix(mut cluster: Cluster, faults: Vec<Box<dyn Fault>>, seed: u64) -> ExitCode {
+fn run_mix(mut cluster: Cluster, faults: Vec<Box<dyn Fault>>, seed: u64) -> ExitCode {
     let period = Duration::from_secs(12);
-    let terms = Terms { nodes: cluster.nodes(), keep_quorum: false, period, length: period * 15 };
-    let stop = interrupts().expect("this process may listen to signals");
-    let nemesis = Nemesis::schedule(seed, faults, Mode::Mix, &terms);
-    let sum = nemesis.run(&mut cluster, &stop, &mut |deed| {
+    let options = ScheduleOptions {
+        nodes: cluster.node_count(),
+        keep_quorum: false,
+        period,
+        length: period * 15,
+    };
+    let stop = install_interrupt_flag().expect("cannot install signal handlers");
+    let nemesis = Nemesis::new(seed, faults, ScheduleMode::Mix, &options);
+    let summary = nemesis.run(&mut cluster, &stop, &mut |event| {
         println!(
             "{:>12} {:<20} {:?} {}",
-            deed.at_ns / 1_000_000,
-            deed.fault,
-            deed.phase,
-            deed.detail
+            event.at_ns / 1_000_000,
+            event.fault,
+            event.phase,
+            event.detail
         );
     });
-    println!("{sum:?}");
+    println!("{summary:?}");
     cluster.teardown();
-    if sum.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(3) }
+    if summary.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(3) }
 }

@@ -1,48 +1,50 @@
-//! Runs the demonstration again and again, each time with the next seed, as a process of its own.
+//! Runs `synod demo` repeatedly with consecutive seeds, each time as a child process, and
+//! summarizes the results.
 //!
-//! It believes no more than the numbers that the demonstration prints; faults of its own it injects none.
+//! The campaign relies only on the counts that the demo prints. It injects no faults itself.
 
-pub mod tally;
+pub mod summary;
 pub mod verdict;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::campaign::tally::Tally;
+use crate::campaign::summary::CampaignSummary;
 use crate::campaign::verdict::DemoVerdict;
-/// What to run.
+/// The parameters of a series of demo runs.
 #[derive(Debug, Clone)]
 pub struct Campaign<'a> {
-    /// The binary `synod`.
+    /// The path of the `synod` binary.
     pub synod: &'a Path,
-    /// How many runs.
+    /// The number of runs.
     pub runs: u64,
-    /// The first seed; the others follow it.
+    /// The seed of the first run. Each further run uses the next one.
     pub seed: u64,
-    /// How long each run chats, seconds.
+    /// The duration of each run's workload, in seconds.
     pub seconds: u64,
-    /// First port of the first node.
+    /// The first port of the first node.
     pub port_base: u16,
 }
 
 impl Campaign<'_> {
-    /// Runs them one after the other and enters each into the tally; `tell` hears of every run.
-    pub fn run(&self, mut tell: impl FnMut(&str)) -> Tally {
-        let mut tally = Tally::default();
+    /// Executes the runs one after another and returns their summary. Calls `on_result` with one
+    /// line per run.
+    pub fn run(&self, mut on_result: impl FnMut(&str)) -> CampaignSummary {
+        let mut summary = CampaignSummary::default();
         for seed in self.seed..self.seed + self.runs {
             match self.run_one(seed) {
                 Ok(verdict) => {
-                    tell(&describe(&verdict));
-                    tally.enter(verdict);
+                    on_result(&describe(&verdict));
+                    summary.record(verdict);
                 }
                 Err(failure) => {
-                    tell(&format!("seed {seed}: {failure}"));
-                    tally.enter_failure(format!("seed {seed}: {failure}"));
+                    on_result(&format!("seed {seed}: {failure}"));
+                    summary.record_failure(format!("seed {seed}: {failure}"));
                 }
             }
         }
-        tally
+        summary
     }
 
     fn run_one(&self, seed: u64) -> Result<DemoVerdict, String> {
@@ -53,11 +55,14 @@ impl Campaign<'_> {
             .stdout(Stdio::piped())
             .spawn()
             .map_err(|error| format!("cannot start {}: {error}", self.synod.display()))?;
-        let stdout = child.stdout.take().expect("stdout was asked for as a pipe");
+        let stdout = child.stdout.take().expect("stdout was configured as a pipe");
         let last = BufReader::new(stdout).lines().map_while(Result::ok).last();
-        let status = child.wait().map_err(|error| format!("cannot wait for the run: {error}"))?;
-        let line = last.ok_or_else(|| format!("printed nothing, ended with {status}"))?;
-        DemoVerdict::parse(&line).map_err(|error| format!("{error} (ended with {status})"))
+        let status =
+            child.wait().map_err(|error| format!("cannot wait for the demo process: {error}"))?;
+        let line =
+            last.ok_or_else(|| format!("the demo printed nothing and exited with {status}"))?;
+        DemoVerdict::parse(&line)
+            .map_err(|error| format!("{error} (the demo exited with {status})"))
     }
 }
 
@@ -70,7 +75,7 @@ fn describe(verdict: &DemoVerdict) -> String {
     format!(
         "seed {}: {:?}, acked {}, lost {}, duplicated {}, reordered {}, undelivered {} [{}]",
         verdict.seed,
-        verdict.judge(),
+        verdict.evaluate(),
         verdict.acked,
         verdict.lost,
         verdict.duplicated,

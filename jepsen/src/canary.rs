@@ -1,6 +1,8 @@
-//! Canaries: binaries with a planted bug, each run through the scenario that should catch it. One that survives is a hole
-//! in the proof. The bugs are in the crate `planted`, behind a feature that no other build has; which of them is awake is
-//! said by an environment variable of the nodes.
+//! Mutation testing of the checkers: runs a binary with one planted bug (a canary) through the
+//! scenario that should detect it. A canary that survives shows a gap in the tests.
+//!
+//! The bugs are in the `planted` crate, behind a Cargo feature that no other build enables. An
+//! environment variable of the nodes selects the active bug.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -11,46 +13,47 @@ use serde::Deserialize;
 use crate::matrix::Matrix;
 use crate::scenario::Scenario;
 
-/// The list of canaries that the black box can catch, within the project.
-const LIST: &str = "jepsen/canaries.toml";
-/// The planted binary has a folder of its own, so that it is not taken for the product.
-const TARGET: &str = "target/planted";
-/// Which canary is awake, for the nodes.
-pub const AWAKE: &str = "SYNOD_PLANTED";
+/// The list of canaries that the black-box tests can detect, relative to the project root.
+const CANARIES_FILE: &str = "jepsen/canaries.toml";
+/// A separate directory for the planted binary, so that it is not mistaken for the real one.
+const PLANTED_DIR: &str = "target/planted";
+/// The environment variable that selects the active planted bug in a node.
+pub const ACTIVE_BUG_ENV: &str = "SYNOD_PLANTED";
 
-/// Within so many seconds of faults, over all tries, a canary is caught or counts as surviving.
+/// Total fault time allowed for detecting one canary, divided among its tries.
 const FAULT_SECONDS_MAX: u64 = 300;
 
-/// One canary.
+/// A planted bug and the scenario that should detect it.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Canary {
-    /// Its name in the crate `planted`.
+    /// The bug's name in the `planted` crate.
     pub name: String,
-    /// The scenario that should catch it.
+    /// The scenario that should detect the bug.
     pub scenario: String,
-    /// The check that should fire; any when not said.
+    /// The checker that should report a violation. If omitted, any violation counts.
     #[serde(default)]
     pub check: Option<String>,
-    /// Seeds that are tried before it counts as surviving.
-    #[serde(default = "tries")]
+    /// The number of seeds to try before the canary counts as surviving.
+    #[serde(default = "default_tries")]
     pub tries: u64,
 }
 
 #[derive(Debug, Deserialize)]
-struct List {
+struct CanariesFile {
     #[serde(default)]
     canary: Vec<Canary>,
 }
 
-fn tries() -> u64 {
+fn default_tries() -> u64 {
     3
 }
 
-/// Runs all, or one, with the binary of [`build`]: 0 when each was caught, 1 when one survived, 2 when there is none to run.
+/// Runs all canaries, or the one named by `only`, using the binary from [`build`]. Returns the exit
+/// code: 0 if all were caught, 1 if one survived, 2 if there is none to run.
 ///
 /// # Errors
-/// When the list cannot be read, or a run fails.
+/// If the canary list cannot be read or a run fails.
 pub fn run(
     project: &Path,
     scenarios: &[Scenario],
@@ -58,69 +61,78 @@ pub fn run(
     planted: &Path,
     only: Option<&str>,
 ) -> Result<u8, String> {
-    let chosen: Vec<Canary> = list(project)?
+    let selected: Vec<Canary> = load_canaries(project)?
         .into_iter()
         .filter(|canary| only.is_none_or(|name| name == canary.name))
         .collect();
-    if chosen.is_empty() {
-        println!("no canary is listed in {LIST}");
+    if selected.is_empty() {
+        println!("no matching canary in {CANARIES_FILE}");
         return Ok(2);
     }
     let mut survivors = Vec::new();
-    for canary in &chosen {
+    for canary in &selected {
         let scenario = scenarios.iter().find(|scenario| scenario.name == canary.scenario);
-        let scenario = scenario
-            .ok_or_else(|| format!("{}: no scenario {:?}", canary.name, canary.scenario))?;
-        let matrix = matrix.against(wake(project, planted, &canary.name)?, false);
-        if !caught(canary, scenario, &matrix)? {
+        let scenario = scenario.ok_or_else(|| {
+            format!("canary {}: unknown scenario {:?}", canary.name, canary.scenario)
+        })?;
+        let matrix =
+            matrix.with_binary(write_wrapper_script(project, planted, &canary.name)?, false);
+        if !is_caught(canary, scenario, &matrix)? {
             survivors.push(canary.name.as_str());
         }
     }
-    println!("{} of {} canaries caught", chosen.len() - survivors.len(), chosen.len());
+    println!("{} of {} canaries caught", selected.len() - survivors.len(), selected.len());
     for survivor in &survivors {
         println!("survived: {survivor}");
     }
     Ok(u8::from(!survivors.is_empty()))
 }
 
-fn caught(canary: &Canary, scenario: &Scenario, matrix: &Matrix) -> Result<bool, String> {
+fn is_caught(canary: &Canary, scenario: &Scenario, matrix: &Matrix) -> Result<bool, String> {
     let mut scenario = scenario.clone();
     scenario.fault_seconds = scenario.fault_seconds.min(FAULT_SECONDS_MAX / canary.tries.max(1));
     for seed in 1..=canary.tries {
-        let line =
-            matrix.judge_one(scenario.clone(), seed).map_err(|failure| failure.to_string())?;
-        let named = |check: &String| line.notes.iter().any(|note| note.starts_with(check.as_str()));
-        if line.verdict == "violated" && canary.check.as_ref().is_none_or(named) {
-            println!("{} caught at seed {seed}: {}", canary.name, line.notes.join("; "));
+        let result =
+            matrix.run_for_entry(scenario.clone(), seed).map_err(|failure| failure.to_string())?;
+        let fired =
+            |check: &String| result.notes.iter().any(|note| note.starts_with(check.as_str()));
+        if result.verdict == "violated" && canary.check.as_ref().is_none_or(fired) {
+            println!("{} caught at seed {seed}: {}", canary.name, result.notes.join("; "));
             return Ok(true);
         }
-        println!("{} not caught at seed {seed}: {}", canary.name, line.verdict);
+        println!("{} not caught at seed {seed}: {}", canary.name, result.verdict);
     }
     Ok(false)
 }
 
-/// A program that wakes this canary and is the planted binary from then on.
-fn wake(project: &Path, planted: &Path, name: &str) -> Result<PathBuf, String> {
-    let path = project.join(TARGET).join(format!("synod-{name}"));
-    let script = format!("#!/bin/sh\n{AWAKE}={name} exec '{}' \"$@\"\n", planted.display());
-    let told = |error: std::io::Error| format!("{}: {error}", path.display());
-    std::fs::create_dir_all(project.join(TARGET)).map_err(told)?;
-    std::fs::write(&path, script).map_err(told)?;
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).map_err(told)?;
+/// Writes a shell script that runs the planted binary with the named bug active, and returns its
+/// path.
+fn write_wrapper_script(project: &Path, planted: &Path, name: &str) -> Result<PathBuf, String> {
+    let path = project.join(PLANTED_DIR).join(format!("synod-{name}"));
+    let script =
+        format!("#!/bin/sh\n{ACTIVE_BUG_ENV}={name} exec '{}' \"$@\"\n", planted.display());
+    let describe_error = |error: std::io::Error| format!("{}: {error}", path.display());
+    std::fs::create_dir_all(project.join(PLANTED_DIR)).map_err(describe_error)?;
+    std::fs::write(&path, script).map_err(describe_error)?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))
+        .map_err(describe_error)?;
     Ok(path)
 }
 
-fn list(project: &Path) -> Result<Vec<Canary>, String> {
-    let path = project.join(LIST);
-    let text = std::fs::read_to_string(&path).map_err(|error| format!("{LIST}: {error}"))?;
-    let list: List = toml::from_str(&text).map_err(|error| format!("{LIST}: {error}"))?;
-    Ok(list.canary)
+fn load_canaries(project: &Path) -> Result<Vec<Canary>, String> {
+    let path = project.join(CANARIES_FILE);
+    let text =
+        std::fs::read_to_string(&path).map_err(|error| format!("{CANARIES_FILE}: {error}"))?;
+    let file: CanariesFile =
+        toml::from_str(&text).map_err(|error| format!("{CANARIES_FILE}: {error}"))?;
+    Ok(file.canary)
 }
 
-/// Builds the binary in which all bugs are planted and none is awake.
+/// Builds the binary that contains all planted bugs, none of them active by default, and returns
+/// its path.
 ///
 /// # Errors
-/// When it cannot be built.
+/// If the build or copying the binary fails.
 pub fn build(project: &Path) -> Result<PathBuf, String> {
     let cargo = |features: &[&str]| {
         let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
@@ -128,22 +140,22 @@ pub fn build(project: &Path) -> Result<PathBuf, String> {
             .args(features)
             .current_dir(project)
             .status()
-            .map_err(|error| format!("cargo: {error}"))?;
+            .map_err(|error| format!("cannot run cargo: {error}"))?;
         status
             .success()
             .then_some(())
-            .ok_or_else(|| "the planted binary cannot be built".to_owned())
+            .ok_or_else(|| "cannot build the planted binary: cargo build failed".to_owned())
     };
-    let (folder, built) = (project.join(TARGET), project.join("target/release/synod"));
-    let planted = folder.join("synod");
-    let taken = cargo(&["--features", "synod/planted"]).and_then(|()| {
-        let told = |error| format!("{}: {error}", planted.display());
-        std::fs::create_dir_all(&folder).map_err(told)?;
-        std::fs::copy(&built, &planted).map_err(told)
+    let (dir, built) = (project.join(PLANTED_DIR), project.join("target/release/synod"));
+    let planted = dir.join("synod");
+    let copied = cargo(&["--features", "synod/planted"]).and_then(|()| {
+        let describe_error = |error| format!("{}: {error}", planted.display());
+        std::fs::create_dir_all(&dir).map_err(describe_error)?;
+        std::fs::copy(&built, &planted).map_err(describe_error)
     });
-    // The product is put back in its place; nothing of it is built anew.
+    // Restore the regular binary in `target/release`. Cargo reuses its cached artifacts.
     cargo(&[])?;
-    taken.map(|_| planted)
+    copied.map(|_| planted)
 }
 
 #[cfg(test)]
@@ -151,11 +163,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_listed_canary_names_a_scenario_of_the_project() {
-        let room = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let project = room.parent().expect("a room is in the project");
-        let scenarios = Scenario::all(&room.join("scenarios")).expect("good scenarios");
-        for canary in list(project).expect("a good list") {
+    fn every_canary_names_an_existing_scenario() {
+        let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let project = crate_dir.parent().expect("the crate should be inside the project");
+        let scenarios =
+            Scenario::load_all(&crate_dir.join("scenarios")).expect("the scenarios should load");
+        for canary in load_canaries(project).expect("the canary list should load") {
             let known = scenarios.iter().any(|scenario| scenario.name == canary.scenario);
             assert!(known, "{}: {}", canary.name, canary.scenario);
         }

@@ -1,19 +1,22 @@
-//! The process of the clients: many devices in one process, in the namespace that can reach the nodes and is cut off from
-//! them when the nemesis says so. It is told what goes on over its standard input, writes the history as it happens, and
-//! tells how far it is over its standard output. It breaks nothing and judges nothing.
+//! The client process of a Jepsen run: it runs the workload of all devices and records their
+//! history.
+//!
+//! It runs in the clients' network namespace, which the nemesis can partition from the nodes. It
+//! reads commands from standard input, appends ops to the history file as they happen, and reports
+//! progress on standard output. It neither injects faults nor checks the history.
 
-mod cast;
-mod finale;
+mod encryption;
+mod external;
+mod final_reads;
 mod media;
-mod moves;
+mod membership;
 mod native;
-mod pace;
+mod population;
+mod rate_limiter;
 mod reactions;
 mod reads;
-mod sealed;
-mod stranger;
-pub(crate) mod wire;
-mod world;
+mod shared;
+pub(crate) mod websocket;
 
 use std::io::BufRead as _;
 use std::path::Path;
@@ -21,8 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::UserId;
-use checkers::{Conn, F, Kind};
-use client::{CallError, Config, Credentials};
+use checkers::{OpKind, OpTransport, OpValue};
+use client::{Config, Credentials, RestError};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -30,278 +33,303 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use transport::ClientTls;
 
-use crate::dice::Dice;
-use crate::record::{Reel, Spot, Tape};
-use cast::{Cast, PASSWORD, Tongue};
-use finale::Listeners;
-use native::Native;
-use stranger::Stranger;
-use wire::Trust;
-use world::{Phase, Seat, World};
+use crate::recorder::{HistoryFile, HistoryRecorder, OpContext};
+use crate::rng::SeededRng;
+use external::ExternalClient;
+use final_reads::DeviceClients;
+use native::NativeClient;
+use population::{ClientKind, PASSWORD, Population};
+use shared::{ClientSlot, RunPhase, SharedState};
+use websocket::TlsDialer;
 
-pub use world::ClientsPlan;
+pub use shared::ClientsPlan;
 
-/// Logins at once: each costs a node a slow hash.
-const LOGINS_AT_ONCE: usize = 4;
-/// A login or a group is tried so often.
+/// Kept low because each login costs a node a slow password hash.
+const CONCURRENT_LOGINS: usize = 4;
+/// Maximum number of login attempts, and of polls while waiting for connections.
 const TRIES_MAX: u32 = 100;
-/// Between two tries.
-const AGAIN: Duration = Duration::from_millis(200);
-/// Between two writings of the tape.
-const WRITE_EVERY: Duration = Duration::from_millis(500);
-/// Worker threads: the nodes need the cores more.
-const THREADS: usize = 2;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const HISTORY_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+/// Kept low because the nodes need the cores more.
+const WORKER_THREADS: usize = 2;
 
-/// What this process is told, one word a line.
+/// A command from the harness: one JSON string per line of standard input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Order {
-    /// The nemesis begins.
+pub enum ControlCommand {
+    /// The nemesis has started.
     Faults,
-    /// All is whole again.
+    /// All faults have been healed.
     Healed,
-    /// Begin nothing new, then read everything back.
+    /// Stop starting new requests, then perform the final reads.
     Stop,
 }
 
-/// What this process tells, one line of JSON each.
+/// A progress report to the harness: one JSON value per line of standard output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Report {
-    /// Everybody is there and talks.
+pub enum ProgressReport {
+    /// All devices are connected and the workload is running.
     Ready,
-    /// Nothing is under way any more.
+    /// No request is in flight any more.
     Stopped,
-    /// Everything that could be was read back; this could not.
+    /// The final reads are finished. Lists what could not be read.
     Done(Vec<String>),
-    /// It cannot be done.
+    /// The process failed, with the reason.
     Failed(String),
 }
 
-/// Runs it to its end.
+/// Runs the client process to completion, using the plan in the JSON file `plan`.
 ///
 /// # Errors
-/// One sentence when the run is none.
+/// A one-line description if the plan cannot be read, setup fails, or the history cannot be
+/// written.
 pub fn run(plan: &Path) -> Result<(), String> {
     let text = std::fs::read_to_string(plan).map_err(|error| error.to_string())?;
     let plan: ClientsPlan = serde_json::from_str(&text).map_err(|error| error.to_string())?;
-    let (tell, phase) = watch::channel(Phase::Quiet);
+    let (phase_tx, phase) = watch::channel(RunPhase::Quiet);
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(THREADS)
+        .worker_threads(WORKER_THREADS)
         .enable_all()
         .build()
         .map_err(|error| error.to_string())?;
-    listen(tell);
-    let ended = runtime.block_on(act(plan, phase));
-    if let Err(why) = &ended {
-        report(&Report::Failed(why.clone()));
+    spawn_command_reader(phase_tx);
+    let result = runtime.block_on(run_workload(plan, phase));
+    if let Err(reason) = &result {
+        report(&ProgressReport::Failed(reason.clone()));
     }
     runtime.shutdown_background();
-    ended
+    result
 }
 
-/// Takes orders, until nobody gives any: then it stops.
-#[expect(clippy::disallowed_methods, reason = "standard input is read by a thread of its own")]
-fn listen(tell: watch::Sender<Phase>) {
+/// Reads commands from standard input on a thread and publishes them as phases. End of input or an
+/// invalid line means stop.
+#[expect(clippy::disallowed_methods, reason = "standard input is read on a dedicated thread")]
+fn spawn_command_reader(phase_tx: watch::Sender<RunPhase>) {
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            let order = serde_json::from_str(&line);
-            tell.send_replace(match order {
-                Ok(Order::Faults) => Phase::Faults,
-                Ok(Order::Healed) => Phase::Healed,
-                Ok(Order::Stop) | Err(_) => Phase::Stop,
+            let command = serde_json::from_str(&line);
+            phase_tx.send_replace(match command {
+                Ok(ControlCommand::Faults) => RunPhase::Faults,
+                Ok(ControlCommand::Healed) => RunPhase::Healed,
+                Ok(ControlCommand::Stop) | Err(_) => RunPhase::Stop,
             });
         }
-        tell.send_replace(Phase::Stop);
+        phase_tx.send_replace(RunPhase::Stop);
     });
 }
 
-fn report(report: &Report) {
-    println!("{}", serde_json::to_string(report).expect("plain words"));
+fn report(report: &ProgressReport) {
+    println!("{}", serde_json::to_string(report).expect("a report is always serializable"));
 }
 
-async fn act(plan: ClientsPlan, phase: watch::Receiver<Phase>) -> Result<(), String> {
+async fn run_workload(plan: ClientsPlan, phase: watch::Receiver<RunPhase>) -> Result<(), String> {
     let ca_pem = std::fs::read(&plan.ca).map_err(|error| error.to_string())?;
     let tls = ClientTls::from_ca_pem(&ca_pem).map_err(|error| error.to_string())?;
-    let trust = Trust::new(&ca_pem)?;
-    let mut reel = Reel::create(&plan.history).map_err(|error| error.to_string())?;
-    let cast = Cast::new(&plan.workload, plan.seed);
-    let tape = Tape::new(1);
-    let seats = take_seats(&plan, &cast, &tape, &ca_pem).await?;
-    let world = Arc::new(World::new((plan, cast, seats), (tape, ca_pem, tls), phase));
-    let listeners = Arc::new(raise_devices(&world, &trust));
-    let writing = {
-        let world = Arc::clone(&world);
-        let (halt, mut halted) = tokio::sync::oneshot::channel::<()>();
-        let writing = tokio::spawn(async move {
+    let trust = TlsDialer::new(&ca_pem)?;
+    let mut history_file = HistoryFile::create(&plan.history).map_err(|error| error.to_string())?;
+    let population = Population::new(&plan.workload, plan.seed);
+    let recorder = HistoryRecorder::new(1);
+    let slots = sign_in_all(&plan, &population, &recorder, &ca_pem).await?;
+    let shared =
+        Arc::new(SharedState::new((plan, population, slots), (recorder, ca_pem, tls), phase));
+    let devices = Arc::new(start_devices(&shared, &trust));
+    let writer = {
+        let shared = Arc::clone(&shared);
+        let (stop_tx, mut stop_rx) = tokio::sync::oneshot::channel::<()>();
+        let writer = tokio::spawn(async move {
             loop {
-                let last = tokio::time::timeout(WRITE_EVERY, &mut halted).await.is_ok();
-                reel.append(&world.tape)?;
-                if last {
+                let is_last =
+                    tokio::time::timeout(HISTORY_FLUSH_INTERVAL, &mut stop_rx).await.is_ok();
+                history_file.append(&shared.recorder)?;
+                if is_last {
                     return Ok::<(), checkers::HistoryError>(());
                 }
             }
         });
-        (halt, writing)
+        (stop_tx, writer)
     };
-    sealed::published(&world).await?;
-    everybody_is_there(&listeners).await?;
-    open_chats(&world, &listeners).await?;
-    sealed::begin(&world, &listeners.natives).await?;
-    let mut talk = start_talk(&world, &listeners);
-    report(&Report::Ready);
-    world.reaches(Phase::Stop).await;
-    world.pacer.stop();
-    while talk.join_next().await.is_some() {}
-    report(&Report::Stopped);
-    let missing = finale::read_back(&world, &listeners).await;
-    // The history is whole once the writer has seen its end.
-    let _ = writing.0.send(());
-    writing.1.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    report(&Report::Done(missing));
+    encryption::wait_for_key_packages(&shared).await?;
+    wait_until_connected(&devices).await?;
+    create_conversations(&shared, &devices).await?;
+    encryption::encrypt_conversations(&shared, &devices.native_clients).await?;
+    let mut tasks = start_workload(&shared, &devices);
+    report(&ProgressReport::Ready);
+    shared.wait_for_phase(RunPhase::Stop).await;
+    shared.rate_limiter.stop();
+    while tasks.join_next().await.is_some() {}
+    report(&ProgressReport::Stopped);
+    let missing = final_reads::run(&shared, &devices).await;
+    // The writer flushes once more after the stop signal, which completes the history.
+    let _ = writer.0.send(());
+    writer.1.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    report(&ProgressReport::Done(missing));
     Ok(())
 }
 
-/// Registers everybody and opens a session for each.
-async fn take_seats(
+/// Registers and logs in every user.
+async fn sign_in_all(
     plan: &ClientsPlan,
-    cast: &Cast,
-    tape: &Tape,
+    population: &Population,
+    recorder: &HistoryRecorder,
     ca_pem: &[u8],
-) -> Result<Vec<Seat>, String> {
+) -> Result<Vec<ClientSlot>, String> {
     let config = Config::new(plan.nodes.clone(), ca_pem.to_vec());
-    let users: Vec<UserId> = cast.actors.iter().map(|actor| actor.user.clone()).collect();
+    let users: Vec<UserId> = population.actors.iter().map(|actor| actor.user.clone()).collect();
     let logins = users.into_iter().map(|user| sign_in(&config, user));
-    let all: Vec<Credentials> = stream::iter(logins).buffered(LOGINS_AT_ONCE).try_collect().await?;
-    let seat = |credentials: Credentials| {
+    let all: Vec<Credentials> =
+        stream::iter(logins).buffered(CONCURRENT_LOGINS).try_collect().await?;
+    let to_slot = |credentials: Credentials| {
         let user = credentials.user.as_str();
-        let d = tape.device(user, &credentials.device.to_string());
-        let u = tape.user(user);
-        Seat { credentials, d, u }
+        let device_ref = recorder.device(user, &credentials.device.to_string());
+        let user_ref = recorder.user(user);
+        ClientSlot { credentials, device: device_ref, user: user_ref }
     };
-    Ok(all.into_iter().map(seat).collect())
+    Ok(all.into_iter().map(to_slot).collect())
 }
 
 async fn sign_in(config: &Config, user: UserId) -> Result<Credentials, String> {
-    let mut last = String::new();
+    let mut last_error = String::new();
     for _ in 0..TRIES_MAX {
         let registered = client::register(config, &user, PASSWORD).await;
-        // Taken: an earlier try that was not answered, or an earlier run with the same seed.
-        if !matches!(registered, Ok(()) | Err(CallError::Refused { status: 409, .. })) {
-            sleep(AGAIN).await;
+        // 409 means that the user exists already, from an attempt whose response was lost or from
+        // an earlier run with the same seed.
+        if !matches!(registered, Ok(()) | Err(RestError::Refused { status: 409, .. })) {
+            sleep(RETRY_INTERVAL).await;
             continue;
         }
         match client::login(config, &user, PASSWORD, "black box").await {
             Ok(credentials) => return Ok(credentials),
-            Err(error) => last = error.to_string(),
+            Err(error) => last_error = error.to_string(),
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
-    Err(format!("{user} cannot sign in: {last}"))
+    Err(format!("{user} cannot sign in: {last_error}"))
 }
 
-fn raise_devices(world: &Arc<World>, trust: &Trust) -> Listeners {
-    let mut listeners = Listeners { natives: Vec::new(), strangers: Vec::new() };
-    for (number, actor) in world.cast.actors.iter().enumerate() {
-        if actor.tongue == Tongue::Text {
-            let stranger = Stranger::new(Arc::clone(world), trust.clone(), number);
-            tokio::spawn(Arc::clone(&stranger).live());
-            listeners.strangers.push(stranger);
+fn start_devices(shared: &Arc<SharedState>, trust: &TlsDialer) -> DeviceClients {
+    let mut devices = DeviceClients { native_clients: Vec::new(), external_clients: Vec::new() };
+    for (index, actor) in shared.population.actors.iter().enumerate() {
+        if actor.client_kind == ClientKind::Text {
+            let external = ExternalClient::new(Arc::clone(shared), trust.clone(), index);
+            tokio::spawn(Arc::clone(&external).connection_loop());
+            devices.external_clients.push(external);
         } else {
-            let native = Native::new(Arc::clone(world), number);
-            native.arrive(number);
-            listeners.natives.push(native);
+            let native = NativeClient::new(Arc::clone(shared), index);
+            native.connect(index);
+            devices.native_clients.push(native);
         }
     }
-    listeners
+    devices
 }
 
-/// Waits until every device has a link: who was there before a conversation began is to get all of it, and is judged by that.
-async fn everybody_is_there(listeners: &Listeners) -> Result<(), String> {
-    let Listeners { natives, strangers } = listeners;
+/// Waits until every device is connected. The checkers require a device to receive a whole
+/// conversation only if it connected before the conversation was created.
+async fn wait_until_connected(devices: &DeviceClients) -> Result<(), String> {
+    let DeviceClients { native_clients, external_clients } = devices;
     for _ in 0..TRIES_MAX {
-        let are_there = natives.iter().all(|native| native.is_there());
-        if are_there && strangers.iter().all(|stranger| stranger.is_there()) {
+        let natives_connected = native_clients.iter().all(|native| native.is_connected());
+        if natives_connected && external_clients.iter().all(|external| external.is_connected()) {
             return Ok(());
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
-    Err("not everybody has a link".to_owned())
+    Err("timed out waiting for all devices to connect".to_owned())
 }
 
-/// Makes the groups and says what there is.
-async fn open_chats(world: &Arc<World>, listeners: &Listeners) -> Result<(), String> {
+/// Creates the groups, and records the creation and owning shard of every conversation.
+async fn create_conversations(
+    shared: &Arc<SharedState>,
+    devices: &DeviceClients,
+) -> Result<(), String> {
     let slots = u32::from(chat::SLOTS);
-    for (number, chat) in world.cast.chats.iter().enumerate() {
-        let c = world.cs[number];
-        let members: Vec<_> = chat.members.iter().map(|member| world.seats[*member].u).collect();
-        let by = world.seats[chat.members[0]].d;
+    for (index, chat) in shared.population.chats.iter().enumerate() {
+        let conv = shared.conv_refs[index];
+        let members: Vec<_> =
+            chat.members.iter().map(|member| shared.slots[*member].user).collect();
+        let by = shared.slots[chat.members[0]].device;
         let direct = chat.group.is_none();
-        let said = F::Create { c, by, members, direct, all: false, error: None };
-        let spot = Spot { process: world.tape.process(), node: 0, conn: Conn::Rest };
+        let value =
+            OpValue::Create { conv, by, members, direct, history_visible: false, error: None };
+        let context = OpContext {
+            process: shared.recorder.new_process(),
+            node: 0,
+            transport: OpTransport::Rest,
+        };
         if let Some(group) = &chat.group {
-            world.tape.note(spot, Kind::Invoke, said.clone());
-            let owner = &listeners.natives[chat.members[0]];
+            shared.recorder.record(context, OpKind::Invoke, value.clone());
+            let owner = &devices.native_clients[chat.members[0]];
             let others: Vec<UserId> = chat.members[1..]
                 .iter()
-                .map(|member| world.cast.actors[*member].user.clone())
+                .map(|member| shared.population.actors[*member].user.clone())
                 .collect();
-            let client = owner.client().expect("nobody has left yet");
-            let made = client.create_group(Some(group), "black box", &others, false).await;
-            made.map_err(|error| format!("{group} cannot be made: {error}"))?;
+            let client = owner.client().expect("no device has disconnected yet");
+            let created = client.create_group(Some(group), "black box", &others, false).await;
+            created.map_err(|error| format!("cannot create group {group}: {error}"))?;
         }
-        world.tape.note(spot, Kind::Ok, said);
-        // Shards share the slots evenly and in order.
-        let shard = 1 + u32::from(chat.id.slot()) * world.plan.shards / slots;
-        world.tape.saw(0, Conn::None, F::Owner { c, shard, epoch: 1 });
+        shared.recorder.record(context, OpKind::Ok, value);
+        // The slots are divided evenly among the shards, in order.
+        let shard = 1 + u32::from(chat.id.slot()) * shared.plan.shards / slots;
+        shared.recorder.record_observation(
+            0,
+            OpTransport::None,
+            OpValue::Owner { conv, shard, epoch: 1 },
+        );
     }
     Ok(())
 }
 
-/// Everybody begins to talk. Gives what must have ended before the run is over.
-fn start_talk(world: &Arc<World>, listeners: &Listeners) -> JoinSet<()> {
-    let (seed, work) = (world.plan.seed, &world.plan.workload);
-    let mut talk = JoinSet::new();
-    for native in &listeners.natives {
-        let actor = &world.cast.actors[native.actor()];
-        let dice =
-            |purpose: usize| Dice::new(seed, (native.actor() * 1000 + purpose + 10_000) as u64);
-        for slot in 0..work.in_flight as usize {
-            talk.spawn(Arc::clone(native).talk(dice(slot)));
+/// Starts the workload. Returns the tasks that must finish before the final reads.
+fn start_workload(shared: &Arc<SharedState>, devices: &DeviceClients) -> JoinSet<()> {
+    let (seed, workload) = (shared.plan.seed, &shared.plan.workload);
+    let mut tasks = JoinSet::new();
+    for native in &devices.native_clients {
+        let actor = &shared.population.actors[native.actor()];
+        let rng = |purpose: usize| {
+            SeededRng::new(seed, (native.actor() * 1000 + purpose + 10_000) as u64)
+        };
+        for slot in 0..workload.in_flight as usize {
+            tasks.spawn(Arc::clone(native).send_loop(rng(slot)));
         }
-        for mine in 0..actor.chats.len() {
-            talk.spawn(Arc::clone(native).confirm(mine, dice(500 + mine)));
+        for chat_index in 0..actor.chats.len() {
+            tasks.spawn(Arc::clone(native).confirm_loop(chat_index, rng(500 + chat_index)));
         }
         if actor.offline {
-            talk.spawn(Arc::clone(native).be_away());
-        } else if actor.restless {
-            let restless = world.cast.actors.iter().filter(|actor| actor.restless).count() as u64;
-            let every = Duration::from_millis(1_000_000 * restless / u64::from(work.reconnects));
-            talk.spawn(Arc::clone(native).be_restless(every, dice(900)));
+            tasks.spawn(Arc::clone(native).stay_offline_during_faults());
+        } else if actor.reconnects_often {
+            let reconnecting =
+                shared.population.actors.iter().filter(|actor| actor.reconnects_often).count()
+                    as u64;
+            let interval =
+                Duration::from_millis(1_000_000 * reconnecting / u64::from(workload.reconnects));
+            tasks.spawn(Arc::clone(native).reconnect_loop(interval, rng(900)));
         }
     }
-    for stranger in &listeners.strangers {
-        let actor = &world.cast.actors[stranger.actor()];
-        for mine in 0..actor.chats.len() {
-            let dice = |purpose: usize| {
-                Dice::new(seed, (stranger.actor() * 1000 + purpose + mine + 10_000) as u64)
+    for external in &devices.external_clients {
+        let actor = &shared.population.actors[external.actor()];
+        for chat_index in 0..actor.chats.len() {
+            let rng = |purpose: usize| {
+                SeededRng::new(
+                    seed,
+                    (external.actor() * 1000 + purpose + chat_index + 10_000) as u64,
+                )
             };
-            match actor.counts {
-                true => talk.spawn(Arc::clone(stranger).talk(mine, dice(0))),
-                false => talk.spawn(Arc::clone(stranger).chatter(mine)),
+            match actor.numbers_messages {
+                true => tasks.spawn(Arc::clone(external).send_loop(chat_index, rng(0))),
+                false => tasks.spawn(Arc::clone(external).pipelined_send_loop(chat_index)),
             };
-            talk.spawn(Arc::clone(stranger).confirm(mine, dice(500)));
+            tasks.spawn(Arc::clone(external).confirm_loop(chat_index, rng(500)));
         }
     }
-    for (number, chat) in world.cast.chats.iter().enumerate() {
-        if chat.rover.is_some() {
-            let owner = Arc::clone(&listeners.natives[chat.members[0]]);
-            let dice = Dice::new(seed, 5000 + number as u64);
-            talk.spawn(moves::rove(Arc::clone(world), owner, number, dice));
+    for (index, chat) in shared.population.chats.iter().enumerate() {
+        if chat.churning_member.is_some() {
+            let owner = Arc::clone(&devices.native_clients[chat.members[0]]);
+            let rng = SeededRng::new(seed, 5000 + index as u64);
+            tasks.spawn(membership::churn_member(Arc::clone(shared), owner, index, rng));
         }
     }
-    media::start(world, seed, &mut talk);
-    reactions::start(world, seed, &mut talk);
-    reads::start(world, seed);
-    talk
+    media::start(shared, seed, &mut tasks);
+    reactions::start(shared, seed, &mut tasks);
+    reads::start(shared, seed);
+    tasks
 }

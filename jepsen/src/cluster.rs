@@ -1,20 +1,21 @@
-//! Real `synod` processes on one machine, each in its own network namespace and on its own disk image.
+//! A cluster of real `synod` processes on one machine, each with its own network namespace and disk
+//! image.
 //!
-//! Raises, watches, stops, kills and tears down; what is done to them for harm is in `nemesis`, with the means of `net`
-//! and `disk`. Nothing here judges, and nothing here removes what this run did not make.
+//! This module starts, observes, stops, kills and tears down nodes. Faults are in `nemesis`, which
+//! builds on `net` and `disk`. Teardown removes only what the run created.
 
-mod desk;
+mod admin;
+mod cgroups;
+mod cleanup;
+mod error;
 mod files;
-mod groups;
 mod interrupt;
-mod newcomer;
+mod join;
 mod node;
-mod observe;
 mod plan;
+mod probe;
 mod process;
-mod setback;
 pub(crate) mod shell;
-mod sweep;
 pub(crate) mod time;
 
 use std::collections::BTreeMap;
@@ -24,274 +25,281 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-pub use groups::{Controller, Groups};
-pub use interrupt::interrupts;
-pub use node::{End, Node};
-use observe::Ids;
-pub use observe::{Eyes, NodeStatus, SeenNode, ShardStatus};
-pub(crate) use observe::{SNAPSHOTS_RECEIVED, counter, get};
+pub use cgroups::{CgroupController, NodeCgroups};
+pub use cleanup::{clean_up_orphaned_runs, clean_up_run};
+pub use error::{ErrorContext, HarnessError};
+pub use interrupt::install_interrupt_flag;
+pub use node::{Node, NodeExit};
 pub use plan::{
-    CLIENT_PORT, DiskKind, Host, NODES_MAX, OPERATIONS_PORT, PEER_PORT, PREFIX, Plan, REHEARSE,
-    RUN_ID_CHARS_MAX,
+    CLIENT_PORT, ClusterPlan, DiskKind, Host, NEXT_RELEASE_ENV, NODES_MAX, OPERATIONS_PORT,
+    PEER_PORT, RESOURCE_PREFIX, RUN_ID_CHARS_MAX,
 };
-pub use setback::{Doing, Setback};
-pub use sweep::{sweep, sweep_orphans};
+use probe::NodeIdMap;
+pub use probe::{ClusterProbe, NodeStatus, PeerStatus, ShardStatus};
+pub(crate) use probe::{SNAPSHOTS_RECEIVED, http_get, sum_counter};
 pub use time::now_ns;
-pub(crate) use time::{rest, within};
+pub(crate) use time::{poll_until, sleep};
 
 use crate::disk::Shim;
 use crate::net::Network;
 
-/// A cluster that is raised, or healed, serves within this.
-pub const READY_WITHIN: Duration = Duration::from_secs(90);
-/// How often a node is asked whether it serves.
-const READY_POLL: Duration = Duration::from_millis(50);
-/// A node that ends while the cluster heals is started again so often.
-const REVIVALS_MAX: u32 = 3;
+/// Time allowed for all nodes to become ready after launch or healing.
+pub const READY_TIMEOUT: Duration = Duration::from_secs(90);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Restarts allowed per node, pooled over all nodes, while waiting for readiness.
+const RESTARTS_PER_NODE_MAX: u32 = 3;
 
-/// A raised cluster. Dropping it ends everything that it started.
+/// A running cluster. Dropping it stops all its processes and removes its resources.
 #[derive(Debug)]
 pub struct Cluster {
-    plan: Plan,
-    home: PathBuf,
+    plan: ClusterPlan,
+    run_dir: PathBuf,
     ca: Vec<u8>,
     network: Network,
-    /// What is in front of every node's C library, if the plan wants it.
-    library: Option<PathBuf>,
+    /// The path of the `LD_PRELOAD` shim, if the plan enables it.
+    shim_library: Option<PathBuf>,
     nodes: BTreeMap<u8, Node>,
-    ends: Vec<End>,
-    /// Who is where.
-    ids: Ids,
-    /// What makes the harness an operator, once.
-    secret: String,
-    /// Whether it is one.
+    exits: Vec<NodeExit>,
+    ids: NodeIdMap,
+    /// The one-time secret with which the harness becomes an operator.
+    claim_secret: String,
+    /// Whether the secret has been used.
     claimed: bool,
-    /// Whether disk images stay when the cluster goes.
+    /// Whether disk images are retained at teardown.
     keep_disks: bool,
 }
 
 impl Cluster {
-    /// Raises it and waits until every node says that it serves.
+    /// Creates and starts the cluster, and waits until every node is ready.
     ///
     /// # Errors
-    /// When the machine lacks what the plan needs, or a node does not come up; everything is removed again.
-    pub fn raise(plan: &Plan) -> Result<Self, Setback> {
-        if let Some(problem) = plan.problem() {
-            return Err(Setback::new(problem));
+    /// If the plan is invalid, the machine lacks something it needs, or a node does not become
+    /// ready. Created resources are removed again.
+    pub fn launch(plan: &ClusterPlan) -> Result<Self, HarnessError> {
+        if let Some(problem) = plan.validation_error() {
+            return Err(HarnessError::new(problem));
         }
-        let whole = |binary: &PathBuf| fs::canonicalize(binary).doing(binary.display());
-        let plan = Plan {
-            synod: whole(&plan.synod)?,
-            next: plan.next.as_ref().map(whole).transpose()?,
-            folder: fs::canonicalize(&plan.folder).doing(plan.folder.display())?,
+        let canonicalize = |binary: &PathBuf| fs::canonicalize(binary).context(binary.display());
+        let plan = ClusterPlan {
+            synod: canonicalize(&plan.synod)?,
+            next_release: plan.next_release.as_ref().map(canonicalize).transpose()?,
+            parent_dir: fs::canonicalize(&plan.parent_dir).context(plan.parent_dir.display())?,
             ..plan.clone()
         };
-        sweep_orphans(&plan.folder);
-        let home = plan.home();
-        fs::create_dir(&home).doing(format_args!("the folder of this run, {}", home.display()))?;
-        sweep::own(&home).doing(home.display())?;
-        let data = |node| home.join(Host::Node(node).name()).join("data").display().to_string();
-        let ca = files::write(&plan, &home, data)?;
-        let library = if plan.shim { Some(Shim::build(&home)?) } else { None };
-        let network = Network::raise(&plan)?;
-        let (nodes, ends, ids) = Default::default();
+        clean_up_orphaned_runs(&plan.parent_dir);
+        let run_dir = plan.run_dir();
+        fs::create_dir(&run_dir)
+            .context(format_args!("creating the run directory {}", run_dir.display()))?;
+        cleanup::write_owner_file(&run_dir).context(run_dir.display())?;
+        let data_dir =
+            |node| run_dir.join(Host::Node(node).name()).join("data").display().to_string();
+        let ca = files::write_all(&plan, &run_dir, data_dir)?;
+        let shim_library = if plan.shim { Some(Shim::build(&run_dir)?) } else { None };
+        let network = Network::create(&plan)?;
+        let (nodes, exits, ids) = Default::default();
         let mut cluster = Self {
             plan,
-            home,
+            run_dir,
             ca,
             network,
-            library,
+            shim_library,
             nodes,
-            ends,
+            exits,
             ids,
-            secret: desk::SECRET.to_owned(),
+            claim_secret: admin::CLAIM_SECRET.to_owned(),
             claimed: false,
             keep_disks: false,
         };
-        for id in cluster.plan.all() {
-            cluster.furnish(id)?;
+        for id in cluster.plan.all_nodes() {
+            cluster.create_node(id)?;
         }
-        if cluster.plan.formed {
-            cluster.form()?;
+        if cluster.plan.use_init {
+            cluster.bootstrap_with_init()?;
         }
         for node in cluster.nodes.values_mut() {
             node.start()?;
         }
-        cluster.wait_ready(READY_WITHIN)?;
+        cluster.wait_ready(READY_TIMEOUT)?;
         Ok(cluster)
     }
 
-    /// Gives a node what it needs before its first start.
-    fn furnish(&mut self, id: u8) -> Result<(), Setback> {
+    /// Creates a node's disk, cgroups and shim, without starting it.
+    fn create_node(&mut self, id: u8) -> Result<(), HarnessError> {
         let namespace = self.network.host(Host::Node(id)).clone();
-        let node = Node::create(&self.plan, id, namespace, self.library.as_deref())?;
+        let node = Node::create(&self.plan, id, namespace, self.shim_library.as_deref())?;
         self.nodes.insert(id, node);
         Ok(())
     }
 
-    /// How many nodes.
+    /// Returns the number of nodes.
     #[must_use]
-    pub fn nodes(&self) -> u8 {
+    pub fn node_count(&self) -> u8 {
         self.plan.nodes
     }
 
-    /// All nodes, counted from 1.
+    /// Returns all node numbers, starting at 1.
     #[must_use]
-    pub fn all(&self) -> Vec<u8> {
-        self.plan.all().collect()
+    pub fn all_nodes(&self) -> Vec<u8> {
+        self.plan.all_nodes().collect()
     }
 
-    /// What was raised.
+    /// Returns the plan that the cluster was launched from.
     #[must_use]
-    pub fn plan(&self) -> &Plan {
+    pub fn plan(&self) -> &ClusterPlan {
         &self.plan
     }
 
-    /// The folder of this run: logs, certificates, images.
+    /// Returns the directory that holds the run's logs, certificates and disk images.
     #[must_use]
-    pub fn home(&self) -> &std::path::Path {
-        &self.home
+    pub fn run_dir(&self) -> &std::path::Path {
+        &self.run_dir
     }
 
-    /// Where clients reach a node, from the client namespace.
+    /// Returns a node's client address, reachable from the client namespace.
     #[must_use]
     pub fn client_addr(&self, node: u8) -> SocketAddr {
-        Host::Node(node).at(CLIENT_PORT)
+        Host::Node(node).socket_addr(CLIENT_PORT)
     }
 
-    /// Where operators reach a node, from the client namespace.
+    /// Returns the address of a node's operations port, reachable from the client namespace.
     #[must_use]
     pub fn operations_addr(&self, node: u8) -> SocketAddr {
-        Host::Node(node).at(OPERATIONS_PORT)
+        Host::Node(node).socket_addr(OPERATIONS_PORT)
     }
 
-    /// The authority that signs every node's certificate, PEM. Certificates name the node's address.
+    /// Returns the CA certificate in PEM format. Node certificates are issued for the node's IP
+    /// address.
     #[must_use]
     pub fn ca_pem(&self) -> Vec<u8> {
         self.ca.clone()
     }
 
-    /// A node's log, over all its starts.
+    /// Returns the path of a node's log, which spans all its restarts.
     #[must_use]
-    pub fn logs(&self, node: u8) -> PathBuf {
-        self.home.join(format!("{}.log", Host::Node(node).name()))
+    pub fn log_path(&self, node: u8) -> PathBuf {
+        self.run_dir.join(format!("{}.log", Host::Node(node).name()))
     }
 
-    /// The folder in which a node keeps its data.
+    /// Returns a node's data directory.
     #[must_use]
-    pub fn data(&self, node: u8) -> PathBuf {
-        self.home.join(Host::Node(node).name()).join("data")
+    pub fn data_dir(&self, node: u8) -> PathBuf {
+        self.run_dir.join(Host::Node(node).name()).join("data")
     }
 
-    /// Who leads which group, and in which term, as far as somebody knows it now.
+    /// Returns the leader and term of each Raft group for which a node currently claims leadership.
     #[must_use]
     pub fn leaders(&self) -> BTreeMap<u32, (u8, u64)> {
-        self.eyes().leaders()
+        self.probe().leaders()
     }
 
-    /// The running node that leads most groups.
+    /// Returns the running node that leads the most groups.
     #[must_use]
-    pub fn busiest(&self) -> Option<u8> {
+    pub fn busiest_leader(&self) -> Option<u8> {
         let mut leads: BTreeMap<u8, usize> = BTreeMap::new();
-        for (node, _) in self.leaders().into_values().filter(|(node, _)| self.running(*node)) {
+        for (node, _) in self.leaders().into_values().filter(|(node, _)| self.is_running(*node)) {
             *leads.entry(node).or_default() += 1;
         }
         leads.into_iter().max_by_key(|(_, count)| *count).map(|(node, _)| node)
     }
 
-    /// Looks at nodes from another thread while this one breaks them.
+    /// Returns a probe that can query the nodes from another thread while this one injects faults.
     #[must_use]
-    pub fn eyes(&self) -> Eyes {
+    pub fn probe(&self) -> ClusterProbe {
         let namespace = |id: u8| (id, self.network.host(Host::Node(id)).clone());
-        Eyes { namespaces: self.plan.all().map(namespace).collect(), ids: self.ids.clone() }
+        ClusterProbe {
+            namespaces: self.plan.all_nodes().map(namespace).collect(),
+            ids: self.ids.clone(),
+        }
     }
 
-    /// The same command, to be run in the client namespace. Arguments, environment and working folder are kept; what
-    /// is done with stdin, stdout and stderr must be said again.
+    /// Wraps `command` to run in the client namespace. Arguments, environment and working directory
+    /// are preserved, but stdin, stdout and stderr must be configured again.
     #[must_use]
     pub fn in_client_namespace(&self, command: Command) -> Command {
-        let mut inside = self.network.host(Host::Client).command(command.get_program());
-        inside.args(command.get_args());
+        let mut wrapped = self.network.host(Host::Client).command(command.get_program());
+        wrapped.args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
-                Some(value) => inside.env(name, value),
-                None => inside.env_remove(name),
+                Some(value) => wrapped.env(name, value),
+                None => wrapped.env_remove(name),
             };
         }
-        if let Some(folder) = command.get_current_dir() {
-            inside.current_dir(folder);
+        if let Some(dir) = command.get_current_dir() {
+            wrapped.current_dir(dir);
         }
-        inside
+        wrapped
     }
 
-    /// Whether a node has a process that is not known to have ended.
+    /// Returns whether the node has a process whose exit has not been collected.
     #[must_use]
-    pub fn running(&self, node: u8) -> bool {
+    pub fn is_running(&self, node: u8) -> bool {
         self.node(node).process.is_some()
     }
 
-    /// Whether a node's process stands still by SIGSTOP.
+    /// Returns whether the node is paused by SIGSTOP.
     #[must_use]
-    pub fn paused(&self, node: u8) -> bool {
-        self.node(node).process.as_ref().is_some_and(process::Process::paused)
+    pub fn is_paused(&self, node: u8) -> bool {
+        self.node(node).process.as_ref().is_some_and(process::NodeProcess::is_paused)
     }
 
-    /// Starts a node, unless it runs. Does not wait until it serves.
+    /// Starts a node unless it is running. Does not wait for readiness.
     ///
     /// # Errors
-    /// When the process cannot be started.
-    pub fn start(&mut self, node: u8) -> Result<(), Setback> {
+    /// If the disk cannot be mounted or the process cannot be started.
+    pub fn start(&mut self, node: u8) -> Result<(), HarnessError> {
         let node = self.node_mut(node);
         node.disk.thaw()?;
         node.disk.mount()?;
         node.start()
     }
 
-    /// From its next start on a node runs the plan's next release.
+    /// Makes a node run the plan's next release from its next start on.
     ///
     /// # Errors
-    /// When the plan has none.
-    pub(crate) fn become_next(&mut self, node: u8) -> Result<(), Setback> {
-        let next = self.plan.next.clone();
-        let next = next.ok_or_else(|| Setback::new("the plan has no next release"))?;
-        self.node_mut(node).become_next(next);
+    /// If the plan has no next release.
+    pub(crate) fn use_next_release(&mut self, node: u8) -> Result<(), HarnessError> {
+        let next = self.plan.next_release.clone();
+        let next = next.ok_or_else(|| HarnessError::new("the plan has no next release"))?;
+        self.node_mut(node).use_next_release(next);
         Ok(())
     }
 
-    /// Stops a node in order (SIGTERM). Whether it stopped by itself within ten seconds.
+    /// Stops a node gracefully with SIGTERM. Returns `false` if it had to be killed after ten
+    /// seconds.
     ///
     /// # Errors
-    /// When it cannot be signalled.
-    pub fn stop(&mut self, node: u8) -> Result<bool, Setback> {
+    /// If the process cannot be signalled.
+    pub fn stop(&mut self, node: u8) -> Result<bool, HarnessError> {
         let node = self.node_mut(node);
-        node.groups.freeze(false).unwrap_or_default();
+        node.cgroups.freeze(false).unwrap_or_default();
         node.disk.thaw()?;
-        node.process.take().map_or(Ok(true), process::Process::stop)
+        node.process.take().map_or(Ok(true), process::NodeProcess::stop)
     }
 
-    /// SIGKILL; returns when the process is gone. Whether there was one.
+    /// Kills a node with SIGKILL and waits for it to exit. Returns whether it had a process.
     ///
     /// # Errors
-    /// When the kernel holds it.
-    pub fn kill(&mut self, node: u8) -> Result<bool, Setback> {
+    /// If the process does not exit.
+    pub fn kill(&mut self, node: u8) -> Result<bool, HarnessError> {
         self.kill_all(&[node]).map(|killed| killed > 0)
     }
 
-    /// SIGKILL for several nodes at once; returns when they are gone. How many there were.
+    /// Kills several nodes at once with SIGKILL and waits for them to exit. Returns the number of
+    /// processes killed.
     ///
     /// # Errors
-    /// When the kernel holds one.
-    pub fn kill_all(&mut self, nodes: &[u8]) -> Result<usize, Setback> {
+    /// If a process does not exit.
+    pub fn kill_all(&mut self, nodes: &[u8]) -> Result<usize, HarnessError> {
         for id in nodes {
             if let Some(process) = &mut self.node_mut(*id).process {
-                process.strike()?;
+                process.send_kill()?;
             }
         }
         let mut killed = 0;
         for id in nodes {
             let node = self.node_mut(*id);
-            // Nobody dies while he is frozen, or waits for a frozen disk.
-            node.groups.freeze(false).unwrap_or_default();
+            // A process cannot die while its cgroup is frozen or it is blocked on a frozen disk.
+            node.cgroups.freeze(false).unwrap_or_default();
             node.disk.thaw()?;
             if let Some(process) = node.process.take() {
                 process.kill()?;
@@ -301,37 +309,37 @@ impl Cluster {
         Ok(killed)
     }
 
-    /// SIGSTOP. Whether there was a process.
+    /// Pauses a node with SIGSTOP. Returns whether it had a process.
     ///
     /// # Errors
-    /// When it cannot be signalled.
-    pub fn pause(&mut self, node: u8) -> Result<bool, Setback> {
+    /// If the process cannot be signalled.
+    pub fn pause(&mut self, node: u8) -> Result<bool, HarnessError> {
         let process = self.node_mut(node).process.as_mut();
         process.map_or(Ok(false), |process| process.pause().map(|()| true))
     }
 
-    /// SIGCONT.
+    /// Resumes a paused node with SIGCONT.
     ///
     /// # Errors
-    /// When it cannot be signalled.
-    pub fn resume(&mut self, node: u8) -> Result<(), Setback> {
-        self.node_mut(node).process.as_mut().map_or(Ok(()), process::Process::proceed)
+    /// If the process cannot be signalled.
+    pub fn resume(&mut self, node: u8) -> Result<(), HarnessError> {
+        self.node_mut(node).process.as_mut().map_or(Ok(()), process::NodeProcess::resume)
     }
 
-    /// The power of these nodes fails: what they did not sync is gone, and so are they. Returns the time from the first to
-    /// the last. They stay dark until they are started.
+    /// Simulates a power loss: discards the nodes' unsynced writes and kills them. They stay down
+    /// until started again. Returns the time taken to cut all their disks.
     ///
     /// # Errors
-    /// When a disk is no image of its own, or does not let go.
-    pub fn power_loss(&mut self, nodes: &[u8]) -> Result<Duration, Setback> {
+    /// If a disk is not a loop image or cannot be unmounted.
+    pub fn power_loss(&mut self, nodes: &[u8]) -> Result<Duration, HarnessError> {
         for id in nodes {
             self.node_mut(*id).disk.thaw()?;
         }
-        let begin = now_ns();
+        let started = now_ns();
         for id in nodes {
             self.node(*id).disk.cut_power()?;
         }
-        let took = Duration::from_nanos(now_ns() - begin);
+        let took = Duration::from_nanos(now_ns() - started);
         self.kill_all(nodes)?;
         for id in nodes {
             self.node_mut(*id).disk.unmount()?;
@@ -339,29 +347,29 @@ impl Cluster {
         Ok(took)
     }
 
-    /// Waits until every node that should run serves.
+    /// Waits until every node is ready, restarting nodes that are not running.
     ///
     /// # Errors
-    /// When one does not in time, with the end of its log.
-    pub fn wait_ready(&mut self, patience: Duration) -> Result<(), Setback> {
-        let eyes = self.eyes();
-        let mut waiting = self.all();
-        let mut revivals = 0;
-        let ready = within(patience, READY_POLL, || {
-            waiting.retain(|node| !eyes.ready(*node));
+    /// If a node is not ready in time or keeps exiting. The error includes the tail of its log.
+    pub fn wait_ready(&mut self, timeout: Duration) -> Result<(), HarnessError> {
+        let probe = self.probe();
+        let mut waiting = self.all_nodes();
+        let mut restarts = 0;
+        let ready = poll_until(timeout, READY_POLL_INTERVAL, || {
+            waiting.retain(|node| !probe.is_ready(*node));
             if waiting.is_empty() {
                 return Some(Ok(()));
             }
-            self.notice_ends();
+            self.collect_exits();
             for node in &waiting {
-                if self.running(*node) {
+                if self.is_running(*node) {
                     continue;
                 }
-                revivals += 1;
-                if revivals > REVIVALS_MAX * u32::from(self.plan.nodes) {
-                    return Some(Err(self.silent(*node, "ends again and again")));
+                restarts += 1;
+                if restarts > RESTARTS_PER_NODE_MAX * u32::from(self.plan.nodes) {
+                    return Some(Err(self.not_ready_error(*node, "keeps exiting")));
                 }
-                rest(READY_POLL * 4);
+                sleep(READY_POLL_INTERVAL * 4);
                 if let Err(error) = self.start(*node) {
                     return Some(Err(error));
                 }
@@ -370,43 +378,43 @@ impl Cluster {
         });
         match ready {
             Some(ready) => ready,
-            None => Err(self.silent(waiting[0], "does not serve")),
+            None => Err(self.not_ready_error(waiting[0], "is not ready")),
         }
     }
 
-    fn silent(&self, node: u8, what: &str) -> Setback {
+    fn not_ready_error(&self, node: u8, problem: &str) -> HarnessError {
         let log = self.node(node).log_tail(12);
-        Setback::new(format!("n{node} {what}; its log ends with\n{log}"))
+        HarnessError::new(format!("n{node} {problem}; its log ends with\n{log}"))
     }
 
-    /// Processes that ended by themselves since this was asked last. A fault that ends a process is counted too: only
-    /// who knows the faults knows what was expected.
-    pub fn notice_ends(&mut self) -> Vec<End> {
-        let ends: Vec<End> = self.nodes.values_mut().filter_map(Node::notice).collect();
-        self.ends.extend(ends.iter().cloned());
-        ends
+    /// Collects and returns the processes that have exited on their own since the last call. This
+    /// includes exits caused by a fault: the caller decides which were expected.
+    pub fn collect_exits(&mut self) -> Vec<NodeExit> {
+        let exits: Vec<NodeExit> = self.nodes.values_mut().filter_map(Node::collect_exit).collect();
+        self.exits.extend(exits.iter().cloned());
+        exits
     }
 
-    /// All processes so far that ended by themselves.
+    /// Returns all exits collected so far.
     #[must_use]
-    pub fn ends(&self) -> &[End] {
-        &self.ends
+    pub fn exits(&self) -> &[NodeExit] {
+        &self.exits
     }
 
-    /// A node with everything that is its own.
+    /// Returns a node by number.
     ///
     /// # Panics
-    /// When the plan has no such node.
+    /// If the plan has no such node.
     #[must_use]
     pub fn node(&self, node: u8) -> &Node {
-        self.nodes.get(&node).expect("every node of the plan is there")
+        self.nodes.get(&node).expect("the node should be in the cluster plan")
     }
 
     pub(crate) fn node_mut(&mut self, node: u8) -> &mut Node {
-        self.nodes.get_mut(&node).expect("every node of the plan is there")
+        self.nodes.get_mut(&node).expect("the node should be in the cluster plan")
     }
 
-    /// The network.
+    /// Returns the cluster's network.
     #[must_use]
     pub fn network(&self) -> &Network {
         &self.network
@@ -416,61 +424,62 @@ impl Cluster {
         &mut self.network
     }
 
-    /// Undoes all harm, whoever did it, starts whoever does not run, waits until everybody serves, and looks whether
-    /// anything is still wrong.
+    /// Undoes all faults, starts all stopped nodes, waits for readiness, and verifies that no fault
+    /// remains.
     ///
     /// # Errors
-    /// What is still wrong, or what could not be undone.
-    pub fn heal(&mut self) -> Result<(), Setback> {
+    /// If a fault cannot be undone or remains in effect, or a node does not become ready.
+    pub fn heal(&mut self) -> Result<(), HarnessError> {
         self.network.heal()?;
-        self.notice_ends();
+        self.collect_exits();
         for node in self.nodes.values_mut() {
             node.heal()?;
             node.start()?;
         }
-        self.wait_ready(READY_WITHIN)?;
-        let wounds = self.wounds()?;
-        if wounds.is_empty() { Ok(()) } else { Err(Setback::new(wounds.join("; "))) }
+        self.wait_ready(READY_TIMEOUT)?;
+        let unhealed = self.unhealed_faults()?;
+        if unhealed.is_empty() { Ok(()) } else { Err(HarnessError::new(unhealed.join("; "))) }
     }
 
-    /// What is wrong with the cluster now, one sentence each: rules, limits, dials, disks, processes.
+    /// Describes each fault still in effect: firewall rules, resource limits, shim settings, disks
+    /// and processes.
     ///
     /// # Errors
-    /// When it cannot be looked at.
-    pub fn wounds(&self) -> Result<Vec<String>, Setback> {
-        let mut wounds = self.network.wounds()?;
-        wounds.extend(self.nodes.values().flat_map(Node::wounds));
-        Ok(wounds)
+    /// If the network cannot be inspected.
+    pub fn unhealed_faults(&self) -> Result<Vec<String>, HarnessError> {
+        let mut unhealed = self.network.unhealed_faults()?;
+        unhealed.extend(self.nodes.values().flat_map(Node::unhealed_faults));
+        Ok(unhealed)
     }
 
-    /// Disk images stay in the run's folder when the cluster goes.
+    /// Retains the disk images in the run directory at teardown.
     pub fn keep_disks(&mut self) {
         self.keep_disks = true;
     }
 
-    /// Ends everything that was started and removes everything that was made, logs and certificates excepted.
+    /// Stops all processes and removes all resources, except logs and certificates.
     pub fn teardown(mut self) {
-        self.take_down();
+        self.remove_resources();
     }
 
-    fn take_down(&mut self) {
+    fn remove_resources(&mut self) {
         for node in self.nodes.values_mut() {
-            let _ = node.groups.freeze(false);
+            let _ = node.cgroups.freeze(false);
             let _ = node.disk.thaw();
-            // Dropping a process ends it.
+            // Dropping a process kills it.
             node.process = None;
-            node.groups.remove();
+            node.cgroups.remove();
         }
         self.network.remove();
         for node in self.nodes.values_mut() {
             node.disk.remove(self.keep_disks);
         }
-        let _ = fs::remove_file(self.home.join("owner"));
+        let _ = fs::remove_file(self.run_dir.join("owner"));
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.take_down();
+        self.remove_resources();
     }
 }

@@ -1,10 +1,11 @@
-//! The disks of a run: one loop-mounted image a node, and what can go wrong with a disk.
+//! Node disks and disk faults. Each node has its own loop-mounted image.
 //!
-//! An image can lose power (`cut_power`: what was not synced is gone), be frozen, filled and throttled. Errors of single calls
-//! and turned clocks come from `shim`, a library in front of the C library. Damage to bytes at rest is in `rot`.
+//! An image can lose power (`cut_power` discards unsynced writes), and be frozen, filled or
+//! throttled. `shim` injects system call errors and clock faults through `LD_PRELOAD`. `corruption`
+//! damages files at rest.
 
-mod plug;
-mod rot;
+mod corruption;
+mod power_cut;
 mod shim;
 
 use std::fs::{self, File};
@@ -12,28 +13,30 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub(crate) use rot::files;
-pub use rot::{Damage, Wound};
-pub use shim::{Dials, SHIM_SOURCE, Shim, Tallies};
+pub(crate) use corruption::list_files;
+pub use corruption::{CorruptionKind, FileCorruption};
+pub use shim::{SHIM_SOURCE, Shim, ShimCounters, ShimSettings};
 
-use crate::cluster::{DiskKind, Doing as _, Setback, shell, within};
+use crate::cluster::{DiskKind, ErrorContext as _, HarnessError, poll_until, shell};
 
-/// An unmount waits so long for the last process to let go.
-const LET_GO: Duration = Duration::from_secs(10);
-/// How often it is tried.
-const TRY_AGAIN: Duration = Duration::from_millis(50);
-/// The file that fills a disk.
-const BALLAST: &str = "ballast";
-/// The unit in which the space of a file is counted.
+/// How long to wait for other processes to release a file system.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The file that is allocated to fill a disk.
+const BALLAST_FILE: &str = "ballast";
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-/// What a full disk still has: less than a journal record.
-const CRUMBS_BYTES: u64 = 4096;
+/// The free space left on a filled disk: less than a journal record.
+const FULL_FREE_BYTES: u64 = 4096;
 
-/// Whether a file system takes anything. Whoever copied the mounts (a process that got a mount namespace of its own) keeps an
-/// unmounted one in use: mounted again it is still the one whose power was cut.
-fn alive(mount: &Path) -> Result<(), Setback> {
-    let folder = File::open(mount).doing(mount.display())?;
-    folder.sync_all().doing(format_args!("{} is still as it was cut", mount.display()))
+/// Checks that a freshly mounted file system accepts an fsync.
+///
+/// A process with its own mount namespace keeps an unmounted file system in use. Mounting the
+/// device again then returns the instance that was shut down by the power cut.
+fn check_writable(mount: &Path) -> Result<(), HarnessError> {
+    let dir = File::open(mount).context(mount.display())?;
+    dir.sync_all()
+        .context(format_args!("{} is still shut down after the power cut", mount.display()))
 }
 
 /// One node's disk.
@@ -48,17 +51,17 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes a disk called `name` in `home` and mounts it.
+    /// Creates and mounts a disk called `name` in `run_dir`.
     ///
     /// # Errors
-    /// When there is no loop device, or this process may not mount.
-    pub fn create(home: &Path, name: &str, kind: DiskKind) -> Result<Self, Setback> {
-        let (image, mount) = (home.join(format!("{name}.img")), home.join(name));
-        fs::create_dir_all(&mount).doing(mount.display())?;
+    /// If no loop device is available, or this process may not mount.
+    pub fn create(run_dir: &Path, name: &str, kind: DiskKind) -> Result<Self, HarnessError> {
+        let (image, mount) = (run_dir.join(format!("{name}.img")), run_dir.join(name));
+        fs::create_dir_all(&mount).context(mount.display())?;
         let mut disk = Self { kind, image, mount, device: None, mounted: false, frozen: false };
         if let DiskKind::LoopExt4 { mib } = kind {
-            let file = File::create(&disk.image).doing(disk.image.display())?;
-            file.set_len(u64::from(mib) << 20).doing(disk.image.display())?;
+            let file = File::create(&disk.image).context(disk.image.display())?;
+            file.set_len(u64::from(mib) << 20).context(disk.image.display())?;
             shell::run("mkfs.ext4", &["-q", "-F", "-m", "0", &disk.image.to_string_lossy()])?;
             let image = disk.image.to_string_lossy().into_owned();
             let device = shell::run("losetup", &["-f", "--show", &image])?;
@@ -68,155 +71,159 @@ impl Disk {
         Ok(disk)
     }
 
-    /// The folder that a node writes to.
+    /// Returns the directory that the node writes to.
     #[must_use]
-    pub fn folder(&self) -> &Path {
+    pub fn mount_point(&self) -> &Path {
         &self.mount
     }
 
-    /// Whether it is an image of its own.
+    /// Returns whether the disk is a loop image rather than a plain directory.
     #[must_use]
     pub fn is_image(&self) -> bool {
         self.device.is_some()
     }
 
-    /// Whether the folder can be used now.
+    /// Returns `false` while the image is unmounted or frozen.
     #[must_use]
-    pub fn usable(&self) -> bool {
+    pub fn is_usable(&self) -> bool {
         !self.is_image() || (self.mounted && !self.frozen)
     }
 
     /// Mounts the image. The file system replays its own journal first.
     ///
     /// # Errors
-    /// When it cannot be mounted, or somebody kept it as it was when its power was cut for ten seconds.
-    pub fn mount(&mut self) -> Result<(), Setback> {
+    /// If mounting fails, or another process still holds the shut-down file system after ten
+    /// seconds.
+    pub fn mount(&mut self) -> Result<(), HarnessError> {
         let (Some(device), false) = (&self.device, self.mounted) else { return Ok(()) };
         let mount = self.mount.to_string_lossy();
-        let mut last = Setback::new("not tried");
-        let mounted = within(LET_GO, TRY_AGAIN, || {
-            let run = ["-t", "ext4", "-o", "noatime", device, &mount];
-            if let Err(refused) = shell::run("mount", &run) {
-                return Some(Err(refused));
+        let mut last_error = HarnessError::new("mount was not attempted");
+        let mounted = poll_until(RELEASE_TIMEOUT, RETRY_INTERVAL, || {
+            let args = ["-t", "ext4", "-o", "noatime", device, &mount];
+            if let Err(error) = shell::run("mount", &args) {
+                return Some(Err(error));
             }
-            last = match alive(&self.mount) {
+            last_error = match check_writable(&self.mount) {
                 Ok(()) => return Some(Ok(())),
-                Err(held) => held,
+                Err(error) => error,
             };
             shell::run("umount", &[&*mount]).err().map(Err)
         });
-        mounted.unwrap_or(Err(last))?;
+        mounted.unwrap_or(Err(last_error))?;
         self.mounted = true;
         Ok(())
     }
 
-    /// Unmounts the image, as soon as nobody uses it.
+    /// Unmounts the image, retrying while it is busy.
     ///
     /// # Errors
-    /// When somebody still uses it after ten seconds.
-    pub fn unmount(&mut self) -> Result<(), Setback> {
+    /// If it is still busy after ten seconds.
+    pub fn unmount(&mut self) -> Result<(), HarnessError> {
         if !self.mounted {
             return Ok(());
         }
         self.thaw()?;
-        let mut last = Setback::new("not tried");
+        let mut last_error = HarnessError::new("unmount was not attempted");
         let mount = self.mount.to_string_lossy().into_owned();
-        let done = within(LET_GO, TRY_AGAIN, || {
-            shell::run("umount", &[&mount]).map_err(|error| last = error).ok()
+        let done = poll_until(RELEASE_TIMEOUT, RETRY_INTERVAL, || {
+            shell::run("umount", &[&mount]).map_err(|error| last_error = error).ok()
         });
-        done.ok_or(last)?;
+        done.ok_or(last_error)?;
         self.mounted = false;
         Ok(())
     }
 
-    /// From this moment nothing more reaches the image, and what was not synced never does. Whoever uses it gets
-    /// errors until it is unmounted and mounted again.
+    /// Simulates a power cut: no further write reaches the image, and unsynced writes are lost. I/O
+    /// fails until the disk is remounted.
     ///
     /// # Errors
-    /// When it is no image of its own.
-    pub fn cut_power(&self) -> Result<(), Setback> {
+    /// If the disk is not a mounted image.
+    pub fn cut_power(&self) -> Result<(), HarnessError> {
         if !self.mounted {
-            return Err(Setback::new("this disk is no mounted image"));
+            return Err(HarnessError::new("the disk is not a mounted image"));
         }
-        plug::pull(&self.mount).doing(format_args!("cutting {}", self.mount.display()))
+        power_cut::shut_down(&self.mount)
+            .context(format_args!("cutting power to {}", self.mount.display()))
     }
 
-    /// Every write waits from now on.
+    /// Freezes the file system, so that all writes block.
     ///
     /// # Errors
-    /// When it is no mounted image, or is full: whoever gave the space back would wait, too.
-    pub fn freeze(&mut self) -> Result<(), Setback> {
+    /// If the disk is not a mounted image, or is filled, because removing the ballast file would
+    /// then block too.
+    pub fn freeze(&mut self) -> Result<(), HarnessError> {
         if !self.mounted {
-            return Err(Setback::new("this disk is no mounted image"));
+            return Err(HarnessError::new("the disk is not a mounted image"));
         }
-        if self.mount.join(BALLAST).exists() {
-            return Err(Setback::new("this disk is full"));
+        if self.mount.join(BALLAST_FILE).exists() {
+            return Err(HarnessError::new("cannot freeze a filled disk"));
         }
         shell::run("fsfreeze", &["-f", &*self.mount.to_string_lossy()])?;
         self.frozen = true;
         Ok(())
     }
 
-    /// Writes go on.
+    /// Unblocks writes if the disk is frozen.
     ///
     /// # Errors
-    /// When the file system refuses.
-    pub fn thaw(&mut self) -> Result<(), Setback> {
+    /// If `fsfreeze` fails.
+    pub fn thaw(&mut self) -> Result<(), HarnessError> {
         if std::mem::take(&mut self.frozen) {
             shell::run("fsfreeze", &["-u", &*self.mount.to_string_lossy()])?;
         }
         Ok(())
     }
 
-    /// Fills it to the last block. Returns the bytes that it took.
+    /// Fills the disk with a ballast file. Returns the number of bytes allocated.
     ///
     /// # Errors
-    /// When it is no mounted image: the machine's own disk is not filled. When it stands still: this program would, too.
-    pub fn fill(&self) -> Result<u64, Setback> {
+    /// If the disk is not a mounted image, since that would fill the host's disk, or is frozen,
+    /// since that would block the harness.
+    pub fn fill(&self) -> Result<u64, HarnessError> {
         if !self.mounted || self.frozen {
-            return Err(Setback::new("this disk is no mounted image that takes anything"));
+            return Err(HarnessError::new("the disk is frozen or not a mounted image"));
         }
-        let path = self.mount.join(BALLAST);
-        let file = File::create(&path).doing(path.display())?;
-        let mut taken = 0;
-        // Space that is reserved for pending writes is given back in steps.
-        while let Some(free) = self.free().filter(|free| *free > CRUMBS_BYTES) {
-            let step = [free, free / 2, CRUMBS_BYTES].into_iter().find(|step| {
-                let all = taken + step;
-                rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, all).is_ok()
+        let path = self.mount.join(BALLAST_FILE);
+        let file = File::create(&path).context(path.display())?;
+        let mut allocated = 0;
+        // Loop, because the file system releases space reserved for pending writes gradually.
+        while let Some(free) = self.free_bytes().filter(|free| *free > FULL_FREE_BYTES) {
+            let step = [free, free / 2, FULL_FREE_BYTES].into_iter().find(|step| {
+                let total = allocated + step;
+                rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, total).is_ok()
             });
             let Some(step) = step else { break };
-            taken += step;
+            allocated += step;
         }
-        Ok(file.metadata().doing(path.display())?.blocks() * BLOCK_BYTES)
+        Ok(file.metadata().context(path.display())?.blocks() * BLOCK_BYTES)
     }
 
-    /// Gives the space back.
+    /// Removes the ballast file, if any.
     ///
     /// # Errors
-    /// When the file cannot be removed.
-    pub fn empty(&self) -> Result<(), Setback> {
-        let path = self.mount.join(BALLAST);
-        if path.exists() { fs::remove_file(&path).doing(path.display()) } else { Ok(()) }
+    /// If the file cannot be removed.
+    pub fn unfill(&self) -> Result<(), HarnessError> {
+        let path = self.mount.join(BALLAST_FILE);
+        if path.exists() { fs::remove_file(&path).context(path.display()) } else { Ok(()) }
     }
 
-    /// Bytes that can still be written.
+    /// Returns the available space in bytes.
     #[must_use]
-    pub fn free(&self) -> Option<u64> {
+    pub fn free_bytes(&self) -> Option<u64> {
         let status = rustix::fs::statvfs(&self.mount).ok()?;
         Some(status.f_bavail * status.f_frsize)
     }
 
-    /// Numbers of the block device, as control groups want them.
+    /// Returns the block device as `major:minor`, the format that cgroups expect.
     #[must_use]
     pub fn device_numbers(&self) -> Option<String> {
         let device = fs::metadata(self.device.as_ref()?).ok()?.rdev();
         Some(format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)))
     }
 
-    /// What is still wrong with it.
+    /// Describes a fault that still affects the disk, if any.
     #[must_use]
-    pub fn wound(&self) -> Option<String> {
+    pub fn unhealed_fault(&self) -> Option<String> {
         let name = self.mount.display();
         if self.is_image() && !self.mounted {
             return Some(format!("{name} is not mounted"));
@@ -224,18 +231,19 @@ impl Disk {
         if self.frozen {
             return Some(format!("{name} is frozen"));
         }
-        self.mount.join(BALLAST).exists().then(|| format!("{name} is full"))
+        self.mount.join(BALLAST_FILE).exists().then(|| format!("{name} is full"))
     }
 
-    /// Unmounts it and gives the loop device back; the image goes too, unless it is to be looked at.
-    pub fn remove(&mut self, keep: bool) {
-        // Whatever does not work here is found by the sweep of this run id.
+    /// Unmounts the disk and detaches the loop device. Deletes the image unless `keep_image` is
+    /// set.
+    pub fn remove(&mut self, keep_image: bool) {
+        // A later cleanup of this run id handles whatever fails here.
         let _ = self.thaw();
         let _ = self.unmount();
         if let Some(device) = self.device.take() {
             let _ = shell::run("losetup", &["-d", &device]);
         }
-        if !keep && matches!(self.kind, DiskKind::LoopExt4 { .. }) && !self.mounted {
+        if !keep_image && matches!(self.kind, DiskKind::LoopExt4 { .. }) && !self.mounted {
             let _ = fs::remove_file(&self.image);
             let _ = fs::remove_dir(&self.mount);
         }

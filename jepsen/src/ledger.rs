@@ -1,4 +1,5 @@
-//! The ledger of all runs: one line of JSON each, appended and never rewritten, and a page for people made from it.
+//! The ledger of all runs: an append-only file with one JSON line per run, and a Markdown summary
+//! generated from it.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -10,145 +11,148 @@ use serde::{Deserialize, Serialize};
 use crate::pairs;
 use crate::scenario::Scenario;
 
-/// The lines, within the project.
-pub const LINES: &str = "docs/evidence/ledger.jsonl";
-/// The page, within the project.
-pub const PAGE: &str = "docs/evidence/ledger.md";
-/// The scenario that names the most dangerous faults, within the project.
-const DANGEROUS: &str = "jepsen/scenarios/every-pair.toml";
-/// Where the page begins to show runs.
-const RUNS: &str = "\n## The last ";
-/// Runs that the page shows one by one, the last of them.
-const SHOWN_MAX: usize = 60;
+/// The path of the ledger, relative to the project root.
+pub const LEDGER_FILE: &str = "docs/evidence/ledger.jsonl";
+/// The path of the Markdown summary, relative to the project root.
+pub const SUMMARY_FILE: &str = "docs/evidence/ledger.md";
+/// The scenario that lists the most dangerous faults, whose pair coverage the summary reports.
+const PAIRS_SCENARIO: &str = "jepsen/scenarios/every-pair.toml";
+/// The start of the heading above the table of runs.
+const RUNS_HEADING: &str = "\n## The last ";
+/// The number of most recent runs that the summary lists.
+const SHOWN_RUNS_MAX: usize = 60;
 
-/// One run.
+/// The record of one run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Line {
-    /// When it ended, seconds since 1970.
+pub struct LedgerEntry {
+    /// When the run ended, in seconds since the Unix epoch.
     pub at: u64,
-    /// The commit of the project; ends with `+` when there was more than that.
+    /// The project's commit, with a `+` suffix if there were uncommitted changes.
     pub commit: String,
     /// The first digits of the binary's SHA-256.
     pub binary: String,
-    /// The scenario.
+    /// The scenario's name.
     pub scenario: String,
     /// The seed.
     pub seed: u64,
-    /// How often each fault bit.
+    /// The number of times each fault took effect.
     pub faults: BTreeMap<String, u64>,
-    /// Seconds during which nodes were being broken.
+    /// The duration of the fault phase, in seconds.
     pub fault_seconds: u64,
-    /// Seconds of the whole run.
+    /// The duration of the whole run, in seconds.
     pub seconds: u64,
-    /// Operations that were judged.
+    /// The number of ops checked.
     pub operations: u64,
-    /// Messages that were acknowledged.
+    /// The number of acknowledged messages.
     pub acknowledged: u64,
-    /// The same for each second in which messages were sent.
+    /// Acknowledged messages per second, between the first and the last acknowledgement.
     pub acknowledged_per_second: u64,
-    /// `valid`, `violated`, `unknown`, or `failed` for the harness.
+    /// `valid`, `violated`, `unknown`, `skipped`, or `failed` if the harness failed.
     pub verdict: String,
-    /// The names of what was found, or why nothing is known.
+    /// The anomalies found, or the reasons why the verdict is unknown.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// Faults that bit at the same time, two by two: `kill-leader + ring`.
+    /// Pairs of faults that were in effect at the same time, such as `kill-leader + ring`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pairs: Vec<String>,
 }
 
-/// Appends a line.
+/// Appends an entry to the ledger.
 ///
 /// # Errors
-/// When the file will not take it.
-pub fn append(project: &Path, line: &Line) -> io::Result<()> {
-    let path = project.join(LINES);
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+/// If the file cannot be written.
+pub fn append(project: &Path, entry: &LedgerEntry) -> io::Result<()> {
+    let path = project.join(LEDGER_FILE);
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    let text = serde_json::to_string(line).expect("plain data");
+    let text = serde_json::to_string(entry).expect("plain data is always serializable");
     writeln!(file, "{text}")
 }
 
-/// Reads all lines; those that are none are passed over.
+/// Reads all entries, skipping malformed lines.
 ///
 /// # Errors
-/// When the file is there and cannot be read.
-pub fn read(project: &Path) -> io::Result<Vec<Line>> {
-    match std::fs::read_to_string(project.join(LINES)) {
+/// If the file exists but cannot be read.
+pub fn read(project: &Path) -> io::Result<Vec<LedgerEntry>> {
+    match std::fs::read_to_string(project.join(LEDGER_FILE)) {
         Ok(text) => Ok(text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
     }
 }
 
-/// Writes the page anew.
+/// Regenerates the Markdown summary and returns its path.
 ///
 /// # Errors
-/// When a file will not do it.
-pub fn render(project: &Path) -> io::Result<PathBuf> {
-    let path = project.join(PAGE);
-    let lines = read(project)?;
-    let mut page = page(&lines);
-    if let Ok(scenario) = Scenario::load(&project.join(DANGEROUS)) {
+/// If the ledger cannot be read or the summary cannot be written.
+pub fn write_summary(project: &Path) -> io::Result<PathBuf> {
+    let path = project.join(SUMMARY_FILE);
+    let entries = read(project)?;
+    let mut page = render_summary(&entries);
+    if let Ok(scenario) = Scenario::load(&project.join(PAIRS_SCENARIO)) {
         page.insert_str(
-            page.find(RUNS).unwrap_or(page.len()),
-            &pairs::page(&lines, &scenario.nemesis.faults),
+            page.find(RUNS_HEADING).unwrap_or(page.len()),
+            &pairs::coverage_section(&entries, &scenario.nemesis.faults),
         );
     }
     std::fs::write(&path, page)?;
     Ok(path)
 }
 
-fn page(lines: &[Line]) -> String {
+fn render_summary(entries: &[LedgerEntry]) -> String {
     let mut page = String::from(
-        "# Evidence: black-box runs\n\nWritten by `cargo xtask jepsen report` from `ledger.jsonl`, to which every run appends a line. \
-         A run that shows too little is unknown, never a pass.\n\n",
+        "# Evidence: black-box runs\n\nGenerated by `cargo xtask jepsen report` from \
+         `ledger.jsonl`, to which every run appends a line. A run with too little evidence is \
+         unknown, never a pass.\n\n",
     );
-    let sum = |of: fn(&Line) -> u64| lines.iter().map(of).sum::<u64>();
-    let count = |verdict: &str| lines.iter().filter(|line| line.verdict == verdict).count();
+    let sum = |field: fn(&LedgerEntry) -> u64| entries.iter().map(field).sum::<u64>();
+    let count_verdict =
+        |verdict: &str| entries.iter().filter(|entry| entry.verdict == verdict).count();
     page.push_str(&format!(
-        "{} runs: {} valid, {} violated, {} unknown, {} failures of the harness. {:.1} hours of faults, {} operations judged, \
-         {} messages acknowledged.\n\n",
-        lines.len(),
-        count("valid"),
-        count("violated"),
-        count("unknown"),
-        count("failed"),
-        sum(|line| line.fault_seconds) as f64 / 3600.0,
-        sum(|line| line.operations),
-        sum(|line| line.acknowledged),
+        "{} runs: {} valid, {} violated, {} unknown, {} harness failures. {:.1} hours of \
+         faults, {} operations checked, {} messages acknowledged.\n\n",
+        entries.len(),
+        count_verdict("valid"),
+        count_verdict("violated"),
+        count_verdict("unknown"),
+        count_verdict("failed"),
+        sum(|entry| entry.fault_seconds) as f64 / 3600.0,
+        sum(|entry| entry.operations),
+        sum(|entry| entry.acknowledged),
     ));
-    page.push_str("## Faults that bit\n\n| Fault | Times | Runs |\n| --- | --- | --- |\n");
+    page.push_str("## Faults that took effect\n\n| Fault | Times | Runs |\n| --- | --- | --- |\n");
     let mut faults: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for (name, times) in lines.iter().flat_map(|line| &line.faults) {
-        let entry = faults.entry(name).or_default();
-        entry.0 += times;
-        entry.1 += u64::from(*times > 0);
+    for (name, count) in entries.iter().flat_map(|entry| &entry.faults) {
+        let totals = faults.entry(name).or_default();
+        totals.0 += count;
+        totals.1 += u64::from(*count > 0);
     }
-    for (name, (times, runs)) in faults.iter().filter(|(_, (times, _))| *times > 0) {
-        page.push_str(&format!("| {name} | {times} | {runs} |\n"));
+    for (name, (count, runs)) in faults.iter().filter(|(_, (count, _))| *count > 0) {
+        page.push_str(&format!("| {name} | {count} | {runs} |\n"));
     }
     page.push_str(&format!(
-        "{RUNS}{} runs\n\n| Scenario | Seed | Verdict | Commit | Faults that bit | Operations | Acknowledged | A second | \
-         Seconds | Notes |\n| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
-        lines.len().min(SHOWN_MAX)
+        "{RUNS_HEADING}{} runs\n\n| Scenario | Seed | Verdict | Commit | Effective faults | \
+         Operations | Acknowledged | Per second | Seconds | Notes |\n| --- | --- | --- | --- | \
+         --- | --- | --- | --- | --- | --- |\n",
+        entries.len().min(SHOWN_RUNS_MAX)
     ));
-    for line in lines.iter().rev().take(SHOWN_MAX) {
-        let bit: Vec<String> =
-            line.faults.iter().map(|(name, times)| format!("{name} {times}")).collect();
+    for entry in entries.iter().rev().take(SHOWN_RUNS_MAX) {
+        let injected: Vec<String> =
+            entry.faults.iter().map(|(name, count)| format!("{name} {count}")).collect();
         page.push_str(&format!(
             "| {} | {} | {} | {} | {} | {} | {} | {} | {} | {} |\n",
-            line.scenario,
-            line.seed,
-            line.verdict,
-            line.commit,
-            bit.join(", "),
-            line.operations,
-            line.acknowledged,
-            line.acknowledged_per_second,
-            line.seconds,
-            line.notes.join("; ").replace('|', "/"),
+            entry.scenario,
+            entry.seed,
+            entry.verdict,
+            entry.commit,
+            injected.join(", "),
+            entry.operations,
+            entry.acknowledged,
+            entry.acknowledged_per_second,
+            entry.seconds,
+            entry.notes.join("; ").replace('|', "/"),
         ));
     }
     page
@@ -158,8 +162,8 @@ fn page(lines: &[Line]) -> String {
 mod tests {
     use super::*;
 
-    fn line(verdict: &str) -> Line {
-        Line {
+    fn entry(verdict: &str) -> LedgerEntry {
+        LedgerEntry {
             at: 1,
             commit: "abc".to_owned(),
             binary: "00".to_owned(),
@@ -178,17 +182,18 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_kept_in_order_and_counted_on_the_page() {
-        let project = tempfile::tempdir().expect("a folder");
+    fn entries_keep_their_order_and_appear_in_the_summary() {
+        let project = tempfile::tempdir().expect("the directory should be created");
         for verdict in ["valid", "violated", "valid"] {
-            append(project.path(), &line(verdict)).expect("room for a line");
+            append(project.path(), &entry(verdict)).expect("the entry should be appended");
         }
-        let lines = read(project.path()).expect("own lines");
+        let entries = read(project.path()).expect("the ledger should be readable");
         assert_eq!(
-            lines.iter().map(|line| line.verdict.as_str()).collect::<Vec<_>>(),
+            entries.iter().map(|entry| entry.verdict.as_str()).collect::<Vec<_>>(),
             ["valid", "violated", "valid"]
         );
-        let page = std::fs::read_to_string(render(project.path()).expect("room")).expect("a page");
+        let page = std::fs::read_to_string(write_summary(project.path()).expect("enough space"))
+            .expect("the summary should be readable");
         assert!(page.contains("3 runs: 2 valid, 1 violated"), "{page}");
         assert!(page.contains("| kill | 6 | 3 |"), "{page}");
     }

@@ -1,28 +1,31 @@
-//! Black box: real processes, broken from outside, judged on what their clients saw.
+//! Jepsen-style black-box tests: inject faults into real `synod` processes and check the history
+//! that their clients observed.
 //!
-//! This room drives the binary `synod` and knows nothing of its insides. A run (`run`) raises a cluster
-//! (`cluster`), lets devices talk to it from a process of their own (`clients`), breaks it (`nemesis`), heals it, reads
-//! everything back from every replica, and hands the history (`record`) to the crate `checkers`, which alone decides
-//! what was kept. `campaign` is the small form that needs no root: it repeats the
-//! demonstration over seeds; `lifecycle` lets an operator change a cluster under load and measures what clients see;
-//! `fanout` measures a group beside a topic of an MQTT broker.
+//! This crate drives the binary and knows nothing of its internals. A run (`run`) launches a
+//! cluster (`cluster`), runs a workload from a separate process (`clients`), injects faults
+//! (`nemesis`), heals them and performs final reads on every replica. It then passes the history
+//! (`recorder`) to the `checkers` crate, which decides whether the guarantees held.
+//!
+//! Three smaller tools need no root. `campaign` repeats `synod demo` over many seeds. `lifecycle`
+//! performs operator actions on a cluster under load and measures their effect on clients. `fanout`
+//! compares a group's fan-out with an MQTT broker's.
 
 pub mod campaign;
 pub mod canary;
 pub mod clients;
 pub mod cluster;
-pub mod dice;
 pub mod disk;
 pub mod fanout;
+pub mod latency;
 pub mod ledger;
 pub mod lifecycle;
 pub mod matrix;
 pub mod nemesis;
 pub mod net;
-pub mod page;
 pub mod pairs;
-pub mod record;
+pub mod recorder;
+pub mod report;
+pub mod rng;
 pub mod run;
 pub mod scenario;
 pub mod verdict;
-pub mod waits;

@@ -1,248 +1,267 @@
-//! The life of a cluster under load, as an operator leads it: it grows, hands leaderships over, drains, loses a node and its
-//! disk, shrinks, restarts node by node, and is killed again and again, while clients send at half of what it can take.
+//! The lifecycle test: performs operator actions on a cluster while clients send at half its
+//! capacity.
 //!
-//! What is measured of each step: sends that failed, the time of an acknowledgement before and during it, the longest of
-//! them. At the end every conversation is read back from every node. Everything is a verb of `synod`. Needs no root,
-//! unless each step is to begin while another node is cut off (`wires`).
+//! The cluster grows, transfers leadership, drains a node, replaces a node that lost its disk,
+//! shrinks, does a rolling restart, and has nodes killed repeatedly. For each step the test
+//! measures the p99 and maximum acknowledgement latency before and during it. It also counts failed
+//! sends, and finally reads every conversation from every node. All actions use the `synod` CLI.
+//! Root is needed only with `--partitions`, where each step starts while another node is isolated.
 
-mod hostile;
+mod attacker;
+mod checks;
 mod load;
-mod looks;
-mod site;
+mod local_cluster;
+mod network;
 mod steps;
-mod wires;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use hostile::{Attack, Hostile};
-use load::Load;
-pub use load::Traffic;
-use site::Cluster;
-use wires::Wires;
+pub use attacker::{Attack, AttackPlan};
+use load::LoadGenerator;
+pub use load::TrafficPattern;
+use local_cluster::LocalCluster;
+use network::LifecycleNetwork;
 
-/// How much longer an acknowledgement may take at its 99th percentile while something changes.
-pub const SLOWER_MAX: f64 = 5.0;
-/// The longest that sends may stall when a node is killed, milliseconds.
+/// Maximum factor by which p99 acknowledgement latency may rise during a cluster change.
+pub const CHANGE_SLOWDOWN_MAX: f64 = 5.0;
+/// Maximum send stall when a node is killed or isolated, in milliseconds.
 pub const STALL_MS_MAX: u64 = 1000;
-/// The longest that sends may stall when an operator hands a shard over, milliseconds.
-pub const HANDOVER_MS_MAX: u64 = 200;
-/// The longest that a node with 2 GiB may take to be replaced by one that votes.
-pub const LARGE_WITHIN: Duration = Duration::from_secs(120);
-/// How much longer an acknowledgement may take at its 99th percentile while somebody hostile is there.
-pub const ATTACKED_MAX: f64 = 1.1;
-/// The part of a core that a node may take whom nobody asks for anything.
-pub const IDLE_MAX: f64 = 0.03;
-/// The shards that it has then.
+/// Maximum send stall during a leadership transfer, in milliseconds.
+pub const TRANSFER_STALL_MS_MAX: u64 = 200;
+/// Maximum time to replace a node that holds 2 GiB with a new voter.
+pub const LARGE_REPLACEMENT_TIME_MAX: Duration = Duration::from_secs(120);
+/// Maximum factor by which p99 acknowledgement latency may rise during an attack.
+pub const ATTACK_SLOWDOWN_MAX: f64 = 1.1;
+/// Maximum CPU use of an idle node, as a fraction of one core.
+pub const IDLE_CPU_MAX: f64 = 0.03;
+/// Number of shards in the idle test.
 const IDLE_SHARDS: u32 = 64;
-/// The part of the cluster's capacity that clients ask for: of that of five nodes, the most that ever share the machine.
-const PART: f64 = 0.5;
-/// How long the capacity is measured.
+/// The send rate as a fraction of the capacity of five nodes, the most that ever share the machine.
+const LOAD_FRACTION: f64 = 0.5;
+/// Duration of the capacity measurement.
 const CAPACITY_SECONDS: u64 = 10;
-/// How long clients send as much as the cluster takes before it is measured, or before one kind of change is made again and
-/// again: one that is empty takes more than it can go on with, since none of its tables are merged yet, and has nothing to send.
+/// How long to send at full speed before measuring capacity or repeating one kind of change. An
+/// empty cluster is faster than it can sustain, because no tables have been compacted yet, and it
+/// has no data to transfer.
 const FILL_SECONDS: u64 = 30;
 
-/// What to do.
+/// Options of the lifecycle test.
 #[derive(Debug, Clone, clap::Args)]
 #[group(skip)]
-pub struct Lifecycle {
-    /// An earlier binary: nodes run it until they are restarted in turn, which is an upgrade then.
+pub struct LifecycleArgs {
+    /// Start the nodes with this older binary, which turns the rolling restart into an upgrade.
     #[arg(long)]
-    pub earlier: Option<PathBuf>,
-    /// Seconds before each step that it is compared with.
+    pub previous_release: Option<PathBuf>,
+    /// Duration of the baseline measured before each step, in seconds.
     #[arg(long, default_value_t = 5)]
     pub seconds: u64,
-    /// Nodes that are killed at the end, one after the other.
+    /// Number of node kills at the end, one at a time.
     #[arg(long, default_value_t = 30)]
     pub kills: u32,
-    /// Times that an operator hands a shard over.
+    /// Number of leadership transfers.
     #[arg(long, default_value_t = 20)]
-    pub handovers: u32,
-    /// Do nothing but this, again and again.
+    pub transfers: u32,
+    /// Repeat only one kind of step.
     #[arg(long)]
-    pub only: Option<Only>,
-    /// What somebody hostile does, with `--only attacks`; everything at once when not said.
+    pub only: Option<LifecycleMode>,
+    /// Attacks to run with `--only attacks`. Defaults to all at once.
     #[arg(long = "attack", value_delimiter = ',')]
     pub attacks: Vec<Attack>,
-    /// Each time it is somebody else, who has spent nothing yet of a user's fair share. The address, and its share, are the same.
+    /// Use new accounts for each attack, so that the per-user fair share starts unspent. The source
+    /// address and its share stay the same.
     #[arg(long)]
-    pub afresh: bool,
-    /// Messages a second; half of what the cluster can take when not said.
+    pub new_attackers: bool,
+    /// Send rate in messages per second. Defaults to half the measured capacity.
     #[arg(long)]
     pub rate: Option<f64>,
-    /// First port.
+    /// First port to listen on.
     #[arg(long, default_value_t = 7800)]
     pub port_base: u16,
-    /// What clients send, and to whom.
-    #[arg(long, value_enum, default_value_t = Traffic::Bench)]
-    pub traffic: Traffic,
-    /// In network namespaces, each step while another node is cut off; needs root.
+    /// Traffic pattern of the clients.
+    #[arg(long, value_enum, default_value_t = TrafficPattern::Bench)]
+    pub traffic: TrafficPattern,
+    /// Run in network namespaces and start each step while another node is isolated. Needs root.
     #[arg(long)]
     pub partitions: bool,
 }
 
-/// One kind of change, again and again.
+/// A single kind of step to repeat instead of the full lifecycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Only {
-    /// A shard is handed over.
-    Handovers,
-    /// Two of five nodes lose their disk, one after the other, and are replaced.
+pub enum LifecycleMode {
+    /// Transfer a shard's leadership repeatedly.
+    LeaderTransfers,
+    /// Replace two of five nodes that lose their disks, one after the other.
     Replacements,
-    /// One of five nodes that have 2 GiB each loses its disk, and is replaced.
+    /// Replace one of five nodes that hold 2 GiB each.
     LargeReplacement,
-    /// Three times all five nodes are restarted in turn.
+    /// Perform three rolling restarts of five nodes.
     Restarts,
-    /// Somebody hostile comes to three nodes, fifteen times.
+    /// Attack a three-node cluster fifteen times.
     Attacks,
-    /// Five nodes with 64 shards do nothing, before clients come.
+    /// Measure the CPU use of five idle nodes with 64 shards.
     Idle,
 }
 
-/// One step and what clients saw of it.
+/// The acknowledgement latencies that clients observed during one step.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Step {
-    /// What was done.
+pub struct StepResult {
+    /// A description of the step.
     pub name: String,
-    /// How long it took until nothing moved any more.
+    /// The time until the cluster was stable again.
     pub took: Duration,
-    /// Messages acknowledged meanwhile.
+    /// The number of messages acknowledged during the step.
     pub acknowledged: usize,
-    /// 99th percentile of an acknowledgement in the time before, milliseconds.
-    pub before_ms: f64,
-    /// The longest in the time before, milliseconds.
-    pub before_longest_ms: u64,
-    /// 99th percentile while it was done, milliseconds.
-    pub during_ms: f64,
-    /// The longest while it was done, milliseconds.
-    pub longest_ms: u64,
-    /// How long after the beginning the message was due that took longest.
-    pub longest_after: Duration,
-    /// What it may cost.
-    pub kind: Kind,
+    /// The p99 latency before the step, in milliseconds.
+    pub baseline_p99_ms: f64,
+    /// The maximum latency before the step, in milliseconds.
+    pub baseline_max_ms: u64,
+    /// The p99 latency during the step, in milliseconds.
+    pub p99_ms: f64,
+    /// The maximum latency during the step, in milliseconds.
+    pub max_ms: u64,
+    /// When the slowest message was due, relative to the start of the step.
+    pub slowest_due_after: Duration,
+    /// Selects the limit that applies.
+    pub kind: StepKind,
 }
 
-/// What a step may cost.
+/// The kind of a step, which determines its latency limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// Acknowledgements may take somewhat longer.
+pub enum StepKind {
+    /// A planned change, limited by [`CHANGE_SLOWDOWN_MAX`].
     Change,
-    /// Gigabytes are copied as fast as the one disk of all nodes takes them: it is to be over in time.
-    Large,
-    /// A node was killed: sends may stall while it is noticed.
+    /// A replacement that copies gigabytes and saturates the disk that all nodes share. Only its
+    /// duration is limited.
+    LargeReplacement,
+    /// A node was killed. Sends may stall until the failure is detected.
     Kill,
-    /// A node was cut off, or is heard again: the same.
-    Cut,
-    /// A leadership was handed over: sends may stall for a moment.
-    Handover,
-    /// Somebody hostile came, and no node knew yet. Judged like what follows, and apart from it.
-    Onset,
-    /// Somebody hostile stayed: nobody else should notice. One time says little, all of them are judged together.
-    Attack,
-    /// Both together, from the first byte of somebody hostile to the last.
-    Visit,
+    /// A node was isolated or reconnected. The limit is the same as for a kill.
+    Partition,
+    /// A leadership transfer. Sends may stall briefly.
+    LeaderTransfer,
+    /// The start of an attack, before the nodes can identify the attacker. Checked separately, with
+    /// the same limit as a sustained attack.
+    AttackOnset,
+    /// The rest of an attack, which other clients should not notice. Single samples are noisy, so
+    /// the median of all is checked.
+    SustainedAttack,
+    /// The onset and the sustained attack together.
+    WholeAttack,
 }
 
-impl Step {
-    /// Whether it stayed within what it may cost.
+impl StepResult {
+    /// Returns whether the step met its limit. Always `true` for attacks, which are checked in
+    /// aggregate.
     #[must_use]
-    pub fn holds(&self) -> bool {
+    pub fn is_within_limit(&self) -> bool {
         match self.kind {
-            Kind::Kill | Kind::Cut => self.longest_ms <= STALL_MS_MAX,
-            Kind::Handover => self.longest_ms <= HANDOVER_MS_MAX,
-            Kind::Change => self.during_ms <= SLOWER_MAX * self.before_ms,
-            Kind::Large => self.took <= LARGE_WITHIN,
-            Kind::Onset | Kind::Attack | Kind::Visit => true,
+            StepKind::Kill | StepKind::Partition => self.max_ms <= STALL_MS_MAX,
+            StepKind::LeaderTransfer => self.max_ms <= TRANSFER_STALL_MS_MAX,
+            StepKind::Change => self.p99_ms <= CHANGE_SLOWDOWN_MAX * self.baseline_p99_ms,
+            StepKind::LargeReplacement => self.took <= LARGE_REPLACEMENT_TIME_MAX,
+            StepKind::AttackOnset | StepKind::SustainedAttack | StepKind::WholeAttack => true,
         }
     }
 }
 
-/// What it came to.
+/// The results of a lifecycle test.
 #[derive(Debug, Clone, Default)]
-pub struct Tale {
-    /// Messages a second that were asked for.
+pub struct LifecycleReport {
+    /// The target send rate, in messages per second.
     pub rate: f64,
-    /// Each step in order.
-    pub steps: Vec<Step>,
-    /// Messages that were acknowledged.
+    /// The steps in order.
+    pub steps: Vec<StepResult>,
+    /// The number of acknowledged messages.
     pub acknowledged: usize,
-    /// Sends that came back with an error.
+    /// The number of failed sends.
     pub failed: usize,
-    /// Differences between what was acknowledged and what a node has, at most a few, in words.
+    /// The first few differences between the acknowledged messages and a node's log.
     pub differences: Vec<String>,
-    /// Messages read back, over all nodes.
-    pub read_back: usize,
-    /// The most of a core that an idle node took; 0 when none was watched.
-    pub idle: f64,
+    /// The number of messages in the final reads, summed over all nodes.
+    pub messages_read: usize,
+    /// The highest CPU use of an idle node as a fraction of a core, or 0 if not measured.
+    pub idle_cpu: f64,
 }
 
-impl Tale {
-    /// 0: everything holds. 1: something was lost, failed or took too long.
+impl LifecycleReport {
+    /// Returns 0 if the test passed, or 1 if a message was lost, a send failed or a limit was
+    /// exceeded.
     #[must_use]
-    pub fn code(&self) -> u8 {
-        let kept = self.failed == 0 && self.differences.is_empty() && self.read_back > 0;
-        let stalls = self.stalls(Kind::Kill, 99) > STALL_MS_MAX
-            || self.stalls(Kind::Cut, 99) > STALL_MS_MAX
-            || self.stalls(Kind::Handover, 99) > HANDOVER_MS_MAX;
-        let attacks = [Kind::Onset, Kind::Attack, Kind::Visit].map(|kind| self.medians(kind));
-        let noticed = attacks.iter().any(|(calm, attacked)| *attacked > ATTACKED_MAX * calm);
-        let mut changes = self.of(Kind::Change).chain(self.of(Kind::Large));
-        let costs = self.idle > IDLE_MAX || !changes.all(Step::holds);
-        u8::from(!kept || stalls || noticed || costs)
+    pub fn exit_code(&self) -> u8 {
+        let is_consistent =
+            self.failed == 0 && self.differences.is_empty() && self.messages_read > 0;
+        let stalled = self.stall_percentile(StepKind::Kill, 99) > STALL_MS_MAX
+            || self.stall_percentile(StepKind::Partition, 99) > STALL_MS_MAX
+            || self.stall_percentile(StepKind::LeaderTransfer, 99) > TRANSFER_STALL_MS_MAX;
+        let attacks = [StepKind::AttackOnset, StepKind::SustainedAttack, StepKind::WholeAttack]
+            .map(|kind| self.median_p99s(kind));
+        let attack_too_costly =
+            attacks.iter().any(|(baseline, attacked)| *attacked > ATTACK_SLOWDOWN_MAX * baseline);
+        let mut changes = self
+            .steps_of_kind(StepKind::Change)
+            .chain(self.steps_of_kind(StepKind::LargeReplacement));
+        let over_limit = self.idle_cpu > IDLE_CPU_MAX || !changes.all(StepResult::is_within_limit);
+        u8::from(!is_consistent || stalled || attack_too_costly || over_limit)
     }
 
-    /// The medians of what such steps were compared with and of the steps: 99th percentiles, milliseconds.
+    /// Returns the median baseline p99 and the median p99 during steps of `kind`, in milliseconds.
     #[must_use]
-    pub fn medians(&self, kind: Kind) -> (f64, f64) {
-        let median = |figure: fn(&Step) -> f64| {
-            let mut all: Vec<f64> = self.of(kind).map(figure).collect();
+    pub fn median_p99s(&self, kind: StepKind) -> (f64, f64) {
+        let median = |metric: fn(&StepResult) -> f64| {
+            let mut all: Vec<f64> = self.steps_of_kind(kind).map(metric).collect();
             all.sort_unstable_by(f64::total_cmp);
             all.get(all.len() / 2).copied().unwrap_or_default()
         };
-        (median(|step| step.before_ms), median(|step| step.during_ms))
+        (median(|step| step.baseline_p99_ms), median(|step| step.p99_ms))
     }
 
-    fn of(&self, kind: Kind) -> impl Iterator<Item = &Step> {
+    fn steps_of_kind(&self, kind: StepKind) -> impl Iterator<Item = &StepResult> {
         self.steps.iter().filter(move |step| step.kind == kind)
     }
 
-    /// This percentile of the stalls of such steps, milliseconds: the 99th of fewer than a hundred is the longest.
+    /// Returns a percentile (nearest rank) of the maximum latencies of steps of `kind`, in
+    /// milliseconds. With fewer than 100 steps, p99 is the maximum.
     #[must_use]
-    pub fn stalls(&self, kind: Kind, percentile: usize) -> u64 {
-        let mut stalls: Vec<u64> = self.of(kind).map(|step| step.longest_ms).collect();
+    pub fn stall_percentile(&self, kind: StepKind, percentile: usize) -> u64 {
+        let mut stalls: Vec<u64> = self.steps_of_kind(kind).map(|step| step.max_ms).collect();
         stalls.sort_unstable();
-        let place = (stalls.len() * percentile).div_ceil(100);
-        stalls.get(place.saturating_sub(1)).copied().unwrap_or_default()
+        let rank = (stalls.len() * percentile).div_ceil(100);
+        stalls.get(rank.saturating_sub(1)).copied().unwrap_or_default()
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for StepResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Step { name, took, acknowledged, before_ms, during_ms, .. } = self;
-        let (calm, longest) = (self.before_longest_ms, self.longest_ms);
-        let mark = if self.holds() { "" } else { "  TOO LONG" };
+        let StepResult { name, took, acknowledged, baseline_p99_ms, p99_ms, .. } = self;
+        let (baseline, longest) = (self.baseline_max_ms, self.max_ms);
+        let mark = if self.is_within_limit() { "" } else { "  TOO LONG" };
         write!(
             f,
-            "{name:<34} {:>6.1} s  {acknowledged:>7} acked  p99 {before_ms:>6.1} -> {during_ms:>6.1} ms  \
-             longest {calm:>4} -> {longest:>5} ms, {:.1} s after it began{mark}",
+            "{name:<34} {:>6.1} s  {acknowledged:>7} acked  p99 {baseline_p99_ms:>6.1} -> \
+             {p99_ms:>6.1} ms  max {baseline:>4} -> {longest:>5} ms, {:.1} s into the \
+             step{mark}",
             took.as_secs_f64(),
-            self.longest_after.as_secs_f64()
+            self.slowest_due_after.as_secs_f64()
         )
     }
 }
 
-impl fmt::Display for Tale {
+impl fmt::Display for LifecycleReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (kills, handovers) = (self.of(Kind::Kill).count(), self.of(Kind::Handover).count());
+        let (kills, transfers) = (
+            self.steps_of_kind(StepKind::Kill).count(),
+            self.steps_of_kind(StepKind::LeaderTransfer).count(),
+        );
         writeln!(
             f,
-            "{:.0} messages a second; {} acknowledged, {} failed; {} read back, {} differences",
+            "{:.0} messages per second; {} acknowledged, {} failed; {} read back, {} differences",
             self.rate,
             self.acknowledged,
             self.failed,
-            self.read_back,
+            self.messages_read,
             self.differences.len()
         )?;
         for difference in &self.differences {
@@ -250,77 +269,90 @@ impl fmt::Display for Tale {
         }
         writeln!(
             f,
-            "{handovers} handovers, stall p50 {} ms, p99 {} ms",
-            self.stalls(Kind::Handover, 50),
-            self.stalls(Kind::Handover, 99)
+            "{transfers} leadership transfers, stall p50 {} ms, p99 {} ms",
+            self.stall_percentile(StepKind::LeaderTransfer, 50),
+            self.stall_percentile(StepKind::LeaderTransfer, 99)
         )?;
-        if self.of(Kind::Attack).next().is_some() {
-            let [(calm, attacked), (_, onset), (_, whole)] =
-                [Kind::Attack, Kind::Onset, Kind::Visit].map(|kind| self.medians(kind));
-            let told = format!("{calm:.2} -> {attacked:.2} ms; at their onset {onset:.2} ms");
-            writeln!(f, "attacks, median of p99 {told}; from first to last {whole:.2} ms")?;
+        if self.steps_of_kind(StepKind::SustainedAttack).next().is_some() {
+            let [(baseline, attacked), (_, onset), (_, overall)] =
+                [StepKind::SustainedAttack, StepKind::AttackOnset, StepKind::WholeAttack]
+                    .map(|kind| self.median_p99s(kind));
+            let latencies = format!("{baseline:.2} -> {attacked:.2} ms; at onset {onset:.2} ms");
+            writeln!(f, "attacks, median of p99 {latencies}; overall {overall:.2} ms")?;
         }
-        if let cuts @ 1.. = self.of(Kind::Cut).count() {
-            let stall = self.stalls(Kind::Cut, 99);
-            writeln!(f, "{cuts} times cut off or heard again, stall p99 {stall} ms")?;
+        if let partitions @ 1.. = self.steps_of_kind(StepKind::Partition).count() {
+            let stall = self.stall_percentile(StepKind::Partition, 99);
+            writeln!(f, "{partitions} isolations and reconnections, stall p99 {stall} ms")?;
         }
-        write!(f, "{kills} kills, stall p99 {} ms", self.stalls(Kind::Kill, 99))
+        write!(f, "{kills} kills, stall p99 {} ms", self.stall_percentile(StepKind::Kill, 99))
     }
 }
 
-impl Lifecycle {
-    /// Lives it with the binary `synod`; `tell` hears of every step.
+impl LifecycleArgs {
+    /// Runs the test against the binary `synod`. Calls `print_line` after every step.
     ///
     /// # Errors
-    /// When the cluster does not do what it is told, in words.
-    pub fn run(&self, synod: &Path, tell: impl FnMut(&str) + Send) -> Result<Tale, String> {
-        if !self.partitions {
-            return self.live(synod, None, tell);
-        }
-        let wires = Arc::new(Wires::lay(synod)?);
-        // Threads and programs that are begun in there stay there.
-        let lived = wires.clients().inside(|| self.live(synod, Some(&wires), tell));
-        lived.map_err(|setback| setback.to_string())?
-    }
-
-    fn live(
+    /// If the cluster cannot be set up or does not complete a step.
+    pub fn run(
         &self,
         synod: &Path,
-        wires: Option<&Arc<Wires>>,
-        mut tell: impl FnMut(&str),
-    ) -> Result<Tale, String> {
-        let rate = match self.rate {
-            Some(rate) => rate,
-            None => PART * self.capacity(synod, wires)?,
-        };
-        let mut cluster = Cluster::form(self, synod, wires.cloned())?;
-        let idle = match self.only {
-            Some(Only::Idle) => steps::idle(&mut cluster, &mut tell)?,
-            _ => 0.0,
-        };
-        tell(&format!(
-            "{} nodes; clients ask for {rate:.0} messages a second",
-            cluster.sites.len()
-        ));
-        let load = Load::begin(cluster.all_addresses(), cluster.authority()?, rate, self.traffic)?;
-        let mut tale = Tale { rate, idle, ..Tale::default() };
-        let ran = steps::run(self, &mut cluster, &load, |step| {
-            tell(&step.to_string());
-            tale.steps.push(step);
-        });
-        let said = load.end();
-        ran?;
-        (tale.acknowledged, tale.failed) = (said.acknowledged(), said.failed());
-        (tale.read_back, tale.differences) = said.read_back(&cluster)?;
-        Ok(tale)
+        print_line: impl FnMut(&str) + Send,
+    ) -> Result<LifecycleReport, String> {
+        if !self.partitions {
+            return self.run_steps(synod, None, print_line);
+        }
+        let network = Arc::new(LifecycleNetwork::create(synod)?);
+        // Threads and processes spawned inside the namespace inherit it.
+        let result = network
+            .client_namespace()
+            .run_inside(|| self.run_steps(synod, Some(&network), print_line));
+        result.map_err(|error| error.to_string())?
     }
 
-    /// What a cluster of five goes on taking that has nothing else to do, messages a second.
-    fn capacity(&self, synod: &Path, wires: Option<&Arc<Wires>>) -> Result<f64, String> {
-        let mut cluster = Cluster::form(self, synod, wires.cloned())?;
+    fn run_steps(
+        &self,
+        synod: &Path,
+        network: Option<&Arc<LifecycleNetwork>>,
+        mut print_line: impl FnMut(&str),
+    ) -> Result<LifecycleReport, String> {
+        let rate = match self.rate {
+            Some(rate) => rate,
+            None => LOAD_FRACTION * self.measure_capacity(synod, network)?,
+        };
+        let mut cluster = LocalCluster::bootstrap(self, synod, network.cloned())?;
+        let idle_cpu = match self.only {
+            Some(LifecycleMode::Idle) => steps::measure_idle_cpu(&mut cluster, &mut print_line)?,
+            _ => 0.0,
+        };
+        print_line(&format!(
+            "{} nodes; clients send {rate:.0} messages per second",
+            cluster.instances.len()
+        ));
+        let load =
+            LoadGenerator::start(cluster.all_addresses(), cluster.ca_pem()?, rate, self.traffic)?;
+        let mut report = LifecycleReport { rate, idle_cpu, ..LifecycleReport::default() };
+        let result = steps::run(self, &mut cluster, &load, |step| {
+            print_line(&step.to_string());
+            report.steps.push(step);
+        });
+        let sent = load.stop();
+        result?;
+        (report.acknowledged, report.failed) = (sent.acknowledged(), sent.failed());
+        (report.messages_read, report.differences) = sent.final_reads(&cluster)?;
+        Ok(report)
+    }
+
+    /// Returns the sustained throughput of an otherwise idle five-node cluster, in messages per
+    /// second.
+    fn measure_capacity(
+        &self,
+        synod: &Path,
+        network: Option<&Arc<LifecycleNetwork>>,
+    ) -> Result<f64, String> {
+        let mut cluster = LocalCluster::bootstrap(self, synod, network.cloned())?;
         cluster.grow()?;
-        cluster.capacity(FILL_SECONDS)?;
-        cluster.capacity(CAPACITY_SECONDS)
+        cluster.measure_throughput(FILL_SECONDS)?;
+        cluster.measure_throughput(CAPACITY_SECONDS)
     }
 }
 
@@ -328,75 +360,113 @@ impl Lifecycle {
 mod tests {
     use super::*;
 
-    fn step(kind: Kind, before_ms: f64, during_ms: f64, longest_ms: u64) -> Step {
+    fn step(kind: StepKind, baseline_p99_ms: f64, p99_ms: f64, max_ms: u64) -> StepResult {
         let (name, took) = ("step".to_owned(), Duration::from_secs(1));
-        let before_longest_ms = 0;
-        Step {
+        let baseline_max_ms = 0;
+        StepResult {
             name,
             took,
             acknowledged: 1,
-            before_ms,
-            before_longest_ms,
-            during_ms,
-            longest_ms,
-            longest_after: Duration::ZERO,
+            baseline_p99_ms,
+            baseline_max_ms,
+            p99_ms,
+            max_ms,
+            slowest_due_after: Duration::ZERO,
             kind,
         }
     }
 
-    fn good() -> Tale {
-        let steps = vec![step(Kind::Change, 10.0, 49.0, 2000), step(Kind::Kill, 10.0, 900.0, 990)];
-        Tale { rate: 1.0, steps, acknowledged: 5, read_back: 15, ..Tale::default() }
+    fn passing_report() -> LifecycleReport {
+        let steps =
+            vec![step(StepKind::Change, 10.0, 49.0, 2000), step(StepKind::Kill, 10.0, 900.0, 990)];
+        LifecycleReport {
+            rate: 1.0,
+            steps,
+            acknowledged: 5,
+            messages_read: 15,
+            ..LifecycleReport::default()
+        }
     }
 
     #[test]
-    fn a_tale_holds_only_when_nothing_failed_differed_or_took_too_long() {
-        assert_eq!(good().code(), 0);
-        assert_eq!(Tale { failed: 1, ..good() }.code(), 1);
-        assert_eq!(Tale { differences: vec!["one".to_owned()], ..good() }.code(), 1);
+    fn report_fails_on_errors_differences_or_exceeded_limits() {
+        assert_eq!(passing_report().exit_code(), 0);
+        assert_eq!(LifecycleReport { failed: 1, ..passing_report() }.exit_code(), 1);
         assert_eq!(
-            Tale { read_back: 0, ..good() }.code(),
-            1,
-            "who reads nothing has shown nothing"
+            LifecycleReport { differences: vec!["one".to_owned()], ..passing_report() }.exit_code(),
+            1
         );
-        assert_eq!([0.03, 0.031].map(|idle| Tale { idle, ..good() }.code()), [0, 1]);
-        let slow = vec![step(Kind::Change, 10.0, 51.0, 60)];
-        assert_eq!(Tale { steps: slow, ..good() }.code(), 1);
+        assert_eq!(
+            LifecycleReport { messages_read: 0, ..passing_report() }.exit_code(),
+            1,
+            "a run without final reads must not pass"
+        );
+        assert_eq!(
+            [0.03, 0.031]
+                .map(|idle_cpu| LifecycleReport { idle_cpu, ..passing_report() }.exit_code()),
+            [0, 1]
+        );
+        let slow = vec![step(StepKind::Change, 10.0, 51.0, 60)];
+        assert_eq!(LifecycleReport { steps: slow, ..passing_report() }.exit_code(), 1);
         let large = |seconds| {
             let took = Duration::from_secs(seconds);
-            Tale { steps: vec![Step { took, ..step(Kind::Large, 1.0, 9.0, 9) }], ..good() }.code()
+            LifecycleReport {
+                steps: vec![StepResult { took, ..step(StepKind::LargeReplacement, 1.0, 9.0, 9) }],
+                ..passing_report()
+            }
+            .exit_code()
         };
         assert_eq!([120, 121].map(large), [0, 1]);
-        let stalled = vec![step(Kind::Kill, 10.0, 10.0, 1001)];
-        assert_eq!(Tale { steps: stalled, ..good() }.code(), 1);
-        let cut = vec![step(Kind::Cut, 10.0, 10.0, 1001)];
-        assert_eq!(Tale { steps: cut, ..good() }.code(), 1);
-        let held = vec![step(Kind::Handover, 10.0, 190.0, 200)];
-        assert_eq!(Tale { steps: held, ..good() }.code(), 0);
-        let held = vec![step(Kind::Handover, 10.0, 10.0, 201)];
-        assert_eq!(Tale { steps: held, ..good() }.code(), 1);
+        let stalled = vec![step(StepKind::Kill, 10.0, 10.0, 1001)];
+        assert_eq!(LifecycleReport { steps: stalled, ..passing_report() }.exit_code(), 1);
+        let partitioned = vec![step(StepKind::Partition, 10.0, 10.0, 1001)];
+        assert_eq!(LifecycleReport { steps: partitioned, ..passing_report() }.exit_code(), 1);
+        let transfer = vec![step(StepKind::LeaderTransfer, 10.0, 190.0, 200)];
+        assert_eq!(LifecycleReport { steps: transfer, ..passing_report() }.exit_code(), 0);
+        let transfer = vec![step(StepKind::LeaderTransfer, 10.0, 10.0, 201)];
+        assert_eq!(LifecycleReport { steps: transfer, ..passing_report() }.exit_code(), 1);
     }
 
     #[test]
-    fn attacks_are_judged_by_their_median_and_may_cost_others_a_tenth() {
-        let of = |during: [f64; 3]| {
-            let steps = during.map(|during_ms| step(Kind::Attack, 4.0, during_ms, 900));
-            Tale { steps: steps.into(), ..good() }
+    fn attacks_may_raise_median_p99_by_ten_percent() {
+        let report_with = |during: [f64; 3]| {
+            let steps = during.map(|p99_ms| step(StepKind::SustainedAttack, 4.0, p99_ms, 900));
+            LifecycleReport { steps: steps.into(), ..passing_report() }
         };
-        assert_eq!(of([4.3, 20.0, 3.0]).medians(Kind::Attack), (4.0, 4.3));
-        assert_eq!((of([4.3, 20.0, 3.0]).code(), of([4.5, 20.0, 3.0]).code()), (0, 1));
-        let steps = vec![step(Kind::Onset, 4.0, 4.5, 900), step(Kind::Attack, 4.0, 4.0, 900)];
-        assert_eq!(Tale { steps, ..good() }.code(), 1, "their onset counts as well");
-        assert_eq!(Tale { steps: vec![step(Kind::Visit, 4.0, 4.5, 900)], ..good() }.code(), 1);
+        assert_eq!(
+            report_with([4.3, 20.0, 3.0]).median_p99s(StepKind::SustainedAttack),
+            (4.0, 4.3)
+        );
+        assert_eq!(
+            (report_with([4.3, 20.0, 3.0]).exit_code(), report_with([4.5, 20.0, 3.0]).exit_code()),
+            (0, 1)
+        );
+        let steps = vec![
+            step(StepKind::AttackOnset, 4.0, 4.5, 900),
+            step(StepKind::SustainedAttack, 4.0, 4.0, 900),
+        ];
+        assert_eq!(
+            LifecycleReport { steps, ..passing_report() }.exit_code(),
+            1,
+            "the onset of an attack is checked too"
+        );
+        assert_eq!(
+            LifecycleReport {
+                steps: vec![step(StepKind::WholeAttack, 4.0, 4.5, 900)],
+                ..passing_report()
+            }
+            .exit_code(),
+            1
+        );
     }
 
     #[test]
-    fn one_long_stall_in_a_hundred_is_beyond_the_percentile_and_one_in_ten_is_not() {
-        let of = |kills: usize| {
-            let mut steps = vec![step(Kind::Kill, 1.0, 1.0, 300); kills - 1];
-            steps.push(step(Kind::Kill, 1.0, 1.0, 5000));
-            Tale { steps, ..good() }.stalls(Kind::Kill, 99)
+    fn p99_ignores_one_outlier_in_100_but_not_in_10() {
+        let p99_stall = |kills: usize| {
+            let mut steps = vec![step(StepKind::Kill, 1.0, 1.0, 300); kills - 1];
+            steps.push(step(StepKind::Kill, 1.0, 1.0, 5000));
+            LifecycleReport { steps, ..passing_report() }.stall_percentile(StepKind::Kill, 99)
         };
-        assert_eq!((of(10), of(100)), (5000, 300));
+        assert_eq!((p99_stall(10), p99_stall(100)), (5000, 300));
     }
 }

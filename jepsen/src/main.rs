@@ -1,299 +1,323 @@
-//! `cargo run --release -p jepsen -- …`: the black box from the command line. Exit 0 valid, 1 violated, 2 unknown,
-//! 3 the harness failed. What each verb does is said in the library; here are only words.
+//! The command line of the fault injection suite (`cargo run --release -p jepsen -- …`). It only
+//! parses arguments and calls the library.
+//!
+//! Exit codes: 0 valid, 1 violated, 2 unknown, 3 the harness failed or the cluster never became
+//! ready, 77 skipped for lack of root or namespaces.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use jepsen::campaign::Campaign;
-use jepsen::fanout::Fanout;
-use jepsen::lifecycle::{Hostile, Lifecycle};
-use jepsen::matrix::{Matrix, Place};
-use jepsen::run::Failure;
+use jepsen::fanout::FanoutArgs;
+use jepsen::lifecycle::{AttackPlan, LifecycleArgs};
+use jepsen::matrix::{Matrix, MatrixConfig, Rotation};
+use jepsen::run::RunError;
 use jepsen::scenario::Scenario;
-use jepsen::{canary, ledger, page, verdict};
+use jepsen::{canary, ledger, report, verdict};
 
-/// Breaks real Synod processes from outside and judges what their clients saw.
+/// Inject faults into real Synod processes and check the history that their clients observed.
 #[derive(Debug, Parser)]
-struct Arguments {
+struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    command: CliCommand,
 }
 
 #[derive(Debug, Args)]
-struct Where {
-    /// The binary to break; by default the one beside this program.
+struct RunArgs {
+    /// Binary under test. Defaults to the `synod` next to this program.
     #[arg(long)]
     synod: Option<PathBuf>,
-    /// The binary of the release after it, for upgrades; by default a build for tests that rehearses one.
+    /// Binary of the next release, for upgrade faults. Defaults to a test build that simulates one.
     #[arg(long)]
     next: Option<PathBuf>,
-    /// Where folders of runs go.
+    /// Directory in which to create the run directories.
     #[arg(long, default_value = "target/jepsen")]
     runs: PathBuf,
-    /// Keep the histories of runs that held, too.
+    /// Keep the histories of valid runs too.
     #[arg(long)]
     keep: bool,
-    /// Write nothing into the ledger.
+    /// Do not record runs in the ledger.
     #[arg(long)]
-    off_the_record: bool,
+    no_ledger: bool,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
-    /// Runs one scenario.
+enum CliCommand {
+    /// Run one scenario.
     Run {
-        /// Its name in `jepsen/scenarios`, or a file.
+        /// Name of a scenario in `jepsen/scenarios`, or path of a TOML file.
         scenario: String,
-        /// What repeats it.
+        /// Seed for the workload and the fault schedule.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Seconds of faults instead of the scenario's.
+        /// Override the duration of the fault phase, in seconds.
         #[arg(long)]
         seconds: Option<u64>,
         #[command(flatten)]
-        at: Where,
+        args: RunArgs,
     },
-    /// Runs all scenarios of a tier.
+    /// Run all scenarios of a tier.
     Matrix {
-        /// `ci`, `night`, `power`, `rot`, `pairs`, `storms`.
+        /// Tier to run: `ci`, `night`, `power`, `corruption`, `pairs` or `storms`.
         #[arg(long, default_value = "ci")]
         tier: String,
-        /// The first seed; the others follow it.
+        /// Seed of the first run. Each further run uses the next one.
         #[arg(long, default_value_t = 1)]
         seed: u64,
+        /// Run only this many of the tier's scenarios.
+        #[arg(long, value_name = "COUNT")]
+        rotate: Option<std::num::NonZeroUsize>,
+        /// Select which scenarios `--rotate` runs. Consecutive values cover the whole tier.
+        #[arg(long, default_value_t = 0, requires = "rotate")]
+        turn: usize,
         #[command(flatten)]
-        at: Where,
+        args: RunArgs,
     },
-    /// Judges a history again.
+    /// Run the checkers on a saved history.
     Check {
-        /// A file of JSON lines.
+        /// History file (JSON lines).
         history: PathBuf,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Runs again what a run's folder says.
+    /// Repeat a run with the same scenario and seed.
     Replay {
-        /// The folder of a run.
+        /// Directory of the run to repeat.
         run: PathBuf,
         #[command(flatten)]
-        at: Where,
+        args: RunArgs,
     },
-    /// Writes a history for other judges.
+    /// Export a history for external checkers.
     Export {
-        /// A file of JSON lines.
+        /// History file (JSON lines).
         history: PathBuf,
-        /// `jsonl`, `edn`, `kafka`, `append`, `porcupine`.
+        /// Output format: `jsonl`, `edn`, `kafka`, `append` or `porcupine`.
         #[arg(long, default_value = "edn")]
-        form: String,
-        /// Where to; standard output when not said.
+        format: String,
+        /// Output file. Defaults to standard output.
         #[arg(long)]
         out: Option<PathBuf>,
     },
-    /// Writes the page of all runs, or of one.
+    /// Generate the summary of all runs, or the HTML report of one run.
     Report {
-        /// The folder of a run; all runs when not said.
+        /// Directory of a run. Omit it to summarize all runs.
         run: Option<PathBuf>,
     },
-    /// Builds a binary with planted bugs, or takes the one that `--synod` names, and runs what should catch each.
+    /// Verify that the scenarios detect planted bugs.
+    ///
+    /// Builds a binary with planted bugs, unless `--synod` names one, and runs the scenario that
+    /// should catch each bug.
     Canary {
-        /// Only this one.
+        /// Test only this planted bug.
         #[arg(long)]
         only: Option<String>,
         #[command(flatten)]
-        at: Where,
+        args: RunArgs,
     },
-    /// Says which faults work on this machine.
+    /// Show which faults this machine supports.
     Doctor,
-    /// Repeats the demonstration with consecutive seeds; needs no root.
+    /// Run `synod demo` repeatedly with consecutive seeds. Does not need root.
     Demo {
-        /// The binary to break; by default the one beside this program.
+        /// Binary under test. Defaults to the `synod` next to this program.
         #[arg(long)]
         synod: Option<PathBuf>,
-        /// How many runs.
+        /// Number of runs.
         #[arg(long, default_value_t = 10)]
         runs: u64,
-        /// The first seed.
+        /// Seed of the first run.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Seconds of chat in each run.
+        /// Duration of each run's workload, in seconds.
         #[arg(long, default_value_t = 30)]
         seconds: u64,
-        /// First port.
+        /// First port to listen on.
         #[arg(long, default_value_t = 7600)]
         port_base: u16,
     },
-    /// Grows, drains, replaces, shrinks and kills a cluster under load, and measures what clients see; needs no root.
+    /// Measure client latency while growing, draining, replacing and killing nodes under load. Does
+    /// not need root.
     Lifecycle {
-        /// The binary to live with; by default the one beside this program.
+        /// Binary under test. Defaults to the `synod` next to this program.
         #[arg(long)]
         synod: Option<PathBuf>,
         #[command(flatten)]
-        life: Lifecycle,
+        args: LifecycleArgs,
     },
-    /// Measures one sender and a group, in turn with a topic of the same width on mosquitto; needs no root.
+    /// Compare a group's fan-out with a mosquitto topic of the same size. Does not need root.
     Fanout {
-        /// The binary to measure; by default the one beside this program.
+        /// Binary to measure. Defaults to the `synod` next to this program.
         #[arg(long)]
         synod: Option<PathBuf>,
         #[command(flatten)]
-        fanout: Fanout,
+        fanout: FanoutArgs,
     },
-    /// The process of somebody hostile; started by `lifecycle --only attacks`.
+    /// Run the attacker process. Used internally by `lifecycle --only attacks`.
     #[command(hide = true)]
-    Hostile {
-        /// What it is to do.
+    Attacker {
+        /// Attack plan (JSON file).
         plan: PathBuf,
     },
-    /// The process of the clients; started by a run.
+    /// Run the client process. Used internally by `run`.
     #[command(hide = true)]
     Clients {
-        /// What it is to do.
+        /// Client plan (JSON file).
         plan: PathBuf,
     },
 }
 
-/// What a verb ends with when it is no verdict. The parser's own code for wrong words would mean "unknown".
-const FAILED: u8 = 3;
+/// The exit code for errors that are not verdicts. Clap's own code for usage errors, 2, would mean
+/// "unknown".
+const EXIT_FAILED: u8 = 3;
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let arguments = match Cli::try_parse() {
         Ok(arguments) => arguments,
-        Err(told) => {
-            // Help is no failure; nobody listens when it cannot be printed.
-            let _ = told.print();
-            return if told.use_stderr() { ExitCode::from(FAILED) } else { ExitCode::SUCCESS };
+        Err(error) => {
+            // `--help` is not a failure. A print error has nowhere to be reported.
+            let _ = error.print();
+            return if error.use_stderr() {
+                ExitCode::from(EXIT_FAILED)
+            } else {
+                ExitCode::SUCCESS
+            };
         }
     };
-    match act(arguments.verb) {
+    match execute(arguments.command) {
         Ok(code) => ExitCode::from(code),
-        Err(why) => {
-            eprintln!("{why}");
-            ExitCode::from(FAILED)
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::from(EXIT_FAILED)
         }
     }
 }
 
-fn act(verb: Verb) -> Result<u8, String> {
-    match verb {
-        Verb::Run { scenario, seed, seconds, at } => {
-            let mut scenario = find(&scenario)?;
+fn execute(command: CliCommand) -> Result<u8, String> {
+    match command {
+        CliCommand::Run { scenario, seed, seconds, args } => {
+            let mut scenario = find_scenario(&scenario)?;
             scenario.fault_seconds = seconds.unwrap_or(scenario.fault_seconds);
-            matrix(&at)?.run_one(scenario, seed)
+            build_matrix(&args)?.run_one(scenario, seed)
         }
-        Verb::Matrix { tier, seed, at } => matrix(&at)?.run_tier(&scenarios()?, &tier, seed),
-        Verb::Check { history, json } => check(&history, json),
-        Verb::Replay { run, at } => {
-            let (scenario, seed) = jepsen::run::options_of(&run)?;
-            matrix(&at)?.run_one(scenario, seed)
+        CliCommand::Matrix { tier, seed, rotate, turn, args } => {
+            let rotation = rotate.map(|count| Rotation { count, turn });
+            build_matrix(&args)?.run_tier(&load_scenarios()?, &tier, seed, rotation)
         }
-        Verb::Export { history, form, out } => export(&history, &form, out.as_deref()),
-        Verb::Report { run: Some(run) } => report(&run),
-        Verb::Report { run: None } => {
-            let page = ledger::render(&project()).map_err(|error| error.to_string())?;
+        CliCommand::Check { history, json } => check(&history, json),
+        CliCommand::Replay { run, args } => {
+            let (scenario, seed) = jepsen::run::load_options(&run)?;
+            build_matrix(&args)?.run_one(scenario, seed)
+        }
+        CliCommand::Export { history, format, out } => export(&history, &format, out.as_deref()),
+        CliCommand::Report { run: Some(run) } => write_report(&run),
+        CliCommand::Report { run: None } => {
+            let page = ledger::write_summary(&project_root()).map_err(|error| error.to_string())?;
             println!("{}", page.display());
             Ok(0)
         }
-        Verb::Canary { only, at } => {
-            let planted = match &at.synod {
-                Some(named) => named.canonicalize().map_err(|error| error.to_string())?,
-                None => canary::build(&project())?,
+        CliCommand::Canary { only, args } => {
+            let planted = match &args.synod {
+                Some(explicit) => explicit.canonicalize().map_err(|error| error.to_string())?,
+                None => canary::build(&project_root())?,
             };
-            let matrix = matrix(&Where { synod: Some(planted.clone()), ..at })?;
-            canary::run(&project(), &scenarios()?, &matrix, &planted, only.as_deref())
+            let matrix = build_matrix(&RunArgs { synod: Some(planted.clone()), ..args })?;
+            canary::run(&project_root(), &load_scenarios()?, &matrix, &planted, only.as_deref())
         }
-        Verb::Doctor => Ok(doctor()),
-        Verb::Demo { synod, runs, seed, seconds, port_base } => {
-            let synod = binary(synod)?;
+        CliCommand::Doctor => Ok(doctor()),
+        CliCommand::Demo { synod, runs, seed, seconds, port_base } => {
+            let synod = synod_binary(synod)?;
             let campaign = Campaign { synod: &synod, runs, seed, seconds, port_base };
-            let tally = campaign.run(|line| println!("{line}"));
-            println!("{tally}");
-            Ok(tally.code())
+            let summary = campaign.run(|line| println!("{line}"));
+            println!("{summary}");
+            Ok(summary.exit_code())
         }
-        Verb::Lifecycle { synod, life } => {
-            let tale = life.run(&binary(synod)?, |line| println!("{line}"))?;
-            println!("{tale}");
-            Ok(tale.code())
+        CliCommand::Lifecycle { synod, args } => {
+            let report = args.run(&synod_binary(synod)?, |line| println!("{line}"))?;
+            println!("{report}");
+            Ok(report.exit_code())
         }
-        Verb::Fanout { synod, fanout } => {
-            fanout.run(&binary(synod)?, |line| println!("{line}")).map(|()| 0)
+        CliCommand::Fanout { synod, fanout } => {
+            fanout.run(&synod_binary(synod)?, |line| println!("{line}")).map(|()| 0)
         }
-        Verb::Hostile { plan } => Hostile::run(&plan).map(|()| 0),
-        Verb::Clients { plan } => jepsen::clients::run(&plan).map(|()| 0),
+        CliCommand::Attacker { plan } => AttackPlan::run(&plan).map(|()| 0),
+        CliCommand::Clients { plan } => jepsen::clients::run(&plan).map(|()| 0),
     }
 }
 
-fn matrix(at: &Where) -> Result<Matrix, String> {
-    let place = Place {
-        synod: binary(at.synod.clone())?,
-        next: at.next.clone(),
-        runs: at.runs.clone(),
-        project: project(),
-        keep: at.keep,
-        on_record: !at.off_the_record,
+fn build_matrix(args: &RunArgs) -> Result<Matrix, String> {
+    let config = MatrixConfig {
+        synod: synod_binary(args.synod.clone())?,
+        next_release: args.next.clone(),
+        runs_dir: args.runs.clone(),
+        project: project_root(),
+        keep_history: args.keep,
+        write_ledger: !args.no_ledger,
     };
-    Matrix::new(place).map_err(|failure: Failure| failure.to_string())
+    Matrix::new(config).map_err(|failure: RunError| failure.to_string())
 }
 
-/// The project is where this program was built from, wherever it is called.
-fn project() -> PathBuf {
-    let room = Path::new(env!("CARGO_MANIFEST_DIR"));
-    room.parent().unwrap_or(room).to_owned()
+/// Returns the source tree that this program was built from, regardless of the working directory.
+fn project_root() -> PathBuf {
+    let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    crate_dir.parent().unwrap_or(crate_dir).to_owned()
 }
 
-fn scenarios() -> Result<Vec<Scenario>, String> {
-    let folder = project().join("jepsen/scenarios");
-    Scenario::all(&folder).map_err(|error| error.to_string())
+fn load_scenarios() -> Result<Vec<Scenario>, String> {
+    let dir = project_root().join("jepsen/scenarios");
+    Scenario::load_all(&dir).map_err(|error| error.to_string())
 }
 
-fn find(name: &str) -> Result<Scenario, String> {
+fn find_scenario(name: &str) -> Result<Scenario, String> {
     let path = Path::new(name);
     if path.extension().is_some_and(|extension| extension == "toml") {
         return Scenario::load(path).map_err(|error| error.to_string());
     }
-    let found = scenarios()?.into_iter().find(|scenario| scenario.name == name);
-    found.ok_or_else(|| format!("there is no scenario {name:?} in jepsen/scenarios"))
+    let found = load_scenarios()?.into_iter().find(|scenario| scenario.name == name);
+    found.ok_or_else(|| format!("no scenario {name:?} in jepsen/scenarios"))
 }
 
-fn binary(named: Option<PathBuf>) -> Result<PathBuf, String> {
-    let beside = || std::env::current_exe().ok().map(|exe| exe.with_file_name("synod"));
-    let path = named.or_else(beside).ok_or("name the binary with --synod")?;
+fn synod_binary(explicit: Option<PathBuf>) -> Result<PathBuf, String> {
+    let default_path = || std::env::current_exe().ok().map(|exe| exe.with_file_name("synod"));
+    let path = explicit
+        .or_else(default_path)
+        .ok_or("cannot locate the synod binary: specify it with --synod")?;
     match path.is_file() {
         true => Ok(path),
         false => Err(format!(
-            "{} is not there: cargo build --release -p synod, or name it with --synod",
+            "{} does not exist: run cargo build --release -p synod, or specify the binary \
+             with --synod",
             path.display()
         )),
     }
 }
 
 fn check(path: &Path, json: bool) -> Result<u8, String> {
-    let history = verdict::load(path)?;
-    let judgement = verdict::of_alone(&history);
+    let history = verdict::load_history(path)?;
+    let analysis = verdict::analyze_standalone(&history);
     match json {
-        true => println!("{}", verdict::to_json(&history, &judgement)),
-        false => print!("{}", verdict::to_text(&history, &judgement)),
+        true => println!("{}", verdict::to_json(&history, &analysis)),
+        false => print!("{}", verdict::to_text(&history, &analysis)),
     }
-    Ok(judgement.exit_code())
+    Ok(analysis.exit_code())
 }
 
-fn export(history: &Path, form: &str, out: Option<&Path>) -> Result<u8, String> {
-    let history = verdict::load(history)?;
+fn export(history: &Path, format: &str, out: Option<&Path>) -> Result<u8, String> {
+    let history = verdict::load_history(history)?;
     match out {
         Some(path) => {
             let mut file = std::fs::File::create(path).map_err(|error| error.to_string())?;
-            verdict::export(&history, form, &mut file)?;
+            verdict::export(&history, format, &mut file)?;
         }
-        None => verdict::export(&history, form, &mut std::io::stdout().lock())?,
+        None => verdict::export(&history, format, &mut std::io::stdout().lock())?,
     }
     Ok(0)
 }
 
-fn report(run: &Path) -> Result<u8, String> {
-    let history = verdict::load(&run.join("history.jsonl"))?;
-    let judgement = verdict::of_alone(&history);
-    page::write(&history, &judgement, run)?;
+fn write_report(run: &Path) -> Result<u8, String> {
+    let history = verdict::load_history(&run.join("history.jsonl"))?;
+    let analysis = verdict::analyze_standalone(&history);
+    report::write(&history, &analysis, run)?;
     println!("{}", run.join("report.html").display());
     Ok(0)
 }
@@ -316,7 +340,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn the_words_of_every_verb_are_unambiguous() {
-        super::Arguments::command().debug_assert();
+    fn cli_definition_is_valid() {
+        super::Cli::command().debug_assert();
     }
 }

@@ -1,6 +1,7 @@
-//! Many runs, one after the other: a tier's scenarios with seed after seed, each entered into the ledger. The worst of them
-//! is what the matrix comes to.
+//! Runs the scenarios of a tier one after another with consecutive seeds and records each run in
+//! the ledger. The worst result determines the exit code.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,186 +9,221 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use checkers::Outcome;
 
 use crate::canary;
-use crate::cluster::interrupts;
-use crate::ledger::{self, Line};
-use crate::run::{self, Assignment, Failure, Finished};
+use crate::cluster::install_interrupt_flag;
+use crate::ledger::{self, LedgerEntry};
+use crate::run::{self, RunConfig, RunError, RunResult};
 use crate::scenario::Scenario;
 use crate::verdict;
 
-/// What stays the same from run to run.
+/// The settings that all runs of a matrix share.
 #[derive(Debug, Clone)]
-pub struct Place {
-    /// The binary to break.
+pub struct MatrixConfig {
+    /// The binary under test.
     pub synod: PathBuf,
-    /// The binary of the release after it. When it is not named, a build for tests rehearses it where a scenario needs it.
-    pub next: Option<PathBuf>,
-    /// Where folders of runs go.
-    pub runs: PathBuf,
-    /// The project.
+    /// The binary of the next release. If `None`, a test build simulates it for scenarios that need
+    /// one.
+    pub next_release: Option<PathBuf>,
+    /// The directory in which run directories are created.
+    pub runs_dir: PathBuf,
+    /// The project root.
     pub project: PathBuf,
-    /// Keep the histories of runs that held, too.
-    pub keep: bool,
-    /// Enter runs into the ledger.
-    pub on_record: bool,
+    /// Whether to retain the histories of valid runs too.
+    pub keep_history: bool,
+    /// Whether to record runs in the ledger.
+    pub write_ledger: bool,
 }
 
-/// Runs scenarios.
+/// Selects a few runs of a tier, so that consecutive turns cover all of them.
+#[derive(Debug, Clone, Copy)]
+pub struct Rotation {
+    /// Runs per turn.
+    pub count: NonZeroUsize,
+    /// Which group of `count` runs; it wraps around.
+    pub turn: usize,
+}
+
+impl Rotation {
+    fn select<T>(self, runs: &mut Vec<T>) {
+        let (count, all) = (self.count.get(), runs.len());
+        if count < all {
+            runs.rotate_left(self.turn % all * count % all);
+            runs.truncate(count);
+        }
+    }
+}
+
+/// Runs scenarios with shared settings.
 #[derive(Debug)]
 pub struct Matrix {
-    place: Place,
+    config: MatrixConfig,
     stop: Arc<AtomicBool>,
 }
 
-/// How bad an exit code is: a violation outweighs a broken harness, which outweighs not knowing.
-const GRAVITY: [u8; 4] = [0, 2, 3, 1];
+/// The exit code when the machine lacks root or namespaces; Automake's code for a skipped test.
+pub const EXIT_SKIPPED: u8 = 77;
+
+/// Exit codes from best to worst: valid, skipped, unknown, harness failure, violation.
+const EXIT_CODES_BY_SEVERITY: [u8; 5] = [0, EXIT_SKIPPED, 2, 3, 1];
 
 impl Matrix {
-    /// Listens for Ctrl-C from now on, so that a run is taken down in order.
+    /// Creates a matrix and installs a Ctrl-C handler, so that an interrupted run is torn down
+    /// cleanly.
     ///
     /// # Errors
-    /// When signals cannot be listened to.
-    pub fn new(place: Place) -> Result<Self, Failure> {
-        let stop = interrupts().map_err(|setback| Failure::Harness(setback.to_string()))?;
-        Ok(Self { place, stop })
+    /// If the signal handlers cannot be installed.
+    pub fn new(config: MatrixConfig) -> Result<Self, RunError> {
+        let stop =
+            install_interrupt_flag().map_err(|error| RunError::Harness(error.to_string()))?;
+        Ok(Self { config, stop })
     }
 
-    /// The same with another binary.
+    /// Returns a copy that tests another binary.
     #[must_use]
-    pub fn against(&self, synod: PathBuf, on_record: bool) -> Self {
-        let place = Place { synod, on_record, ..self.place.clone() };
-        Self { place, stop: Arc::clone(&self.stop) }
+    pub fn with_binary(&self, synod: PathBuf, write_ledger: bool) -> Self {
+        let config = MatrixConfig { synod, write_ledger, ..self.config.clone() };
+        Self { config, stop: Arc::clone(&self.stop) }
     }
 
-    /// Runs one scenario and says how it went: 0 valid, 1 violated, 2 unknown, 3 no verdict.
+    /// Runs one scenario, prints the result and returns the exit code: 0 for the expected verdict,
+    /// otherwise 1 for valid or violated, 2 for unknown, 3 for no verdict, or [`EXIT_SKIPPED`].
     ///
     /// # Errors
-    /// When the ledger cannot be written.
+    /// If the ledger cannot be written.
     pub fn run_one(&self, scenario: Scenario, seed: u64) -> Result<u8, String> {
         let expected = scenario.expect.clone();
         let code = match self.run(scenario, seed) {
             Ok(finished) => {
                 print!("{}", finished.text);
-                println!("{}", finished.folder.display());
-                self.enter(&finished.line)?;
-                code(finished.outcome, &expected)
+                println!("{}", finished.dir.display());
+                self.record(&finished.ledger_entry)?;
+                exit_code(finished.outcome, &expected)
             }
-            Err(failure) => tell_failure(&failure),
+            Err(failure) => report_failure(&failure),
         };
         Ok(code)
     }
 
-    /// The next release, for a scenario that upgrades to it.
-    fn next(&self, scenario: &Scenario) -> Option<PathBuf> {
-        if self.place.next.is_some() || !upgrades(scenario) {
-            return self.place.next.clone();
+    /// Returns the binary of the next release, building one if the scenario needs it.
+    fn next_release(&self, scenario: &Scenario) -> Option<PathBuf> {
+        if self.config.next_release.is_some() || !needs_next_release(scenario) {
+            return self.config.next_release.clone();
         }
-        // The build with all planted bugs asleep is also the one that can be the next release.
-        let built = canary::build(&self.place.project);
-        built.inspect_err(|why| println!("no next release: {why}")).ok()
+        // The planted-bug build, with no bug active, can also simulate the next release.
+        let built = canary::build(&self.config.project);
+        built.inspect_err(|error| println!("cannot build the next release: {error}")).ok()
     }
 
-    fn run(&self, scenario: Scenario, seed: u64) -> Result<Finished, Failure> {
-        let assignment = Assignment {
-            next: self.next(&scenario),
+    fn run(&self, scenario: Scenario, seed: u64) -> Result<RunResult, RunError> {
+        let run_config = RunConfig {
+            next_release: self.next_release(&scenario),
             scenario,
             seed,
-            synod: self.place.synod.clone(),
-            runs: self.place.runs.clone(),
-            project: self.place.project.clone(),
-            keep: self.place.keep,
+            synod: self.config.synod.clone(),
+            runs_dir: self.config.runs_dir.clone(),
+            project: self.config.project.clone(),
+            keep_history: self.config.keep_history,
         };
-        run::run(&assignment, &self.stop, &mut |line| println!("{line}"))
+        run::run(&run_config, &self.stop, &mut |line| println!("{line}"))
     }
 
-    /// The verdict of one run and the anomalies that were named, without exit codes.
+    /// Runs one scenario, prints the result and returns its ledger entry without recording it.
     ///
     /// # Errors
-    /// [`Failure`].
-    pub fn judge_one(&self, scenario: Scenario, seed: u64) -> Result<Line, Failure> {
+    /// If the run produced no verdict.
+    pub fn run_for_entry(&self, scenario: Scenario, seed: u64) -> Result<LedgerEntry, RunError> {
         let finished = self.run(scenario, seed)?;
         print!("{}", finished.text);
-        Ok(finished.line)
+        Ok(finished.ledger_entry)
     }
 
-    /// Runs all scenarios of a tier, as often as each says.
+    /// Runs each scenario of a tier as often as it specifies, with consecutive seeds from `seed`,
+    /// and returns the worst exit code. `rotation` selects some of these runs, each with the seed
+    /// that it has in the whole tier.
     ///
     /// # Errors
-    /// When there is no such tier, or the ledger cannot be written.
-    pub fn run_tier(&self, all: &[Scenario], tier: &str, seed: u64) -> Result<u8, String> {
-        let chosen: Vec<&Scenario> =
-            all.iter().filter(|scenario| scenario.tiers.iter().any(|name| name == tier)).collect();
-        if chosen.is_empty() {
-            return Err(format!("no scenario is of tier {tier:?}"));
+    /// If the tier has no scenarios, or the ledger cannot be written.
+    pub fn run_tier(
+        &self,
+        all: &[Scenario],
+        tier: &str,
+        seed: u64,
+        rotation: Option<Rotation>,
+    ) -> Result<u8, String> {
+        let in_tier = all.iter().filter(|scenario| scenario.tiers.iter().any(|name| name == tier));
+        let repeated = in_tier.flat_map(|scenario| (0..scenario.repeat).map(move |_| scenario));
+        let mut runs: Vec<(&Scenario, u64)> = repeated.zip(seed..).collect();
+        if runs.is_empty() {
+            return Err(format!("no scenario belongs to tier {tier:?}"));
+        }
+        if let Some(rotation) = rotation {
+            rotation.select(&mut runs);
         }
         let mut table = Vec::new();
         let mut worst = 0;
-        let mut next = seed;
-        for scenario in chosen {
-            for _ in 0..scenario.repeat {
-                if self.stop.load(Ordering::Relaxed) {
-                    worst = graver(worst, 3);
-                    break;
-                }
-                let (line, code) = self.one_of_many(scenario, next)?;
-                worst = graver(worst, code);
-                table.push(line);
-                next += 1;
+        for (scenario, seed) in runs {
+            if self.stop.load(Ordering::Relaxed) {
+                worst = worse_exit_code(worst, 3);
+                break;
             }
+            let (line, code) = self.run_and_summarize(scenario, seed)?;
+            worst = worse_exit_code(worst, code);
+            table.push(line);
         }
         println!("\n{}", table.join("\n"));
         Ok(worst)
     }
 
-    fn one_of_many(&self, scenario: &Scenario, seed: u64) -> Result<(String, u8), String> {
+    fn run_and_summarize(&self, scenario: &Scenario, seed: u64) -> Result<(String, u8), String> {
         match self.run(scenario.clone(), seed) {
             Ok(finished) => {
-                self.enter(&finished.line)?;
-                let code = code(finished.outcome, &scenario.expect);
+                self.record(&finished.ledger_entry)?;
+                let code = exit_code(finished.outcome, &scenario.expect);
                 if code != 0 {
                     print!("{}", finished.text);
-                    println!("{}", finished.folder.display());
+                    println!("{}", finished.dir.display());
                 }
-                let line = &finished.line;
-                let bit: u64 = line.faults.values().sum();
+                let entry = &finished.ledger_entry;
+                let effective: u64 = entry.faults.values().sum();
                 let text = format!(
-                    "{:<28} seed {seed:<6} {:<9} {} acknowledged ({}/s), {bit} faults bit {}",
+                    "{:<28} seed {seed:<6} {:<9} {} acknowledged ({}/s), {effective} faults \
+                     took effect {}",
                     scenario.name,
-                    line.verdict,
-                    line.acknowledged,
-                    line.acknowledged_per_second,
-                    line.notes.join("; "),
+                    entry.verdict,
+                    entry.acknowledged,
+                    entry.acknowledged_per_second,
+                    entry.notes.join("; "),
                 );
                 println!("{text}");
                 Ok((text, code))
             }
             Err(failure) => {
-                let code = tell_failure(&failure);
-                self.enter(&no_verdict(scenario, seed, &failure))?;
+                let code = report_failure(&failure);
+                self.record(&failure_entry(scenario, seed, &failure))?;
                 Ok((format!("{:<28} seed {seed:<6} no verdict: {failure}", scenario.name), code))
             }
         }
     }
 
-    fn enter(&self, line: &Line) -> Result<(), String> {
-        if !self.place.on_record {
+    fn record(&self, entry: &LedgerEntry) -> Result<(), String> {
+        if !self.config.write_ledger {
             return Ok(());
         }
-        ledger::append(&self.place.project, line).map_err(|error| error.to_string())
+        ledger::append(&self.config.project, entry).map_err(|error| error.to_string())
     }
 }
 
-/// Whether nodes are restarted into the next release.
-fn upgrades(scenario: &Scenario) -> bool {
+/// Returns whether the scenario has an upgrade fault.
+fn needs_next_release(scenario: &Scenario) -> bool {
     let names = ["rolling-upgrade", "upgrade-partition"];
     scenario.nemesis.faults.iter().any(|fault| names.contains(&fault.as_str()))
 }
 
-fn no_verdict(scenario: &Scenario, seed: u64, failure: &Failure) -> Line {
+fn failure_entry(scenario: &Scenario, seed: u64, failure: &RunError) -> LedgerEntry {
     let verdict = match failure {
-        Failure::Unable(_) => "unknown",
-        Failure::Harness(_) => "failed",
+        RunError::Unsupported(_) => "skipped",
+        RunError::Harness(_) => "failed",
     };
-    Line {
+    LedgerEntry {
         at: 0,
         commit: String::new(),
         binary: String::new(),
@@ -205,26 +241,27 @@ fn no_verdict(scenario: &Scenario, seed: u64, failure: &Failure) -> Line {
     }
 }
 
-fn tell_failure(failure: &Failure) -> u8 {
+fn report_failure(failure: &RunError) -> u8 {
     println!("{failure}");
     match failure {
-        Failure::Unable(_) => 2,
-        Failure::Harness(_) => 3,
+        RunError::Unsupported(_) => EXIT_SKIPPED,
+        RunError::Harness(_) => 3,
     }
 }
 
-/// What was expected is 0, whatever it was; a surprise is what it is.
-fn code(outcome: Outcome, expected: &str) -> u8 {
+/// Returns 0 if the outcome is the expected one, even if that is a violation. Otherwise returns 2
+/// for unknown and 1 for the rest.
+fn exit_code(outcome: Outcome, expected: &str) -> u8 {
     match outcome {
-        _ if verdict::name(outcome) == expected => 0,
+        _ if verdict::outcome_name(outcome) == expected => 0,
         Outcome::Valid | Outcome::Violated => 1,
         Outcome::Unknown => 2,
     }
 }
 
-fn graver(one: u8, other: u8) -> u8 {
-    let gravity = |code: u8| GRAVITY.iter().position(|known| *known == code);
-    if gravity(one) >= gravity(other) { one } else { other }
+fn worse_exit_code(one: u8, other: u8) -> u8 {
+    let severity = |code: u8| EXIT_CODES_BY_SEVERITY.iter().position(|known| *known == code);
+    if severity(one) >= severity(other) { one } else { other }
 }
 
 #[cfg(test)]
@@ -232,23 +269,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_upgrades_is_given_a_next_release() {
-        let of = |fault: &str| {
+    fn upgrade_faults_need_a_next_release() {
+        let needs_it = |fault: &str| {
             let text = format!("[nemesis]\nfaults = [\"kill-one\", \"{fault}\"]\n");
-            let scenario: Scenario = toml::from_str(&text).expect("a good scenario");
-            upgrades(&scenario)
+            let scenario: Scenario = toml::from_str(&text).expect("the scenario should parse");
+            needs_next_release(&scenario)
         };
-        assert!(of("rolling-upgrade") && of("upgrade-partition") && !of("rolling-restart"));
+        assert!(
+            needs_it("rolling-upgrade")
+                && needs_it("upgrade-partition")
+                && !needs_it("rolling-restart")
+        );
     }
 
     #[test]
-    fn a_violation_outweighs_everything_and_nothing_makes_unknown_a_pass() {
-        assert_eq!([0, 2, 0].into_iter().fold(0, graver), 2);
-        assert_eq!([0, 2, 3, 0].into_iter().fold(0, graver), 3);
-        assert_eq!([3, 1, 2].into_iter().fold(0, graver), 1);
-        assert_eq!(code(Outcome::Valid, "valid"), 0);
-        assert_eq!(code(Outcome::Unknown, "valid"), 2);
-        assert_eq!(code(Outcome::Violated, "violated"), 0);
-        assert_eq!(code(Outcome::Valid, "violated"), 1);
+    fn consecutive_turns_rotate_through_every_scenario() {
+        let turn = |turn, count| {
+            let mut runs: Vec<u8> = (0..7).collect();
+            Rotation { count: NonZeroUsize::new(count).expect("the count is not 0"), turn }
+                .select(&mut runs);
+            runs
+        };
+        assert_eq!([0, 1, 2, 3].map(|day| turn(day, 2)), [[0, 1], [2, 3], [4, 5], [6, 0]]);
+        assert_eq!(turn(5, 9).len(), 7);
+    }
+
+    #[test]
+    fn violation_is_worst_and_unknown_never_passes() {
+        assert_eq!([0, 2, 0].into_iter().fold(0, worse_exit_code), 2);
+        assert_eq!([0, 2, 3, 0].into_iter().fold(0, worse_exit_code), 3);
+        assert_eq!([3, 1, 2].into_iter().fold(0, worse_exit_code), 1);
+        assert_eq!([0, EXIT_SKIPPED].into_iter().fold(0, worse_exit_code), EXIT_SKIPPED);
+        for failed in [1, 2, 3] {
+            assert_eq!(
+                [EXIT_SKIPPED, failed, EXIT_SKIPPED].into_iter().fold(0, worse_exit_code),
+                failed
+            );
+        }
+        assert_eq!(exit_code(Outcome::Valid, "valid"), 0);
+        assert_eq!(exit_code(Outcome::Unknown, "valid"), 2);
+        assert_eq!(exit_code(Outcome::Violated, "violated"), 0);
+        assert_eq!(exit_code(Outcome::Valid, "violated"), 1);
     }
 }

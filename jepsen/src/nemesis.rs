@@ -1,7 +1,8 @@
-//! Whoever breaks the cluster: a catalogue of faults, schedules from a seed, and what each of them did.
+//! The nemesis: a catalogue of faults, seeded schedules, and a runner that injects them.
 //!
-//! Every fault is installed, seen to bite, and healed. A fault that cannot be had on this machine says why and is
-//! counted as skipped; one that was installed and not seen to bite is indeterminate. Nothing here judges the product.
+//! Each fault is installed, verified to have taken effect, and healed. A fault that cannot be
+//! installed counts as skipped, with a reason. One that was installed without an observed effect is
+//! indeterminate. The nemesis does not check the product's behaviour.
 
 mod catalogue;
 mod doctor;
@@ -10,86 +11,93 @@ mod runner;
 mod schedule;
 mod trial;
 
-use crate::cluster::{Cluster, Setback};
-use crate::dice::Dice;
+use crate::cluster::{Cluster, HarnessError};
+use crate::rng::SeededRng;
 
-pub use catalogue::{catalogue, named};
-pub use doctor::{Finding, doctor, is_root};
-pub use runner::{Deed, Nemesis, Phase, Sum};
-pub use schedule::{Act, Kind, Mode, Schedule, Terms, Toll, Victims};
-pub use trial::{Trial, try_each};
+pub use catalogue::{catalogue, find_fault};
+pub use doctor::{MechanismStatus, doctor, is_root};
+pub use runner::{Nemesis, NemesisEvent, NemesisPhase, NemesisSummary};
+pub use schedule::{
+    FaultImpact, FaultSpec, Schedule, ScheduleAction, ScheduleMode, ScheduleOptions, Victims,
+};
+pub use trial::{FaultTrial, try_each};
 
-/// What was done.
+/// The result of installing a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Installed {
-    /// For people: whom, how much.
+pub struct InstalledFault {
+    /// A human-readable description of the targets and parameters.
     pub detail: String,
 }
 
-impl Installed {
-    /// Done, with what people want to know of it.
+impl InstalledFault {
+    /// Creates a result from its description.
     pub fn new(detail: impl Into<String>) -> Self {
         Self { detail: detail.into() }
     }
 }
 
-/// Why a fault was not installed.
+/// The error for a fault that could not be installed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Skipped {
-    /// One sentence.
+pub struct SkippedFault {
+    /// A one-line explanation.
     pub reason: String,
 }
 
-impl Skipped {
-    /// Not done, and why not.
+impl SkippedFault {
+    /// Creates an error from its reason.
     pub fn new(reason: impl Into<String>) -> Self {
         Self { reason: reason.into() }
     }
 }
 
-impl From<Setback> for Skipped {
-    fn from(setback: Setback) -> Self {
-        Self { reason: setback.to_string() }
+impl From<HarnessError> for SkippedFault {
+    fn from(error: HarnessError) -> Self {
+        Self { reason: error.to_string() }
     }
 }
 
-/// Whom a fault may hit.
+/// The nodes that a fault may target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Scope {
-    /// The nodes that may fail in this period. All faults of a period share them, so that the others stay a quorum.
+pub struct FaultScope {
+    /// The nodes that may fail in this period. All faults of a period share them, so that the other
+    /// nodes keep a quorum.
     pub victims: Vec<u8>,
 }
 
-/// One kind of harm.
+/// A fault that can be injected into a cluster and healed.
 pub trait Fault: Send {
-    /// What a schedule must know of it, with its name in scenarios, histories and reports.
-    fn kind(&self) -> Kind;
+    /// Returns the fault's name, as used in scenarios, histories and reports, and its scheduling
+    /// constraints.
+    fn spec(&self) -> FaultSpec;
 
-    /// Whether a node may end by itself for it, since it lacks what it cannot do without: a disk, memory, its place.
-    fn may_end_nodes(&self) -> bool {
+    /// Returns whether a node may legitimately exit because of this fault, for example after losing
+    /// its disk, memory or membership.
+    fn may_crash_nodes(&self) -> bool {
         true
     }
 
-    /// Does it.
+    /// Injects the fault.
     ///
     /// # Errors
-    /// Why it is not possible here and now. Nothing is left behind then.
+    /// If it cannot be injected now or on this machine. No effect is left behind.
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped>;
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault>;
 
-    /// Whether it bit so far: what was seen, or why nothing was. Asked again and again while it lasts.
+    /// Checks whether the fault has taken effect and describes the evidence. Called repeatedly
+    /// while the fault is installed.
     ///
     /// # Errors
-    /// Why it cannot be told yet, or that it did not bite.
+    /// If no effect has been observed so far.
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String>;
 
-    /// Undoes it. May be called twice. A node that it ended is started, but not waited for.
+    /// Undoes the fault. Idempotent. Restarts nodes that the fault stopped, but does not wait for
+    /// them.
     ///
     /// # Errors
-    /// When the harness could not; the run is then no run.
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback>;
+    /// If the harness cannot undo the fault, which invalidates the run.
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError>;
 }

@@ -1,94 +1,98 @@
-//! The network of a run: a bridge in a namespace of its own, and one link from it to every host.
+//! The virtual network of a run: a bridge in its own namespace, with one veth link to each host.
 //!
-//! Nothing of it is connected to the machine's own network. What is refused is in `wall`; what comes late, twice or in
-//! another order is in `line`, a wire through this process.
+//! It is isolated from the machine's network. `firewall` drops packets. `emulator` delays,
+//! duplicates, reorders and corrupts them by routing a link through this process.
 
-mod line;
+mod emulator;
+mod firewall;
 mod namespace;
 mod tap;
-mod wall;
 
 use std::collections::BTreeMap;
 
-pub use line::{Line, Manners, Traffic};
+pub use emulator::{LinkEmulator, LinkProfile, LinkStats};
+pub use firewall::{Firewall, PacketCounter};
 pub use namespace::Namespace;
-pub use wall::{Counter, Wall};
 
-use crate::cluster::{Host, PREFIX, Plan, Setback};
+use crate::cluster::{ClusterPlan, HarnessError, Host, RESOURCE_PREFIX};
 
-/// The second address of the clients: who they pose as when their address changes.
-pub const CLIENT_OTHER: std::net::Ipv4Addr = std::net::Ipv4Addr::new(198, 18, 0, 201);
-/// The bridge, in the namespace of the switch.
+/// The clients' second address, used to simulate an address change.
+pub const CLIENT_ALT_ADDRESS: std::net::Ipv4Addr = std::net::Ipv4Addr::new(198, 18, 0, 201);
+/// The name of the bridge in the switch's namespace.
 const BRIDGE: &str = "br";
 
-/// The network.
+/// The namespaces and links of a run, and the network faults in effect.
 #[derive(Debug)]
 pub struct Network {
     switch: Namespace,
     hosts: BTreeMap<Host, Namespace>,
-    lines: BTreeMap<Host, Line>,
-    deafness: BTreeMap<&'static str, Deafness>,
+    emulators: BTreeMap<Host, LinkEmulator>,
+    partitions: BTreeMap<&'static str, PartitionRules>,
 }
 
-/// Who does not hear whom, and what the speaker is told.
+/// The packets that one partition drops.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Deafness {
-    /// By listener.
-    pub ears: BTreeMap<Host, Vec<Host>>,
-    /// Whether a TCP connection is answered with a reset; else with silence.
+pub struct PartitionRules {
+    /// For each receiver, the senders whose packets it drops.
+    pub blocked: BTreeMap<Host, Vec<Host>>,
+    /// Whether TCP packets are rejected with a reset instead of dropped silently.
     pub reset: bool,
 }
 
-impl Deafness {
-    fn to(&self, listener: Host) -> &[Host] {
-        self.ears.get(&listener).map_or(&[], Vec::as_slice)
+impl PartitionRules {
+    fn blocked_at(&self, receiver: Host) -> &[Host] {
+        self.blocked.get(&receiver).map_or(&[], Vec::as_slice)
     }
 }
 
 impl Network {
-    /// Names of this run's namespaces begin with this.
+    /// Returns the prefix of a run's namespace names.
     #[must_use]
     pub fn prefix(run_id: &str) -> String {
-        format!("{PREFIX}-{run_id}-")
+        format!("{RESOURCE_PREFIX}-{run_id}-")
     }
 
-    /// Makes the bridge, the hosts and the links.
+    /// Creates the bridge, the hosts' namespaces and the links.
     ///
     /// # Errors
-    /// When this process may not, or the names are taken.
-    pub fn raise(plan: &Plan) -> Result<Self, Setback> {
+    /// If this process lacks the privileges, or the namespaces already exist.
+    pub fn create(plan: &ClusterPlan) -> Result<Self, HarnessError> {
         let prefix = Self::prefix(&plan.run_id);
-        let switch = Namespace::named(format!("{prefix}s"));
+        let switch = Namespace::new(format!("{prefix}s"));
         switch.create()?;
-        let (hosts, lines, deafness) = Default::default();
-        let mut network = Self { switch, hosts, lines, deafness };
-        let all = plan.places().map(Host::Node).chain([Host::Client]);
-        match network.furnish(&prefix, all) {
+        let (hosts, emulators, partitions) = Default::default();
+        let mut network = Self { switch, hosts, emulators, partitions };
+        let all = plan.all_planned_nodes().map(Host::Node).chain([Host::Client]);
+        match network.create_hosts(&prefix, all) {
             Ok(()) => Ok(network),
-            Err(setback) => {
+            Err(error) => {
                 network.remove();
-                Err(setback)
+                Err(error)
             }
         }
     }
 
-    fn furnish(&mut self, prefix: &str, hosts: impl Iterator<Item = Host>) -> Result<(), Setback> {
+    fn create_hosts(
+        &mut self,
+        prefix: &str,
+        hosts: impl Iterator<Item = Host>,
+    ) -> Result<(), HarnessError> {
         self.switch
             .ip(&format!("link add name {BRIDGE} type bridge stp_state 0 forward_delay 0"))?;
         self.switch.ip(&format!("link set dev {BRIDGE} up"))?;
         for host in hosts {
-            let namespace = Namespace::named(format!("{prefix}{}", host.name()));
+            let namespace = Namespace::new(format!("{prefix}{}", host.name()));
             namespace.create()?;
             self.hosts.insert(host, namespace);
             self.connect(host)?;
-            self.wall(host).raise()?;
+            self.firewall(host).install()?;
         }
         let client = self.host(Host::Client);
-        client.ip(&format!("addr add {CLIENT_OTHER}/24 dev eth0")).map(drop)
+        client.ip(&format!("addr add {CLIENT_ALT_ADDRESS}/24 dev eth0")).map(drop)
     }
 
-    fn connect(&self, host: Host) -> Result<(), Setback> {
-        let (namespace, port) = (self.host(host), Self::port(host));
+    fn connect(&self, host: Host) -> Result<(), HarnessError> {
+        let (namespace, port) = (self.host(host), Self::bridge_port(host));
         self.switch.ip(&format!(
             "link add name {port} type veth peer name eth0 netns {}",
             namespace.name()
@@ -98,91 +102,97 @@ impl Network {
         namespace.ip("link set eth0 up").map(drop)
     }
 
-    /// The bridge's side of a host's link.
-    fn port(host: Host) -> String {
+    /// Returns the name of the bridge's end of a host's link.
+    fn bridge_port(host: Host) -> String {
         format!("v{}", host.name())
     }
 
-    /// The namespace of a host.
+    /// Returns a host's namespace.
     ///
     /// # Panics
-    /// When the plan has no such host.
+    /// If the plan has no such host.
     #[must_use]
     pub fn host(&self, host: Host) -> &Namespace {
         self.hosts.get(&host).expect("every host of the plan has a namespace")
     }
 
-    /// All hosts.
+    /// Returns all hosts.
     pub fn hosts(&self) -> impl Iterator<Item = Host> + '_ {
         self.hosts.keys().copied()
     }
 
-    /// What a host refuses to hear.
+    /// Returns a host's firewall.
     #[must_use]
-    pub fn wall(&self, host: Host) -> Wall<'_> {
-        Wall { namespace: self.host(host) }
+    pub fn firewall(&self, host: Host) -> Firewall<'_> {
+        Firewall { namespace: self.host(host) }
     }
 
-    /// Plugs a host's link in or pulls it out, at the bridge.
+    /// Sets a host's link up or down at the bridge.
     ///
     /// # Errors
-    /// When the interface cannot be changed.
-    pub fn plug(&self, host: Host, up: bool) -> Result<(), Setback> {
+    /// If the interface cannot be changed.
+    pub fn set_link_up(&self, host: Host, up: bool) -> Result<(), HarnessError> {
         let state = if up { "up" } else { "down" };
-        self.switch.ip(&format!("link set dev {} {state}", Self::port(host))).map(drop)
+        self.switch.ip(&format!("link set dev {} {state}", Self::bridge_port(host))).map(drop)
     }
 
-    /// Limits what a host sends and what it is sent to so many kilobit a second; `None` lifts the limit.
+    /// Limits a host's bandwidth in both directions to `kilobits` per second. `None` removes the
+    /// limit.
     ///
     /// # Errors
-    /// When the shaper cannot be changed.
-    pub fn throttle(&self, host: Host, kilobits: Option<u32>) -> Result<(), Setback> {
-        let port = Self::port(host);
+    /// If the qdisc cannot be changed.
+    pub fn throttle(&self, host: Host, kilobits: Option<u32>) -> Result<(), HarnessError> {
+        let port = Self::bridge_port(host);
         for (namespace, device) in [(&self.switch, port.as_str()), (self.host(host), "eth0")] {
             match kilobits {
                 Some(rate) => namespace.tc(&format!(
                     "qdisc replace dev {device} root tbf rate {rate}kbit burst 16kb latency 300ms"
                 ))?,
-                // There may be none.
+                // Deleting fails if there is no qdisc.
                 None => namespace.tc(&format!("qdisc del dev {device} root")).unwrap_or_default(),
             };
         }
         Ok(())
     }
 
-    /// How often a shaper of this host made a packet wait.
+    /// Returns how often the bandwidth limit delayed a packet to or from `host`.
     ///
     /// # Errors
-    /// When the shapers cannot be read.
-    pub fn throttled(&self, host: Host) -> Result<u64, Setback> {
-        let down = self.switch.tc(&format!("-s qdisc show dev {}", Self::port(host)))?;
+    /// If the qdiscs cannot be read.
+    pub fn throttled_packets(&self, host: Host) -> Result<u64, HarnessError> {
+        let down = self.switch.tc(&format!("-s qdisc show dev {}", Self::bridge_port(host)))?;
         let up = self.host(host).tc("-s qdisc show dev eth0")?;
-        Ok(overlimits(&down) + overlimits(&up))
+        Ok(sum_overlimits(&down) + sum_overlimits(&up))
     }
 
-    /// The largest packet that a host sends.
+    /// Sets the MTU of a host's interface.
     ///
     /// # Errors
-    /// When the interface cannot be changed.
-    pub fn limit_packets(&self, host: Host, bytes: u32) -> Result<(), Setback> {
+    /// If the interface cannot be changed.
+    pub fn set_mtu(&self, host: Host, bytes: u32) -> Result<(), HarnessError> {
         self.host(host).ip(&format!("link set eth0 mtu {bytes}")).map(drop)
     }
 
-    /// From now on hosts do not hear others, on behalf of `owner`: several can do so at once.
+    /// Installs a partition under the name `owner`. Partitions of different owners can overlap.
     ///
     /// # Errors
-    /// When the rules cannot be changed.
-    pub fn deafen(&mut self, owner: &'static str, deafness: Deafness) -> Result<(), Setback> {
-        let hosts: Vec<Host> = deafness.ears.keys().copied().collect();
-        self.deafness.insert(owner, deafness);
-        self.apply(&hosts)
+    /// If the firewall rules cannot be changed.
+    pub fn add_partition(
+        &mut self,
+        owner: &'static str,
+        rules: PartitionRules,
+    ) -> Result<(), HarnessError> {
+        let hosts: Vec<Host> = rules.blocked.keys().copied().collect();
+        self.partitions.insert(owner, rules);
+        self.apply_partitions(&hosts)
     }
 
-    /// From one moment on the bridge passes nothing between this node and other nodes, where walls would go up one after the other.
+    /// Isolates `node` from all other nodes atomically at the bridge, whereas host firewalls change
+    /// one at a time. Clients can still reach it.
     ///
     /// # Errors
-    /// When the rules cannot be changed.
-    pub fn sever(&self, node: u8) -> Result<(), Setback> {
+    /// If the firewall rules cannot be changed.
+    pub fn isolate_at_bridge(&self, node: u8) -> Result<(), HarnessError> {
         let (node, clients) = (Host::Node(node).address(), Host::Client.address());
         let table = format!(
             "table bridge severed {{
@@ -197,130 +207,136 @@ impl Network {
         self.switch.nft(&table).map(drop)
     }
 
-    /// Takes back [`sever`](Self::sever).
+    /// Undoes [`Self::isolate_at_bridge`].
     ///
     /// # Errors
-    /// When no node was severed.
-    pub fn join(&self) -> Result<(), Setback> {
+    /// If no node is isolated.
+    pub fn reconnect_at_bridge(&self) -> Result<(), HarnessError> {
         self.switch.nft("delete table bridge severed\n").map(drop)
     }
 
-    /// Takes back what was done on behalf of `owner`.
+    /// Removes the partition of `owner`, if any.
     ///
     /// # Errors
-    /// When the rules cannot be changed.
-    pub fn undeafen(&mut self, owner: &'static str) -> Result<(), Setback> {
-        let Some(deafness) = self.deafness.remove(owner) else { return Ok(()) };
-        self.apply(&deafness.ears.into_keys().collect::<Vec<_>>())
+    /// If the firewall rules cannot be changed.
+    pub fn remove_partition(&mut self, owner: &'static str) -> Result<(), HarnessError> {
+        let Some(rules) = self.partitions.remove(owner) else { return Ok(()) };
+        self.apply_partitions(&rules.blocked.into_keys().collect::<Vec<_>>())
     }
 
-    fn apply(&self, hosts: &[Host]) -> Result<(), Setback> {
+    fn apply_partitions(&self, hosts: &[Host]) -> Result<(), HarnessError> {
         for host in hosts {
-            let all = |reset: bool| {
-                let mut unheard: Vec<Host> = self
-                    .deafness
+            let blocked_hosts = |reset: bool| {
+                let mut senders: Vec<Host> = self
+                    .partitions
                     .values()
-                    .filter(|deafness| deafness.reset == reset)
-                    .flat_map(|deafness| deafness.to(*host).to_vec())
+                    .filter(|rules| rules.reset == reset)
+                    .flat_map(|rules| rules.blocked_at(*host).to_vec())
                     .collect();
-                unheard.sort_unstable();
-                unheard.dedup();
-                unheard
+                senders.sort_unstable();
+                senders.dedup();
+                senders
             };
-            let wall = self.wall(*host);
-            wall.cut_off(&all(false))?;
-            wall.refuse(&all(true))?;
+            let firewall = self.firewall(*host);
+            firewall.drop_from(&blocked_hosts(false))?;
+            firewall.reject_from(&blocked_hosts(true))?;
         }
         Ok(())
     }
 
-    /// Changes the manners of a host's wire. While it has any, it goes through this process.
+    /// Changes the profile of a host's link. The link goes through an emulator while its profile is
+    /// not the default.
     ///
     /// # Errors
-    /// When it cannot be laid.
-    pub fn change(&mut self, host: Host, change: impl FnOnce(&mut Manners)) -> Result<(), Setback> {
-        let mut manners = self.lines.get(&host).map(Line::manners).unwrap_or_default();
-        change(&mut manners);
-        if manners == Manners::default() {
-            return self.straighten(host);
+    /// If the emulator cannot be attached or detached.
+    pub fn update(
+        &mut self,
+        host: Host,
+        update: impl FnOnce(&mut LinkProfile),
+    ) -> Result<(), HarnessError> {
+        let mut profile = self.emulators.get(&host).map(LinkEmulator::profile).unwrap_or_default();
+        update(&mut profile);
+        if profile == LinkProfile::default() {
+            return self.remove_emulator(host);
         }
-        if !self.lines.contains_key(&host) {
-            let line = Line::lay(&self.switch, host, BRIDGE, &Self::port(host))?;
-            self.lines.insert(host, line);
+        if !self.emulators.contains_key(&host) {
+            let emulator =
+                LinkEmulator::attach(&self.switch, host, BRIDGE, &Self::bridge_port(host))?;
+            self.emulators.insert(host, emulator);
         }
-        if let Some(line) = self.lines.get(&host) {
-            line.behave(manners);
+        if let Some(emulator) = self.emulators.get(&host) {
+            emulator.set_profile(profile);
         }
         Ok(())
     }
 
-    /// Lays a host's wire straight to the bridge again.
-    fn straighten(&mut self, host: Host) -> Result<(), Setback> {
-        let Some(line) = self.lines.remove(&host) else { return Ok(()) };
-        line.straighten(&self.switch, BRIDGE, &Self::port(host))
+    /// Connects a host's link directly to the bridge again.
+    fn remove_emulator(&mut self, host: Host) -> Result<(), HarnessError> {
+        let Some(emulator) = self.emulators.remove(&host) else { return Ok(()) };
+        emulator.detach(&self.switch, BRIDGE, &Self::bridge_port(host))
     }
 
-    /// What went over a host's crooked wire so far.
+    /// Returns the statistics of a host's link emulator, if it has one.
     #[must_use]
-    pub fn traffic(&self, host: Host) -> Option<Traffic> {
-        self.lines.get(&host).map(Line::traffic)
+    pub fn link_stats(&self, host: Host) -> Option<LinkStats> {
+        self.emulators.get(&host).map(LinkEmulator::stats)
     }
 
-    /// Undoes all harm, whoever did it.
+    /// Undoes all network faults on all hosts.
     ///
     /// # Errors
-    /// When something cannot be undone.
-    pub fn heal(&mut self) -> Result<(), Setback> {
-        self.deafness.clear();
+    /// If a fault cannot be undone.
+    pub fn heal(&mut self) -> Result<(), HarnessError> {
+        self.partitions.clear();
         let hosts: Vec<Host> = self.hosts().collect();
-        self.apply(&hosts)?;
+        self.apply_partitions(&hosts)?;
         for host in hosts {
-            self.straighten(host)?;
-            let wall = self.wall(host);
-            wall.lose(0)?;
-            wall.swallow_above(None)?;
-            wall.pose_as(host.address(), None, 0)?;
+            self.remove_emulator(host)?;
+            let firewall = self.firewall(host);
+            firewall.set_loss(0)?;
+            firewall.drop_larger_than(None)?;
+            firewall.rewrite_source(host.address(), None, 0)?;
             self.throttle(host, None)?;
-            self.limit_packets(host, 1500)?;
-            self.plug(host, true)?;
+            self.set_mtu(host, 1500)?;
+            self.set_link_up(host, true)?;
         }
         Ok(())
     }
 
-    /// What is still wrong with the network, one sentence each.
+    /// Describes each network fault that is still in effect.
     ///
     /// # Errors
-    /// When it cannot be looked at.
-    pub fn wounds(&self) -> Result<Vec<String>, Setback> {
-        let mut wounds = Vec::new();
+    /// If a host cannot be inspected.
+    pub fn unhealed_faults(&self) -> Result<Vec<String>, HarnessError> {
+        let mut unhealed = Vec::new();
         for (host, namespace) in &self.hosts {
             let name = host.name();
-            if !self.wall(*host).clean()? {
-                wounds.push(format!("{name} still has rules"));
+            if !self.firewall(*host).is_clean()? {
+                unhealed.push(format!("{name} still has firewall rules"));
             }
-            if self.lines.contains_key(host) {
-                wounds.push(format!("{name} still has a crooked wire"));
+            if self.emulators.contains_key(host) {
+                unhealed.push(format!("{name} still has a link emulator"));
             }
             let link = namespace.ip("link show eth0")?;
             if !link.contains("state UP") || !link.contains("mtu 1500") || link.contains("tbf") {
-                wounds.push(format!("{name}: {}", link.lines().next().unwrap_or_default()));
+                unhealed.push(format!("{name}: {}", link.lines().next().unwrap_or_default()));
             }
         }
-        Ok(wounds)
+        Ok(unhealed)
     }
 
     /// Removes every namespace, and with them all interfaces.
     pub fn remove(&mut self) {
-        self.lines.clear();
+        self.emulators.clear();
         for namespace in std::mem::take(&mut self.hosts).into_values().chain([self.switch.clone()])
         {
-            // Gone already: then so be it.
+            // The namespace may be gone already.
             let _ = namespace.remove();
         }
     }
 }
 
-fn overlimits(text: &str) -> u64 {
+fn sum_overlimits(text: &str) -> u64 {
     let mut words = text.split_whitespace();
     let mut sum = 0;
     while let Some(word) = words.next() {
@@ -336,9 +352,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_packets_are_counted_over_all_shapers() {
+    fn overlimits_are_summed_over_all_qdiscs() {
         let text = "qdisc tbf 8001: root rate 1Mbit\n Sent 5 bytes 1 pkt (dropped 0, overlimits 7 requeues 0)\n";
-        assert_eq!(overlimits(&format!("{text}{text}")), 14);
-        assert_eq!(overlimits("qdisc noqueue 0: root"), 0);
+        assert_eq!(sum_overlimits(&format!("{text}{text}")), 14);
+        assert_eq!(sum_overlimits("qdisc noqueue 0: root"), 0);
     }
 }

@@ -1,75 +1,91 @@
-//! Which faults came together: two whose times in place overlap and that both were seen to bite. A pair counts for the
-//! campaign when a run that came out valid had it.
+//! Tracks which pairs of faults have been tested together.
+//!
+//! Two faults form a pair if they were installed at the same time and both took effect. A pair is
+//! covered once it occurs in a valid run.
 
 use std::collections::BTreeSet;
 
-use checkers::{F, History, Phase};
+use checkers::{FaultPhase, History, OpValue};
 
-use crate::ledger::Line;
+use crate::ledger::LedgerEntry;
 use crate::nemesis::Schedule;
 
-/// The time of one fault in place, in places of the history.
-struct Stay<'h> {
+/// The span of history indexes during which a fault was installed.
+struct FaultInterval<'h> {
     name: &'h str,
-    begin: u64,
+    start: u64,
     end: u64,
-    bit: bool,
+    took_effect: bool,
 }
 
-/// Pairs that bit at the same time, as the ledger names them.
+/// Returns the pairs of effective faults that overlapped, named as in the ledger.
 #[must_use]
-pub fn of(history: &History) -> Vec<String> {
-    let mut stays: Vec<Stay<'_>> = Vec::new();
+pub fn from_history(history: &History) -> Vec<String> {
+    let mut intervals: Vec<FaultInterval<'_>> = Vec::new();
     for op in &history.ops {
-        let F::Fault { name, phase, .. } = &op.f else { continue };
-        if *phase == Phase::Install {
-            stays.push(Stay { name, begin: op.index, end: u64::MAX, bit: false });
+        let OpValue::Fault { name, phase, .. } = &op.value else { continue };
+        if *phase == FaultPhase::Install {
+            intervals.push(FaultInterval {
+                name,
+                start: op.index,
+                end: u64::MAX,
+                took_effect: false,
+            });
         }
-        let Some(stay) = stays.iter_mut().rfind(|stay| stay.name == name) else { continue };
+        let Some(interval) = intervals.iter_mut().rfind(|interval| interval.name == name) else {
+            continue;
+        };
         match phase {
-            Phase::Installed => stay.bit = true,
-            Phase::Heal => stay.end = op.index,
-            Phase::Install | Phase::Skipped | Phase::Healed => {}
+            FaultPhase::Installed => interval.took_effect = true,
+            FaultPhase::Heal => interval.end = op.index,
+            FaultPhase::Install | FaultPhase::Skipped | FaultPhase::Healed => {}
         }
     }
-    stays.retain(|stay| stay.bit);
+    intervals.retain(|interval| interval.took_effect);
     let mut pairs = BTreeSet::new();
-    for (place, one) in stays.iter().enumerate() {
-        let later = stays[place + 1..].iter().filter(|other| other.name != one.name);
-        let met = later.filter(|other| other.begin < one.end && one.begin < other.end);
-        pairs.extend(met.map(|other| named(one.name, other.name)));
+    for (position, one) in intervals.iter().enumerate() {
+        let later = intervals[position + 1..].iter().filter(|other| other.name != one.name);
+        let overlapping = later.filter(|other| other.start < one.end && one.start < other.end);
+        pairs.extend(overlapping.map(|other| pair_name(one.name, other.name)));
     }
     pairs.into_iter().collect()
 }
 
-fn named(one: &str, other: &str) -> String {
+fn pair_name(one: &str, other: &str) -> String {
     let (first, second) = if one < other { (one, other) } else { (other, one) };
     format!("{first} + {second}")
 }
 
-/// The part of the ledger's page that says which pairs of these faults a valid run had.
+/// Renders the section of the ledger summary that shows which pairs of `faults` valid runs have
+/// covered.
 #[must_use]
-pub fn page(lines: &[Line], faults: &[String]) -> String {
-    let valid: Vec<&Line> = lines.iter().filter(|line| line.verdict == "valid").collect();
+pub fn coverage_section(entries: &[LedgerEntry], faults: &[String]) -> String {
+    let valid: Vec<&LedgerEntry> =
+        entries.iter().filter(|entry| entry.verdict == "valid").collect();
     let together: BTreeSet<&str> =
-        valid.iter().flat_map(|line| &line.pairs).map(String::as_str).collect();
-    let bit = |line: &Line, fault: &String| line.faults.get(fault).is_some_and(|times| *times > 0);
-    let (mut at_once, mut in_one_run, mut missing) = (0, 0, Vec::new());
-    for (place, one) in faults.iter().enumerate() {
-        for other in &faults[place + 1..] {
-            let pair = named(one, other);
-            in_one_run += usize::from(valid.iter().any(|line| bit(line, one) && bit(line, other)));
+        valid.iter().flat_map(|entry| &entry.pairs).map(String::as_str).collect();
+    let took_effect = |entry: &LedgerEntry, fault: &String| {
+        entry.faults.get(fault).is_some_and(|times| *times > 0)
+    };
+    let (mut concurrent, mut in_one_run, mut missing) = (0, 0, Vec::new());
+    for (position, one) in faults.iter().enumerate() {
+        for other in &faults[position + 1..] {
+            let pair = pair_name(one, other);
+            in_one_run += usize::from(
+                valid.iter().any(|entry| took_effect(entry, one) && took_effect(entry, other)),
+            );
             if together.contains(pair.as_str()) {
-                at_once += 1;
+                concurrent += 1;
             } else {
                 missing.push(pair);
             }
         }
     }
-    let all = Schedule::pairs(faults.len());
+    let all = Schedule::pair_count(faults.len());
     let mut page = format!(
-        "\n## Pairs of the {} most dangerous faults\n\nOf {all} pairs {at_once} bit at the same moment of a valid run, \
-         {in_one_run} at some time of one. Runs before pairs were written down count for the second figure alone.\n",
+        "\n## Pairs of the {} most dangerous faults\n\nOf {all} pairs, {concurrent} were in \
+         effect at the same moment of a valid run, and {in_one_run} at any time in the same \
+         valid run. Runs from before pairs were recorded count only for the second number.\n",
         faults.len()
     );
     if !missing.is_empty() {
@@ -84,43 +100,43 @@ mod tests {
     use checkers::Recorder;
 
     #[test]
-    fn a_pair_is_two_faults_that_both_bit_while_both_were_there() {
-        let tape = Recorder::new();
-        let say = |time, name, phase| {
-            tape.fault(time, name, "", phase, true);
+    fn pair_needs_two_effective_overlapping_faults() {
+        let recorder = Recorder::new();
+        let record = |time, name, phase| {
+            recorder.record_fault(time, name, "", phase, true);
         };
-        say(1, "ring", Phase::Install);
-        say(2, "kill", Phase::Install);
-        say(3, "kill", Phase::Installed);
-        say(4, "delay", Phase::Install);
-        say(5, "delay", Phase::Skipped);
-        say(6, "kill", Phase::Heal);
-        // Seen to bite at last, when it is about to go.
-        say(7, "ring", Phase::Installed);
-        say(8, "pause", Phase::Install);
-        say(9, "ring", Phase::Heal);
-        say(10, "pause", Phase::Installed);
-        say(11, "kill", Phase::Install);
-        say(12, "pause", Phase::Heal);
-        say(13, "kill", Phase::Skipped);
-        say(14, "kill", Phase::Heal);
-        assert_eq!(of(&tape.finish()), ["kill + ring", "pause + ring"]);
+        record(1, "ring", FaultPhase::Install);
+        record(2, "kill", FaultPhase::Install);
+        record(3, "kill", FaultPhase::Installed);
+        record(4, "delay", FaultPhase::Install);
+        record(5, "delay", FaultPhase::Skipped);
+        record(6, "kill", FaultPhase::Heal);
+        // The effect is observed only just before healing.
+        record(7, "ring", FaultPhase::Installed);
+        record(8, "pause", FaultPhase::Install);
+        record(9, "ring", FaultPhase::Heal);
+        record(10, "pause", FaultPhase::Installed);
+        record(11, "kill", FaultPhase::Install);
+        record(12, "pause", FaultPhase::Heal);
+        record(13, "kill", FaultPhase::Skipped);
+        record(14, "kill", FaultPhase::Heal);
+        assert_eq!(from_history(&recorder.finish()), ["kill + ring", "pause + ring"]);
     }
 
     #[test]
-    fn the_page_names_the_pairs_that_no_valid_run_had() {
-        let line = |verdict: &str, pairs: &[&str]| {
+    fn summary_lists_pairs_not_covered_by_a_valid_run() {
+        let entry = |verdict: &str, pairs: &[&str]| {
             let text = format!(
                 r#"{{"at":1,"commit":"","binary":"","scenario":"","seed":1,"faults":{{"kill":1,"ring":1}},"fault_seconds":1,
                 "seconds":1,"operations":1,"acknowledged":1,"acknowledged_per_second":1,"verdict":"{verdict}","pairs":{}}}"#,
                 serde_json::to_string(pairs).expect("words")
             );
-            serde_json::from_str::<Line>(&text).expect("a line")
+            serde_json::from_str::<LedgerEntry>(&text).expect("the ledger entry should parse")
         };
         let faults = ["kill", "ring", "delay"].map(str::to_owned);
-        let lines = [line("valid", &["kill + ring"]), line("violated", &["delay + ring"])];
-        let page = page(&lines, &faults);
-        assert!(page.contains("Of 3 pairs 1 bit at the same moment"), "{page}");
+        let entries = [entry("valid", &["kill + ring"]), entry("violated", &["delay + ring"])];
+        let page = coverage_section(&entries, &faults);
+        assert!(page.contains("Of 3 pairs, 1 were in effect at the same moment"), "{page}");
         assert!(page.contains("Never at the same moment: delay + kill, delay + ring."), "{page}");
     }
 }

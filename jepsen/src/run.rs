@@ -1,9 +1,12 @@
-//! One run: raise, quiet, break, heal, drain, read everything back, stop, judge, write it all down. What is broken and how
-//! is the nemesis' affair, what was kept the checkers'; this file only goes through the phases.
+//! Executes one run: launch the cluster, run the workload without faults, inject faults, heal,
+//! perform the final reads, tear down, check the history and write the results.
+//!
+//! This module only sequences the phases. `nemesis` injects the faults and the `checkers` crate
+//! evaluates the history.
 
-mod crew;
-mod facts;
-mod witness;
+mod client_process;
+mod leader_monitor;
+mod metadata;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,352 +14,398 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use checkers::{F, History, Judgement, Kind, Outcome};
+use checkers::{Analysis, History, OpKind, OpValue, Outcome};
 use serde_json::json;
 use thiserror::Error;
 
-use crate::clients::{ClientsPlan, Order, Report};
-use crate::cluster::{Cluster, DiskKind, Plan, rest};
-use crate::ledger::Line;
-use crate::nemesis::{self, Deed, Fault, Nemesis, Terms, Toll};
-use crate::page;
+use crate::clients::{ClientsPlan, ControlCommand, ProgressReport};
+use crate::cluster::{Cluster, ClusterPlan, DiskKind, sleep};
+use crate::ledger::LedgerEntry;
+use crate::nemesis::{self, Fault, FaultImpact, Nemesis, NemesisEvent, ScheduleOptions};
 use crate::pairs;
-use crate::record::{Tape, now_ns};
+use crate::recorder::{HistoryRecorder, now_ns};
+use crate::report;
 use crate::scenario::Scenario;
 use crate::verdict;
-use crew::Crew;
-use witness::Witness;
+use client_process::ClientProcess;
+use leader_monitor::LeaderMonitor;
 
-/// Everybody has signed in within this.
-const READY_WITHIN: Duration = Duration::from_secs(120);
-/// What is under way ends within its patience and this.
-const STOP_WITHIN: Duration = Duration::from_secs(60);
-/// Reading back takes this much longer than its deadline at most.
-const READ_GRACE: Duration = Duration::from_secs(60);
-/// The work goes on so long after everything is whole again: as long as receipts may take, so that no fault excuses a late one.
-const AFTER_HEALING: Duration = Duration::from_secs(10);
-/// Logical processes of the harness itself, apart from those of the clients.
-const OWN_PROCESSES: u32 = 1 << 30;
+/// Time allowed for all clients to log in and connect.
+const CLIENTS_READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time allowed for ops in flight to finish, in addition to the send timeout.
+const STOP_GRACE: Duration = Duration::from_secs(60);
+/// Time allowed for the final reads beyond their own deadline.
+const FINAL_READS_GRACE: Duration = Duration::from_secs(60);
+/// How long the workload continues after healing. It matches the time allowed for receipts, so that
+/// no fault can excuse a late one.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
+/// The harness's own logical process ids start here, far above those of the clients.
+const FIRST_HARNESS_PROCESS: u32 = 1 << 30;
 
-/// What to run.
+/// The parameters of one run.
 #[derive(Debug, Clone)]
-pub struct Assignment {
-    /// What happens.
+pub struct RunConfig {
+    /// The scenario to run.
     pub scenario: Scenario,
-    /// What repeats it.
+    /// The seed for the workload and the fault schedule.
     pub seed: u64,
-    /// The binary to break.
+    /// The binary under test.
     pub synod: PathBuf,
-    /// The binary of the release after it, if there is one.
-    pub next: Option<PathBuf>,
-    /// Where folders of runs go.
-    pub runs: PathBuf,
-    /// The project, for the commit that the ledger names.
+    /// The binary of the next release, if any.
+    pub next_release: Option<PathBuf>,
+    /// The directory in which the run directory is created.
+    pub runs_dir: PathBuf,
+    /// The project root, whose commit is recorded in the ledger.
     pub project: PathBuf,
-    /// Whether the history of a run that held is kept too.
-    pub keep: bool,
+    /// Whether to retain the history even if the run is valid.
+    pub keep_history: bool,
 }
 
-/// Why there is no verdict.
+/// The reason why a run produced no verdict.
 #[derive(Debug, Error)]
-pub enum Failure {
-    /// This machine cannot do it. Unknown, never a pass.
-    #[error("not possible here: {0}")]
-    Unable(String),
-    /// The harness failed.
+pub enum RunError {
+    /// This machine lacks root or network namespaces, so nothing ran. The only failure that a
+    /// caller may treat as a skip.
+    #[error("skipped: {0}")]
+    Unsupported(String),
+    /// The harness failed, or the cluster never became ready.
     #[error("the harness failed: {0}")]
     Harness(String),
 }
 
-/// A run that ended with a verdict.
+/// The result of a run that produced a verdict.
 #[derive(Debug)]
-pub struct Finished {
-    /// Its folder.
-    pub folder: PathBuf,
+pub struct RunResult {
+    /// The run directory.
+    pub dir: PathBuf,
     /// The verdict.
     pub outcome: Outcome,
-    /// For people.
+    /// A human-readable summary.
     pub text: String,
-    /// For the ledger.
-    pub line: Line,
+    /// The entry for the ledger.
+    pub ledger_entry: LedgerEntry,
 }
 
-/// Runs it.
+/// Executes one run. Setting `stop` ends the fault phase early. Calls `progress` with status lines.
 ///
 /// # Errors
-/// [`Failure`].
+/// If the machine is unsupported or the harness fails.
 pub fn run(
-    assignment: &Assignment,
+    config: &RunConfig,
     stop: &Arc<AtomicBool>,
-    tell: &mut dyn FnMut(&str),
-) -> Result<Finished, Failure> {
-    if !nemesis::is_root() {
-        return Err(Failure::Unable("namespaces and disks need root".to_owned()));
+    progress: &mut dyn FnMut(&str),
+) -> Result<RunResult, RunError> {
+    require_root_and_namespaces()?;
+    let started = now_ns();
+    let run_id = format!("{:08x}", (started ^ config.seed.rotate_left(40)) as u32);
+    let name = format!("{}-{}-{run_id}", config.scenario.name, config.seed);
+    let dir = std::path::absolute(config.runs_dir.join(name)).map_err(harness_error)?;
+    std::fs::create_dir_all(&dir).map_err(harness_error)?;
+    let metadata = metadata::collect(config);
+    write(&dir, "options.toml", &metadata::format_options(config, &metadata))?;
+    let context = RunContext { config, dir: &dir, stop };
+    let (history, findings) = context.execute(&run_id, progress)?;
+    let mut result = context.check_and_report(&history, &findings)?;
+    result.ledger_entry.commit = metadata.commit;
+    result.ledger_entry.binary = metadata.binary;
+    result.ledger_entry.at = metadata::unix_seconds();
+    result.ledger_entry.seconds = (now_ns() - started) / 1_000_000_000;
+    if !config.keep_history && result.outcome == Outcome::Valid {
+        // A valid run needs only its verdict, and can be repeated from its options.
+        let _ = std::fs::remove_file(dir.join("history.jsonl"));
     }
-    let began = now_ns();
-    let run_id = format!("{:08x}", (began ^ assignment.seed.rotate_left(40)) as u32);
-    let name = format!("{}-{}-{run_id}", assignment.scenario.name, assignment.seed);
-    let folder = std::path::absolute(assignment.runs.join(name)).map_err(harness)?;
-    std::fs::create_dir_all(&folder).map_err(harness)?;
-    let facts = facts::gather(assignment);
-    write(&folder, "options.toml", &facts::options(assignment, &facts))?;
-    let scene = Scene { assignment, folder: &folder, stop };
-    let (history, after) = scene.play(&run_id, tell)?;
-    let mut finished = scene.judge(&history, &after)?;
-    finished.line.commit = facts.commit;
-    finished.line.binary = facts.binary;
-    finished.line.at = facts::wall_seconds();
-    finished.line.seconds = (now_ns() - began) / 1_000_000_000;
-    if !assignment.keep && finished.outcome == Outcome::Valid {
-        // What held is told by its verdict and can be had again from its options.
-        let _ = std::fs::remove_file(folder.join("history.jsonl"));
-    }
-    Ok(finished)
+    Ok(result)
 }
 
-/// What was found besides the history.
+/// What the harness observed outside the history.
 #[derive(Debug, Default)]
-struct Aftermath {
-    /// What could not be read back.
+struct HarnessFindings {
+    /// Final reads that failed.
     missing: Vec<String>,
-    /// What did not come back by itself, or ended without a reason.
+    /// Faults that could not be healed, and nodes that did not recover.
     stuck: Vec<String>,
-    /// Nodes that ended by themselves, with their last words.
-    ends: Vec<String>,
-    /// How long nodes were being broken.
+    /// Nodes that exited on their own, with the tails of their logs.
+    exits: Vec<String>,
+    /// The duration of the fault phase.
     fault_ns: u64,
 }
 
-struct Scene<'a> {
-    assignment: &'a Assignment,
-    folder: &'a Path,
+struct RunContext<'a> {
+    config: &'a RunConfig,
+    dir: &'a Path,
     stop: &'a Arc<AtomicBool>,
 }
 
-impl Scene<'_> {
-    fn play(
+impl RunContext<'_> {
+    fn execute(
         &self,
         run_id: &str,
-        tell: &mut dyn FnMut(&str),
-    ) -> Result<(History, Aftermath), Failure> {
-        let scenario = &self.assignment.scenario;
-        tell(&format!("{} seed {}: raising", scenario.name, self.assignment.seed));
-        let mut cluster = Cluster::raise(&self.plan(run_id)).map_err(unable)?;
-        let played = self.phases(&mut cluster, tell);
-        for node in cluster.all() {
-            // A node that never wrote a word has no log.
-            let _ = std::fs::copy(cluster.logs(node), self.folder.join(format!("n{node}.log")));
+        progress: &mut dyn FnMut(&str),
+    ) -> Result<(History, HarnessFindings), RunError> {
+        let scenario = &self.config.scenario;
+        progress(&format!("{} seed {}: starting the cluster", scenario.name, self.config.seed));
+        let mut cluster = Cluster::launch(&self.cluster_plan(run_id)).map_err(harness_error)?;
+        let result = self.run_phases(&mut cluster, progress);
+        for node in cluster.all_nodes() {
+            // A node that never started has no log.
+            let _ = std::fs::copy(cluster.log_path(node), self.dir.join(format!("n{node}.log")));
         }
-        let home = cluster.home().to_owned();
+        let cluster_dir = cluster.run_dir().to_owned();
         cluster.teardown();
-        // What a run leaves is in its own folder; the cluster's is only for as long as it stands.
-        let _ = std::fs::remove_dir_all(home);
-        played
+        // The logs have been copied to the run directory, so the cluster's directory can go.
+        let _ = std::fs::remove_dir_all(cluster_dir);
+        result
     }
 
-    fn plan(&self, run_id: &str) -> Plan {
-        let shape = &self.assignment.scenario.cluster;
-        let mut plan = Plan::new(&self.assignment.synod, run_id);
-        plan.next.clone_from(&self.assignment.next);
-        plan.nodes = shape.nodes;
-        plan.newcomers = shape.newcomers;
-        plan.shards = shape.shards;
-        plan.replication = if shape.replication > 0 { shape.replication } else { shape.nodes };
-        plan.formed = shape.formed;
-        plan.more.clone_from(&shape.more);
-        if shape.segment_bytes > 0 {
-            plan.segment_bytes = shape.segment_bytes;
+    fn cluster_plan(&self, run_id: &str) -> ClusterPlan {
+        let section = &self.config.scenario.cluster;
+        let mut plan = ClusterPlan::new(&self.config.synod, run_id);
+        plan.next_release.clone_from(&self.config.next_release);
+        plan.nodes = section.nodes;
+        plan.joining_nodes = section.joining_nodes;
+        plan.shards = section.shards;
+        plan.replication =
+            if section.replication > 0 { section.replication } else { section.nodes };
+        plan.use_init = section.use_init;
+        plan.extra_config.clone_from(&section.extra_config);
+        if section.segment_bytes > 0 {
+            plan.segment_bytes = section.segment_bytes;
         }
-        plan.short_log = (shape.short_log > 0).then_some(shape.short_log);
-        plan.disk = match shape.disk.as_str() {
-            "folder" => DiskKind::Folder,
-            _ => DiskKind::LoopExt4 { mib: shape.disk_mib },
+        plan.snapshot_entries = (section.snapshot_entries > 0).then_some(section.snapshot_entries);
+        plan.disk = match section.disk.as_str() {
+            "directory" => DiskKind::Directory,
+            _ => DiskKind::LoopExt4 { mib: section.disk_mib },
         };
         plan
     }
 
-    fn clients_plan(&self, cluster: &Cluster) -> Result<ClientsPlan, Failure> {
-        let ca = self.folder.join("ca.pem");
-        std::fs::write(&ca, cluster.ca_pem()).map_err(harness)?;
-        let scenario = &self.assignment.scenario;
+    fn clients_plan(&self, cluster: &Cluster) -> Result<ClientsPlan, RunError> {
+        let ca = self.dir.join("ca.pem");
+        std::fs::write(&ca, cluster.ca_pem()).map_err(harness_error)?;
+        let scenario = &self.config.scenario;
         Ok(ClientsPlan {
-            nodes: cluster.plan().places().map(|node| cluster.client_addr(node)).collect(),
+            nodes: cluster
+                .plan()
+                .all_planned_nodes()
+                .map(|node| cluster.client_addr(node))
+                .collect(),
             ca,
-            seed: self.assignment.seed,
+            seed: self.config.seed,
             workload: scenario.workload.clone(),
-            history: self.folder.join("clients.jsonl"),
+            history: self.dir.join("clients.jsonl"),
             shards: scenario.cluster.shards,
             drain_seconds: scenario.drain_seconds,
         })
     }
 
-    fn phases(
+    fn run_phases(
         &self,
         cluster: &mut Cluster,
-        tell: &mut dyn FnMut(&str),
-    ) -> Result<(History, Aftermath), Failure> {
-        let scenario = &self.assignment.scenario;
-        let tape = Arc::new(Tape::new(OWN_PROCESSES));
+        progress: &mut dyn FnMut(&str),
+    ) -> Result<(History, HarnessFindings), RunError> {
+        let scenario = &self.config.scenario;
+        let recorder = Arc::new(HistoryRecorder::new(FIRST_HARNESS_PROCESS));
         let plan = self.clients_plan(cluster)?;
-        let mut crew = Crew::start(cluster, &plan, self.folder).map_err(harness)?;
-        self.expect(&mut crew, &Report::Ready, READY_WITHIN)?;
-        let witness = Witness::start(cluster.eyes(), Arc::clone(&tape));
-        rest(Duration::from_secs(scenario.quiet_seconds));
-        let mut after = Aftermath::default();
-        crew.tell(Order::Faults).map_err(harness)?;
-        tell("  breaking");
-        let broken_at = now_ns();
-        let harm = self.harm(cluster, &tape, tell);
-        after.fault_ns = now_ns() - broken_at;
-        if let Err(why) = harm {
-            after.stuck.push(why);
+        let mut clients = ClientProcess::start(cluster, &plan, self.dir).map_err(harness_error)?;
+        self.expect_report(&mut clients, &ProgressReport::Ready, CLIENTS_READY_TIMEOUT)?;
+        let leader_monitor = LeaderMonitor::start(cluster.probe(), Arc::clone(&recorder));
+        sleep(Duration::from_secs(scenario.quiet_seconds));
+        let mut findings = HarnessFindings::default();
+        clients.send(ControlCommand::Faults).map_err(harness_error)?;
+        progress("  injecting faults");
+        let faults_started = now_ns();
+        let nemesis_result = self.run_nemesis(cluster, &recorder, progress);
+        findings.fault_ns = now_ns() - faults_started;
+        if let Err(error) = nemesis_result {
+            findings.stuck.push(error);
         }
-        tell("  healing");
-        if let Err(setback) = cluster.heal() {
-            after.stuck.push(setback.to_string());
+        progress("  healing");
+        if let Err(error) = cluster.heal() {
+            findings.stuck.push(error.to_string());
         }
-        crew.tell(Order::Healed).map_err(harness)?;
-        rest(AFTER_HEALING);
-        crew.tell(Order::Stop).map_err(harness)?;
-        let patience = Duration::from_secs(scenario.workload.patience_seconds) + STOP_WITHIN;
-        self.expect(&mut crew, &Report::Stopped, patience)?;
-        tell("  reading back");
-        let patience = Duration::from_secs(scenario.drain_seconds) * 2 + READ_GRACE;
-        match crew.hear(patience).map_err(harness)? {
-            Report::Done(missing) => after.missing = missing,
-            other => return Err(Failure::Harness(format!("{other:?} instead of a history"))),
+        clients.send(ControlCommand::Healed).map_err(harness_error)?;
+        sleep(RECOVERY_TIME);
+        clients.send(ControlCommand::Stop).map_err(harness_error)?;
+        let timeout = Duration::from_secs(scenario.workload.send_timeout_seconds) + STOP_GRACE;
+        self.expect_report(&mut clients, &ProgressReport::Stopped, timeout)?;
+        progress("  final reads");
+        let timeout = Duration::from_secs(scenario.drain_seconds) * 2 + FINAL_READS_GRACE;
+        match clients.recv(timeout).map_err(harness_error)? {
+            ProgressReport::Done(missing) => findings.missing = missing,
+            other => {
+                return Err(RunError::Harness(format!(
+                    "expected the result of the final reads, but the clients reported {other:?}"
+                )));
+            }
         }
-        witness.stop();
-        cluster.notice_ends();
-        after.ends = cluster
-            .ends()
+        leader_monitor.stop();
+        cluster.collect_exits();
+        findings.exits = cluster
+            .exits()
             .iter()
-            .map(|end| format!("n{} ended with {}: {}", end.node, end.status, end.last))
+            .map(|exit| format!("n{} exited with {}: {}", exit.node, exit.status, exit.log_tail))
             .collect();
-        let mut history = verdict::load(&plan.history).map_err(Failure::Harness)?;
-        // Its lines stand in the whole history.
+        let mut history = verdict::load_history(&plan.history).map_err(RunError::Harness)?;
+        // These ops will be stored in the merged history.
         let _ = std::fs::remove_file(&plan.history);
-        let own = Arc::try_unwrap(tape).map(Tape::into_history);
-        history.merge(own.map_err(|_| harness("the tape is still in use"))?);
-        verdict::store(&history, &self.folder.join("history.jsonl")).map_err(Failure::Harness)?;
-        Ok((history, after))
+        let harness_history = Arc::try_unwrap(recorder).map(HistoryRecorder::into_history);
+        history.merge(
+            harness_history.map_err(|_| harness_error("the history recorder is still in use"))?,
+        );
+        verdict::store_history(&history, &self.dir.join("history.jsonl"))
+            .map_err(RunError::Harness)?;
+        Ok((history, findings))
     }
 
-    fn expect(&self, crew: &mut Crew, report: &Report, patience: Duration) -> Result<(), Failure> {
-        let heard = crew.hear(patience).map_err(harness)?;
-        if heard == *report {
+    fn expect_report(
+        &self,
+        clients: &mut ClientProcess,
+        report: &ProgressReport,
+        timeout: Duration,
+    ) -> Result<(), RunError> {
+        let received = clients.recv(timeout).map_err(harness_error)?;
+        if received == *report {
             return Ok(());
         }
-        Err(Failure::Harness(format!("the clients said {heard:?} instead of {report:?}")))
+        Err(RunError::Harness(format!("the clients reported {received:?} instead of {report:?}")))
     }
 
-    /// Lets the nemesis loose for the scenario's time. It leaves everything healed, or says what is not.
-    fn harm(
+    /// Runs the nemesis for the scenario's fault phase. Returns an error if a fault is unknown or
+    /// could not be healed.
+    fn run_nemesis(
         &self,
         cluster: &mut Cluster,
-        tape: &Tape,
-        tell: &mut dyn FnMut(&str),
+        recorder: &HistoryRecorder,
+        progress: &mut dyn FnMut(&str),
     ) -> Result<(), String> {
-        let scenario = &self.assignment.scenario;
+        let scenario = &self.config.scenario;
         let length = Duration::from_secs(scenario.fault_seconds);
-        let shape = &scenario.nemesis;
-        if shape.faults.is_empty() {
-            rest(length);
+        let section = &scenario.nemesis;
+        if section.faults.is_empty() {
+            sleep(length);
             return Ok(());
         }
-        let faults = faults(scenario).map_err(|name| format!("there is no fault {name:?}"))?;
-        let terms = Terms {
+        let faults = resolve_faults(scenario).map_err(|name| format!("unknown fault {name:?}"))?;
+        let options = ScheduleOptions {
             nodes: scenario.cluster.nodes,
-            keep_quorum: shape.keep_quorum,
-            period: Duration::from_secs(shape.period_seconds.max(1)),
+            keep_quorum: section.keep_quorum,
+            period: Duration::from_secs(section.period_seconds.max(1)),
             length,
         };
         let breaks_quorum: Vec<&str> = faults
             .iter()
-            .map(|fault| fault.kind())
-            .filter(|kind| kind.toll == Toll::Quorum)
+            .map(|fault| fault.spec())
+            .filter(|kind| kind.impact == FaultImpact::QuorumLoss)
             .map(|kind| kind.name)
             .collect();
-        let nemesis = Nemesis::schedule(self.assignment.seed, faults, shape.mode, &terms);
-        let mut note = |deed: Deed| {
-            tell(&format!("  {} {:?}: {}", deed.fault, deed.phase, first_line(&deed.detail)));
-            let keeps = shape.keep_quorum && !breaks_quorum.contains(&deed.fault);
-            if !matches!(deed.fault, "settle" | "heal-all" | "end") {
-                let phase = phase_of(deed.phase);
-                tape.recorder().fault(deed.at_ns, deed.fault, &deed.detail, phase, keeps);
+        let nemesis = Nemesis::new(self.config.seed, faults, section.mode, &options);
+        let mut on_event = |event: NemesisEvent| {
+            progress(&format!(
+                "  {} {:?}: {}",
+                event.fault,
+                event.phase,
+                first_line(&event.detail)
+            ));
+            let keeps_quorum = section.keep_quorum && !breaks_quorum.contains(&event.fault);
+            if !matches!(event.fault, "settle" | "heal-all" | "end") {
+                let phase = to_history_phase(event.phase);
+                recorder.inner().record_fault(
+                    event.at_ns,
+                    event.fault,
+                    &event.detail,
+                    phase,
+                    keeps_quorum,
+                );
             }
         };
-        let ended = nemesis.run(cluster, self.stop, &mut note);
-        ended.map(drop).map_err(|setback| setback.to_string())
+        let result = nemesis.run(cluster, self.stop, &mut on_event);
+        result.map(drop).map_err(|error| error.to_string())
     }
 
-    fn judge(&self, history: &History, after: &Aftermath) -> Result<Finished, Failure> {
-        let scenario = &self.assignment.scenario;
+    fn check_and_report(
+        &self,
+        history: &History,
+        findings: &HarnessFindings,
+    ) -> Result<RunResult, RunError> {
+        let scenario = &self.config.scenario;
         let seconds = scenario.quiet_seconds + scenario.fault_seconds;
         let mut expectations = verdict::expectations(scenario.nemesis.faults.len(), seconds);
-        expectations.required = verdict::required(&scenario.workload);
-        let mut judgement = checkers::judge(history, &expectations);
+        expectations.required = verdict::required_checkers(&scenario.workload);
+        let mut analysis = checkers::analyze(history, &expectations);
         if scenario.workload.encrypted {
-            verdict::doubt_keys(history, &mut judgement);
+            verdict::require_key_change(history, &mut analysis);
         }
-        let (outcome, notes) = weigh(scenario, &judgement, after);
-        let mut whole = verdict::to_json(history, &judgement);
-        whole["outcome"] = json!(outcome);
-        whole["missing"] = json!(after.missing);
-        whole["stuck"] = json!(after.stuck);
-        whole["ends"] = json!(after.ends);
-        let text = serde_json::to_string_pretty(&whole).expect("plain data");
-        write(self.folder, "verdict.json", &text)?;
-        page::write(history, &judgement, self.folder).map_err(Failure::Harness)?;
-        let line = Line {
+        let (outcome, notes) = final_outcome(scenario, &analysis, findings);
+        let mut verdict_json = verdict::to_json(history, &analysis);
+        verdict_json["outcome"] = json!(outcome);
+        verdict_json["missing"] = json!(findings.missing);
+        verdict_json["stuck"] = json!(findings.stuck);
+        verdict_json["exits"] = json!(findings.exits);
+        let text =
+            serde_json::to_string_pretty(&verdict_json).expect("plain data is always serializable");
+        write(self.dir, "verdict.json", &text)?;
+        report::write(history, &analysis, self.dir).map_err(RunError::Harness)?;
+        let ledger_entry = LedgerEntry {
             at: 0,
             commit: String::new(),
             binary: String::new(),
             scenario: scenario.name.clone(),
-            seed: self.assignment.seed,
-            faults: judgement.faults.iter().map(|(name, (bit, _))| (name.clone(), *bit)).collect(),
-            fault_seconds: after.fault_ns / 1_000_000_000,
+            seed: self.config.seed,
+            faults: analysis
+                .faults
+                .iter()
+                .map(|(name, (effective, _))| (name.clone(), *effective))
+                .collect(),
+            fault_seconds: findings.fault_ns / 1_000_000_000,
             seconds: 0,
-            operations: judgement.ops,
-            acknowledged: judgement.acknowledged,
+            operations: analysis.ops,
+            acknowledged: analysis.acknowledged,
             acknowledged_per_second: acknowledged_per_second(history),
-            verdict: verdict::name(outcome).to_owned(),
+            verdict: verdict::outcome_name(outcome).to_owned(),
             notes,
-            pairs: pairs::of(history),
+            pairs: pairs::from_history(history),
         };
-        let mut text = verdict::to_text(history, &judgement);
+        let mut text = verdict::to_text(history, &analysis);
         for (what, lines) in
-            [("missing", &after.missing), ("stuck", &after.stuck), ("ended", &after.ends)]
+            [("missing", &findings.missing), ("stuck", &findings.stuck), ("ended", &findings.exits)]
         {
-            lines.iter().for_each(|line| text.push_str(&format!("  {what}: {line}\n")));
+            lines
+                .iter()
+                .for_each(|ledger_entry| text.push_str(&format!("  {what}: {ledger_entry}\n")));
         }
-        Ok(Finished { folder: self.folder.to_owned(), outcome, text, line })
+        Ok(RunResult { dir: self.dir.to_owned(), outcome, text, ledger_entry })
     }
 }
 
-/// The checkers' verdict, and what the harness saw besides: a replica that nobody can read after healing is no pass, and a
-/// node that does not come back is a violation unless the scenario lets it.
-fn weigh(scenario: &Scenario, judgement: &Judgement, after: &Aftermath) -> (Outcome, Vec<String>) {
+/// Combines the checkers' analysis with the harness's findings into the outcome and its notes.
+///
+/// A panic or an unexplained exit is a violation. So is a failed final read or a node that does not
+/// recover, unless the scenario sets `allow_lost_nodes`.
+fn final_outcome(
+    scenario: &Scenario,
+    analysis: &Analysis,
+    findings: &HarnessFindings,
+) -> (Outcome, Vec<String>) {
     let mut notes: Vec<String> = Vec::new();
-    for (name, verdict) in &judgement.checks {
+    for (name, verdict) in &analysis.checks {
         let mut names: BTreeMap<String, u64> = BTreeMap::new();
         for violation in verdict.violations() {
-            *names.entry(violation.name().to_owned()).or_default() += 1;
+            *names.entry(violation.anomaly().to_owned()).or_default() += 1;
         }
         notes.extend(names.into_iter().map(|(what, count)| format!("{name}: {what} ×{count}")));
     }
-    notes.extend(judgement.doubts.iter().cloned());
-    let mut outcome = judgement.outcome;
-    // Whoever was only killed, stopped or cut off has no reason to end by itself.
-    let is_excused =
-        faults(scenario).is_ok_and(|faults| faults.iter().any(|fault| fault.may_end_nodes()));
-    for end in after.ends.iter().filter(|end| !is_excused || end.contains("panicked")) {
-        notes.push(end.clone());
+    notes.extend(analysis.unmet_expectations.iter().cloned());
+    let mut outcome = analysis.outcome;
+    // Kills, pauses and partitions give a node no reason to exit on its own.
+    let may_crash = resolve_faults(scenario)
+        .is_ok_and(|faults| faults.iter().any(|fault| fault.may_crash_nodes()));
+    for exit in findings.exits.iter().filter(|exit| !may_crash || exit.contains("panicked")) {
+        notes.push(exit.clone());
         outcome = Outcome::Violated;
     }
-    if !scenario.nemesis.may_leave {
-        let left = after.stuck.iter().chain(&after.missing).take(3);
-        for what in left {
+    if !scenario.nemesis.allow_lost_nodes {
+        let problems = findings.stuck.iter().chain(&findings.missing).take(3);
+        for what in problems {
             notes.push(what.lines().next().unwrap_or_default().to_owned());
             outcome = outcome.max(Outcome::Violated);
         }
@@ -364,34 +413,36 @@ fn weigh(scenario: &Scenario, judgement: &Judgement, after: &Aftermath) -> (Outc
     (outcome, notes)
 }
 
-/// What a run's folder says about how to repeat it.
+/// Reads the scenario and seed from a run directory, to repeat the run.
 ///
 /// # Errors
-/// One sentence.
-pub fn options_of(folder: &Path) -> Result<(Scenario, u64), String> {
-    facts::read_options(&folder.join("options.toml"))
+/// If `options.toml` cannot be read or parsed.
+pub fn load_options(dir: &Path) -> Result<(Scenario, u64), String> {
+    metadata::read_options(&dir.join("options.toml"))
 }
 
-/// The faults of a scenario, by name; `*` is the whole catalogue.
+/// Looks up a scenario's faults by name. `*` selects the whole catalogue.
 ///
 /// # Errors
-/// The name that nobody knows.
-pub fn faults(scenario: &Scenario) -> Result<Vec<Box<dyn Fault>>, String> {
+/// The first unknown name.
+pub fn resolve_faults(scenario: &Scenario) -> Result<Vec<Box<dyn Fault>>, String> {
     let names = &scenario.nemesis.faults;
     if names.iter().any(|name| name == "*") {
         return Ok(nemesis::catalogue());
     }
-    names.iter().map(|name| nemesis::named(name).ok_or_else(|| name.clone())).collect()
+    names.iter().map(|name| nemesis::find_fault(name).ok_or_else(|| name.clone())).collect()
 }
 
-/// A fault that nobody saw bite did not bite.
-fn phase_of(phase: nemesis::Phase) -> checkers::Phase {
+/// Converts a phase for the history, in which a fault without an observed effect counts as skipped.
+fn to_history_phase(phase: nemesis::NemesisPhase) -> checkers::FaultPhase {
     match phase {
-        nemesis::Phase::Install => checkers::Phase::Install,
-        nemesis::Phase::Installed => checkers::Phase::Installed,
-        nemesis::Phase::Indeterminate | nemesis::Phase::Skipped => checkers::Phase::Skipped,
-        nemesis::Phase::Heal => checkers::Phase::Heal,
-        nemesis::Phase::Healed => checkers::Phase::Healed,
+        nemesis::NemesisPhase::Install => checkers::FaultPhase::Install,
+        nemesis::NemesisPhase::Installed => checkers::FaultPhase::Installed,
+        nemesis::NemesisPhase::Indeterminate | nemesis::NemesisPhase::Skipped => {
+            checkers::FaultPhase::Skipped
+        }
+        nemesis::NemesisPhase::Heal => checkers::FaultPhase::Heal,
+        nemesis::NemesisPhase::Healed => checkers::FaultPhase::Healed,
     }
 }
 
@@ -399,25 +450,37 @@ fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
-/// Acknowledged messages over the time from the first to the last.
+/// Returns the rate of acknowledgements between the first and the last one.
 fn acknowledged_per_second(history: &History) -> u64 {
-    let acked = |op: &&checkers::Op| op.kind == Kind::Ok && matches!(op.f, F::Send { .. });
+    let acked =
+        |op: &&checkers::Op| op.kind == OpKind::Ok && matches!(op.value, OpValue::Send { .. });
     let mut times = history.ops.iter().filter(acked).map(|op| op.time);
     let Some(first) = times.next() else { return 0 };
     let (count, last) = times.fold((1, first), |(count, _), time| (count + 1, time));
     count * 1_000_000_000 / (last - first).max(1)
 }
 
-fn write(folder: &Path, name: &str, text: &str) -> Result<(), Failure> {
-    std::fs::write(folder.join(name), text).map_err(harness)
+fn write(dir: &Path, name: &str, text: &str) -> Result<(), RunError> {
+    std::fs::write(dir.join(name), text).map_err(harness_error)
 }
 
-fn harness(error: impl std::fmt::Display) -> Failure {
-    Failure::Harness(error.to_string())
+fn harness_error(error: impl std::fmt::Display) -> RunError {
+    RunError::Harness(error.to_string())
 }
 
-fn unable(error: impl std::fmt::Display) -> Failure {
-    Failure::Unable(error.to_string())
+/// Asks the kernel directly, so that a missing tool or a broken cluster cannot look like a skip.
+fn require_root_and_namespaces() -> Result<(), RunError> {
+    if !nemesis::is_root() {
+        return Err(RunError::Unsupported("the fault suite needs root".to_owned()));
+    }
+    let probe = std::process::Command::new("unshare").args(["--net", "--mount", "true"]).output();
+    let probe = probe
+        .map_err(|error| harness_error(format!("cannot run unshare (util-linux): {error}")))?;
+    if probe.status.success() {
+        return Ok(());
+    }
+    let reason = String::from_utf8_lossy(&probe.stderr);
+    Err(RunError::Unsupported(format!("this machine has no namespaces: {}", reason.trim())))
 }
 
 #[cfg(test)]
@@ -425,25 +488,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_ends_by_itself_is_a_violation_unless_something_was_taken_from_it() {
-        let weighed = |faults: &str, last: &str| {
+    fn node_exit_is_a_violation_unless_a_fault_explains_it() {
+        let outcome_of = |faults: &str, log_tail: &str| {
             let text = format!("[nemesis]\nfaults = [{faults}]\n");
-            let scenario = toml::from_str(&text).expect("a good scenario");
-            let judgement = Judgement {
+            let scenario = toml::from_str(&text).expect("the scenario should parse");
+            let analysis = Analysis {
                 outcome: Outcome::Valid,
                 checks: BTreeMap::new(),
-                doubts: Vec::new(),
+                unmet_expectations: Vec::new(),
                 ops: 0,
                 ok: 0,
                 acknowledged: 0,
                 faults: BTreeMap::new(),
             };
-            let ends = vec![format!("n1 ended with exit status: 1: {last}")];
-            weigh(&scenario, &judgement, &Aftermath { ends, ..Aftermath::default() }).0
+            let exits = vec![format!("n1 ended with exit status: 1: {log_tail}")];
+            final_outcome(
+                &scenario,
+                &analysis,
+                &HarnessFindings { exits, ..HarnessFindings::default() },
+            )
+            .0
         };
-        assert_eq!(weighed("\"kill-one\", \"halves\"", "an entry is missing"), Outcome::Violated);
-        assert_eq!(weighed("", "an entry is missing"), Outcome::Violated);
-        assert_eq!(weighed("\"kill-one\", \"disk-full\"", "there is no room"), Outcome::Valid);
-        assert_eq!(weighed("\"disk-full\"", "panicked at"), Outcome::Violated);
+        assert_eq!(
+            outcome_of("\"kill-one\", \"halves\"", "an entry is missing"),
+            Outcome::Violated
+        );
+        assert_eq!(outcome_of("", "an entry is missing"), Outcome::Violated);
+        assert_eq!(outcome_of("\"kill-one\", \"disk-full\"", "there is no room"), Outcome::Valid);
+        assert_eq!(outcome_of("\"disk-full\"", "panicked at"), Outcome::Violated);
     }
 }

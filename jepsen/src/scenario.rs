@@ -1,178 +1,190 @@
-//! A scenario: which cluster, which work, which faults, for how long, and what must come out. Read from TOML; everything
-//! that is left out has one default, and a run writes all of it down expanded, so that a run can be repeated from its
-//! folder. It does not know how any of it is done.
+//! Scenarios: the cluster, workload, faults, duration and expected verdict of a run, read from
+//! TOML.
+//!
+//! Every omitted field has a default. A run saves its fully expanded scenario, so that it can be
+//! repeated from its directory.
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::nemesis::Mode;
+use crate::nemesis::ScheduleMode;
 
-/// Everything about one run but its seed.
+/// The full description of a run, except its seed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// What it is called: the file's stem when not said.
+    /// The scenario's name. Defaults to the file's stem.
     #[serde(default)]
     pub name: String,
-    /// One sentence: what is hunted here.
+    /// One sentence on what the scenario tests.
     #[serde(default)]
-    pub about: String,
-    /// The tiers whose matrix runs it: `ci`, `night`, `power`, `rot`, `pairs`, `storms`.
+    pub description: String,
+    /// The tiers that include the scenario: `ci`, `night`, `power`, `corruption`, `pairs`,
+    /// `storms`.
     #[serde(default)]
     pub tiers: Vec<String>,
-    /// How often a matrix runs it, each time with the next seed.
-    #[serde(default = "one")]
+    /// The number of times a matrix runs the scenario, each time with the next seed.
+    #[serde(default = "default_repeat")]
     pub repeat: u32,
-    /// The verdict that must come out; anything else fails the matrix.
-    #[serde(default = "valid")]
+    /// The expected verdict. Any other verdict fails the matrix.
+    #[serde(default = "default_expect")]
     pub expect: String,
-    /// How long nodes are broken, seconds.
-    #[serde(default = "sixty")]
+    /// The duration of the fault phase, in seconds.
+    #[serde(default = "default_fault_seconds")]
     pub fault_seconds: u64,
-    /// How long the work goes on before the first fault, seconds.
-    #[serde(default = "five")]
+    /// How long the workload runs before the first fault, in seconds.
+    #[serde(default = "default_quiet_seconds")]
     pub quiet_seconds: u64,
-    /// How long after healing everything must have come in, seconds.
-    #[serde(default = "ninety")]
+    /// The time allowed for the final reads and deliveries, in seconds.
+    #[serde(default = "default_drain_seconds")]
     pub drain_seconds: u64,
-    /// The nodes.
+    /// The cluster to launch.
     #[serde(default)]
-    pub cluster: ClusterShape,
-    /// The work.
+    pub cluster: ClusterSection,
+    /// The clients' workload.
     #[serde(default)]
     pub workload: Workload,
-    /// The faults.
+    /// The faults to inject.
     #[serde(default)]
-    pub nemesis: NemesisShape,
+    pub nemesis: NemesisSection,
 }
 
-/// What is raised.
+/// The `[cluster]` section of a scenario.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct ClusterShape {
-    /// How many nodes.
+pub struct ClusterSection {
+    /// The initial number of nodes.
     pub nodes: u8,
-    /// How many more come in, one each time that `grow-partition` is installed.
-    pub newcomers: u8,
-    /// Shards of the cluster.
+    /// The number of nodes that join later, one for each `grow-partition` fault.
+    pub joining_nodes: u8,
+    /// The number of shards.
     pub shards: u32,
-    /// Nodes that vote in each shard; 0: all.
+    /// The number of voters per shard. 0 means all nodes.
     pub replication: u8,
-    /// What the data lies on: `ext4` (a loop image, which power can be cut from), `folder`, `fuse`.
+    /// The storage for node data: `ext4` (a loop image, which supports power loss) or `directory`
+    /// (a plain directory).
     pub disk: String,
-    /// Size of a loop image, MiB.
+    /// The size of a loop image, in MiB.
     pub disk_mib: u32,
-    /// Whether it is formed by an operator, and not by files that name every node.
-    pub formed: bool,
-    /// More lines for every node's file: whole TOML tables.
-    pub more: String,
-    /// Size of a journal segment, bytes; small ones make purges frequent. 0: the harness' own.
+    /// Whether to bootstrap with `synod init` and join tokens instead of a static member list.
+    pub use_init: bool,
+    /// Complete TOML tables to append to every node's config.
+    pub extra_config: String,
+    /// The size of a journal segment in bytes. Small segments cause frequent log purges. 0 uses the
+    /// harness's default.
     pub segment_bytes: u64,
-    /// Entries of a shard between two snapshots, of which half are kept; 0: as the product does.
-    pub short_log: u32,
+    /// The number of log entries between a shard's snapshots, half of which are retained after a
+    /// snapshot. 0 uses the product's default.
+    pub snapshot_entries: u32,
 }
 
-impl Default for ClusterShape {
+impl Default for ClusterSection {
     fn default() -> Self {
         Self {
             nodes: 3,
-            newcomers: 0,
+            joining_nodes: 0,
             shards: 4,
             replication: 0,
             disk: "ext4".to_owned(),
             disk_mib: 2048,
-            formed: false,
-            more: String::new(),
+            use_init: false,
+            extra_config: String::new(),
             segment_bytes: 0,
-            short_log: 0,
+            snapshot_entries: 0,
         }
     }
 }
 
-/// How the cluster is broken.
+/// The `[nemesis]` section of a scenario.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct NemesisShape {
-    /// Names of the catalogue; empty for a quiet run.
+pub struct NemesisSection {
+    /// Fault names from the catalogue, or `*` for all. Empty for a run without faults.
     pub faults: Vec<String>,
-    /// How they follow each other: `single`, `each`, `pair`, `mix`, `swizzle`, `targeted`, `every-pair`.
-    pub mode: Mode,
-    /// From one choice of faults to the next, seconds.
+    /// How faults are chosen: `single`, `each`, `pair`, `mix`, `swizzle`, `targeted` or
+    /// `every-pair`.
+    pub mode: ScheduleMode,
+    /// The time from one choice of faults to the next, in seconds.
     pub period_seconds: u64,
-    /// A node may be left out at the end: it refused to go on with a damaged disk, and said so.
-    pub may_leave: bool,
-    /// A quorum lives at all times; without it only safety is judged.
+    /// Whether a node may be unavailable at the end, for example because it refused to start with a
+    /// corrupt disk.
+    pub allow_lost_nodes: bool,
+    /// Whether a quorum is preserved at all times. If not, only safety is checked.
     pub keep_quorum: bool,
 }
 
-impl Default for NemesisShape {
+impl Default for NemesisSection {
     fn default() -> Self {
         Self {
             faults: Vec::new(),
-            mode: Mode::Single,
+            mode: ScheduleMode::Single,
             period_seconds: 10,
-            may_leave: false,
+            allow_lost_nodes: false,
             keep_quorum: true,
         }
     }
 }
 
-/// What the devices do. All shares are in thousandths of a device's turns.
+/// The `[workload]` section of a scenario: the clients and what they do.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Workload {
-    /// What it is called in reports.
+    /// The name of the preset that supplies the defaults, also shown in reports.
     pub kind: String,
-    /// Messages a second that all devices together try to send; the open loop.
+    /// The target send rate of all devices together, in messages per second (open loop).
     pub rate: u32,
-    /// Messages a device has under way at once; the closed loop.
+    /// The number of sends that each native device keeps in flight (closed loop).
     pub in_flight: u32,
-    /// Users with a native device: a third each by QUIC, by WebSocket and by WebTransport.
-    pub natives: u32,
-    /// Users with a device that speaks the specification's JSON and knows nothing else.
-    pub strangers: u32,
-    /// The same, but these number nothing and wait for no answer before they go on.
+    /// The number of users with the Rust client: a third each over QUIC, WebSocket and
+    /// WebTransport.
+    pub native_clients: u32,
+    /// The number of users with an external client that uses only the JSON protocol.
+    pub external_clients: u32,
+    /// The number of additional external clients that pipeline messages without order numbers.
     pub unnumbered: u32,
-    /// Direct conversations, beyond those that the strangers bring.
+    /// The number of direct conversations, in addition to those of the external clients.
     pub directs: u32,
-    /// Groups.
+    /// The number of groups.
     pub groups: u32,
-    /// Members of a group.
+    /// The number of members per group.
     pub group_size: u32,
-    /// Bytes of a message's text.
+    /// The length of a message's text, in bytes.
     pub text_bytes: u32,
-    /// Turns of a stranger that repeat a message on another link, per mille.
+    /// The share of an external client's messages that it sends again, per 1,000.
     pub repeats: u32,
-    /// Turns of a stranger that repeat a message with another text, per mille: must be a conflict.
+    /// The share of an external client's messages that it follows with a conflicting one, per
+    /// 1,000.
     pub conflicts: u32,
-    /// Reads of history a second, spread over the three levels and all nodes.
+    /// Message history reads per second, spread over the three consistency levels and all nodes.
     pub reads: u32,
-    /// Confirmations: every device confirms what it has; this share of them says "read", per mille.
+    /// The share of confirmations that mark messages as read rather than only delivered, per 1,000.
     pub read_marks: u32,
-    /// Members added to and removed from groups a second, against their own sends, per mille.
-    pub moves: u32,
-    /// Devices that are away for the whole time of faults.
+    /// Removals and additions of group members, which race with their sends, per 1,000 seconds.
+    pub membership_changes: u32,
+    /// The number of devices that are offline throughout the fault phase.
     pub offline: u32,
-    /// Devices that reconnect all the time, links a second, per mille.
+    /// Voluntary reconnects of all devices together, per 1,000 seconds.
     pub reconnects: u32,
-    /// Questions for presence a second, per mille.
+    /// Presence queries per 1,000 seconds.
     pub presence: u32,
-    /// At the end devices go for good, and every node is asked who is there.
-    pub partings: bool,
-    /// Reads of the list of conversations a second, per mille.
+    /// Whether the native devices disconnect at the end, after which presence is queried on every
+    /// node.
+    pub final_disconnect: bool,
+    /// Reads of the conversation list per 1,000 seconds.
     pub inbox: u32,
-    /// Reactions to messages a second, per mille.
+    /// Reactions to messages per 1,000 seconds.
     pub reactions: u32,
-    /// Assets uploaded a second, per mille; each upload is followed by a read of some asset from some node.
+    /// Asset uploads per 1,000 seconds. Each is followed by a fetch of a random asset from a random
+    /// node.
     pub uploads: u32,
-    /// Bytes of an asset at most.
+    /// The maximum size of an asset, in bytes.
     pub asset_bytes: u32,
-    /// Conversations are end-to-end encrypted by the clients themselves, except those with a stranger.
+    /// Whether conversations are end-to-end encrypted. Those with an external client never are.
     pub encrypted: bool,
-    /// A send is tried this long, seconds; then its fate is unknown or it failed.
-    pub patience_seconds: u64,
+    /// How long a send is retried before it counts as failed or indeterminate, in seconds.
+    pub send_timeout_seconds: u64,
 }
 
 impl Default for Workload {
@@ -181,8 +193,8 @@ impl Default for Workload {
             kind: "mixed".to_owned(),
             rate: 1400,
             in_flight: 16,
-            natives: 16,
-            strangers: 6,
+            native_clients: 16,
+            external_clients: 6,
             unnumbered: 2,
             directs: 12,
             groups: 4,
@@ -192,31 +204,32 @@ impl Default for Workload {
             conflicts: 20,
             reads: 30,
             read_marks: 300,
-            moves: 1000,
+            membership_changes: 1000,
             offline: 2,
             reconnects: 200,
             presence: 1000,
-            partings: false,
+            final_disconnect: false,
             inbox: 1000,
             reactions: 2000,
             uploads: 0,
             asset_bytes: 100_000,
             encrypted: false,
-            patience_seconds: 15,
+            send_timeout_seconds: 15,
         }
     }
 }
 
 impl Workload {
-    /// The named mixture: `mixed` does everything, the others hunt one thing.
+    /// Returns the preset called `kind`. `mixed` exercises most features, and each of the others
+    /// focuses on one.
     #[must_use]
-    pub fn named(kind: &str) -> Option<Self> {
-        let none = Self {
+    pub fn preset(kind: &str) -> Option<Self> {
+        let base = Self {
             kind: kind.to_owned(),
             repeats: 0,
             conflicts: 0,
             reads: 0,
-            moves: 0,
+            membership_changes: 0,
             offline: 0,
             reconnects: 0,
             presence: 0,
@@ -226,78 +239,84 @@ impl Workload {
         };
         Some(match kind {
             "mixed" => Self::default(),
-            "chat" => Self { reads: 5, ..none },
+            "chat" => Self { reads: 5, ..base },
             "retry-duplicate" => Self {
-                strangers: 12,
-                natives: 6,
+                external_clients: 12,
+                native_clients: 6,
                 directs: 4,
                 repeats: 400,
                 conflicts: 100,
                 reactions: 4000,
                 rate: 600,
-                ..none
+                ..base
             },
-            "offline" => Self { offline: 8, ..none },
-            "receipts" => Self { read_marks: 700, rate: 800, reconnects: 500, ..none },
-            "groups" => {
-                Self { groups: 8, group_size: 5, moves: 8000, reads: 40, rate: 900, ..none }
-            }
-            "reads" => Self { reads: 200, rate: 900, ..none },
+            "offline" => Self { offline: 8, ..base },
+            "receipts" => Self { read_marks: 700, rate: 800, reconnects: 500, ..base },
+            "groups" => Self {
+                groups: 8,
+                group_size: 5,
+                membership_changes: 8000,
+                reads: 40,
+                rate: 900,
+                ..base
+            },
+            "reads" => Self { reads: 200, rate: 900, ..base },
             "presence" => {
-                Self { presence: 8000, partings: true, reconnects: 2000, rate: 300, ..none }
+                Self { presence: 8000, final_disconnect: true, reconnects: 2000, rate: 300, ..base }
             }
-            "media" => Self { uploads: 8000, rate: 300, ..none },
-            "inbox" => Self { inbox: 8000, rate: 600, moves: 1000, ..none },
-            // Each member opens each message: this is what two cores hold beside three nodes.
+            "media" => Self { uploads: 8000, rate: 300, ..base },
+            "inbox" => Self { inbox: 8000, rate: 600, membership_changes: 1000, ..base },
+            // Every member decrypts every message. This is the load that two cores sustain next to
+            // three nodes.
             "epochs" => Self {
                 encrypted: true,
-                natives: 10,
-                strangers: 0,
+                native_clients: 10,
+                external_clients: 0,
                 unnumbered: 1,
                 directs: 6,
                 groups: 4,
                 rate: 100,
                 in_flight: 4,
-                moves: 600,
+                membership_changes: 600,
                 offline: 1,
                 reconnects: 100,
-                ..none
+                ..base
             },
             _ => return None,
         })
     }
 }
 
-/// Why a scenario cannot be used.
+/// An error while loading a scenario.
 #[derive(Debug, Error)]
-pub enum BadScenario {
+pub enum ScenarioError {
     /// The file cannot be read.
     #[error("{0}: {1}")]
     Unreadable(PathBuf, std::io::Error),
-    /// The file says what nobody understands.
+    /// The file is not a valid scenario.
     #[error("{0}: {1}")]
     Malformed(PathBuf, toml::de::Error),
-    /// A name that nobody knows.
-    #[error("there is no {what} {name:?}")]
-    NoSuch {
-        /// Scenario, workload or tier.
+    /// The file refers to an unknown name.
+    #[error("unknown {what} {name:?}")]
+    Unknown {
+        /// The kind of name: scenario, workload or tier.
         what: &'static str,
-        /// What was asked for.
+        /// The unknown name.
         name: String,
     },
 }
 
 impl Scenario {
-    /// Reads a file. A `workload` of a kind takes that kind's mixture for all that it leaves out.
+    /// Loads a scenario file. Workload fields that it omits come from the preset that `kind` names.
     ///
     /// # Errors
-    /// [`BadScenario`].
-    pub fn load(path: &Path) -> Result<Self, BadScenario> {
+    /// If the file cannot be read or parsed, or names an unknown workload.
+    pub fn load(path: &Path) -> Result<Self, ScenarioError> {
         let text = std::fs::read_to_string(path)
-            .map_err(|error| BadScenario::Unreadable(path.to_owned(), error))?;
+            .map_err(|error| ScenarioError::Unreadable(path.to_owned(), error))?;
         let mut scenario = Self::parse(&text).map_err(|error| match error {
-            Bad::Toml(error) => BadScenario::Malformed(path.to_owned(), error),
-            Bad::Kind(name) => BadScenario::NoSuch { what: "workload", name },
+            ParseError::Toml(error) => ScenarioError::Malformed(path.to_owned(), error),
+            ParseError::UnknownWorkload(name) => ScenarioError::Unknown { what: "workload", name },
         })?;
         if scenario.name.is_empty() {
             scenario.name = path
@@ -308,28 +327,32 @@ impl Scenario {
         Ok(scenario)
     }
 
-    fn parse(text: &str) -> Result<Self, Bad> {
-        let mut table: toml::Table = text.parse().map_err(Bad::Toml)?;
-        let said = table.get("workload").and_then(toml::Value::as_table).cloned();
-        if let Some(kind) =
-            said.as_ref().and_then(|said| said.get("kind")).and_then(toml::Value::as_str)
+    fn parse(text: &str) -> Result<Self, ParseError> {
+        let mut table: toml::Table = text.parse().map_err(ParseError::Toml)?;
+        let overrides = table.get("workload").and_then(toml::Value::as_table).cloned();
+        if let Some(kind) = overrides
+            .as_ref()
+            .and_then(|overrides| overrides.get("kind"))
+            .and_then(toml::Value::as_str)
         {
-            let base = Workload::named(kind).ok_or_else(|| Bad::Kind(kind.to_owned()))?;
-            let mut whole = toml::Table::try_from(base).expect("plain numbers and words");
-            whole.extend(said.unwrap_or_default());
-            table.insert("workload".to_owned(), whole.into());
+            let base = Workload::preset(kind)
+                .ok_or_else(|| ParseError::UnknownWorkload(kind.to_owned()))?;
+            let mut merged =
+                toml::Table::try_from(base).expect("a workload is always serializable");
+            merged.extend(overrides.unwrap_or_default());
+            table.insert("workload".to_owned(), merged.into());
         }
-        table.try_into().map_err(Bad::Toml)
+        table.try_into().map_err(ParseError::Toml)
     }
 
-    /// All scenarios of a folder, by name.
+    /// Loads all scenarios in `dir`, sorted by file name.
     ///
     /// # Errors
-    /// [`BadScenario`] of the first that cannot be used.
-    pub fn all(folder: &Path) -> Result<Vec<Self>, BadScenario> {
-        let unreadable = |error| BadScenario::Unreadable(folder.to_owned(), error);
+    /// If the directory cannot be read or a scenario cannot be loaded.
+    pub fn load_all(dir: &Path) -> Result<Vec<Self>, ScenarioError> {
+        let unreadable = |error| ScenarioError::Unreadable(dir.to_owned(), error);
         let mut paths = Vec::new();
-        for entry in std::fs::read_dir(folder).map_err(unreadable)? {
+        for entry in std::fs::read_dir(dir).map_err(unreadable)? {
             let path = entry.map_err(unreadable)?.path();
             if path.extension().is_some_and(|extension| extension == "toml") {
                 paths.push(path);
@@ -340,30 +363,30 @@ impl Scenario {
     }
 }
 
-/// What is wrong with a text, before it is known where it stands.
+/// A parse error that does not yet have the file's path attached.
 #[derive(Debug)]
-enum Bad {
+enum ParseError {
     Toml(toml::de::Error),
-    Kind(String),
+    UnknownWorkload(String),
 }
 
-fn one() -> u32 {
+fn default_repeat() -> u32 {
     1
 }
 
-fn valid() -> String {
+fn default_expect() -> String {
     "valid".to_owned()
 }
 
-fn sixty() -> u64 {
+fn default_fault_seconds() -> u64 {
     60
 }
 
-fn five() -> u64 {
+fn default_quiet_seconds() -> u64 {
     5
 }
 
-fn ninety() -> u64 {
+fn default_drain_seconds() -> u64 {
     90
 }
 
@@ -372,32 +395,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_brings_its_mixture_and_the_file_has_the_last_word() {
+    fn file_overrides_the_workload_preset() {
         let scenario = Scenario::parse("[workload]\nkind = \"retry-duplicate\"\nrate = 7\n")
-            .expect("a good scenario");
+            .expect("the scenario should parse");
         assert_eq!((scenario.workload.rate, scenario.workload.repeats), (7, 400));
         assert_eq!(scenario.cluster.nodes, 3);
         assert_eq!(scenario.expect, "valid");
     }
 
     #[test]
-    fn unknown_fields_and_kinds_are_refused() {
-        assert!(matches!(Scenario::parse("[workload]\nkind = \"x\"\n"), Err(Bad::Kind(_))));
-        assert!(matches!(Scenario::parse("[nemesis]\nmode = \"sngle\"\n"), Err(Bad::Toml(_))));
-        assert!(matches!(Scenario::parse("fault_secnods = 3\n"), Err(Bad::Toml(_))));
+    fn unknown_fields_and_workloads_are_rejected() {
+        assert!(matches!(
+            Scenario::parse("[workload]\nkind = \"x\"\n"),
+            Err(ParseError::UnknownWorkload(_))
+        ));
+        assert!(matches!(
+            Scenario::parse("[nemesis]\nmode = \"sngle\"\n"),
+            Err(ParseError::Toml(_))
+        ));
+        assert!(matches!(Scenario::parse("fault_secnods = 3\n"), Err(ParseError::Toml(_))));
     }
 
     #[test]
-    fn what_a_run_writes_down_is_what_it_can_be_repeated_from() {
-        let scenario = Scenario::parse("[nemesis]\nfaults = [\"kill\"]\n").expect("good");
-        let text = toml::to_string(&scenario).expect("plain data");
-        assert_eq!(Scenario::parse(&text).expect("own text"), scenario);
+    fn expanded_scenario_round_trips_through_toml() {
+        let scenario = Scenario::parse("[nemesis]\nfaults = [\"kill\"]\n").expect("valid");
+        let text = toml::to_string(&scenario).expect("plain data is always serializable");
+        assert_eq!(Scenario::parse(&text).expect("the serialized scenario should parse"), scenario);
     }
 
     #[test]
-    fn every_scenario_of_the_project_can_be_read() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
-        let all = Scenario::all(&folder).expect("good scenarios");
+    fn all_project_scenarios_load() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+        let all = Scenario::load_all(&dir).expect("the scenarios should load");
         assert!(all.iter().any(|scenario| scenario.tiers.iter().any(|tier| tier == "ci")));
     }
 }

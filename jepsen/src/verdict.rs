@@ -1,84 +1,94 @@
-//! What the checkers make of a run's history, written down for people and programs. Nothing is decided here but which
-//! expectations a run of which kind has.
+//! Sets the checkers' expectations for a run, loads and stores histories, and formats the analysis
+//! as text or JSON.
 
 use std::fs::File;
 use std::io::{BufReader, Write as _};
 use std::path::Path;
 
 use checkers::{
-    Expectations, F, Faults, History, Judgement, Kind, Op, Outcome, Phase, Verdict, export,
+    Analysis, Expectations, ExpectedFaults, FaultPhase, History, Op, OpKind, OpValue, Outcome,
+    Verdict, export,
 };
 use serde_json::{Value, json};
 
+use crate::latency::PhaseLatencies;
 use crate::scenario::Workload;
-use crate::waits::Waits;
 
-/// A shard that has a quorum acknowledges again within this. Wide: the nodes share a small machine with everybody else.
+/// A shard with a quorum must acknowledge sends again within this time. It is generous because the
+/// nodes share a small machine.
 const RECOVERY_NS: u64 = 20_000_000_000;
-/// Violations that are written out.
-const SHOWN_MAX: usize = 20;
+/// Maximum number of violations per checker in the JSON output.
+const SHOWN_VIOLATIONS_MAX: usize = 20;
 
-/// What a run is expected to have done to count at all.
+/// Returns the minimum that a run must achieve to count: `ok_min` successful ops, and one effective
+/// fault if `faults` is not 0.
 #[must_use]
 pub fn expectations(faults: usize, ok_min: u64) -> Expectations {
     Expectations {
         ok_min,
-        faults: if faults == 0 { Faults::None } else { Faults::AtLeast(1) },
+        faults: if faults == 0 { ExpectedFaults::None } else { ExpectedFaults::AtLeast(1) },
         recovery_ns: RECOVERY_NS,
         ..Expectations::default()
     }
 }
 
-/// The checks that must have had something to judge, by what people do in a run: one that saw nothing has shown nothing.
+/// Returns the checkers that must have had something to check, given the workload.
 #[must_use]
-pub fn required(work: &Workload) -> Vec<&'static str> {
+pub fn required_checkers(workload: &Workload) -> Vec<&'static str> {
     let always = ["account", "delivery", "inbox", "live", "order", "prefix", "receipts", "session"];
     let sometimes = [
-        (work.moves > 0, "authz"),
-        (work.reactions > 0, "changes"),
-        (work.uploads > 0, "media"),
-        (work.partings, "presence"),
+        (workload.membership_changes > 0, "authz"),
+        (workload.reactions > 0, "changes"),
+        (workload.uploads > 0, "media"),
+        (workload.final_disconnect, "presence"),
     ];
-    let done = sometimes.into_iter().filter_map(|(is_done, check)| is_done.then_some(check));
-    always.into_iter().chain(done).collect()
+    let enabled =
+        sometimes.into_iter().filter_map(|(is_enabled, check)| is_enabled.then_some(check));
+    always.into_iter().chain(enabled).collect()
 }
 
-/// Judges a history of which nothing else is known: if it says that faults were tried, one of them must have bitten.
+/// Analyzes a history without its scenario. If it contains fault attempts, at least one must have
+/// taken effect.
 #[must_use]
-pub fn of_alone(history: &History) -> Judgement {
-    let tried = |op: &&Op| matches!(&op.f, F::Fault { phase: Phase::Install | Phase::Skipped, .. });
-    let faults = history.ops.iter().filter(tried).count();
-    let mut judgement = checkers::judge(history, &expectations(faults, 1));
-    // Keys are made where conversations are encrypted, and nowhere else.
-    if history.ops.iter().any(|op| matches!(op.f, F::Commit { .. })) {
-        doubt_keys(history, &mut judgement);
+pub fn analyze_standalone(history: &History) -> Analysis {
+    let is_attempt = |op: &&Op| {
+        matches!(&op.value, OpValue::Fault { phase: FaultPhase::Install | FaultPhase::Skipped, .. })
+    };
+    let faults = history.ops.iter().filter(is_attempt).count();
+    let mut analysis = checkers::analyze(history, &expectations(faults, 1));
+    // Only encrypted conversations have key commits.
+    if history.ops.iter().any(|op| matches!(op.value, OpValue::KeyCommit { .. })) {
+        require_key_change(history, &mut analysis);
     }
-    judgement
+    analysis
 }
 
-/// A run with encrypted conversations counts only when keys changed after they were made.
-pub fn doubt_keys(history: &History, judgement: &mut Judgement) {
-    let changes = |op: &Op| op.kind == Kind::Ok && matches!(op.f, F::Commit { epoch: 1.., .. });
-    if !history.ops.iter().any(changes) {
-        judgement.doubts.push("no keys changed".to_owned());
-        judgement.outcome = judgement.outcome.max(Outcome::Unknown);
+/// Downgrades the outcome to unknown unless keys changed at least once after encryption was
+/// enabled.
+pub fn require_key_change(history: &History, analysis: &mut Analysis) {
+    let is_key_change = |op: &Op| {
+        op.kind == OpKind::Ok && matches!(op.value, OpValue::KeyCommit { epoch: 1.., .. })
+    };
+    if !history.ops.iter().any(is_key_change) {
+        analysis.unmet_expectations.push("no keys changed".to_owned());
+        analysis.outcome = analysis.outcome.max(Outcome::Unknown);
     }
 }
 
-/// Reads a history from its lines.
+/// Reads a history from a JSON lines file.
 ///
 /// # Errors
-/// One sentence.
-pub fn load(path: &Path) -> Result<History, String> {
+/// If the file cannot be read or parsed.
+pub fn load_history(path: &Path) -> Result<History, String> {
     let file = File::open(path).map_err(|error| format!("{}: {error}", path.display()))?;
     History::read(BufReader::with_capacity(1 << 20, file)).map_err(|error| error.to_string())
 }
 
-/// Writes a whole history.
+/// Writes a history to a JSON lines file.
 ///
 /// # Errors
-/// One sentence.
-pub fn store(history: &History, path: &Path) -> Result<(), String> {
+/// If the file cannot be written.
+pub fn store_history(history: &History, path: &Path) -> Result<(), String> {
     let file = File::create(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let mut out = std::io::BufWriter::with_capacity(1 << 20, file);
     for op in &history.ops {
@@ -87,28 +97,30 @@ pub fn store(history: &History, path: &Path) -> Result<(), String> {
     out.flush().map_err(|error| error.to_string())
 }
 
-/// The judgement as JSON.
+/// Formats the analysis as JSON.
 #[must_use]
-pub fn to_json(history: &History, judgement: &Judgement) -> Value {
-    let checks: serde_json::Map<String, Value> = judgement
+pub fn to_json(history: &History, analysis: &Analysis) -> Value {
+    let checks: serde_json::Map<String, Value> = analysis
         .checks
         .iter()
         .map(|(name, verdict)| ((*name).to_owned(), check_to_json(history, verdict)))
         .collect();
-    let faults: serde_json::Map<String, Value> = judgement
+    let faults: serde_json::Map<String, Value> = analysis
         .faults
         .iter()
-        .map(|(name, (bit, skipped))| (name.clone(), json!({"bit": bit, "skipped": skipped})))
+        .map(|(name, (effective, skipped))| {
+            (name.clone(), json!({"effective": effective, "skipped": skipped}))
+        })
         .collect();
     json!({
         "schema": "synod/jepsen-verdict/v1",
-        "outcome": judgement.outcome,
-        "doubts": judgement.doubts,
-        "operations": judgement.ops,
-        "ok": judgement.ok,
-        "acknowledged": judgement.acknowledged,
-        "violations": judgement.violations(),
-        "waits": Waits::of(history),
+        "outcome": analysis.outcome,
+        "unmet_expectations": analysis.unmet_expectations,
+        "operations": analysis.ops,
+        "ok": analysis.ok,
+        "acknowledged": analysis.acknowledged,
+        "violations": analysis.violations(),
+        "latencies": PhaseLatencies::from_history(history),
         "faults": faults,
         "checks": checks,
     })
@@ -116,15 +128,15 @@ pub fn to_json(history: &History, judgement: &Judgement) -> Value {
 
 fn check_to_json(history: &History, verdict: &Verdict) -> Value {
     match verdict {
-        Verdict::Valid { judged } => json!({"outcome": "valid", "judged": judged}),
-        Verdict::Unknown { why } => json!({"outcome": "unknown", "why": why}),
+        Verdict::Valid { checked } => json!({"outcome": "valid", "checked": checked}),
+        Verdict::Unknown { reason } => json!({"outcome": "unknown", "reason": reason}),
         Verdict::Violated { violations, count } => {
-            let shown = violations.iter().take(SHOWN_MAX).map(|violation| {
+            let shown = violations.iter().take(SHOWN_VIOLATIONS_MAX).map(|violation| {
                 let conversation = violation.conversation;
                 json!({
-                    "what": violation.what,
+                    "what": violation.description,
                     "operations": violation.ops,
-                    "conversation": conversation.map(|c| history.names.conversation_name(c)),
+                    "conversation": conversation.map(|conv| history.names.conversation_name(conv)),
                     "sequences": violation.seqs,
                 })
             });
@@ -133,48 +145,52 @@ fn check_to_json(history: &History, verdict: &Verdict) -> Value {
     }
 }
 
-/// The judgement for people.
+/// Formats the analysis as human-readable text.
 #[must_use]
-pub fn to_text(history: &History, judgement: &Judgement) -> String {
+pub fn to_text(history: &History, analysis: &Analysis) -> String {
     let mut text = format!(
         "{}: {} operations, {} messages acknowledged\n  {}\n",
-        name(judgement.outcome),
-        judgement.ops,
-        judgement.acknowledged,
-        Waits::of(history)
+        outcome_name(analysis.outcome),
+        analysis.ops,
+        analysis.acknowledged,
+        PhaseLatencies::from_history(history)
     );
-    for (check, verdict) in &judgement.checks {
+    for (check, verdict) in &analysis.checks {
         match verdict {
-            Verdict::Valid { judged: 0 } => {
-                text.push_str(&format!("  {check}: nothing to judge\n"))
+            Verdict::Valid { checked: 0 } => {
+                text.push_str(&format!("  {check}: nothing to check\n"))
             }
-            Verdict::Valid { judged } => {
-                text.push_str(&format!("  {check}: valid, {judged} judged\n"))
+            Verdict::Valid { checked } => {
+                text.push_str(&format!("  {check}: valid, {checked} checked\n"))
             }
-            Verdict::Unknown { why } => text.push_str(&format!("  {check}: unknown, {why}\n")),
+            Verdict::Unknown { reason } => {
+                text.push_str(&format!("  {check}: unknown, {reason}\n"))
+            }
             Verdict::Violated { violations, count } => {
                 text.push_str(&format!("  {check}: VIOLATED {count} times\n"));
                 for violation in violations.iter().take(5) {
                     text.push_str(&format!(
                         "    {} (operations {:?})\n",
-                        violation.what, violation.ops
+                        violation.description, violation.ops
                     ));
                 }
             }
         }
     }
-    for (fault, (bit, skipped)) in &judgement.faults {
-        text.push_str(&format!("  fault {fault}: bit {bit} times, skipped {skipped} times\n"));
+    for (fault, (effective, skipped)) in &analysis.faults {
+        text.push_str(&format!(
+            "  fault {fault}: took effect {effective} times, skipped {skipped} times\n"
+        ));
     }
-    for doubt in &judgement.doubts {
-        text.push_str(&format!("  doubt: {doubt}\n"));
+    for unmet in &analysis.unmet_expectations {
+        text.push_str(&format!("  unmet expectation: {unmet}\n"));
     }
     text
 }
 
-/// One word.
+/// Returns `valid`, `unknown` or `violated`.
 #[must_use]
-pub fn name(outcome: Outcome) -> &'static str {
+pub fn outcome_name(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Valid => "valid",
         Outcome::Unknown => "unknown",
@@ -182,55 +198,67 @@ pub fn name(outcome: Outcome) -> &'static str {
     }
 }
 
-/// Writes a history in a form that other judges read: `jsonl`, `edn`, `kafka`, `append`, `porcupine`.
+/// Writes a history in a format for external checkers: `jsonl`, `edn`, `kafka`, `append` or
+/// `porcupine`.
 ///
 /// # Errors
-/// One sentence.
-pub fn export(history: &History, form: &str, out: &mut impl std::io::Write) -> Result<(), String> {
-    let written = match form {
+/// If the format is unknown or writing fails.
+pub fn export(
+    history: &History,
+    format: &str,
+    out: &mut impl std::io::Write,
+) -> Result<(), String> {
+    let result = match format {
         "jsonl" => history.write(out),
         "edn" => export::edn(history, out),
         "kafka" => export::kafka(history, out),
         "append" => export::append(history, out),
         "porcupine" => export::porcupine(history, out),
-        other => return Err(format!("there is no form {other:?}")),
+        other => return Err(format!("unknown export format {other:?}")),
     };
-    written.map_err(|error| error.to_string())
+    result.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
-    use checkers::{Conn, Recorder};
+    use checkers::{OpTransport, Recorder};
 
     use super::*;
 
     #[test]
-    fn every_check_that_a_run_must_have_is_one() {
-        let work = Workload { partings: true, uploads: 1, ..Workload::default() };
+    fn every_required_checker_exists() {
+        let workload = Workload { final_disconnect: true, uploads: 1, ..Workload::default() };
         let all: Vec<&str> = checkers::all_checks(&Expectations::default())
             .iter()
             .map(|check| check.name())
             .collect();
-        let required = required(&work);
+        let required = required_checkers(&workload);
         assert!(required.iter().all(|name| all.contains(name)), "{required:?}");
         assert_eq!(required.len(), 12);
     }
 
     #[test]
-    fn keys_that_were_made_and_never_changed_are_no_pass() {
+    fn encrypted_run_without_key_change_is_unknown() {
         for (epochs, outcome) in [(1, Outcome::Unknown), (2, Outcome::Valid)] {
-            let tape = Recorder::new();
-            let (c, d) = (tape.conversation("c"), tape.device("anna", "1"));
+            let recorder = Recorder::new();
+            let (conv, device) = (recorder.conversation("c"), recorder.device("anna", "1"));
             for epoch in 0..epochs {
-                let commit = F::Commit { c, d, epoch, h: epoch + 1, at: Some(epoch), stale: false };
-                tape.note(epoch, 1, Kind::Ok, (1, Conn::None), commit);
+                let commit = OpValue::KeyCommit {
+                    conv,
+                    device,
+                    epoch,
+                    hash: epoch + 1,
+                    at_seq: Some(epoch),
+                    stale: false,
+                };
+                recorder.record(epoch, 1, OpKind::Ok, (1, OpTransport::None), commit);
             }
-            let history = tape.finish();
+            let history = recorder.finish();
             let lenient = Expectations { ok_min: 0, required: Vec::new(), ..expectations(0, 0) };
-            let mut judgement = checkers::judge(&history, &lenient);
-            assert_eq!(judgement.outcome, Outcome::Valid);
-            doubt_keys(&history, &mut judgement);
-            assert_eq!(judgement.outcome, outcome, "{epochs} epochs");
+            let mut analysis = checkers::analyze(&history, &lenient);
+            assert_eq!(analysis.outcome, Outcome::Valid);
+            require_key_change(&history, &mut analysis);
+            assert_eq!(analysis.outcome, outcome, "{epochs} epochs");
         }
     }
 }

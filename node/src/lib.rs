@@ -1,79 +1,77 @@
-//! The process: everything between a client's link and the replicated log, and everything between two nodes.
+//! The Synod server: everything between a client connection and the replicated log, and between two
+//! nodes.
 //!
-//! A message arrives at `gateway` (who are you), converses in `session` (what do you want), is routed by
-//! `router` to the leader of its shard (at most one forward), decided by `shard` (the machine that raft drives)
-//! and fanned out by `fanout` on every replica to the sessions connected there. `run` owns the one task set.
+//! This crate defines neither the semantics of messages (the `chat` crate does) nor consensus (the
+//! `raft` crate does). It wires them together and implements their traits.
 //!
-//! This room decides nothing about what a message means (that is `chat`) and nothing about agreement (that is
-//! `raft`); it wires them and holds the adapters of their ports.
+//! It is divided into layers. Each may use only parts above it in this table: `runtime`, `shard`
+//! and those named in its row. `cargo xtask edges` reads the table and checks all non-test code.
 //!
-//! Beside that path, by what one looks for:
-//! * how a node begins and changes: `run` (`hosted`: the same over ports), `config`, `boot`, `disk`, `identity`, `reload`, `upgrade`;
-//! * its cluster: `cluster` (group 0's machine), `council` (the way to it), `membership`, `carrying` (which groups run here), `digest`;
-//! * other nodes: `plane` (the port), `peers` (the calls); threads: `aside`, `blocking`, `tasks`, `bell` (how tasks are woken);
-//! * what clients have besides: `presence`, `typing`, `resume`, `history`, `search`, `push`, `retention`, `asset` (files), `objects`;
-//! * what operators have: `operations` (through `operated`), `backup`, `recover`, `figures`, `trace`, `telemetry`, `damage`.
+//! | Part | Contents | Also uses |
+//! | --- | --- | --- |
+//! | `runtime` | configuration, clocks, tasks, the data directory | |
+//! | `shard` | state machines, routing to leaders, history reads, peer RPCs | |
+//! | `auth` | tokens, external issuers, passwords, rate limits | |
+//! | `control` | identity, bootstrap, membership, replica comparison, recovery | |
+//! | `assets` | uploaded files and object stores | |
+//! | `search` | the full-text index | |
+//! | `delivery` | fan-out, presence, typing, push, retention | `auth` |
+//! | `backup` | backup, log archive and restore | `control`, `assets` |
+//! | `session` | the protocol of a client connection | `auth`, `assets`, `delivery` |
+//! | `api` | the REST API | `auth`, `assets`, `search`, `delivery` |
+//! | `admin` | cluster API, operations port | `auth`, `control`, `delivery`, `backup`, `api` |
+//!
+//! The remaining modules assemble the parts, and no part may use them: [`run`] starts a node and
+//! owns its long-running tasks, and [`EmbeddedNode`] does the same with injected I/O.
 
-mod aside;
-mod asset;
-mod backoff;
+mod admin;
+mod api;
+mod assets;
+mod auth;
 pub mod backup;
-mod bell;
-mod blocking;
-mod boot;
-mod carrying;
-mod clock;
-mod cluster;
-pub mod config;
-mod council;
-mod damage;
-mod digest;
-mod disk;
+mod control;
+mod delivery;
+mod embedded;
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
-pub mod doors;
-mod fanout;
-mod figures;
-mod gateway;
-mod history;
-mod hosted;
-pub mod identity;
-mod membership;
-mod notify;
-mod objects;
-mod operated;
-mod operations;
-mod peers;
-mod plane;
-mod presence;
-mod push;
-pub mod recover;
-mod reload;
-mod resume;
-mod retention;
-mod router;
+pub mod fuzzing;
+mod node_handle;
+mod peer_server;
 mod run;
+mod runtime;
 mod search;
 mod session;
 mod shard;
-mod tasks;
-mod telemetry;
-mod trace;
-mod typing;
-mod upgrade;
+mod systemd;
 
-pub use clock::{Clock, Entropy, ManualClock, SeededEntropy, SystemClock, SystemEntropy};
-pub use digest::DigestTempo;
-pub use fanout::Mailboxes;
-pub use hosted::{Front, GroupView, Host, HostView, Surroundings};
-pub use plane::Plane;
-pub use push::{NoOutgoing, Outgoing};
-pub use reload::{Reload, ReloadError, Reloaded, SetLogs};
+pub use control::{identity, recover};
+pub use runtime::{config, node_key};
+
+pub use control::digest::DigestSchedule;
+pub use delivery::fanout::MailboxConfig;
+pub use delivery::push::{NoPushHttpClient, PushHttpClient};
+pub use embedded::{ClientGateway, EmbeddedNode, Environment, GroupSummary, NodeView};
 pub use run::{Error, run, run_reloadable};
+pub use runtime::clock::{Clock, Entropy, ManualClock, SeededEntropy, SystemClock, SystemEntropy};
+pub use runtime::log_queue::LogQueue;
+pub use runtime::reload::{ConfigReloader, ReloadError, ReloadReport, SetLogFilter};
+pub use shard::peer_network::PeerNetwork;
 
-/// Method and path of every call that this node answers over HTTP: of clients first, then of operators at the client
-/// plane, then of the operations port. `/chat` is the client plane's own. For tests and documents that must have an
-/// opinion on each.
+/// Returns the method and path of every HTTP route of a node, in three lists: the client API, the
+/// admin API on the client listener, and the operations port. `/chat` is not included, because the
+/// client listener serves it itself.
+///
+/// For tests and documentation that must cover every route.
 #[must_use]
-pub fn calls() -> [Vec<(&'static str, &'static str)>; 3] {
-    [gateway::calls(), gateway::operators::calls(), operations::calls()]
+pub fn http_routes() -> [Vec<(&'static str, &'static str)>; 3] {
+    [
+        api::methods_and_paths(),
+        admin::cluster_api::methods_and_paths(),
+        admin::operations::endpoints(),
+    ]
+}
+
+/// Returns the OpenAPI description of the admin API, which is merged into that of the client API.
+fn admin_openapi() -> utoipa::openapi::OpenApi {
+    admin::cluster_api::openapi()
 }

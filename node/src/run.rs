@@ -1,108 +1,116 @@
-//! One node, from its file to its end: opens, joins, serves, stops. Owns the one task set.
+//! The lifecycle of a node: open storage, join the cluster, serve clients, shut down. This module
+//! owns all of the node's tasks.
 //!
-//! The order is a law: nothing listens for clients before this node has its shards, and nothing durable is closed
-//! before everything that writes has stopped. Whatever ends a group, or a task that should go on, ends the process with the
-//! reason.
+//! The order is an invariant: the client listener starts only after the node's shards have, and
+//! storage is closed only after all writers have stopped. If a group or a long-running task fails,
+//! the process exits with the reason.
 
+mod client_setup;
 mod error;
-mod leave;
-mod reach;
-mod serve;
+mod peer_setup;
+mod shutdown;
 
 pub use error::Error;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, Command, Fingerprint, NodeState, Unspoken};
-use raft::{Fatal, NodeId, Place, Raft};
-use store::StoreError;
+use cluster_config::{ClusterConfig, Command, Fingerprint, NodeState, UnsupportedLevel};
+use futures::future::BoxFuture;
+use raft::{FatalError, NodeId, Raft, ThreadingMode};
 use store::tables::Tables;
+use store::{BlobStore, StoreError};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use transport::outgoing;
-use transport::peer::Dismissal;
+use transport::peer::NodeRejection;
 
-use crate::aside::Aside;
-use crate::asset::{Local, WeakAssets};
-use crate::backup::{self, Backups};
-use crate::boot;
-use crate::carrying::Carrying;
-use crate::clock::{AgreedClock, Clock, Entropy, SystemClock, SystemEntropy};
-use crate::cluster::Configured;
-use crate::config::{Config, Push, Storage};
-use crate::council::Council;
-use crate::digest;
-use crate::disk;
-use crate::fanout::Fanout;
-use crate::identity::{self, KnownPeer};
-use crate::membership::Membership;
-use crate::operated::Node;
-use crate::operations::{self, Metrics, Port};
-use crate::peers::Peers;
-use crate::presence::Departures;
-use crate::push::{Apns, Fcm, Outgoing, Overheard, Services};
-use crate::reload::Reload;
-use crate::resume::Noted;
-use crate::retention::Heard;
-use crate::router::{Owners, Replicated, Router};
-use crate::search::{Fed, Search};
-use crate::shard::Publish;
-use crate::tasks::Tasks;
-use crate::trace::Traced;
-use crate::upgrade;
+use crate::admin::monitor::Monitor;
+use crate::admin::operations::{self, MetricsHandle, OperationsState};
+use crate::assets::{LocalBlobs, WeakAssetService};
+use crate::backup::{self, BackupService};
+use crate::control::boot;
+use crate::control::compaction::{CompactIndex, Compactor};
+use crate::control::digest;
+use crate::control::identity::{self, KnownPeer};
+use crate::control::membership::{AssetHoldings, MembershipController};
+use crate::control::shard_supervisor::ShardSupervisor;
+use crate::delivery::fanout::Fanout;
+use crate::delivery::presence::RemovalListener;
+use crate::delivery::push::{
+    ApnsClient, FcmClient, PushHintListener, PushHttpClient, PushServices,
+};
+use crate::delivery::resume::RecentChangesListener;
+use crate::delivery::retention::RetentionListener;
+use crate::node_handle::NodeHandle;
+use crate::runtime::background::BackgroundRuntime;
+use crate::runtime::clock::{AgreedClock, Clock, Entropy, SystemClock, SystemEntropy};
+use crate::runtime::config::{Config, PushConfig, StorageConfig};
+use crate::runtime::descriptors::DescriptorBudget;
+use crate::runtime::disk;
+use crate::runtime::reload::ConfigReloader;
+use crate::runtime::tasks::TaskSet;
+use crate::runtime::upgrade;
+use crate::search::{Search, SearchFeed};
+use crate::shard::config_watch::ClusterConfigWatch;
+use crate::shard::meta::MetaClient;
+use crate::shard::peers::PeerClient;
+use crate::shard::router::{RaftRouter, Router, SlotOwners};
+use crate::shard::state::ShardListener;
+use crate::shard::trace::TracingListener;
 
-/// How long the tasks of a node may take to end once it stops; then they are dropped.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
+/// How long tasks may take to finish at shutdown before they are dropped.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long until a node that was let in says again that it is ready.
-const ANNOUNCE_AGAIN: Duration = Duration::from_millis(500);
+/// Delay before retrying to announce this node's readiness or addresses.
+const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Runs the node of `config` until `stop` is cancelled or something fatal happens.
+/// Runs a node until `stop` is cancelled or a fatal error occurs.
 ///
 /// # Errors
-/// When the node cannot start, or had to stop by itself; the reason says what to do.
+/// If the node cannot start or has to stop. The message says what to do.
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
     run_reloadable(config, None, stop).await
 }
 
-/// As [`run`], of a node whose file may be read again.
+/// Like [`run`], with a reloader for the node's config file.
 ///
 /// # Errors
 /// As [`run`].
 pub async fn run_reloadable(
     config: Config,
-    reload: Option<Arc<Reload>>,
+    reloader: Option<Arc<ConfigReloader>>,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    let folder = config.data.clone();
-    let ended = run_once(config, reload, stop.clone()).await;
-    if let Err(error) = &ended
+    let data_dir = config.data.clone();
+    let result = run_once(config, reloader, stop.clone()).await;
+    if let Err(error) = &result
         && matches!(error, Error::Fatal(_) | Error::Raft(_) | Error::Store(StoreError::Full { .. }))
     {
-        stop.run_until_cancelled(disk::await_room(&folder, &error.to_string())).await;
+        stop.run_until_cancelled(disk::wait_for_free_space(&data_dir, &error.to_string())).await;
     }
-    ended
+    result
 }
 
 async fn run_once(
     mut config: Config,
-    reload: Option<Arc<Reload>>,
+    reloader: Option<Arc<ConfigReloader>>,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    // Before anything counts.
-    let metrics = Metrics::install();
-    identity::returning::finish(&config).await?;
-    let known = identity::adopt(&mut config)?;
-    let outgoing = Arc::new(outgoing(&config.push).await?);
-    let services = Arc::new(services(&config.push).await?);
-    let were_suspect = disk::are_tables_suspect(&config.data);
-    let (opened, known) = identity::returning::open(&mut config, known).await?;
-    upgrade::must_read(&*opened.tables)?;
-    keep_certificates(&config, &*opened.tables)?;
-    let identity = identity::fingerprint(&config, &SystemEntropy)?;
-    let peers = Peers::default();
+    // Install the recorder before any metric is used.
+    let metrics = MetricsHandle::install();
+    let descriptors = DescriptorBudget::claim();
+    identity::rejoin::resume_rejoin(&config).await?;
+    let known_peers = identity::load_into_config(&mut config)?;
+    let push_http = Arc::new(build_push_http_client(&config.push).await?);
+    let push_services = Arc::new(load_push_services(&config.push).await?);
+    let tables_were_suspect = disk::are_tables_suspect(&config.data);
+    let (opened, known_peers) = identity::rejoin::open_or_rejoin(&mut config, known_peers).await?;
+    upgrade::check_stored_level(&*opened.tables)?;
+    renew_certificates(&config, &*opened.tables)?;
+    let fingerprint = identity::node_fingerprint(&config, &SystemEntropy)?;
+    let peers = PeerClient::default();
     let clock = AgreedClock::default();
     let raft = Raft::open(
         raft_config(&config),
@@ -110,116 +118,138 @@ async fn run_once(
         Arc::new(peers.clone()),
         Arc::new(clock.clone()),
     )?;
-    let search = match config.search.enabled {
-        true => Some(Search::open(opened.index, Arc::new(SystemClock))?),
-        false => None,
-    };
-    raft.know(known.iter().map(|peer| NodeId(peer.node)));
+    let search = open_search(&config, opened.index, &clock)?;
+    raft.add_known_nodes(known_peers.iter().map(|peer| NodeId(peer.node)));
     let stopping = CancellationToken::new();
-    let mut running = Running {
-        node: Node { reload, ..Node::new(&config, &raft, &peers) },
+    let mut running = RunningNode {
+        node: NodeHandle { reloader, ..NodeHandle::new(&config, &raft, &peers) },
         tables: opened.tables,
-        assets: Local::new(opened.blobs),
+        assets: LocalBlobs::new(opened.blobs),
         search,
         uploads: Arc::default(),
-        aside: Aside::open(),
-        tasks: Tasks::new(&raft, &stopping),
+        descriptors,
+        background: BackgroundRuntime::start(),
+        tasks: TaskSet::new(&raft, &stopping),
         stop: stopping,
         clock: Arc::new(clock.clone()),
         entropy: Arc::new(SystemEntropy),
-        outgoing,
-        services,
-        leaving: Arc::default(),
-        identity,
-        known,
-        unspoken: Arc::default(),
+        push_http,
+        push_services,
+        drain_period: Arc::default(),
+        fingerprint,
+        known_peers,
+        unsupported_level: Arc::default(),
         config,
     };
-    running.tasks.keep("clock", peers.clone().agree_on(clock, running.stop.clone()));
+    running.start_clock_task(clock);
     let (data, node) = (running.config.data.clone(), running.node.clone());
-    let ended = tokio::select! {
+    let result = tokio::select! {
         served = running.serve(metrics) => served,
-        fatal = raft.stopped() => Err(Error::Fatal(fatal)),
-        gone = disk::gone(&data) => Err(Error::Store(gone)),
-        () = disk::damaged(&data, were_suspect, || node.is_dispensable()) => Err(Error::Damaged),
+        fatal = raft.wait_for_fatal_error() => Err(Error::Fatal(fatal)),
+        error = disk::wait_for_journal_removal(&data) => Err(Error::Store(error)),
+        () = disk::wait_for_repairable_damage(&data, tables_were_suspect, || node.can_stop_safely()) => Err(Error::CorruptTables),
         () = stop.cancelled() => Ok(()),
-        why = peers.dismissed() => leave_the_cluster(&running.config, why),
+        reason = peers.wait_for_rejection() => handle_rejection(&running.config, reason),
     };
-    // Whichever of the two was first to fail, this is why.
-    let unspoken = running.unspoken.get().cloned();
-    let ended = ended.map_err(|error| unspoken.map_or(error, Error::Unspoken));
-    if matches!(ended, Ok(()) | Err(Error::Damaged)) {
-        running.leave().await;
+    // An unsupported feature level is the root cause, whichever error surfaced first.
+    let unsupported_level = running.unsupported_level.get().cloned();
+    let result = result.map_err(|error| unsupported_level.map_or(error, Error::UnsupportedLevel));
+    if matches!(result, Ok(()) | Err(Error::CorruptTables)) {
+        running.hand_off().await;
     }
-    running.end().await;
+    running.stop_tasks().await;
     raft.shutdown().await;
     opened.journal.close();
-    ended
+    result
 }
 
-/// Another node says that this one may not take part, and why.
-fn leave_the_cluster(config: &Config, why: Dismissal) -> Result<(), Error> {
-    let advice = match why {
-        Dismissal::Removed => {
+/// Opens the search index, or deletes it if search is disabled: an index that is no longer
+/// maintained would keep the words of deleted messages.
+fn open_search(
+    config: &Config,
+    index: BlobStore,
+    clock: &AgreedClock,
+) -> Result<Option<Search>, Error> {
+    if config.search.enabled {
+        return Ok(Some(Search::open(index, Arc::new(clock.clone()))?));
+    }
+    index.names()?.iter().try_for_each(|name| index.remove(name))?;
+    Ok(None)
+}
+
+/// Handles a peer's rejection of this node. A removed node exits successfully; other reasons become
+/// an error with advice.
+fn handle_rejection(config: &Config, reason: NodeRejection) -> Result<(), Error> {
+    let advice = match reason {
+        NodeRejection::Removed => {
             tracing::info!(
-                "this node was removed from the cluster while it was away, and stops; to have one \
-                 here again takes an empty folder and a join token"
+                "stopping: this node was removed from the cluster while it was offline; to \
+                 add a node here again, start it with an empty data directory and a join token"
             );
             return Ok(());
         }
-        Dismissal::Behind => {
-            disk::set_behind(config)?;
-            match config.is_formed_by_file() {
+        NodeRejection::JournalBehind => {
+            disk::mark_rolled_back(config)?;
+            match config.is_static_cluster() {
                 true => {
-                    "its id is in its file, so `synod node replace` makes a token for a new node"
+                    "its id is fixed in its config file, so run `synod node replace` to get a \
+                     join token for a new node"
                 }
-                false => "started again, it comes back as a new node",
+                false => "restart it, and it rejoins as a new node",
             }
         }
-        Dismissal::Double => {
-            "a disk is one node: to have another one, start it with an empty folder and a join token"
+        NodeRejection::Duplicate => {
+            "a data directory belongs to exactly one node; to add another node, start it with \
+             an empty data directory and a join token"
         }
     };
-    Err(Error::Dismissed { why, advice })
+    Err(Error::Rejected { reason, advice })
 }
 
-/// Renews what ran out, or nearly, while this node was down: with certificates that are not good any more it would reach
-/// nobody who could give it others.
-fn keep_certificates(config: &Config, tables: &dyn Tables) -> Result<(), Error> {
-    if let Some(cluster) = map(tables)? {
-        identity::keep(config, &cluster, SystemClock.now().0)?;
+/// Renews certificates that expired, or are about to, while the node was down. With expired
+/// certificates it could not reach any peer to get new ones.
+fn renew_certificates(config: &Config, tables: &dyn Tables) -> Result<(), Error> {
+    if let Some(cluster) = stored_cluster_config(tables)? {
+        identity::renew_if_due(config, &cluster, SystemClock.now().0)?;
     }
     Ok(())
 }
 
-/// The cluster as this node had it last; `None` before it had it.
-fn map(tables: &dyn Tables) -> Result<Option<ClusterConfig>, Error> {
+/// Reads the cluster config that this node last stored, if any.
+fn stored_cluster_config(tables: &dyn Tables) -> Result<Option<ClusterConfig>, Error> {
     let Some(row) = tables.get(&proto::keys::cluster_config())? else { return Ok(None) };
-    let cluster = proto::cluster::decode_cluster_config(&row)
-        .map_err(|error| Fatal::new(format!("group 0: {error}")))?;
+    let cluster = proto::cluster::decode_cluster_config(&row).map_err(|error| {
+        FatalError::new(format!("cannot decode the stored cluster config: {error}"))
+    })?;
     Ok(Some(cluster))
 }
 
-/// The client for servers that are not ours.
-async fn outgoing(push: &Push) -> Result<outgoing::Client, Error> {
-    let authorities = match &push.authorities {
-        Some(path) => Some(read(path).await?),
+/// Builds the HTTP client for push notifications.
+async fn build_push_http_client(push: &PushConfig) -> Result<outgoing::Client, Error> {
+    let ca_certificates = match &push.ca_file {
+        Some(path) => Some(read_file(path).await?),
         None => None,
     };
-    let Push { allow_plain, allow_private, .. } = *push;
-    Ok(outgoing::Client::new(&outgoing::Config { authorities, allow_plain, allow_private })?)
+    let PushConfig { allow_plain, allow_private, .. } = *push;
+    Ok(outgoing::Client::new(&outgoing::Config {
+        ca_pem: ca_certificates,
+        allow_plain,
+        allow_private,
+    })?)
 }
 
-/// The push services that the file names, with their keys.
-async fn services(push: &Push) -> Result<Services, Error> {
-    let mut services = Services::default();
+/// Loads the keys of the configured APNs and FCM services.
+async fn load_push_services(push: &PushConfig) -> Result<PushServices, Error> {
+    let mut services = PushServices::default();
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     if let Some(config) = &push.apns {
-        let apns = Apns::new(config, &text(read(&config.key).await?)).map_err(Error::Config)?;
+        let apns =
+            ApnsClient::new(config, &text(read_file(&config.key).await?)).map_err(Error::Config)?;
         services.apns = Some(apns);
     }
     if let Some(config) = &push.fcm {
-        let fcm = Fcm::new(config, &text(read(&config.account).await?)).map_err(Error::Config)?;
+        let fcm = FcmClient::new(config, &text(read_file(&config.account).await?))
+            .map_err(Error::Config)?;
         services.fcm = Some(fcm);
     }
     Ok(services)
@@ -229,184 +259,280 @@ fn raft_config(config: &Config) -> raft::Config {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads =
         if config.runtime.raft_threads == 0 { cores } else { config.runtime.raft_threads };
-    let one = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
-    let place = if one && threads == 1 { Place::Shared } else { Place::Threads(threads) };
-    let Storage { snapshot_entries, keep_entries, .. } = config.storage;
-    let product = raft::Config::new(NodeId(config.node));
-    raft::Config { place, snapshot_entries, keep_entries, ..product }
+    let is_single_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+    let threading = if is_single_threaded && threads == 1 {
+        ThreadingMode::Shared
+    } else {
+        ThreadingMode::Dedicated(threads)
+    };
+    let StorageConfig { snapshot_entries, keep_entries, .. } = config.storage;
+    let defaults = raft::Config::new(NodeId(config.node));
+    raft::Config { threading, snapshot_entries, retain_entries: keep_entries, ..defaults }
 }
 
-/// A node that has been opened.
-pub(crate) struct Running {
+/// The state of a node from opening its storage until shutdown.
+pub(crate) struct RunningNode {
     pub(crate) config: Config,
-    pub(crate) node: Node,
+    pub(crate) node: NodeHandle,
     pub(crate) tables: Arc<dyn Tables>,
-    pub(crate) assets: Local,
-    /// Unless the file says that this node does not search.
+    pub(crate) assets: LocalBlobs,
+    /// `None` if search is disabled.
     pub(crate) search: Option<Search>,
     /// Set once clients are served.
-    pub(crate) uploads: Arc<OnceLock<WeakAssets>>,
-    /// Where requests of clients are answered.
-    pub(crate) aside: Aside,
-    pub(crate) tasks: Tasks,
+    pub(crate) uploads: Arc<OnceLock<WeakAssetService>>,
+    /// How many file descriptors clients may occupy.
+    pub(crate) descriptors: DescriptorBudget,
+    /// The low-priority runtime for HTTP requests and background work.
+    pub(crate) background: BackgroundRuntime,
+    pub(crate) tasks: TaskSet,
     pub(crate) stop: CancellationToken,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) outgoing: Arc<dyn Outgoing>,
-    pub(crate) services: Arc<Services>,
-    /// Over how much time the links here shall go elsewhere; `None` while they may stay.
-    pub(crate) leaving: Arc<watch::Sender<Option<Duration>>>,
-    /// By which key this node is known.
-    pub(crate) identity: Fingerprint,
-    /// Whom it asks before it has the cluster's map.
-    pub(crate) known: Vec<KnownPeer>,
-    /// Set when this program turns out to be too old for the cluster.
-    pub(crate) unspoken: Arc<OnceLock<Unspoken>>,
+    pub(crate) push_http: Arc<dyn PushHttpClient>,
+    pub(crate) push_services: Arc<PushServices>,
+    /// The period over which client connections should move to other nodes, or `None` while they
+    /// may stay.
+    pub(crate) drain_period: Arc<watch::Sender<Option<Duration>>>,
+    /// The fingerprint of this node's identity key.
+    pub(crate) fingerprint: Fingerprint,
+    /// The peers to contact before the cluster config is known.
+    pub(crate) known_peers: Vec<KnownPeer>,
+    /// Set if this build turns out to be too old for the cluster's feature level.
+    pub(crate) unsupported_level: Arc<OnceLock<UnsupportedLevel>>,
 }
 
-impl Running {
-    /// Joins the cluster, starts what this node carries, serves. Returns only with an error.
-    async fn serve(&mut self, metrics: Metrics) -> Result<(), Error> {
-        self.tasks.keep("metrics", operations::upkeep(metrics.clone(), self.stop.clone()));
-        let told = disk::tell_aside(self.config.data.clone(), self.node.damages.clone());
+impl RunningNode {
+    /// Starts the listeners, joins the cluster and serves clients. Returns only on an error or when
+    /// the node stops.
+    async fn serve(&mut self, metrics: MetricsHandle) -> Result<(), Error> {
+        self.tasks
+            .spawn_critical("metrics", operations::run_upkeep(metrics.clone(), self.stop.clone()));
+        let report = disk::report_quarantined(self.config.data.clone(), self.node.damages.clone());
         let stop = self.stop.clone();
-        self.tasks.begin("set aside", async move {
-            stop.run_until_cancelled(told).await;
+        self.tasks.spawn_finite("quarantine report", async move {
+            stop.run_until_cancelled(report).await;
         });
-        let port = self.listen_for_operators(metrics).await?;
-        self.listen_for_peers().await?;
-        let (router, council) = self.join().await?;
-        self.back_up(council.configured());
-        self.tasks.begin("drain", leave::drain(self.node.clone(), self.stop.clone()));
-        self.listen_for_clients(router, council, port).await
+        let operations_state = self.start_operations_port(metrics).await?;
+        self.start_peer_transport().await?;
+        let monitor = Monitor {
+            node: Arc::clone(&operations_state.node),
+            peers: self.node.peers.clone(),
+            round_trips: self.node.round_trips.clone(),
+        };
+        let monitor = monitor.run(self.config.clone());
+        let stop = self.stop.clone();
+        self.tasks.spawn_critical("monitor", async move {
+            stop.run_until_cancelled(monitor).await;
+        });
+        let (router, meta) = self.join().await?;
+        self.start_backups_and_scrubbing(meta.watch_config());
+        self.start_compaction();
+        self.tasks.spawn_finite(
+            "drain",
+            shutdown::step_down_when_drained(self.node.clone(), self.stop.clone()),
+        );
+        self.serve_clients(router, meta, operations_state).await
     }
 
-    /// Makes backups when it is time, or somebody asks, and looks at what lies on the disk.
-    fn back_up(&mut self, configured: Configured) {
-        let backups = Backups::new(backup::Ports {
+    /// Starts the task that compares `clock` with the clocks of the other nodes.
+    fn start_clock_task(&mut self, clock: AgreedClock) {
+        let (node, stop) = (self.node.clone(), self.stop.clone());
+        self.tasks.spawn_critical("clock", async move {
+            let is_single_node = || node.cluster.get().is_some() && node.peer_ids().is_empty();
+            let peer_clocks = || (!is_single_node()).then(|| node.peers.clocks());
+            stop.run_until_cancelled(clock.track_peers(peer_clocks)).await;
+        });
+    }
+
+    /// Starts the task that removes deleted and expired messages from the disk.
+    fn start_compaction(&mut self) {
+        let (raft, tables) = (self.node.raft.clone(), Arc::clone(&self.tables));
+        let (index, clock) = (self.search.clone().map(index_compaction), Arc::clone(&self.clock));
+        let compactor = Compactor::new(&self.config, raft, tables, index, clock);
+        let stop = self.stop.clone();
+        self.tasks.spawn_critical("compaction", async move {
+            stop.run_until_cancelled(compactor.run()).await;
+        });
+    }
+
+    /// Starts the backup service, log archiving, and scrubbing of the tables and the journal.
+    fn start_backups_and_scrubbing(&mut self, config_rx: ClusterConfigWatch) {
+        let backups = BackupService::new(backup::BackupDeps {
             config: self.config.clone(),
             raft: self.node.raft.clone(),
-            configured,
+            configured: config_rx,
             assets: Arc::clone(&self.uploads),
             clock: Arc::clone(&self.clock),
             entropy: Arc::clone(&self.entropy),
             stop: self.stop.clone(),
         });
-        assert!(self.node.backups.set(backups.clone()).is_ok(), "a node joins once");
+        assert!(self.node.backups.set(backups.clone()).is_ok(), "a node joins only once");
         let (stop, tables) = (self.stop.clone(), Arc::clone(&self.tables));
         let clock = Arc::clone(&self.clock);
-        let Node { raft, damages, .. } = self.node.clone();
-        self.tasks.keep("backups and scrubbing", async move {
-            let rows = backup::scrub(tables, clock, damages.clone());
-            let records = backup::scrub_journal(raft, damages);
-            let log = backups.clone().follow_log();
-            let all = futures::future::join4(backups.schedule(), log, rows, records);
+        let NodeHandle { raft, damages, .. } = self.node.clone();
+        self.tasks.spawn_critical("backups and scrubbing", async move {
+            let table_scrub = backup::scrub_rows(tables, clock, damages.clone());
+            let journal_scrub = backup::scrub_journal(raft, damages);
+            let log_archiving = backups.clone().run_archiver();
+            let all = futures::future::join4(
+                backups.run_schedule(),
+                log_archiving,
+                table_scrub,
+                journal_scrub,
+            );
             stop.run_until_cancelled(all).await;
         });
     }
 
-    /// Joins the cluster and starts what this node carries.
-    pub(crate) async fn join(&mut self) -> Result<(Router, Council), Error> {
-        let disk = (Arc::clone(&self.tables), Arc::clone(&self.unspoken));
-        let surroundings = (&*self.clock, &*self.entropy);
-        let Node { raft, peers, id, .. } = self.node.clone();
-        let boot::Formed { cluster, configured, founded } =
-            boot::form(&self.config, (&raft, &peers), disk, self.identity, surroundings).await?;
-        let council = Council::new(id, raft, peers.clone(), configured.clone());
-        // Those who follow the map end with group 0, whose end is noticed.
-        self.tasks.begin("peers", peers.follow(id, configured, self.stop.clone()));
-        boot::introduce(&council, id, self.identity).await?;
-        // Readiness counts the groups of the shard map from here on.
-        assert!(self.node.cluster.set(council.configured()).is_ok(), "a node joins once");
-        let owners = Owners::default();
-        owners.learn(&cluster);
-        let router = self.router(&owners);
-        let Node { id: node, raft, peers, .. } = self.node.clone();
-        let membership = Membership {
+    /// Joins the cluster and starts this node's Raft groups.
+    pub(crate) async fn join(&mut self) -> Result<(Router, MetaClient), Error> {
+        let disk = (Arc::clone(&self.tables), Arc::clone(&self.unsupported_level));
+        let environment = (&*self.clock, &*self.entropy);
+        let NodeHandle { raft, peers, id, .. } = self.node.clone();
+        let boot::MetaGroupStart { cluster, configured: config_rx, bootstrapped } =
+            boot::start_meta_group(
+                &self.config,
+                (&raft, &peers),
+                disk,
+                self.fingerprint,
+                environment,
+            )
+            .await?;
+        let meta = MetaClient::new(id, raft, peers.clone(), config_rx.clone());
+        // Tasks that watch the cluster config end with the metadata group, whose failure is
+        // detected separately.
+        self.tasks.spawn_finite("peers", peers.track_membership(id, config_rx, self.stop.clone()));
+        boot::register_identity(&meta, id, self.fingerprint).await?;
+        // From here on, readiness expects all groups in the cluster config.
+        assert!(self.node.cluster.set(meta.watch_config()).is_ok(), "a node joins only once");
+        let owners = SlotOwners::default();
+        owners.apply_config(&cluster);
+        let router = self.build_router(&owners);
+        let NodeHandle { id: node, raft, peers, .. } = self.node.clone();
+        let membership = MembershipController {
             node,
             raft,
             peers,
-            council: council.clone(),
+            meta: meta.clone(),
             owners: owners.clone(),
-            assets: Arc::clone(&self.uploads),
+            assets: self.uploads.clone(),
         };
-        let carrying = Carrying {
+        let supervisor = ShardSupervisor {
             raft: self.node.raft.clone(),
             tables: Arc::clone(&self.tables),
-            publish: self.publish(),
+            publish: self.build_event_listeners(),
             router: router.clone(),
             owners,
             membership: membership.clone(),
             stop: self.stop.clone(),
         };
-        let mut groups = self.tasks.others();
-        carrying.start(&mut groups).await?;
-        self.tasks.keep("groups", carrying.run(groups));
-        membership.begin(&mut self.tasks, founded, &self.stop);
-        self.tasks.begin("announcement", announce(council.clone(), id, self.stop.clone()));
-        if let Some(here) = identity::present(&self.config, Some(&*cluster), &self.known) {
-            let telling = reach::tell(council.clone(), id, here, self.stop.clone());
-            self.tasks.begin("whereabouts", telling);
+        let mut groups = self.tasks.sibling();
+        supervisor.start_groups(&mut groups).await?;
+        self.tasks.spawn_critical("groups", supervisor.run(groups));
+        membership.start_tasks(&mut self.tasks, bootstrapped, &self.stop);
+        self.tasks
+            .spawn_finite("announcement", announce_ready(meta.clone(), id, self.stop.clone()));
+        if let Some(addresses) = identity::current(&self.config, Some(&*cluster), &self.known_peers)
+        {
+            let task =
+                peer_setup::announce_addresses(meta.clone(), id, addresses, self.stop.clone());
+            self.tasks.spawn_finite("address announcement", task);
         }
-        let compared = digest::compare(self.node.clone(), Arc::clone(&self.clock));
+        self.start_replica_comparison();
+        Ok((router, meta))
+    }
+
+    /// Starts the task that detects and repairs diverged replicas.
+    fn start_replica_comparison(&mut self) {
+        let NodeHandle { id, raft, peers, digests, .. } = self.node.clone();
+        let comparison = digest::run(id, raft, peers, digests, Arc::clone(&self.clock));
         let stop = self.stop.clone();
-        self.tasks.keep("digests", async move {
-            stop.run_until_cancelled(compared).await;
+        self.tasks.spawn_critical("digests", async move {
+            stop.run_until_cancelled(comparison).await;
         });
-        Ok((router, council))
     }
 
-    fn router(&self, owners: &Owners) -> Router {
-        let Node { id, raft, peers, .. } = self.node.clone();
-        Router::new(Arc::new(Replicated::new(id, raft, peers, owners.clone())))
+    fn build_router(&self, owners: &SlotOwners) -> Router {
+        let NodeHandle { id, raft, peers, .. } = self.node.clone();
+        Router::new(Arc::new(RaftRouter::new(id, raft, peers, owners.clone())))
     }
 
-    async fn listen_for_operators(&mut self, metrics: Metrics) -> Result<Port, Error> {
+    async fn start_operations_port(
+        &mut self,
+        metrics: MetricsHandle,
+    ) -> Result<OperationsState, Error> {
         let address = self.config.listen.operations;
         let listener = tokio::net::TcpListener::bind(address)
             .await
             .map_err(|source| Error::Operations { address, source })?;
-        let port = Port::open(Arc::new(self.node.clone()), metrics);
-        let serving = operations::serve(listener, port.clone(), self.stop.clone());
-        self.tasks.keep("operations port", serving);
-        Ok(port)
+        let operations_state = OperationsState::new(Arc::new(self.node.clone()), metrics);
+        let server = operations::serve(listener, operations_state.clone(), self.stop.clone());
+        self.tasks.spawn_critical("operations port", server);
+        Ok(operations_state)
     }
 
-    /// Where the events of all shards go.
-    fn publish(&self) -> Arc<dyn Publish> {
-        let fanout = Fanout::new(self.node.directory.clone());
-        let fanout = Heard::new(fanout, self.node.retained.clone());
-        let fanout = Departures::new(fanout, self.node.watches.clone());
-        let fanout = Overheard::new(fanout, self.node.hints.clone());
-        let noted = Noted::new(fanout, self.node.recent.clone());
-        let fed = Fed::new(noted, self.search.clone());
-        Arc::new(Traced::new(fed, self.node.trace.clone(), Arc::clone(&self.clock)))
+    /// Builds the chain of listeners that receives the events of all shards.
+    fn build_event_listeners(&self) -> Arc<dyn ShardListener> {
+        let fanout = Fanout::new(self.node.session_registry.clone());
+        let fanout = RetentionListener::new(fanout, self.node.retention_schedule.clone());
+        let fanout = RemovalListener::new(fanout, self.node.watches.clone());
+        let fanout = PushHintListener::new(fanout, self.node.push_hints.clone());
+        let with_recent_changes =
+            RecentChangesListener::new(fanout, self.node.recent_changes.clone());
+        let with_search = SearchFeed::new(with_recent_changes, self.search.clone());
+        Arc::new(TracingListener::new(
+            with_search,
+            self.node.trace.clone(),
+            Arc::clone(&self.clock),
+        ))
     }
 
-    async fn end(&mut self) {
+    async fn stop_tasks(&mut self) {
         self.stop.cancel();
-        self.tasks.end(STOP_WITHIN).await;
-        self.aside.end().await;
+        self.tasks.join_all(SHUTDOWN_TIMEOUT).await;
+        self.background.shutdown().await;
     }
 }
 
-/// Says that this node carries what it should, once it was let in and does.
-async fn announce(council: Council, node: NodeId, stop: CancellationToken) {
+/// Connects the compactor to the search index.
+fn index_compaction(search: Search) -> CompactIndex {
+    Box::new(move || {
+        let search = search.clone();
+        Box::pin(async move { search.compact().await.map_err(|error| error.to_string()) })
+    })
+}
+
+/// Connects the membership controller to the asset service, which is set once clients are served.
+/// Until then, every node counts as needed.
+impl AssetHoldings for OnceLock<WeakAssetService> {
+    fn depends_on_node<'a>(&'a self, node: NodeId, next_slot: &'a mut u16) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            match self.get().and_then(WeakAssetService::upgrade) {
+                Some(assets) => assets.depends_on_node(node.0, next_slot).await,
+                None => true,
+            }
+        })
+    }
+}
+
+/// Moves this node from `Joining` to `Ready` in the cluster config, with retries. Called once its
+/// groups have started.
+async fn announce_ready(meta: MetaClient, node: NodeId, stop: CancellationToken) {
     let ready = Command::SetNodeState { node, state: NodeState::Ready };
     let joining = |config: &ClusterConfig| {
         config.nodes.get(&node).is_some_and(|node| node.state == NodeState::Joining)
     };
-    while joining(&council.config()) {
-        if let Err(error) = council.propose("system", &ready).await {
-            tracing::info!(%error, "this node says again that it is ready");
+    while joining(&meta.config()) {
+        if let Err(error) = meta.propose("system", &ready).await {
+            tracing::info!(%error, "cannot mark this node as ready; retrying");
         }
-        if stop.run_until_cancelled(tokio::time::sleep(ANNOUNCE_AGAIN)).await.is_none() {
+        if stop.run_until_cancelled(tokio::time::sleep(ANNOUNCE_RETRY_DELAY)).await.is_none() {
             return;
         }
     }
 }
 
-async fn read(path: &std::path::Path) -> Result<Vec<u8>, Error> {
+async fn read_file(path: &std::path::Path) -> Result<Vec<u8>, Error> {
     tokio::fs::read(path)
         .await
         .map_err(|source| Error::File { path: path.display().to_string(), source })

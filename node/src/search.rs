@@ -1,155 +1,195 @@
-//! Search: which messages have these words, of those that the asker may read now.
+//! Full-text search over the messages that the caller may currently read.
 //!
-//! Each node has an index of its own, of every conversation that it carries: derived from the tables, and made anew from
-//! them when it is missing or damaged. Laws:
-//! * What is told was looked up again in the tables: it is a message that the asker may read now, and it has the words as
-//!   it reads now. So the index can neither leak nor bring back anything, however far behind it is.
-//! * What was applied here is found within [`FOUND_WITHIN`]; a question waits that long for what it must see, and the
-//!   answer says up to when everything is found.
-//! * On the disk there is nothing of it that is not sealed: see [`folder`].
+//! Each node has its own index of all its conversations. The index is derived from the tables and
+//! is rebuilt if it is missing or corrupt. Invariants:
+//! * Every hit is verified against the tables: the caller may read the message now, and its current
+//!   text matches. A stale index can therefore neither leak messages nor resurrect deleted ones.
+//! * The cursor and the length of a page depend only on verified hits, never on raw index hits.
+//! * An applied message is searchable within [`INDEX_LAG_MAX`]. A query waits that long for the
+//!   index to catch up, and the response states up to when the index is complete.
+//! * The index is always encrypted on disk: see [`directory`].
 //!
-//! What this does not do: no message waits for it, and nothing is decided by it. Beside the path of a message.
+//! Indexing never delays a message, and no replicated decision depends on the index.
 
-mod folder;
+mod backlog;
+mod directory;
 mod index;
-mod notes;
-mod words;
+mod tokenizer;
 mod worker;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::{ConversationId, Timestamp};
+use chat::{Timestamp, UserId};
 use parking_lot::{Mutex, RwLock};
 use proto::{Problem, ProblemCode};
-use store::Blobs;
-use tokio::sync::Semaphore;
+use store::BlobStore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use self::index::{Finder, Index};
-use self::notes::Notes;
-use self::worker::Worker;
-use crate::blocking::blocking;
-use crate::clock::Clock;
-use crate::figures;
-use crate::history::Replica;
+use self::backlog::IndexBacklog;
+use self::index::{IndexSearcher, SearchIndex};
+use self::worker::IndexWorker;
+use crate::runtime::blocking::blocking;
+use crate::runtime::clock::Clock;
+use crate::runtime::pool::{FairPool, PoolPermit};
+use crate::runtime::stats;
+use crate::shard::history::Replica;
 
-pub(crate) use index::{Hit, IndexError};
-pub(crate) use notes::Fed;
-pub(crate) use words::{Unclear, WORDS_MAX, Wanted};
-pub(crate) use worker::reads;
+pub(crate) use backlog::SearchFeed;
+pub(crate) use index::{IndexError, SearchHit, SearchScope};
+pub(crate) use tokenizer::{QueryError, SearchQuery, WORDS_MAX};
+pub(crate) use worker::searchable_text;
 
-/// How soon what was applied on a node is found there, unless it is busy with more than it can read in that time.
-pub(crate) const FOUND_WITHIN: Duration = Duration::from_secs(2);
+/// Time within which an applied message becomes searchable on this node, unless indexing is
+/// overloaded.
+pub(crate) const INDEX_LAG_MAX: Duration = Duration::from_secs(2);
 
-/// Questions that the index is asked at once: each takes a core for milliseconds, and messages come first.
-const ASKING_MAX: usize = 2;
-/// Questions that wait for that.
-const WAITING_MAX: usize = 64;
-/// When somebody is to ask again for whom there was no place.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Maximum number of concurrent index queries. Each occupies a core for milliseconds, and messaging
+/// has priority.
+const CONCURRENT_QUERIES_MAX: usize = 2;
+/// Maximum number of admitted queries, including those waiting to run.
+const ADMITTED_QUERIES_MAX: usize = 64;
 
 struct Inner {
-    notes: Notes,
-    blobs: Blobs,
-    index: Arc<Mutex<Index>>,
-    finder: RwLock<Finder>,
-    /// When this node began to look.
-    began: Timestamp,
+    notes: IndexBacklog,
+    blobs: BlobStore,
+    index: Arc<Mutex<SearchIndex>>,
+    searcher: RwLock<IndexSearcher>,
+    /// When the index was opened.
+    started_at: Timestamp,
     clock: Arc<dyn Clock>,
-    waiting: Semaphore,
-    asking: Semaphore,
+    admission: FairPool,
+    query_permits: Semaphore,
+    /// A request to the worker to compact the index, and where to reply.
+    compaction: Mutex<Option<oneshot::Sender<Result<(), IndexError>>>>,
 }
 
-/// The search of one node. Cheap to clone.
+/// The search service of one node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Search(Arc<Inner>);
 
 impl Search {
-    /// Over the index in `blobs`, which is made when there is none. Waits for the disk.
+    /// Opens the index in `blobs`, or creates it. Blocks on disk IO.
     ///
     /// # Errors
-    /// When the disk fails.
-    pub(crate) fn open(blobs: Blobs, clock: Arc<dyn Clock>) -> Result<Self, IndexError> {
-        let index = Index::open(&blobs)?;
-        let finder = RwLock::new(index.finder());
-        let (notes, began) = (Notes::default(), clock.now());
+    /// If the disk fails.
+    pub(crate) fn open(blobs: BlobStore, clock: Arc<dyn Clock>) -> Result<Self, IndexError> {
+        let index = SearchIndex::open(&blobs)?;
+        let searcher = RwLock::new(index.searcher());
+        let (notes, started_at) = (IndexBacklog::default(), clock.now());
         let index = Arc::new(Mutex::new(index));
-        let (waiting, asking) = (Semaphore::new(WAITING_MAX), Semaphore::new(ASKING_MAX));
-        let inner = Inner { notes, blobs, index, finder, began, clock, waiting, asking };
+        let (admission, query_permits) = (
+            FairPool::new("searches", ADMITTED_QUERIES_MAX),
+            Semaphore::new(CONCURRENT_QUERIES_MAX),
+        );
+        let compaction = Mutex::default();
+        let inner = Inner {
+            notes,
+            blobs,
+            index,
+            searcher,
+            started_at,
+            clock,
+            admission,
+            query_permits,
+            compaction,
+        };
         Ok(Self(Arc::new(inner)))
     }
 
-    /// Keeps the index up with `replica` until `stop`.
+    /// Keeps the index up to date with `replica` until `stop` is cancelled.
     pub(crate) async fn run(self, replica: Arc<dyn Replica>, stop: CancellationToken) {
         let (index, clock) = (Arc::clone(&self.0.index), Arc::clone(&self.0.clock));
-        Worker { search: self, index, replica, clock }.run(stop).await;
+        IndexWorker { search: self, index, replica, clock }.run(stop).await;
     }
 
-    /// Waits until everything that was applied here by now is found, at most [`FOUND_WITHIN`].
+    /// Waits until everything applied on this node so far is searchable, for at most
+    /// [`INDEX_LAG_MAX`].
     pub(crate) async fn catch_up(&self) {
-        let (count, mut done) = (self.0.notes.count(), self.0.notes.done());
-        let caught_up = |done: &notes::Done| done.through.is_some() && done.count >= count;
+        let (count, mut done) = (self.0.notes.version(), self.0.notes.progress());
+        let caught_up =
+            |done: &backlog::IndexProgress| done.indexed_through.is_some() && done.version >= count;
         if caught_up(&done.borrow()) {
             return;
         }
-        let _asks = self.0.notes.ask();
-        let _ = tokio::time::timeout(FOUND_WITHIN, done.wait_for(caught_up)).await;
+        let _waiter = self.0.notes.add_waiter();
+        let _ = tokio::time::timeout(INDEX_LAG_MAX, done.wait_for(caught_up)).await;
     }
 
-    /// Everything that was applied here by then is found; `None` until everything was looked at once.
-    pub(crate) fn through(&self) -> Option<Timestamp> {
-        let done = *self.0.notes.done().borrow();
-        match done.count >= self.0.notes.count() {
-            true => done.through.map(|through| through.max(self.0.clock.now())),
-            false => done.through,
+    /// Removes from the index files the words of every message that was deleted, edited or expired
+    /// before the call. Waits for the worker without a time limit.
+    ///
+    /// # Errors
+    /// When the index cannot be read or written.
+    pub(crate) async fn compact(&self) -> Result<(), IndexError> {
+        let (count, mut done) = (self.0.notes.version(), self.0.notes.progress());
+        let _waiter = self.0.notes.add_waiter();
+        // The sender lives as long as `self`.
+        let _ = done.wait_for(|done| done.indexed_through.is_some() && done.version >= count).await;
+        let (reply, replied) = oneshot::channel();
+        *self.0.compaction.lock() = Some(reply);
+        replied.await.map_err(std::io::Error::other)?
+    }
+
+    /// Returns the time up to which everything applied on this node is searchable, or `None` until
+    /// the initial scan has finished.
+    pub(crate) fn indexed_until(&self) -> Option<Timestamp> {
+        let done = *self.0.notes.progress().borrow();
+        match done.version >= self.0.notes.version() {
+            true => done.indexed_through.map(|through| through.max(self.0.clock.now())),
+            false => done.indexed_through,
         }
     }
 
-    /// Messages of these conversations that have the words as far as the index knows, the newest first, and whether there
-    /// are more. Who is to be told of them has to look them up.
+    /// Admits one search of `user`. Hold the permit while calling [`Search::find`].
     ///
     /// # Errors
-    /// `overloaded`, or a fault of the index.
+    /// As [`FairPool::try_acquire`].
+    pub(crate) fn admit(&self, user: &UserId) -> Result<PoolPermit, Problem> {
+        self.0.admission.try_acquire(user)
+    }
+
+    /// Returns up to `limit` index hits in `scope`, newest first, and whether there are more. The
+    /// caller must verify each hit against the tables before revealing it.
+    ///
+    /// # Errors
+    /// If the index cannot be read.
     pub(crate) async fn find(
         &self,
-        (of, wanted): (Arc<BTreeSet<ConversationId>>, Wanted),
-        after: Option<Hit>,
-        most: usize,
-    ) -> Result<(Vec<Hit>, bool), Problem> {
-        let _waits = self.0.waiting.try_acquire().map_err(|_| {
-            Problem::new(ProblemCode::Overloaded, "too many questions wait").after(ASK_AGAIN)
-        })?;
-        let _asks = self.0.asking.acquire().await.expect("it is never closed");
-        let finder = self.0.finder.read().clone();
-        let found = blocking(move || finder.find(&of, &wanted, after, most)).await;
-        found.map_err(|error| {
-            tracing::error!(%error, "a question cannot be answered");
-            Problem::of(ProblemCode::Internal)
+        (scope, query): (Arc<SearchScope>, SearchQuery),
+        after: Option<SearchHit>,
+        limit: usize,
+    ) -> Result<(Vec<SearchHit>, bool), Problem> {
+        let _permit = self.0.query_permits.acquire().await.expect("the semaphore is never closed");
+        let searcher = self.0.searcher.read().clone();
+        let result = blocking(move || searcher.find(&scope, &query, after, limit)).await;
+        result.map_err(|error| {
+            tracing::error!(%error, "search query failed");
+            Problem::from_code(ProblemCode::Internal)
         })
     }
 
-    /// Tells what operators see of the index.
-    fn measure(&self) {
+    /// Updates the index lag and document count metrics.
+    fn update_metrics(&self) {
         let now = self.0.clock.now();
-        let through = self.through().unwrap_or(self.0.began);
-        figures::INDEX_LAG
-            .set(Duration::from_millis(now.0.saturating_sub(through.0)).as_secs_f64());
-        figures::INDEXED.set(self.0.finder.read().documents() as f64);
+        let indexed_until = self.indexed_until().unwrap_or(self.0.started_at);
+        stats::SEARCH_LAG_SECONDS
+            .set(Duration::from_millis(now.0.saturating_sub(indexed_until.0)).as_secs_f64());
+        stats::SEARCH_DOCUMENTS.set(self.0.searcher.read().document_count() as f64);
     }
 
-    fn notes(&self) -> &Notes {
+    fn notes(&self) -> &IndexBacklog {
         &self.0.notes
     }
 
-    fn blobs(&self) -> &Blobs {
+    fn blobs(&self) -> &BlobStore {
         &self.0.blobs
     }
 
-    fn begin_anew(&self, finder: Finder) {
-        *self.0.finder.write() = finder;
-        self.0.notes.all();
+    fn restart_indexing(&self, searcher: IndexSearcher) {
+        *self.0.searcher.write() = searcher;
+        self.0.notes.mark_all_dirty();
     }
 }
 

@@ -1,108 +1,129 @@
-//! Stations 3 (converse) and 10 (deliver): one device's presence above one link.
+//! Client sessions: the server side of one device's connection. A session handles the client's
+//! requests and delivers messages to it.
 //!
-//! [`core`] decides without IO, [`face`] translates, [`driver`] is the one task of a link that carries bytes and
-//! waits. What a message means is decided in `chat`; where it goes, by the router.
+//! [`core`] is the sans-IO state machine, [`codec`] translates between frames and the types of
+//! [`protocol`], and [`driver`] is the per-connection task that does all IO and waiting. The `chat`
+//! crate decides what a message means, and the router finds its shard.
 
-mod confirms;
+mod codec;
+mod confirmations;
+mod context;
 mod core;
 mod deliveries;
+mod drain_timer;
 mod driver;
-mod face;
 mod freshness;
-mod leaving;
-mod line;
-mod open;
+mod grant_queue;
+mod handshake;
+pub(crate) mod protocol;
 mod sends;
+mod setup;
 mod typing;
-pub(crate) mod words;
 
-pub(crate) use core::NoOutcome;
-pub(crate) use leaving::{Leaving, STAY_MAX};
+pub(crate) use context::SessionContext;
+pub(crate) use drain_timer::DrainWindow;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use transport::{Encoding, Link, OnLink};
+use transport::{ConnectionHandler, FramedConnection};
 
-use crate::bell::Bell;
-use crate::clock::{Clock, Entropy};
-use crate::gateway::Parts;
-use crate::history::Replica;
+use crate::runtime::clock::Entropy;
+use crate::runtime::wake_batcher::WakeBatcher;
 
-/// Where else clients may go, when this node stops or they lose it: addresses of the client plane, as they are now.
-pub(crate) type Others = watch::Receiver<Vec<String>>;
+/// The current client addresses of the other nodes. Clients fail over to them when this node stops
+/// or becomes unreachable.
+pub(crate) type NodeAddresses = watch::Receiver<Vec<String>>;
 
-/// How a link asks for them.
-type Elsewhere = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+/// Returns the node addresses to send to one client.
+type AddressProvider = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
-/// The others, with another one first each time. Clients go to the first that they know: all that leave a node would meet on the
-/// next, and after a cluster was restarted node by node, on one.
-fn spread(others: Others, entropy: Arc<dyn Entropy>) -> Elsewhere {
+/// Returns a provider that rotates the addresses by a random offset on each call.
+///
+/// Clients connect to the first address they know. With a fixed order, all clients of a stopping
+/// node would move to the same node, and after a rolling restart all clients would end up on one.
+fn rotating_addresses(node_addresses: NodeAddresses, entropy: Arc<dyn Entropy>) -> AddressProvider {
     Arc::new(move || {
-        let mut addresses = others.borrow().clone();
-        let first = entropy.number().checked_rem(addresses.len() as u64);
+        let mut addresses = node_addresses.borrow().clone();
+        let first = entropy.next_u64().checked_rem(addresses.len() as u64);
         addresses.rotate_left(first.map_or(0, |first| first as usize));
         addresses
     })
 }
 
-/// Makes a session of each link.
+/// Runs a session for each client connection.
 #[derive(Clone)]
 pub(crate) struct Sessions {
-    parts: Arc<Parts>,
-    bell: Bell,
-    others: Others,
-    elsewhere: Elsewhere,
-    leaving: Leaving,
+    context: Arc<SessionContext>,
+    wake_batcher: WakeBatcher,
+    node_addresses: NodeAddresses,
+    address_provider: AddressProvider,
+    drain: DrainWindow,
     stop: CancellationToken,
 }
 
 impl Sessions {
-    /// Sessions over `parts`, whose tasks are woken through `bell`; when `stop` is cancelled, each link is told of the `others` and
-    /// closed. While `leaving` says so, each is told at a moment of its own, and has time to go.
+    /// Creates the session service. Session tasks are woken through `wake_batcher`.
+    ///
+    /// When `stop` is cancelled, each connection is sent `node_addresses` and closed. While `drain`
+    /// is set, each client is instead asked to move at a random time and gets a grace period to do
+    /// so.
     pub(crate) fn new(
-        parts: Arc<Parts>,
-        bell: Bell,
-        others: Others,
-        leaving: Leaving,
+        context: Arc<SessionContext>,
+        wake_batcher: WakeBatcher,
+        node_addresses: NodeAddresses,
+        drain: DrainWindow,
         stop: CancellationToken,
     ) -> Self {
-        let elsewhere = spread(others.clone(), Arc::clone(&parts.entropy));
-        Self { parts, bell, others, elsewhere, leaving, stop }
+        let address_provider =
+            rotating_addresses(node_addresses.clone(), Arc::clone(&context.entropy));
+        Self { context, wake_batcher, node_addresses, address_provider, drain, stop }
     }
 
-    /// What the client plane does with each link. The future ends when the link has.
-    pub(crate) fn on_link(&self) -> OnLink {
+    /// Returns the handler that the client listener calls for each connection. Its future completes
+    /// when the connection has closed.
+    pub(crate) fn connection_handler(&self) -> ConnectionHandler {
         let sessions = self.clone();
-        Arc::new(move |link| Box::pin(sessions.bell.gather(sessions.serve(link))))
+        Arc::new(move |conn| Box::pin(sessions.wake_batcher.wrap(sessions.serve(conn))))
     }
 
-    fn serve(&self, link: Link) -> impl Future<Output = ()> + use<> {
-        let links = metrics::gauge!("synod_links", "kind" => link.kind.name());
-        links.increment(1.0);
-        let parts = Arc::clone(&self.parts);
-        let ways = driver::Ways {
-            others: self.others.clone(),
-            elsewhere: Arc::clone(&self.elsewhere),
-            leaving: self.leaving.clone(),
+    fn serve(&self, conn: FramedConnection) -> impl Future<Output = ()> + use<> {
+        let open = OpenConnection(metrics::gauge!("synod_connections", "kind" => conn.kind.name()));
+        open.0.increment(1.0);
+        let context = Arc::clone(&self.context);
+        let signals = driver::NodeSignals {
+            node_addresses: self.node_addresses.clone(),
+            address_provider: Arc::clone(&self.address_provider),
+            drain: self.drain.clone(),
             stop: self.stop.clone(),
         };
-        driver::run(link, parts, ways).map(move |()| links.decrement(1.0))
+        driver::run(conn, context, signals).map(move |()| drop(open))
     }
 }
 
-/// Reads one frame as a link would, and does nothing with it: for tests that throw bytes.
-pub(crate) fn hear(
-    encoding: Encoding,
-    clock: Arc<dyn Clock>,
-    replica: Arc<dyn Replica>,
-    frame: Bytes,
+/// Decrements its gauge when dropped. A guard is needed because eviction drops a connection's
+/// future before it completes.
+struct OpenConnection(metrics::Gauge);
+
+impl Drop for OpenConnection {
+    fn drop(&mut self) {
+        self.0.decrement(1.0);
+    }
+}
+
+/// Decodes one frame as a session would and discards the result. Entry point for fuzzing.
+#[cfg(feature = "fuzzing")]
+pub(crate) fn fuzz_decode_frame(
+    encoding: transport::Encoding,
+    clock: Arc<dyn crate::runtime::clock::Clock>,
+    replica: Arc<dyn crate::shard::history::Replica>,
+    frame: bytes::Bytes,
 ) {
-    let (mut asks, elsewhere) = (Vec::new(), Arc::new(Vec::<String>::new));
-    let _ = face::Face::new(encoding, 1, clock, replica, elsewhere).hear(frame, &mut asks);
+    let (mut requests, address_provider) = (Vec::new(), Arc::new(Vec::<String>::new));
+    let _ = codec::Codec::new(encoding, 1, clock, replica, address_provider)
+        .decode(frame, &mut requests);
 }
 
 #[cfg(test)]

@@ -1,23 +1,24 @@
-//! Which bug is at work in this process.
+//! Selects the planted bug that is active in this process.
 
-use super::{Bug, CANARIES, VARIABLE};
+use super::{Bug, CANARIES, ENV_VAR};
 use std::sync::OnceLock;
 
-static CHOSEN: OnceLock<Option<Bug>> = OnceLock::new();
+static ACTIVE_BUG: OnceLock<Option<Bug>> = OnceLock::new();
 
-/// Whether this bug is at work.
+/// Returns whether `bug` is active.
 #[must_use]
 pub fn bug(bug: Bug) -> bool {
-    *CHOSEN.get_or_init(of_environment) == Some(bug)
+    *ACTIVE_BUG.get_or_init(from_environment) == Some(bug)
 }
 
-/// Plants a bug in this process, before anybody has asked for one. Answers whether it took.
+/// Activates a bug, or none, for this process. Returns `false` if it is too late because a bug was
+/// already selected or queried.
 pub fn choose(bug: Option<Bug>) -> bool {
-    CHOSEN.set(bug).is_ok()
+    ACTIVE_BUG.set(bug).is_ok()
 }
 
-fn of_environment() -> Option<Bug> {
-    let name = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty())?;
+fn from_environment() -> Option<Bug> {
+    let name = std::env::var(ENV_VAR).ok().filter(|name| !name.is_empty())?;
     let canary = CANARIES.iter().find(|canary| canary.name == name);
-    Some(canary.unwrap_or_else(|| panic!("{VARIABLE} names no planted bug: {name}")).bug)
+    Some(canary.unwrap_or_else(|| panic!("{ENV_VAR} is not the name of a planted bug: {name}")).bug)
 }

@@ -1,19 +1,22 @@
-//! Planted bugs: the faults that the checkers must catch before they are believed.
+//! Planted bugs: deliberate faults that the checkers must catch before they are trusted, as in
+//! mutation testing.
 //!
-//! A room asks `planted::bug(Bug::X)` at the one line where it would go wrong. Without the feature `planted` the answer
-//! is `false` at compile time and nothing is left of the question. With it, the one bug that the environment variable
-//! [`VARIABLE`] names, or that [`choose`] was given, is at work in the whole process.
+//! A crate calls `planted::bug(Bug::X)` at the line where the fault is injected. Without the
+//! `planted` feature this is a constant `false`, and the faulty branch is compiled out. With it,
+//! the one bug named by the environment variable [`ENV_VAR`], or passed to [`choose`], is active in
+//! the whole process.
 //!
-//! A build with the feature is for tests alone. This crate plants nothing itself and knows no room.
+//! Builds with the feature are for tests only. This crate only lists the bugs and does not depend
+//! on the crates that contain them.
 
-/// The environment variable that names the bug.
-pub const VARIABLE: &str = "SYNOD_PLANTED";
+/// The environment variable that selects the active bug.
+pub const ENV_VAR: &str = "SYNOD_PLANTED";
 
 mod table;
 
 pub use table::{Bug, CANARIES, Canary};
 
-/// Whether this bug is at work.
+/// Returns whether a bug is active, which it never is without the `planted` feature.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 #[must_use]
@@ -33,7 +36,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_bug_has_one_name_and_one_check() {
+    fn every_bug_has_a_unique_name_and_a_check() {
         let names: BTreeSet<_> = CANARIES.iter().map(|canary| canary.name).collect();
         assert_eq!(names.len(), CANARIES.len());
         assert!(CANARIES.len() >= 20);
@@ -42,14 +45,14 @@ mod tests {
 
     #[cfg(not(feature = "planted"))]
     #[test]
-    fn without_the_feature_no_bug_can_be_at_work() {
-        // Decided when this is compiled: there is nothing left to be at work.
+    fn no_bug_is_active_without_the_feature() {
+        // Evaluated at compile time, which shows that the faulty branches are compiled out.
         const { assert!(!bug(Bug::AckBeforeFsync)) }
     }
 
     #[cfg(feature = "planted")]
     #[test]
-    fn one_bug_at_a_time_is_at_work() {
+    fn only_one_bug_is_active() {
         assert!(choose(Some(Bug::AckBeforeFsync)));
         assert!(!choose(None));
         assert!(bug(Bug::AckBeforeFsync) && !bug(Bug::VoteNotSaved));

@@ -1,15 +1,15 @@
-//! What the codecs of the hot path cost: a command into the log and out of it, an outcome, a client's JSON.
+//! Benchmarks of the codecs on the hot path: log commands, outcomes and the client JSON protocol.
 
 use chat::{
-    Body, Command, ConversationId, DeviceId, Fence, MessageId, Order, Outcome, Place, SendMessage,
-    Seq, Timestamp, UserId,
+    Body, Command, CommitInfo, ConversationId, DeviceId, Fence, MessageId, Order, Outcome,
+    SendMessage, Seq, Timestamp, UserId,
 };
 
 fn main() {
     divan::main();
 }
 
-fn send() -> (ConversationId, Command) {
+fn send_command() -> (ConversationId, Command) {
     let (alice, bob) = (user("alice"), user("bob"));
     let id = ConversationId::direct(&alice, &bob);
     let body = Body {
@@ -23,7 +23,8 @@ fn send() -> (ConversationId, Command) {
         device: DeviceId(7),
         receiver: Some(bob),
         order: Some(Order(1)),
-        message_id: MessageId::parse("m1").expect("a good id"),
+        predecessor: None,
+        message_id: MessageId::parse("m1").expect("valid message id"),
         body,
         fence: Fence::default(),
     };
@@ -31,43 +32,46 @@ fn send() -> (ConversationId, Command) {
 }
 
 fn user(name: &str) -> UserId {
-    UserId::parse(name).expect("a good name")
+    UserId::parse(name).expect("valid user id")
 }
 
 #[divan::bench]
-fn encode_a_send_command(bencher: divan::Bencher<'_, '_>) {
-    let (id, command) = send();
+fn encode_send_command(bencher: divan::Bencher<'_, '_>) {
+    let (id, command) = send_command();
     bencher.bench(|| proto::encode_conversation_command(id, &command));
 }
 
 #[divan::bench]
-fn decode_a_send_command(bencher: divan::Bencher<'_, '_>) {
-    let (id, command) = send();
+fn decode_send_command(bencher: divan::Bencher<'_, '_>) {
+    let (id, command) = send_command();
     let bytes = proto::encode_conversation_command(id, &command);
-    bencher.bench(|| proto::decode_command(&bytes).expect("our own bytes"));
+    bencher.bench(|| proto::decode_command(&bytes).expect("encoded command decodes"));
 }
 
 #[divan::bench]
-fn an_outcome_there_and_back(bencher: divan::Bencher<'_, '_>) {
-    let place = Place {
+fn round_trip_outcome(bencher: divan::Bencher<'_, '_>) {
+    let commit_info = CommitInfo {
         seq: Seq(1),
         at: Timestamp(1_700_000_000_000),
         order: Order(1),
         delivered: Seq(0),
         read: Seq(0),
-        ..Place::default()
+        ..CommitInfo::default()
     };
-    let outcome = Outcome::Accepted(place);
-    bencher
-        .bench(|| proto::decode_outcome(&proto::encode_outcome(&outcome)).expect("our own bytes"));
+    let outcome = Outcome::Accepted(commit_info);
+    bencher.bench(|| {
+        proto::decode_outcome(&proto::encode_outcome(&outcome)).expect("encoded outcome decodes")
+    });
 }
 
 #[divan::bench]
-fn parse_a_message_of_the_specification(bencher: divan::Bencher<'_, '_>) {
+fn parse_json_message(bencher: divan::Bencher<'_, '_>) {
     let text = format!(
         r#"{{"connection_id":"c","payload":[{{"senderId":"alice","receiverId":"bob","messageId":"m1",
         "timestamp":"9:47PM 12-1-2023","attachment":false,"attachmentURI":"","messageText":"{}"}}]}}"#,
         "x".repeat(300)
     );
-    bencher.bench(|| proto::spec_json::parse(&text).expect("the specification's own example"));
+    bencher.bench(|| {
+        proto::spec_json::parse(&text).expect("the example from the specification parses")
+    });
 }

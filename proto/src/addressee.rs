@@ -1,32 +1,34 @@
-//! Whom a message is for, as every outside form of it says: the other user, or the group.
+//! The addressee of a message as the client protocols name it: a user or a group.
 
-use chat::{Kind, LinkTo, UserId};
+use chat::{ConversationKind, LinkTarget, UserId};
 
-/// Whom a message is for. Does not depend on who looks at it.
+/// The user or group that a message is addressed to. It is the same for every viewer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Addressee<'a> {
-    /// The other user of a direct conversation, as its sender sees it.
+    /// In a direct conversation, the user who is not the sender.
     Receiver(&'a str),
-    /// The group.
+    /// In a group conversation, the group.
     Group(&'a str),
 }
 
 impl<'a> Addressee<'a> {
-    /// Whom a message of `sender` in a conversation of this kind is for.
-    pub fn of(kind: &'a Kind, sender: &UserId) -> Addressee<'a> {
+    /// Returns the addressee of a message from `sender` in a conversation of the given kind.
+    pub fn for_sender(kind: &'a ConversationKind, sender: &UserId) -> Addressee<'a> {
         match kind {
-            Kind::Direct { low, high } if sender == low => Addressee::Receiver(high.as_str()),
-            Kind::Direct { low, .. } => Addressee::Receiver(low.as_str()),
-            Kind::Group { group, .. } => Addressee::Group(group.as_str()),
+            ConversationKind::Direct { low, high } if sender == low => {
+                Addressee::Receiver(high.as_str())
+            }
+            ConversationKind::Direct { low, .. } => Addressee::Receiver(low.as_str()),
+            ConversationKind::Group { group, .. } => Addressee::Group(group.as_str()),
         }
     }
 }
 
-impl<'a> From<&'a LinkTo> for Addressee<'a> {
-    fn from(to: &'a LinkTo) -> Addressee<'a> {
+impl<'a> From<&'a LinkTarget> for Addressee<'a> {
+    fn from(to: &'a LinkTarget) -> Addressee<'a> {
         match to {
-            LinkTo::Peer(peer) => Addressee::Receiver(peer.as_str()),
-            LinkTo::Group(group) => Addressee::Group(group.as_str()),
+            LinkTarget::Peer(peer) => Addressee::Receiver(peer.as_str()),
+            LinkTarget::Group(group) => Addressee::Group(group.as_str()),
         }
     }
 }

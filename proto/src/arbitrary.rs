@@ -1,11 +1,12 @@
-//! Values of all shapes for the property tests of this room.
+//! Proptest strategies shared by the tests of this crate.
 
 use std::sync::Arc;
 
 use chat::{
-    Asset, AssetId, Body, Chain, Change, ChangeNumber, ConversationId, DeviceId, Digest, Epoch,
-    Fence, GroupId, Handshake, Holder, LinkTo, Message, MessageId, Order, Overlay, PushId,
-    Reaction, Retention, Role, Sealed, Secret, Seq, Target, Timestamp, UserId, What,
+    Asset, AssetId, Body, Chain, Change, ChangeKind, ChangeNumber, ConversationId, DeviceId,
+    Digest, EncryptedPayload, Epoch, Fence, GroupId, Handshake, Holder, LinkTarget, Message,
+    MessageId, MlsContent, Order, Overlay, PushId, PushTarget, Reaction, Retention, Role, Seq,
+    Timestamp, UserId,
 };
 use proptest::prelude::*;
 
@@ -16,7 +17,9 @@ pub(crate) fn user() -> impl Strategy<Value = UserId> {
 }
 
 pub(crate) fn group() -> impl Strategy<Value = GroupId> {
-    user().prop_map(|user| GroupId::parse(user.as_str()).expect("the same rules"))
+    user().prop_map(|user| {
+        GroupId::parse(user.as_str()).expect("group ids follow the rules of user ids")
+    })
 }
 
 pub(crate) fn device() -> impl Strategy<Value = DeviceId> {
@@ -26,7 +29,7 @@ pub(crate) fn device() -> impl Strategy<Value = DeviceId> {
 pub(crate) fn conversation() -> impl Strategy<Value = ConversationId> {
     any::<[u8; 16]>().prop_map(|mut bytes| {
         bytes[0] &= 0x3F;
-        ConversationId::from_bytes(&bytes).expect("a slot below 16384")
+        ConversationId::from_bytes(&bytes).expect("slot is below 16384")
     })
 }
 
@@ -81,47 +84,52 @@ pub(crate) fn push() -> impl Strategy<Value = PushId> {
     (1..=u64::MAX).prop_map(PushId)
 }
 
-pub(crate) fn target() -> impl Strategy<Value = Target> {
+pub(crate) fn target() -> impl Strategy<Value = PushTarget> {
     prop_oneof![
-        (text(40), any::<[u8; 32]>()).prop_map(|(url, secret)| Target::Webhook { url, secret }),
+        (text(40), any::<[u8; 32]>()).prop_map(|(url, secret)| PushTarget::Webhook { url, secret }),
         (text(40), any::<[u8; 32]>(), any::<[u8; 32]>(), any::<[u8; 16]>()).prop_map(
             |(endpoint, x, y, auth)| {
                 let mut key = [4; 65];
                 key[1..33].copy_from_slice(&x);
                 key[33..].copy_from_slice(&y);
-                Target::WebPush { endpoint, key, auth }
+                PushTarget::WebPush { endpoint, key, auth }
             }
         ),
-        text(40).prop_map(|token| Target::Apns { token }),
-        text(40).prop_map(|token| Target::Fcm { token }),
+        text(40).prop_map(|token| PushTarget::Apns { token }),
+        text(40).prop_map(|token| PushTarget::Fcm { token }),
     ]
 }
 
-pub(crate) fn link_to() -> impl Strategy<Value = LinkTo> {
-    prop_oneof![user().prop_map(LinkTo::Peer), group().prop_map(LinkTo::Group)]
+pub(crate) fn link_to() -> impl Strategy<Value = LinkTarget> {
+    prop_oneof![user().prop_map(LinkTarget::Peer), group().prop_map(LinkTarget::Group)]
 }
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(any::<u8>(), 0..300)
 }
 
-fn sealed() -> impl Strategy<Value = Arc<Sealed>> {
+fn sealed() -> impl Strategy<Value = Arc<EncryptedPayload>> {
     let handshake = (bytes(), bytes(), bytes(), any::<u64>());
     let handshake = handshake.prop_map(|(commit, welcome, group_info, change)| {
         let change = ChangeNumber(change);
-        Secret::Handshake(Handshake { commit, welcome, group_info, change })
+        MlsContent::Handshake(Handshake { commit, welcome, group_info, change })
     });
-    (any::<u64>(), prop_oneof![bytes().prop_map(Secret::Message), handshake])
-        .prop_map(|(epoch, what)| Arc::new(Sealed { epoch: Epoch(epoch), what }))
+    (any::<u64>(), prop_oneof![bytes().prop_map(MlsContent::Message), handshake])
+        .prop_map(|(epoch, content)| Arc::new(EncryptedPayload { epoch: Epoch(epoch), content }))
+}
+
+/// A body with a salt, as a node proposes and stores it.
+pub(crate) fn salted_body() -> impl Strategy<Value = Body> {
+    (body(), any::<[u8; 16]>()).prop_map(|(body, salt)| Body { salt: chat::Salt(salt), ..body })
 }
 
 pub(crate) fn body() -> impl Strategy<Value = Body> {
     let uris = proptest::collection::vec(text(40), 0..4);
-    let refers = || proptest::option::of((1..300_u64).prop_map(Seq));
+    let reference = || proptest::option::of((1..300_u64).prop_map(Seq));
     let mentions = proptest::collection::btree_set(user(), 0..3);
     let sealed = proptest::option::of(sealed());
     let attached = (any::<bool>(), uris);
-    (text(300), text(30), attached, refers(), refers(), mentions, sealed).prop_map(
+    (text(300), text(30), attached, reference(), reference(), mentions, sealed).prop_map(
         |(text, client_timestamp, attached, reply_to, thread, mentions, sealed)| Body {
             text,
             client_timestamp,
@@ -130,7 +138,8 @@ pub(crate) fn body() -> impl Strategy<Value = Body> {
             reply_to,
             thread,
             mentions,
-            sealed,
+            encrypted: sealed,
+            salt: chat::Salt::default(),
         },
     )
 }
@@ -144,7 +153,7 @@ prop_compose! {
         order in 1..=u64::MAX,
         message_id in message_id(),
         at in timestamp(),
-        body in body(),
+        body in salted_body(),
         chain in any::<[u8; 32]>(),
         erased in proptest::option::of(digest()),
     ) -> Message {
@@ -153,7 +162,7 @@ prop_compose! {
     }
 }
 
-fn number() -> impl Strategy<Value = ChangeNumber> {
+fn change_number() -> impl Strategy<Value = ChangeNumber> {
     (1..=u64::MAX).prop_map(ChangeNumber)
 }
 
@@ -165,41 +174,42 @@ pub(crate) fn retention() -> impl Strategy<Value = Option<Retention>> {
     proptest::option::of((1..=u64::MAX).prop_map(Retention))
 }
 
-pub(crate) fn what() -> impl Strategy<Value = What> {
+pub(crate) fn change_kind() -> impl Strategy<Value = ChangeKind> {
     let members = proptest::collection::btree_set(user(), 0..3);
     prop_oneof![
-        (seq(), proptest::option::of(text(40))).prop_map(|(seq, text)| What::Edited { seq, text }),
-        seq().prop_map(|seq| What::Deleted { seq }),
-        (seq(), text(8)).prop_map(|(seq, reaction)| What::Reacted { seq, reaction }),
-        text(20).prop_map(|name| What::Renamed { name }),
-        (user(), role()).prop_map(|(member, role)| What::RoleSet { member, role }),
-        members.prop_map(|members| What::Added { members }),
-        retention().prop_map(|retention| What::RetentionSet { retention }),
+        (seq(), proptest::option::of(text(40)))
+            .prop_map(|(seq, text)| ChangeKind::Edited { seq, text }),
+        seq().prop_map(|seq| ChangeKind::Deleted { seq }),
+        (seq(), text(8)).prop_map(|(seq, reaction)| ChangeKind::Reacted { seq, reaction }),
+        text(20).prop_map(|name| ChangeKind::Renamed { name }),
+        (user(), role()).prop_map(|(member, role)| ChangeKind::RoleSet { member, role }),
+        members.prop_map(|members| ChangeKind::Added { members }),
+        retention().prop_map(|retention| ChangeKind::RetentionSet { retention }),
         (user(), proptest::option::of(user()))
-            .prop_map(|(member, promoted)| What::Removed { member, promoted }),
+            .prop_map(|(member, promoted)| ChangeKind::Removed { member, promoted }),
     ]
 }
 
 prop_compose! {
     pub(crate) fn change()(
         conversation in conversation(),
-        number in number(),
+        number in change_number(),
         by in user(),
         at in timestamp(),
         after in seq(),
-        what in what(),
+        kind in change_kind(),
     ) -> Change {
-        Change { conversation, number, by, at, after, what }
+        Change { conversation, number, by, at, after, kind }
     }
 }
 
 prop_compose! {
     pub(crate) fn overlay()(
         text in proptest::option::of(text(40)),
-        edits in proptest::collection::vec(number(), 0..4),
+        edits in proptest::collection::vec(change_number(), 0..4),
         edited_at in timestamp(),
-        deleted in proptest::option::of(number()),
-        reactions in proptest::collection::btree_map(user(), (text(8), number()), 0..4),
+        deleted in proptest::option::of(change_number()),
+        reactions in proptest::collection::btree_map(user(), (text(8), change_number()), 0..4),
     ) -> Overlay {
         let reactions = reactions.into_iter();
         let reactions =
@@ -208,10 +218,10 @@ prop_compose! {
     }
 }
 
-/// Bytes that are nothing, and bytes that are nearly something.
+/// Random bytes, and random bytes behind a valid protobuf field header.
 pub(crate) fn garbage() -> impl Strategy<Value = Vec<u8>> {
     let random = proptest::collection::vec(any::<u8>(), 0..80);
-    // Field 1 or 2, length-delimited, of a plausible length: reaches deeper into a decoder.
+    // A length-delimited field with a low tag and the correct length reaches deeper into a decoder.
     let plausible =
         (1_u8..8, proptest::collection::vec(any::<u8>(), 0..60)).prop_map(|(tag, rest)| {
             let mut bytes = vec![tag << 3 | 2, u8::try_from(rest.len()).expect("short")];
@@ -221,12 +231,13 @@ pub(crate) fn garbage() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![random, plausible]
 }
 
-/// Good bytes with one byte changed or the end cut off.
-pub(crate) fn damage(good: &[u8], place: usize, with: u8) -> [Vec<u8>; 2] {
-    let place = place % good.len().max(1);
-    let mut changed = good.to_vec();
-    if let Some(byte) = changed.get_mut(place) {
-        *byte = with;
+/// Returns two corrupted copies of `valid`: one with the byte at `offset` replaced, and one
+/// truncated there.
+pub(crate) fn corrupt(valid: &[u8], offset: usize, replacement: u8) -> [Vec<u8>; 2] {
+    let offset = offset % valid.len().max(1);
+    let mut changed = valid.to_vec();
+    if let Some(byte) = changed.get_mut(offset) {
+        *byte = replacement;
     }
-    [changed, good[..place.min(good.len())].to_vec()]
+    [changed, valid[..offset.min(valid.len())].to_vec()]
 }

@@ -1,107 +1,112 @@
-//! Commands, outcomes and state of group 0 to bytes. JSON: they are small and rare, and an operator can read a backup of
-//! them. Field names are the format; they are never renamed.
+//! Encoding of the commands, outcomes and state of the metadata group (group 0).
+//!
+//! The format is JSON because these values are small and rarely written, and an operator can read
+//! them in a backup. The field names are part of the stored format and must never change.
 
 use bytes::Bytes;
-use cluster_config::{ClusterConfig, Command, Outcome, Raised};
+use cluster_config::{ClusterConfig, Command, Outcome, RaisedLevel};
 use serde::{Deserialize, Serialize};
 
 use crate::DecodeError;
 
-/// A command with who asked for it, as the log holds it.
+/// A metadata group command and the actor who requested it, as stored in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterCommand {
-    /// An operator, or `system`.
+    /// An operator's name, or `system`.
     pub actor: String,
-    /// What they ask for.
+    /// The requested command.
     pub command: Command,
 }
 
-/// The bytes of a command.
+/// Encodes a metadata group command.
 pub fn encode_cluster_command(actor: &str, command: &Command) -> Bytes {
     encode(&ClusterCommand { actor: actor.to_owned(), command: command.clone() })
 }
 
-/// The command that these bytes mean.
+/// Decodes a metadata group command.
 ///
 /// # Errors
-/// [`DecodeError`] when they are no command.
+/// [`DecodeError`] if `bytes` is not a valid command.
 pub fn decode_cluster_command(bytes: &[u8]) -> Result<ClusterCommand, DecodeError> {
-    serde_json::from_slice(bytes).map_err(DecodeError::of("cluster.command"))
+    serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.command"))
 }
 
-/// The bytes of an outcome.
+/// Encodes the outcome of a metadata group command.
 pub fn encode_cluster_outcome(outcome: &Outcome) -> Bytes {
     encode(outcome)
 }
 
-/// The outcome that these bytes mean.
+/// Decodes the outcome of a metadata group command.
 ///
 /// # Errors
-/// [`DecodeError`] when they are no outcome.
+/// [`DecodeError`] if `bytes` is not a valid outcome.
 pub fn decode_cluster_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
-    serde_json::from_slice(bytes).map_err(DecodeError::of("cluster.outcome"))
+    serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.outcome"))
 }
 
-/// The configuration of a cluster beyond the first feature level: outside what every release from then on can read, inside
-/// what that level means. A release from before there were levels finds no configuration in it, and stops.
+/// The stored form of a cluster config above the first feature level. Every release that knows
+/// feature levels can read the outer fields, while the format of `config` depends on the level. An
+/// older release fails to parse it and stops.
 #[derive(Serialize)]
-struct Enveloped<'a> {
+struct EnvelopeRef<'a> {
     #[serde(flatten)]
-    raised: &'a Raised,
+    raised: &'a RaisedLevel,
     config: &'a ClusterConfig,
 }
 
-/// The same as it is read: the inside is looked at last.
+/// The deserialized form of [`EnvelopeRef`]. `config` stays untyped so that it can be parsed last.
 #[derive(Deserialize)]
 struct Envelope {
     #[serde(flatten)]
-    raised: Raised,
+    raised: RaisedLevel,
     config: serde_json::Value,
 }
 
-/// The bytes of the configuration: the row of group 0. Holds the token keys' seeds.
+/// Encodes the cluster config, the only row of group 0. The result contains the secret seeds of the
+/// token keys.
 pub fn encode_cluster_config(config: &ClusterConfig) -> Bytes {
     match &config.raised {
-        Some(raised) => encode(&Enveloped { raised, config }),
+        Some(raised) => encode(&EnvelopeRef { raised, config }),
         None => encode(config),
     }
 }
 
-/// The feature level that these bytes of a configuration are written at, whether or not this program speaks it; `None` is
-/// the first.
+/// Returns the feature level of an encoded cluster config, even if this build does not support that
+/// level. `None` means the first level.
 ///
 /// # Errors
-/// [`DecodeError`] when they are no configuration of any level.
-pub fn decode_cluster_level(bytes: &[u8]) -> Result<Option<Raised>, DecodeError> {
+/// [`DecodeError`] if `bytes` is not JSON or its level is malformed.
+pub fn decode_cluster_level(bytes: &[u8]) -> Result<Option<RaisedLevel>, DecodeError> {
     let value: serde_json::Value =
-        serde_json::from_slice(bytes).map_err(DecodeError::of("cluster.config"))?;
+        serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.config"))?;
     if value.get("level").is_none() {
         return Ok(None);
     }
-    serde_json::from_value(value).map(Some).map_err(DecodeError::of("cluster.level"))
+    serde_json::from_value(value).map(Some).map_err(DecodeError::for_field("cluster.level"))
 }
 
-/// The configuration that these bytes mean.
+/// Decodes the cluster config.
 ///
 /// # Errors
-/// [`DecodeError`] when they are no configuration.
+/// [`DecodeError`] if `bytes` is not a valid config, or if the config and its envelope disagree on
+/// the feature level.
 pub fn decode_cluster_config(bytes: &[u8]) -> Result<ClusterConfig, DecodeError> {
-    let failed = DecodeError::of("cluster.config");
+    let to_error = DecodeError::for_field("cluster.config");
     if decode_cluster_level(bytes)?.is_none() {
-        return serde_json::from_slice(bytes).map_err(failed);
+        return serde_json::from_slice(bytes).map_err(to_error);
     }
     let Envelope { raised, config } =
-        serde_json::from_slice(bytes).map_err(DecodeError::of("cluster.config"))?;
-    let config: ClusterConfig = serde_json::from_value(config).map_err(failed)?;
+        serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.config"))?;
+    let config: ClusterConfig = serde_json::from_value(config).map_err(to_error)?;
     if config.raised.as_ref() != Some(&raised) {
-        let reason = "its envelope says another feature level".to_owned();
+        let reason = "the envelope and the config have different feature levels".to_owned();
         return Err(DecodeError::new("cluster.level", reason));
     }
     Ok(config)
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("these types have text keys and no fallible parts").into()
+    serde_json::to_vec(value).expect("metadata types always serialize to JSON").into()
 }
 
 #[cfg(test)]
@@ -111,15 +116,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_of_the_next_version_are_read_with_their_defaults() {
-        let settings: cluster_config::Settings = serde_json::from_str("{}").expect("all defaults");
+    fn missing_settings_take_their_defaults() {
+        let settings: cluster_config::Settings =
+            serde_json::from_str("{}").expect("every setting has a default");
         assert_eq!(settings, cluster_config::Settings::default());
     }
 
     #[test]
-    fn a_level_that_nobody_here_speaks_is_still_read() {
+    fn unsupported_feature_level_can_be_decoded() {
         let row = br#"{"level":77,"release":"9.1.0","config":"in no form of today","more":1}"#;
-        let raised = decode_cluster_level(row).expect("a level").expect("beyond the first");
+        let raised = decode_cluster_level(row)
+            .expect("the level decodes")
+            .expect("the level is above the first");
         assert_eq!((raised.level.0, raised.release.as_str()), (77, "9.1.0"));
         assert!(decode_cluster_config(row).is_err());
     }

@@ -1,5 +1,8 @@
-//! Commands of a shard to bytes of the log, and back. Station 5 encodes them, station 7 decodes them, years later perhaps.
-//! Whether a command may be carried out is not asked here.
+//! Encoding of shard commands in the Raft log.
+//!
+//! The proposer encodes a command and every replica decodes it when applying the entry, possibly
+//! years later, so the format must stay stable. This module does not check whether a command is
+//! allowed.
 
 mod asset;
 mod conversation;
@@ -11,71 +14,71 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{
-    AssetCommand, AssetId, ConversationId, Fence, StorageCommand, UserCommand, UserId, Wish,
+    AssetCommand, AssetId, ConversationId, Fence, MessageOp, StorageCommand, UserCommand, UserId,
 };
 use cluster_config::GroupId;
 use prost::Message as _;
 
-use crate::{DecodeError, log, read};
+use crate::{DecodeError, convert, log};
 
 pub use asset::{encode_asset_command, encode_raise_fence, encode_storage_command};
 pub use conversation::encode_conversation_command;
-pub use origin::{Origin, origin_of_command};
+pub use origin::{CommandOrigin, command_origin};
 pub use user::encode_user_command;
 
-/// One command of a shard.
+/// A command for a shard's state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// To a conversation.
+    /// A command for a conversation.
     Conversation {
-        /// Which.
+        /// The conversation.
         id: ConversationId,
-        /// What.
+        /// The command to apply.
         command: chat::Command,
     },
-    /// To a user record.
+    /// A command for a user record.
     User {
-        /// Whose.
+        /// The user.
         user: UserId,
-        /// What.
+        /// The command to apply.
         command: chat::UserCommand,
     },
-    /// To the record of an asset.
+    /// A command for an asset record.
     Asset {
-        /// Which.
+        /// The asset.
         id: AssetId,
-        /// What.
+        /// The command to apply.
         command: AssetCommand,
     },
-    /// To what a user keeps.
+    /// A command for a user's storage accounting.
     Storage {
-        /// Whose.
+        /// The user.
         user: UserId,
-        /// For which asset.
+        /// The asset that is charged or released.
         asset: AssetId,
-        /// What.
+        /// The command to apply.
         command: StorageCommand,
     },
-    /// To the fence of a conversation, which may not exist yet.
+    /// Raises the fence of a conversation, which need not exist yet.
     RaiseFence {
-        /// Which.
+        /// The conversation.
         conversation: ConversationId,
-        /// At least so high.
+        /// The new minimum value of the fence.
         to: Fence,
     },
-    /// The shard's outbox has been carried out up to this number, inclusive.
+    /// Marks the shard's outbox items as done up to and including this number.
     OutboxDone(u64),
-    /// From here on these slots are another group's.
+    /// Transfers slots to another Raft group, starting at this log entry.
     Split {
-        /// The new group.
+        /// The group that takes over the slots.
         to: GroupId,
-        /// Which, never none.
+        /// The slots to transfer. Never empty.
         slots: Range<u16>,
     },
 }
 
 impl Command {
-    /// The bytes of this command.
+    /// Encodes the command for the log.
     pub fn encode(&self) -> Bytes {
         match self {
             Command::Conversation { id, command } => encode_conversation_command(*id, command),
@@ -90,15 +93,17 @@ impl Command {
         }
     }
 
-    /// Whether it adds to what people keep: accounts, groups, messages, files. All others free something, end something, or are
-    /// small and few, and are taken while a disk is nearly full.
-    pub fn needs_room(&self) -> bool {
+    /// Returns whether the command adds user data: accounts, groups, messages or files.
+    ///
+    /// All other commands free or end something, or are small and rare, so a node accepts them even
+    /// when its disk is nearly full.
+    pub fn needs_disk_space(&self) -> bool {
         match self {
             Command::Conversation { command, .. } => match command {
                 chat::Command::Send(_)
                 | chat::Command::CreateGroup { .. }
                 | chat::Command::AddMembers { .. } => true,
-                chat::Command::Change(change) => change.wish != Wish::Delete,
+                chat::Command::Change(change) => change.op != MessageOp::Delete,
                 chat::Command::RemoveMember { .. }
                 | chat::Command::RenameGroup { .. }
                 | chat::Command::SetRole { .. }
@@ -117,47 +122,49 @@ impl Command {
     }
 }
 
-/// The bytes of [`Command::OutboxDone`].
+/// Encodes a [`Command::OutboxDone`].
 pub fn encode_outbox_done(up_to: u64) -> Bytes {
     let command = log::command::Command::OutboxDone(log::OutboxDone { up_to });
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-/// The bytes of [`Command::Split`].
+/// Encodes a [`Command::Split`].
 pub fn encode_split(to: GroupId, slots: &Range<u16>) -> Bytes {
     let (from, end) = (slots.start.into(), slots.end.into());
     let command = log::command::Command::Split(log::Split { to: to.0, from, end });
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-fn read_split(split: log::Split) -> Result<Command, DecodeError> {
-    let slots = read::slots("split.slots", split.from, split.end)?;
+fn split_from_wire(split: log::Split) -> Result<Command, DecodeError> {
+    let slots = convert::slots("split.slots", split.from, split.end)?;
     match split.to {
-        0 => Err(DecodeError::new("split.to", "group 0 owns no slot".to_owned())),
+        0 => Err(DecodeError::new("split.to", "group 0 cannot own slots".to_owned())),
         to => Ok(Command::Split { to: GroupId(to), slots }),
     }
 }
 
-/// The command that these bytes mean. Strict: every id is checked, what must be there must be there, and a kind of command
-/// that this version does not know is an error rather than nothing.
+/// Decodes a shard command.
+///
+/// Decoding is strict: every id is validated, required fields must be present, and an unknown
+/// command kind is an error instead of a no-op.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] naming the invalid field.
 pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
-    let decoded = log::Command::decode(bytes).map_err(DecodeError::of("command"))?;
+    let decoded = log::Command::decode(bytes).map_err(DecodeError::for_field("command"))?;
     match decoded.command.ok_or_else(|| DecodeError::missing("command"))? {
         log::command::Command::Conversation(command) => {
-            let (id, command) = conversation::read(command)?;
+            let (id, command) = conversation::from_wire(command)?;
             Ok(Command::Conversation { id, command })
         }
         log::command::Command::User(command) => {
-            let (user, command) = user::read(command)?;
+            let (user, command) = user::from_wire(command)?;
             Ok(Command::User { user, command })
         }
-        log::command::Command::Asset(command) => asset::read(command),
-        log::command::Command::RaiseFence(raise) => asset::read_raise_fence(&raise),
+        log::command::Command::Asset(command) => asset::from_wire(command),
+        log::command::Command::RaiseFence(raise) => asset::raise_fence_from_wire(&raise),
         log::command::Command::OutboxDone(done) => Ok(Command::OutboxDone(done.up_to)),
-        log::command::Command::Split(split) => read_split(split),
+        log::command::Command::Split(split) => split_from_wire(split),
     }
 }
 

@@ -1,14 +1,15 @@
-//! One entry of a group's log: the commands that waited together, with the proposer's time. Commands stay bytes here.
+//! Encoding of a Raft log entry: a batch of commands and the proposer's timestamp. The commands are
+//! opaque bytes here.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{DecodeError, log, wire};
 
-/// The bytes of an entry that holds these commands in this order.
+/// Encodes an entry that holds `commands` in the given order.
 pub fn encode_entry(at_ms: u64, commands: &[Bytes]) -> Bytes {
-    let room: usize = commands.iter().map(|command| command.len() + 5).sum();
-    let mut out = Vec::with_capacity(room + 11);
+    let capacity: usize = commands.iter().map(|command| command.len() + 5).sum();
+    let mut out = Vec::with_capacity(capacity + 11);
     wire::uint64(&mut out, 1, at_ms);
     for command in commands {
         wire::bytes_always(&mut out, 2, command);
@@ -16,12 +17,12 @@ pub fn encode_entry(at_ms: u64, commands: &[Bytes]) -> Bytes {
     out.into()
 }
 
-/// The entry that these bytes mean; its commands share them.
+/// Decodes an entry. Its commands share the buffer of `bytes`.
 ///
 /// # Errors
-/// [`DecodeError`] when they are no entry.
+/// [`DecodeError`] if `bytes` is not a valid entry.
 pub fn decode_entry(bytes: Bytes) -> Result<log::Entry, DecodeError> {
-    log::Entry::decode(bytes).map_err(DecodeError::of("entry"))
+    log::Entry::decode(bytes).map_err(DecodeError::for_field("entry"))
 }
 
 #[cfg(test)]
@@ -32,7 +33,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_entry_survives_its_bytes_and_is_what_the_generated_type_writes(
+        fn entry_round_trips_and_matches_generated_encoder(
             at_ms in any::<u64>(),
             commands in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..200), 0..5),
         ) {

@@ -1,28 +1,31 @@
-//! What bytes from outside, or from an older process, may be: not what they should. Never a panic.
+//! The error type of the decoders. Invalid input, from the network or from disk, never causes a
+//! panic.
 
-/// Bytes do not mean what they were said to mean.
+/// The input is not a valid encoding of the expected type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
 pub struct DecodeError {
-    /// The field that is wrong, as the schema names it, or the kind of key or frame.
+    /// The invalid field as named in the schema, or the kind of key or frame.
     pub field: &'static str,
-    /// What is wrong with it.
+    /// Why the field is invalid.
     pub reason: String,
 }
 
 impl DecodeError {
-    /// An error about `field`.
+    /// Creates an error for `field`.
     pub fn new(field: &'static str, reason: impl Into<String>) -> DecodeError {
         DecodeError { field, reason: reason.into() }
     }
 
-    /// A field that must be there is not.
+    /// Creates an error for a required field that is absent.
     pub fn missing(field: &'static str) -> DecodeError {
         DecodeError::new(field, "missing")
     }
 
-    /// For `map_err`: the reason is what a parser said.
-    pub(crate) fn of<E: std::fmt::Display>(field: &'static str) -> impl FnOnce(E) -> DecodeError {
+    /// Returns a closure for `map_err` that turns a parser's error into an error for `field`.
+    pub(crate) fn for_field<E: std::fmt::Display>(
+        field: &'static str,
+    ) -> impl FnOnce(E) -> DecodeError {
         move |error| DecodeError::new(field, error.to_string())
     }
 }

@@ -1,5 +1,7 @@
-//! Frames of the client plane (`synod/1`) to bytes and back, and to the types of `chat`. Station 1 hands in the bytes of one
-//! frame, whose size it has limited already.
+//! Encoding of the binary client protocol (`synod/1`), and conversions between its frames and the
+//! types of `chat`.
+//!
+//! The transport passes in one complete frame at a time and has already enforced the size limit.
 
 mod change;
 mod deliver;
@@ -9,57 +11,60 @@ use bytes::Bytes;
 use chat::Body;
 use prost::Message as _;
 
-use crate::{DecodeError, frames, read};
+use crate::{DecodeError, convert, frames};
 
 pub use change::ChangeRequest;
-pub use deliver::{changed_message_bytes, chat_message, deliver_frame, message_bytes};
+pub use deliver::{
+    encode_changed_message, encode_deliver_frame, encode_message, message_from_wire,
+};
 pub use frames::client_frame::Frame as ClientFrame;
 pub use frames::server_frame::Frame as ServerFrame;
-pub use request::{HistoryOf, HistoryRequest, SendRequest, SendTo};
+pub use request::{HistoryRequest, HistoryTarget, SendRequest, SendTarget};
 
-/// The version of these frames; [`frames::Hello::version`].
+/// The protocol version, sent in [`frames::Hello::version`].
 pub const VERSION: u32 = 1;
 
-/// The bytes of a client's frame.
+/// Encodes a frame from a client to a node.
 pub fn encode_client_frame(frame: ClientFrame) -> Bytes {
     frames::ClientFrame { frame: Some(frame) }.encode_to_vec().into()
 }
 
-/// What a client said. Texts share the frame's bytes where they can.
+/// Decodes a frame from a client. Fields share the buffer of `bytes` where possible.
 ///
 /// # Errors
-/// [`DecodeError`] when it is no frame, or of a kind that this version does not know.
+/// [`DecodeError`] if the frame is malformed, empty or of an unknown kind.
 pub fn decode_client_frame(bytes: Bytes) -> Result<ClientFrame, DecodeError> {
-    let decoded = frames::ClientFrame::decode(bytes).map_err(DecodeError::of("frame"))?;
+    let decoded = frames::ClientFrame::decode(bytes).map_err(DecodeError::for_field("frame"))?;
     decoded.frame.ok_or_else(|| DecodeError::new("frame", "empty, or of an unknown kind"))
 }
 
-/// The bytes of a node's frame.
+/// Encodes a frame from a node to a client.
 pub fn encode_server_frame(frame: ServerFrame) -> Bytes {
     frames::ServerFrame { frame: Some(frame) }.encode_to_vec().into()
 }
 
-/// What a node said. `None` when it is of a kind that this version does not know, which an older client passes over.
+/// Decodes a frame from a node. Returns `None` for an unknown kind of frame, so that an older
+/// client can skip it.
 ///
 /// # Errors
-/// [`DecodeError`] when it is no frame.
+/// [`DecodeError`] if the frame is malformed.
 pub fn decode_server_frame(bytes: Bytes) -> Result<Option<ServerFrame>, DecodeError> {
-    let decoded = frames::ServerFrame::decode(bytes).map_err(DecodeError::of("frame"))?;
+    let decoded = frames::ServerFrame::decode(bytes).map_err(DecodeError::for_field("frame"))?;
     Ok(decoded.frame)
 }
 
-/// What is said in a message, by itself: inside of what is end-to-end encrypted, these are the bytes.
+/// Encodes a message body on its own. This is the plaintext of an end-to-end encrypted message.
 pub fn encode_body(body: Body) -> Bytes {
     frames::MessageBody::from(body).encode_to_vec().into()
 }
 
-/// The other way.
+/// Decodes a body that was encoded with [`encode_body`].
 ///
 /// # Errors
-/// [`DecodeError`] when it is no body.
+/// [`DecodeError`] if `bytes` is not a valid body.
 pub fn decode_body(bytes: Bytes) -> Result<Body, DecodeError> {
-    let decoded = frames::MessageBody::decode(bytes).map_err(DecodeError::of("body"))?;
-    read::body("body", Some(decoded))
+    let decoded = frames::MessageBody::decode(bytes).map_err(DecodeError::for_field("body"))?;
+    convert::body("body", Some(decoded))
 }
 
 #[cfg(test)]

@@ -1,66 +1,71 @@
-//! Where each row lies. A key begins with its **slot** (two bytes, big-endian), so that a shard can be split by changing
-//! ownership without moving data; then one byte of kind; then what the row is about, in an encoding whose byte order is
-//! the order of the values. One file for each kind of key.
+//! The key layout of the state tables.
+//!
+//! A key starts with its **slot** (two bytes, big-endian), so a shard can be split by changing slot
+//! ownership without moving data. One kind byte follows, then the ids of the row in an
+//! order-preserving encoding. Each kind of key has its own submodule.
 //!
 //! ```text
-//! [slot u16] 0x10 [conversation 14] 0x00                       head
-//! [slot u16] 0x10 [conversation 14] 0x01 [user]                member
-//! [slot u16] 0x10 [conversation 14] 0x02 [device u64]          producer
-//! [slot u16] 0x10 [conversation 14] 0x03 [device u64]          cursor
-//! [slot u16] 0x20 [conversation 14] [seq u64]                  message
-//! [slot u16] 0x30 [conversation 14] [message id] 0x00 [device] place of a message id
-//! [slot u16] 0x40 [user] 0x00 0x00                             account
-//! [slot u16] 0x40 [user] 0x00 0x01 [device u64]                device
-//! [slot u16] 0x40 [user] 0x00 0x02 [conversation 16]           link
-//! [slot u16] 0x40 [user] 0x00 0x10                             settings
-//! [slot u16] 0x50 [conversation 14] 0x00 [number u64]          change
-//! [slot u16] 0x50 [conversation 14] 0x01 [seq u64]             what lies over a message
-//! [slot u16] 0x50 [conversation 14] 0x02 [change id] 0x00 [device] place of a change id
-//! [slot u16] 0x60 0x00 [asset 16]                              asset
-//! [slot u16] 0x60 0x01 [user] 0x00 0x00                        storage of a user
-//! [slot u16] 0x60 0x01 [user] 0x00 0x01 [asset 16]             asset that a user keeps
-//! [slot u16] 0x40 [user] 0x00 0x18 [registration u64]          registration for pushes
-//! [slot u16] 0x40 [user] 0x00 0x19 [registration] [number u64] notice
-//! [slot u16] 0x40 [user] 0x00 0x1a [registration] [conv. 16]   how far a conversation became notices
-//! [slot u16] 0x40 [user] 0x00 0x1b [registration] [number u64] dead letter
-//! [slot u16] 0x70 [user] 0x00                                  the user has registrations
-//! [slot u16] 0x80 [conversation 14]                            messages are not kept for ever
-//! [slot u16] 0x90 [conversation 14]                            what whoever joins its encryption begins with
-//! [slot u16] 0xa0 [conversation 14]                            fence: its messages rely on no older grant
-//! 0xFFFF     0x01 [group u32]                                  applied state of a Raft group
-//! 0xFFFF     0x02 [group u32] [number u64]                     outbox item of a Raft group
-//! 0xFFFF     0x03 [group u32] [key]                            staged row of a snapshot on its way in
-//! 0xFFFF     0x04 [group u32]                                  a staged snapshot is complete and becomes the state
-//! 0xFFFF     0x05                                              cluster configuration (group 0)
-//! 0xFFFF     0x06                                              how far this node has looked at its rows
+//! [slot u16] 0x10 [conversation 14] 0x00                           conversation head
+//! [slot u16] 0x10 [conversation 14] 0x01 [user]                    member
+//! [slot u16] 0x10 [conversation 14] 0x02 [device u64]              producer state
+//! [slot u16] 0x10 [conversation 14] 0x03 [device u64]              cursor
+//! [slot u16] 0x20 [conversation 14] [seq u64]                      message
+//! [slot u16] 0x30 [conversation 14] [message id] 0x00 [device]     message id index
+//! [slot u16] 0x38 [conversation 14] [asset 16] [seq u64]           attachment index
+//! [slot u16] 0x40 [user] 0x00 0x00                                 account
+//! [slot u16] 0x40 [user] 0x00 0x01 [device u64]                    device
+//! [slot u16] 0x40 [user] 0x00 0x02 [conversation 16]               conversation list entry
+//! [slot u16] 0x40 [user] 0x00 0x10                                 settings
+//! [slot u16] 0x40 [user] 0x00 0x18 [registration u64]              push registration
+//! [slot u16] 0x40 [user] 0x00 0x19 [registration] [number u64]     push notification
+//! [slot u16] 0x40 [user] 0x00 0x1a [registration] [conv. 16]       push mark
+//! [slot u16] 0x40 [user] 0x00 0x1b [registration] [number u64]     dead letter
+//! [slot u16] 0x50 [conversation 14] 0x00 [number u64]              change
+//! [slot u16] 0x50 [conversation 14] 0x01 [seq u64]                 message overlay
+//! [slot u16] 0x50 [conversation 14] 0x02 [change id] 0x00 [device] change id index
+//! [slot u16] 0x60 0x00 [asset 16]                                  asset
+//! [slot u16] 0x60 0x01 [user] 0x00 0x00                            storage usage
+//! [slot u16] 0x60 0x01 [user] 0x00 0x01 [asset 16]                 storage charge
+//! [slot u16] 0x70 [user] 0x00                                      push user index
+//! [slot u16] 0x80 [conversation 14]                                retention index
+//! [slot u16] 0x90 [conversation 14]                                MLS group info
+//! [slot u16] 0xa0 [conversation 14]                                asset grant fence
+//! 0xFFFF     0x01 [group u32]                                      applied state of a Raft group
+//! 0xFFFF     0x02 [group u32] [number u64]                         outbox item of a Raft group
+//! 0xFFFF     0x03 [group u32] [key]                                staged snapshot row
+//! 0xFFFF     0x04 [group u32]                                      snapshot install marker
+//! 0xFFFF     0x05                                                  cluster config (group 0)
+//! 0xFFFF     0x06                                                  scrub progress of this node
 //! ```
 //!
-//! Conversations keep their slot in the first two of their 16 bytes, so that 14 more name them. User ids and message ids
-//! hold no zero byte, so that one ends them. Values are in [`crate::row`].
+//! The first two bytes of a 16-byte conversation id are its slot, so only the other 14 follow the
+//! kind byte. User ids and message ids contain no zero byte, so a zero byte terminates them. The
+//! row values are encoded by [`crate::row`].
 
 mod account;
 mod applied;
 mod asset;
+mod attachment;
 mod change;
 mod change_ref;
 mod cluster_config;
 mod cursor;
 mod device;
+mod encoding;
 mod fence;
 mod group_info;
 mod head;
 mod installing;
-mod kind;
 mod link;
 mod member;
 mod message;
 mod message_ref;
 mod outbox;
 mod overlay;
-mod parts;
+mod parser;
 mod producer;
 mod push;
-mod retained;
+mod retention;
 mod scrub;
 mod settings;
 mod staging;
@@ -72,7 +77,8 @@ use bytes::Bytes;
 
 pub use account::{decode_user, user, user_range};
 pub use applied::{applied, applied_range, decode_applied};
-pub use asset::{asset, assets_of_slot, decode_asset};
+pub use asset::{asset, asset_range, decode_asset};
+pub use attachment::{attachment, attachment_range, decode_attachment};
 pub use change::{change, change_range, decode_change};
 pub use change_ref::{change_ref, decode_change_ref};
 pub use cluster_config::cluster_config;
@@ -80,56 +86,66 @@ pub use cursor::{cursor, cursor_range, decode_cursor};
 pub use device::{decode_device, device, device_range};
 pub use fence::{decode_fence, fence};
 pub use group_info::{decode_group_info, group_info};
-pub use head::{decode_head, head, states_of_slot};
+pub use head::{conversation_states_range, decode_head, head};
 pub use installing::{decode_installing, installing};
-pub use kind::{Key, parse};
 pub use link::{decode_link, link, link_range};
 pub use member::{decode_member, member, member_range};
-pub use message::{decode_message, message, message_range, messages_all};
-pub use message_ref::{decode_message_ref, message_ref, message_ref_range, message_refs_all};
+pub use message::{all_messages_range, decode_message, message, message_range};
+pub use message_ref::{all_message_refs_range, decode_message_ref, message_ref, message_ref_range};
 pub use outbox::{decode_outbox, outbox, outbox_range};
 pub use overlay::{decode_overlay, overlay, overlay_range};
+pub use parser::{Key, parse};
 pub use producer::{decode_producer, producer, producer_range};
 pub use push::{
-    dead_letter, decode_dead_letter, decode_notice, decode_push_mark, decode_registered,
-    decode_registration, notice, push_mark, push_range, registered, registered_range, registration,
+    dead_letter, decode_dead_letter, decode_push_mark, decode_push_notification,
+    decode_push_registration, decode_push_user, push_mark, push_notification, push_range,
+    push_registration, push_user, push_user_range,
 };
-pub use retained::{decode_retained, retained, retained_range};
+pub use retention::{decode_retention, retention, retention_range};
 pub use scrub::scrub;
 pub use settings::{decode_settings, settings};
 pub use staging::{decode_staging, staging, staging_range};
-pub use storage::{decode_kept, decode_storage, kept, kept_of_slot, storage};
+pub use storage::{
+    decode_storage_charge, decode_storage_usage, storage_charge, storage_range, storage_usage,
+};
 
 use chat::ConversationId;
-use parts::{Key as Builder, RESERVED, STATE, successor};
+use encoding::{KeyBuilder, RESERVED, STATE, successor};
 
-const _: () = assert!(chat::SLOTS == cluster_config::SLOTS_OF_THE_CLUSTER, "one key space");
-const _: () = assert!(chat::SLOTS < RESERVED, "the reserved prefix lies above all slots");
+const _: () = assert!(
+    chat::SLOTS == cluster_config::CLUSTER_SLOTS,
+    "chat and cluster-config must agree on the slot count"
+);
+const _: () = assert!(chat::SLOTS < RESERVED, "the reserved prefix must sort after all slots");
 
-/// All rows of one conversation but its messages and their ids: head, members, producers, cursors. `start..end`, end exclusive.
+/// Returns the key range of a conversation's state: its head, members, producers and cursors.
+/// Messages and their ids are not included.
 pub fn conversation_range(conversation: ConversationId) -> Range<Bytes> {
-    Builder::conversation(STATE, conversation).prefix_range()
+    KeyBuilder::conversation(STATE, conversation).prefix_range()
 }
 
-/// All rows of the slots `from..to`, `to` at most [`chat::SLOTS`]. Rows under the reserved prefix are never among them.
+/// Returns the key range of all rows in the slots `from..to`. It never includes the reserved
+/// prefix.
 ///
 /// # Panics
-/// When `from > to` or `to > SLOTS`.
+/// If `from > to` or `to` exceeds [`chat::SLOTS`].
 pub fn slot_range(from: u16, to: u16) -> Range<Bytes> {
-    assert!(from <= to && to <= chat::SLOTS, "slots {from}..{to} do not exist");
-    let edge = |slot: u16| Bytes::copy_from_slice(&slot.to_be_bytes());
-    edge(from)..edge(to)
+    assert!(from <= to && to <= chat::SLOTS, "invalid slot range {from}..{to}");
+    let bound = |slot: u16| Bytes::copy_from_slice(&slot.to_be_bytes());
+    bound(from)..bound(to)
 }
 
-/// All rows of no slot: applied states, outboxes, staged rows, the cluster configuration, what is this node's alone.
+/// Returns the key range of the rows that belong to no slot: applied states, outboxes, staged
+/// snapshots, the cluster config and node-local rows.
 pub fn reserved_range() -> Range<Bytes> {
     let start = RESERVED.to_be_bytes();
-    // Nothing lies above: the longest key is far shorter than this many bytes of 0xFF.
+    // The kind byte after the reserved prefix is never 0xFF, so every key sorts below this bound.
     Bytes::copy_from_slice(&start)..Bytes::from_static(&[0xFF; 16])
 }
 
-/// The least key above all keys that begin with `prefix`, for callers with ranges of their own.
-pub fn after_prefix(prefix: &[u8]) -> Bytes {
+/// Returns the smallest key that sorts after every key starting with `prefix`, for use as the end
+/// of a range.
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
     successor(prefix)
 }
 

@@ -1,11 +1,13 @@
-//! Every byte that outlives a call: client frames, messages between nodes, log entries, rows and their keys, and the
-//! specification's own JSON. One place, so that a format is changed in one place, knowingly.
+//! All wire and storage formats: client frames, peer messages, log entries, table rows and their
+//! keys, backups, and the JSON client protocol. Keeping them in one crate makes every format change
+//! deliberate.
 //!
-//! [`frames`], [`log`], [`rows`] and [`peer`] are generated from `schema/`; the other modules turn them into the types of
-//! `chat` and back. Decoding is strict and never panics: a [`DecodeError`] names the field. What a value means is decided
-//! in `chat` and `cluster-config`; how bytes travel or rest is decided in `transport`, `raft` and `store`.
+//! [`frames`], [`log`], [`rows`] and [`peer`] are generated from the protobuf files in `schema/`.
+//! The other modules convert between the encoded forms and the types of `chat`. Decoding is strict
+//! and never panics; a [`DecodeError`] names the invalid field. The meaning of a value is defined
+//! in `chat` and `cluster-config`, and I/O happens in `transport`, `raft` and `store`.
 //!
-//! The bytes in `golden/` were written once and are read for ever.
+//! The files in `golden/` pin the formats: their bytes must stay decodable forever.
 
 mod addressee;
 #[cfg(test)]
@@ -14,6 +16,7 @@ pub mod backup;
 mod change;
 pub mod cluster;
 mod command;
+mod convert;
 mod entry;
 mod error;
 pub mod frame;
@@ -23,7 +26,6 @@ pub mod log;
 mod outcome;
 pub mod peer;
 pub mod problem;
-mod read;
 pub mod row;
 pub mod rows;
 mod sealed;
@@ -32,11 +34,13 @@ mod wire;
 
 pub use addressee::Addressee;
 pub use command::{
-    Command, Origin, decode_command, encode_asset_command, encode_conversation_command,
-    encode_outbox_done, encode_raise_fence, encode_split, encode_storage_command,
-    encode_user_command, origin_of_command,
+    Command, CommandOrigin, command_origin, decode_command, encode_asset_command,
+    encode_conversation_command, encode_outbox_done, encode_raise_fence, encode_split,
+    encode_storage_command, encode_user_command,
 };
 pub use entry::{decode_entry, encode_entry};
 pub use error::DecodeError;
-pub use outcome::{Answer, decode_answer, decode_outcome, encode_moved, encode_outcome};
+pub use outcome::{
+    CommandResponse, decode_command_response, decode_outcome, encode_moved, encode_outcome,
+};
 pub use problem::{Problem, ProblemCode};

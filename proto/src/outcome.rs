@@ -1,17 +1,18 @@
-//! What machines answer, to bytes and back: it crosses the forward lane from a leader to the node that asked.
+//! Encoding of the state machine's response to a command. The leader returns it over the forward
+//! lane to the node that forwarded the command.
 
 use bytes::Bytes;
-use chat::{ChangeNumber, Conflict, Order, Outcome, Place, Refusal, Seq, Timestamp};
+use chat::{ChangeNumber, CommitInfo, Conflict, Order, Outcome, Refusal, Seq, Timestamp};
 use prost::Message as _;
 
 use crate::DecodeError;
 use crate::log::{self, outcome::Outcome as Wire};
 
-/// The bytes of an outcome.
+/// Encodes an outcome.
 pub fn encode_outcome(outcome: &Outcome) -> Bytes {
     let wire = match outcome {
-        Outcome::Accepted(place) => Wire::Accepted(accepted(place)),
-        Outcome::Duplicate(place) => Wire::Duplicate(accepted(place)),
+        Outcome::Accepted(commit_info) => Wire::Accepted(accepted_to_wire(commit_info)),
+        Outcome::Duplicate(commit_info) => Wire::Duplicate(accepted_to_wire(commit_info)),
         Outcome::Refused(refusal) => Wire::Refused(log::Refusal {
             code: refusal.code().to_owned(),
             number: refusal.number(),
@@ -23,54 +24,57 @@ pub fn encode_outcome(outcome: &Outcome) -> Bytes {
     log::Outcome { outcome: Some(wire) }.encode_to_vec().into()
 }
 
-/// What a machine answered to one command.
+/// The state machine's response to one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
-    /// What came of it.
+pub enum CommandResponse {
+    /// The command was applied with this outcome.
     Outcome(Outcome),
-    /// Nothing was done: another group owns the slot by now.
+    /// The command was not applied because another group now owns its slot.
     Moved,
 }
 
-/// The bytes of [`Answer::Moved`].
+/// Encodes [`CommandResponse::Moved`].
 pub fn encode_moved() -> Bytes {
     log::Outcome { outcome: Some(Wire::Moved(log::Moved {})) }.encode_to_vec().into()
 }
 
-/// The answer that these bytes mean.
+/// Decodes the response to a command.
 ///
 /// # Errors
-/// [`DecodeError`] when they are none, or one with a code that this version does not know.
-pub fn decode_answer(bytes: &[u8]) -> Result<Answer, DecodeError> {
-    let decoded = log::Outcome::decode(bytes).map_err(DecodeError::of("outcome"))?;
+/// [`DecodeError`] if `bytes` is malformed or has an unknown refusal or conflict code.
+pub fn decode_command_response(bytes: &[u8]) -> Result<CommandResponse, DecodeError> {
+    let decoded = log::Outcome::decode(bytes).map_err(DecodeError::for_field("outcome"))?;
     match decoded.outcome.ok_or_else(|| DecodeError::missing("outcome"))? {
-        Wire::Moved(_) => Ok(Answer::Moved),
-        wire => outcome_of(wire).map(Answer::Outcome),
+        Wire::Moved(_) => Ok(CommandResponse::Moved),
+        wire => outcome_from_wire(wire).map(CommandResponse::Outcome),
     }
 }
 
-/// The outcome that these bytes mean.
+/// Decodes a response that must be an outcome.
 ///
 /// # Errors
-/// [`DecodeError`] when they are no outcome, or one with a code that this version does not know.
+/// [`DecodeError`] if `bytes` is malformed, has an unknown code, or is [`CommandResponse::Moved`].
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
-    match decode_answer(bytes)? {
-        Answer::Outcome(outcome) => Ok(outcome),
-        Answer::Moved => Err(DecodeError::new("outcome", "nothing was done".to_owned())),
+    match decode_command_response(bytes)? {
+        CommandResponse::Outcome(outcome) => Ok(outcome),
+        CommandResponse::Moved => Err(DecodeError::new(
+            "outcome",
+            "the command was not applied because its slot has moved".to_owned(),
+        )),
     }
 }
 
-fn outcome_of(wire: Wire) -> Result<Outcome, DecodeError> {
+fn outcome_from_wire(wire: Wire) -> Result<Outcome, DecodeError> {
     match wire {
-        Wire::Accepted(accepted) => Ok(Outcome::Accepted(place(&accepted))),
-        Wire::Duplicate(accepted) => Ok(Outcome::Duplicate(place(&accepted))),
+        Wire::Accepted(accepted) => Ok(Outcome::Accepted(accepted_from_wire(&accepted))),
+        Wire::Duplicate(accepted) => Ok(Outcome::Duplicate(accepted_from_wire(&accepted))),
         Wire::Refused(refused) => Refusal::from_code(&refused.code, refused.number)
             .map(Outcome::Refused)
             .ok_or_else(|| unknown_code("outcome.refused", &refused.code)),
         Wire::Conflict(conflict) => Conflict::from_code(&conflict.code)
             .map(Outcome::Conflict)
             .ok_or_else(|| unknown_code("outcome.conflict", &conflict.code)),
-        Wire::Moved(_) => unreachable!("told apart before"),
+        Wire::Moved(_) => unreachable!("the caller handles Moved"),
     }
 }
 
@@ -78,19 +82,19 @@ fn unknown_code(field: &'static str, code: &str) -> DecodeError {
     DecodeError::new(field, format!("unknown code {code:?}"))
 }
 
-fn accepted(place: &Place) -> log::Accepted {
+fn accepted_to_wire(commit_info: &CommitInfo) -> log::Accepted {
     log::Accepted {
-        seq: place.seq.0,
-        at_ms: place.at.0,
-        order: place.order.0,
-        delivered: place.delivered.0,
-        read: place.read.0,
-        change: place.change.0,
+        seq: commit_info.seq.0,
+        at_ms: commit_info.at.0,
+        order: commit_info.order.0,
+        delivered: commit_info.delivered.0,
+        read: commit_info.read.0,
+        change: commit_info.change.0,
     }
 }
 
-fn place(accepted: &log::Accepted) -> Place {
-    Place {
+fn accepted_from_wire(accepted: &log::Accepted) -> CommitInfo {
+    CommitInfo {
         seq: Seq(accepted.seq),
         at: Timestamp(accepted.at_ms),
         order: Order(accepted.order),
@@ -107,8 +111,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_outcome_survives_its_bytes() {
-        let place = Place {
+    fn outcomes_round_trip() {
+        let commit_info = CommitInfo {
             seq: Seq(7),
             at: Timestamp(1_700_000_000_000),
             order: Order(3),
@@ -123,7 +127,7 @@ mod tests {
             Conflict::ChangeIdUsed,
             Conflict::DeviceUsed,
         ];
-        let all = [Outcome::Accepted(place), Outcome::Duplicate(place)]
+        let all = [Outcome::Accepted(commit_info), Outcome::Duplicate(commit_info)]
             .into_iter()
             .chain(refused)
             .chain(conflicts.map(Outcome::Conflict));
@@ -133,19 +137,19 @@ mod tests {
     }
 
     #[test]
-    fn what_moved_is_an_answer_and_no_outcome() {
-        assert_eq!(decode_answer(&encode_moved()), Ok(Answer::Moved));
+    fn moved_is_a_response_but_not_an_outcome() {
+        assert_eq!(decode_command_response(&encode_moved()), Ok(CommandResponse::Moved));
         assert!(decode_outcome(&encode_moved()).is_err());
         let refused = Outcome::Refused(Refusal::NoSuchUser);
-        let answer = decode_answer(&encode_outcome(&refused));
-        assert_eq!(answer, Ok(Answer::Outcome(refused)));
+        let response = decode_command_response(&encode_outcome(&refused));
+        assert_eq!(response, Ok(CommandResponse::Outcome(refused)));
     }
 
     #[test]
-    fn an_unknown_code_is_an_error_that_names_it() {
+    fn unknown_code_is_named_in_the_error() {
         let wire = Wire::Refused(log::Refusal { code: "from_the_future".into(), number: 0 });
         let bytes = log::Outcome { outcome: Some(wire) }.encode_to_vec();
-        let error = decode_outcome(&bytes).expect_err("the code is not known");
+        let error = decode_outcome(&bytes).expect_err("the code is unknown");
         assert_eq!(error.field, "outcome.refused");
         assert!(error.reason.contains("from_the_future"), "{error}");
         assert_eq!(decode_outcome(&[]).map_err(|e| e.field), Err("outcome"));

@@ -1,6 +1,9 @@
-//! The one closed list of wire codes, and how a problem reads on each plane: RFC 9457 JSON over HTTP, an `error` object in
-//! the specification's items, [`frames::Problem`](crate::frames::Problem) in binary frames.
-//! Codes are stable and documented; a new one is added here or nowhere.
+//! Errors reported to clients: the complete list of problem codes, and their encoding in each
+//! protocol.
+//!
+//! A problem is RFC 9457 JSON over HTTP, an `error` object in the JSON protocol, and a
+//! [`frames::Problem`](crate::frames::Problem) in the binary protocol. The codes are stable and
+//! documented, and new ones are added only here.
 
 mod code;
 mod refusal;
@@ -10,55 +13,56 @@ use std::time::Duration;
 
 pub use code::ProblemCode;
 
-/// Why something did not happen, ready for any wire.
+/// An error for a client, independent of the protocol that carries it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// What kind of problem.
+    /// The kind of problem.
     pub code: ProblemCode,
-    /// One sentence about this very case, for people. Names no secret.
+    /// A human-readable sentence about this occurrence. Must not contain secrets.
     pub detail: String,
-    /// When the same request may be worth repeating.
+    /// How long the client should wait before it retries.
     pub retry_after: Option<Duration>,
-    /// The number that helps the caller on: for `out_of_order` the order expected next, for `beyond_end` the last sequence,
-    /// for `too_…` the limit.
+    /// A code-specific number: the next order number for `out_of_order`, the last seq for
+    /// `beyond_end`, the limit for the `too_…` codes.
     pub expected: Option<u64>,
-    /// The request's field that is wrong, for `invalid_request`.
+    /// For `invalid_request`, the request field that is invalid.
     pub field: Option<String>,
 }
 
 impl Problem {
-    /// A problem of this kind.
+    /// Creates a problem with the given detail.
     pub fn new(code: ProblemCode, detail: impl Into<String>) -> Problem {
         Problem { code, detail: detail.into(), retry_after: None, expected: None, field: None }
     }
 
-    /// A problem whose title says all there is to say.
-    pub fn of(code: ProblemCode) -> Problem {
+    /// Creates a problem whose detail is the title of its code.
+    pub fn from_code(code: ProblemCode) -> Problem {
         Problem::new(code, code.title())
     }
 
-    /// With a hint when to come back.
+    /// Sets the retry delay.
     #[must_use]
-    pub fn after(mut self, retry_after: Duration) -> Problem {
+    pub fn with_retry_after(mut self, retry_after: Duration) -> Problem {
         self.retry_after = Some(retry_after);
         self
     }
 
-    /// With the number that helps the caller on.
+    /// Sets the code-specific number [`Problem::expected`].
     #[must_use]
-    pub fn expecting(mut self, number: u64) -> Problem {
+    pub fn with_expected(mut self, number: u64) -> Problem {
         self.expected = Some(number);
         self
     }
 
-    /// With the name of the request's field that is wrong.
+    /// Sets the name of the invalid request field.
     #[must_use]
-    pub fn about(mut self, field: impl Into<String>) -> Problem {
+    pub fn with_field(mut self, field: impl Into<String>) -> Problem {
         self.field = Some(field.into());
         self
     }
 
-    /// The hint in whole milliseconds, rounded up so that nobody comes back too early.
+    /// Returns the retry delay in milliseconds, rounded up so that a client never retries too
+    /// early.
     pub fn retry_after_ms(&self) -> Option<u64> {
         self.retry_after.map(|after| {
             let ms = after.as_nanos().div_ceil(1_000_000);

@@ -1,5 +1,7 @@
-//! The values of the tables' rows, to bytes and back. Their keys are in [`crate::keys`]; what a key says already is not said
-//! again in its value. Strict: a row that does not decode is corruption, and whoever reads it treats it so.
+//! Encoding of the row values in the state tables.
+//!
+//! The keys are in [`crate::keys`], and a value does not repeat what its key holds. Decoding is
+//! strict: callers treat a row that does not decode as corruption.
 
 mod asset;
 mod change;
@@ -11,26 +13,30 @@ mod scrub;
 mod user;
 
 pub use asset::{
-    Upload, decode_asset, decode_fence, decode_kept, decode_storage, decode_upload, encode_asset,
-    encode_fence, encode_kept, encode_storage, encode_upload,
+    UploadMetadata, decode_asset, decode_fence, decode_storage_charge, decode_storage_usage,
+    decode_upload, encode_asset, encode_fence, encode_storage_charge, encode_storage_usage,
+    encode_upload,
 };
 pub use change::{
-    decode_change, decode_earlier_change, decode_overlay, encode_change, encode_earlier_change,
+    decode_change, decode_change_ref, decode_overlay, encode_change, encode_change_ref,
     encode_overlay,
 };
 pub use conversation::{
     GroupInfo, decode_cursor, decode_group_info, decode_head, decode_member, decode_producer,
-    decode_retained, encode_cursor, encode_group_info, encode_head, encode_member, encode_producer,
-    encode_retained,
+    decode_retention, encode_cursor, encode_group_info, encode_head, encode_member,
+    encode_producer, encode_retention,
 };
-pub use group::{decode_applied, decode_owed, encode_applied, encode_owed, slots_of};
-pub use message::{decode_earlier, decode_message, encode_earlier, encode_message};
+pub use group::{
+    decode_applied, decode_outbox_item, encode_applied, encode_outbox_item, owned_slots,
+};
+pub use message::{decode_message, decode_message_ref, encode_message, encode_message_ref};
 pub use push::{
-    decode_dead_letter, decode_notice, decode_push_mark, decode_registered, decode_registration,
-    encode_dead_letter, encode_notice, encode_push_mark, encode_registered, encode_registration,
+    decode_dead_letter, decode_push_mark, decode_push_notification, decode_push_registration,
+    decode_push_user, encode_dead_letter, encode_push_mark, encode_push_notification,
+    encode_push_registration, encode_push_user,
 };
-pub(crate) use push::{push_target, read_push_target};
-pub use scrub::{Scrub, decode_scrub, encode_scrub};
+pub(crate) use push::{push_target_from_wire, push_target_to_wire};
+pub use scrub::{ScrubProgress, decode_scrub, encode_scrub};
 pub use user::{
     Account, decode_account, decode_device, decode_link, decode_settings, encode_account,
     encode_device, encode_link, encode_settings,

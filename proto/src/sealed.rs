@@ -1,32 +1,33 @@
-//! What is end-to-end encrypted, to its wire form and back. The bytes of MLS are carried, not read.
+//! Conversions of end-to-end encrypted message content to and from protobuf. The MLS payloads are
+//! opaque here.
 
 use std::sync::Arc;
 
-use chat::{ChangeNumber, Epoch, Handshake, Sealed, Secret};
+use chat::{ChangeNumber, EncryptedPayload, Epoch, Handshake, MlsContent};
 
 use crate::{DecodeError, frames, wire};
 
-/// What a body has sealed, checked.
-pub(crate) fn read(sealed: frames::Sealed) -> Result<Arc<Sealed>, DecodeError> {
-    use frames::sealed::What;
-    let what = match sealed.what.ok_or_else(|| DecodeError::missing("body.sealed.what"))? {
-        What::Message(message) => Secret::Message(message.into()),
-        What::Handshake(handshake) => Secret::Handshake(Handshake {
+/// Validates and converts the encrypted content of a message body.
+pub(crate) fn from_wire(sealed: frames::Sealed) -> Result<Arc<EncryptedPayload>, DecodeError> {
+    use frames::sealed::Content;
+    let content = match sealed.content.ok_or_else(|| DecodeError::missing("body.sealed.content"))? {
+        Content::Message(message) => MlsContent::Message(message.into()),
+        Content::Handshake(handshake) => MlsContent::Handshake(Handshake {
             commit: handshake.commit.into(),
             welcome: handshake.welcome.into(),
             group_info: handshake.group_info.into(),
             change: ChangeNumber(handshake.change),
         }),
     };
-    Ok(Arc::new(Sealed { epoch: Epoch(sealed.epoch), what }))
+    Ok(Arc::new(EncryptedPayload { epoch: Epoch(sealed.epoch), content }))
 }
 
-/// The fields of a [`frames::Sealed`], without a copy in between.
-pub(crate) fn write(out: &mut Vec<u8>, sealed: &Sealed) {
+/// Writes the fields of a [`frames::Sealed`] without an intermediate copy.
+pub(crate) fn write(out: &mut Vec<u8>, sealed: &EncryptedPayload) {
     wire::uint64(out, 1, sealed.epoch.0);
-    match &sealed.what {
-        Secret::Message(message) => wire::bytes_always(out, 2, message),
-        Secret::Handshake(handshake) => wire::nested(out, 3, |out| {
+    match &sealed.content {
+        MlsContent::Message(message) => wire::bytes_always(out, 2, message),
+        MlsContent::Handshake(handshake) => wire::nested(out, 3, |out| {
             wire::bytes(out, 1, &handshake.commit);
             wire::bytes(out, 2, &handshake.welcome);
             wire::bytes(out, 3, &handshake.group_info);
@@ -35,18 +36,18 @@ pub(crate) fn write(out: &mut Vec<u8>, sealed: &Sealed) {
     }
 }
 
-impl From<Sealed> for frames::Sealed {
-    fn from(sealed: Sealed) -> frames::Sealed {
-        use frames::sealed::What;
-        let what = match sealed.what {
-            Secret::Message(message) => What::Message(message.into()),
-            Secret::Handshake(handshake) => What::Handshake(frames::Handshake {
+impl From<EncryptedPayload> for frames::Sealed {
+    fn from(sealed: EncryptedPayload) -> frames::Sealed {
+        use frames::sealed::Content;
+        let content = match sealed.content {
+            MlsContent::Message(message) => Content::Message(message.into()),
+            MlsContent::Handshake(handshake) => Content::Handshake(frames::Handshake {
                 commit: handshake.commit.into(),
                 welcome: handshake.welcome.into(),
                 group_info: handshake.group_info.into(),
                 change: handshake.change.0,
             }),
         };
-        frames::Sealed { epoch: sealed.epoch.0, what: Some(what) }
+        frames::Sealed { epoch: sealed.epoch.0, content: Some(content) }
     }
 }

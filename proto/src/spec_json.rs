@@ -1,8 +1,10 @@
-//! The specification's own JSON, as CONTRACT section 5 fixes it: what a text client says on `/chat`, and what it is told
-//! there and by `GET /messages/…`. Field names, shapes and defaults live here; who may say what does not.
+//! The JSON client protocol from the specification: the text frames on `/chat` and the responses of
+//! `GET /messages/…`.
 //!
-//! Inbound: unknown fields are ignored, wrong types are refused with the field's name, and one bad item of a payload does not
-//! spoil the others. Outbound: written straight into one buffer, in the specification's order of fields.
+//! This module defines field names, shapes and defaults. It does no authorization. When parsing,
+//! unknown fields are ignored, a value of the wrong type is rejected with the field's name, and an
+//! invalid payload item does not affect the other items. Output is written directly into one
+//! buffer, in the specification's field order.
 
 mod change;
 mod inbound;
@@ -14,18 +16,22 @@ mod time;
 mod writer;
 
 pub use change::{
-    BadChange, ChangeItem, Changes, DAY_SECONDS, changes_page, retention_json, role_name, role_of,
-    typing,
+    ChangeItem, ChangesBuilder, DAY_SECONDS, InvalidChange, changes_page, parse_role,
+    retention_json, role_name, typing_frame,
 };
-pub use inbound::{Inbound, TypingIn, TypingWhere, parse};
-pub use item::{BadItem, BadJson, ConfirmItem, Item, MessageItem, SentTo, whole};
+pub use inbound::{InboundFrame, TypingRequest, TypingTarget, parse};
+pub use item::{
+    ConfirmItem, InvalidItem, JsonError, MessageItem, PayloadItem, Recipient, whole_number,
+};
 pub use outbound::{
-    Echo, Entity, MessageDetail, Paging, Payload, Standing, connected, history_page, message_detail,
+    DeliveryStatus, MessageDetail, MessageEcho, MessageView, NextPage, PayloadBuilder,
+    connected_frame, history_page, message_detail,
 };
-pub use presence::{SeenItem, presence};
+pub use presence::{PresenceItem, presence_frame};
 pub use time::{parse_rfc3339, rfc3339};
 
-/// Most items of one payload: each is a proposal of its own, and a frame is one client's share of a node's attention.
+/// Maximum number of items in one payload. Each item becomes a separate proposal, so this bounds
+/// the work that one frame can cause.
 pub const PAYLOAD_ITEMS_MAX: usize = 256;
 
 #[cfg(test)]

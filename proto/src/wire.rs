@@ -1,49 +1,51 @@
-//! Writes protobuf fields straight from borrowed values. What every message and row passes through is encoded with it, so
-//! that no string is copied just to be encoded; the rest goes through the generated types. Both give the same bytes, which
-//! the tests hold against each other. Nothing is read here.
+//! Writes protobuf fields directly from borrowed values.
+//!
+//! The hot paths use this so that no string is copied just to be encoded; everything else uses the
+//! generated types. Tests check that both produce the same bytes. Decoding always uses the
+//! generated types.
 
 use bytes::Bytes;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-/// What was written, without the room that is left: `Bytes` with room take a second allocation, which remembers it. Up to
-/// half of a buffer is cut off in place.
-pub(crate) fn cut(out: Vec<u8>) -> Bytes {
+/// Converts a buffer to `Bytes` without spare capacity, which `Bytes` would need a second
+/// allocation to track. The allocator can trim up to half of a buffer in place.
+pub(crate) fn shrink_to_bytes(out: Vec<u8>) -> Bytes {
     out.into_boxed_slice().into()
 }
 
-/// A field of text; the empty text is left out, as proto3 does.
+/// Writes a `string` field, omitting an empty one as proto3 does.
 pub(crate) fn string(out: &mut Vec<u8>, tag: u32, value: &str) {
     bytes(out, tag, value.as_bytes());
 }
 
-/// A field of bytes; no bytes are left out.
+/// Writes a `bytes` field, omitting an empty one.
 pub(crate) fn bytes(out: &mut Vec<u8>, tag: u32, value: &[u8]) {
     if !value.is_empty() {
         bytes_always(out, tag, value);
     }
 }
 
-/// A field of bytes inside a `oneof` or a list, where empty ones count.
+/// Writes a `bytes` field even if it is empty, as required in a `oneof` or a repeated field.
 pub(crate) fn bytes_always(out: &mut Vec<u8>, tag: u32, value: &[u8]) {
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(value.len() as u64, out);
     out.extend_from_slice(value);
 }
 
-/// A `uint64`; 0 is left out.
+/// Writes a `uint64` field, omitting 0.
 pub(crate) fn uint64(out: &mut Vec<u8>, tag: u32, value: u64) {
     if value != 0 {
         uint64_always(out, tag, value);
     }
 }
 
-/// An `optional uint64` that is there, 0 or not.
+/// Writes a `uint64` field even if it is 0, as required for an `optional` field that is set.
 pub(crate) fn uint64_always(out: &mut Vec<u8>, tag: u32, value: u64) {
     encode_key(tag, WireType::Varint, out);
     encode_varint(value, out);
 }
 
-/// A `fixed64`; 0 is left out.
+/// Writes a `fixed64` field, omitting 0.
 pub(crate) fn fixed64(out: &mut Vec<u8>, tag: u32, value: u64) {
     if value != 0 {
         encode_key(tag, WireType::SixtyFourBit, out);
@@ -51,19 +53,20 @@ pub(crate) fn fixed64(out: &mut Vec<u8>, tag: u32, value: u64) {
     }
 }
 
-/// A `bool`; false is left out.
+/// Writes a `bool` field, omitting `false`.
 pub(crate) fn boolean(out: &mut Vec<u8>, tag: u32, value: bool) {
     uint64(out, tag, u64::from(value));
 }
 
-/// A message inside a message, present even when it is empty.
+/// Writes a nested message, even if it is empty. `fill` writes its fields.
 pub(crate) fn nested(out: &mut Vec<u8>, tag: u32, fill: impl FnOnce(&mut Vec<u8>)) {
     encode_key(tag, WireType::LengthDelimited, out);
     let mut at = out.len();
     out.push(0);
     fill(out);
     let mut length = out.len() - at - 1;
-    // Seven bits a byte. For each byte but the first all that was written moves on: mostly once, or not at all.
+    // Backfill the length as a varint. One byte was reserved, so each further byte shifts the
+    // content; that usually happens at most once.
     while length >= 0x80 {
         out[at] = (length & 0x7f) as u8 | 0x80;
         length >>= 7;
@@ -73,7 +76,7 @@ pub(crate) fn nested(out: &mut Vec<u8>, tag: u32, fill: impl FnOnce(&mut Vec<u8>
     out[at] = length as u8;
 }
 
-/// The fields of a [`frames::MessageBody`](crate::frames::MessageBody).
+/// Writes the fields of a [`frames::MessageBody`](crate::frames::MessageBody).
 pub(crate) fn body(out: &mut Vec<u8>, body: &chat::Body) {
     string(out, 1, &body.text);
     string(out, 2, &body.client_timestamp);
@@ -86,15 +89,15 @@ pub(crate) fn body(out: &mut Vec<u8>, body: &chat::Body) {
     for mention in &body.mentions {
         bytes_always(out, 12, mention.as_str().as_bytes());
     }
-    if let Some(sealed) = &body.sealed {
+    if let Some(sealed) = &body.encrypted {
         nested(out, 20, |out| crate::sealed::write(out, sealed));
     }
 }
 
-/// Room that a body and what stands around it will take, so that the buffer seldom grows.
-pub(crate) fn body_room(body: &chat::Body) -> usize {
+/// Estimates the encoded size of a body and its surrounding fields, to presize a buffer.
+pub(crate) fn body_capacity(body: &chat::Body) -> usize {
     let uris: usize = body.attachment_uris.iter().map(|uri| uri.len() + 4).sum();
-    let sealed = body.sealed.as_ref().map_or(0, |sealed| sealed.bytes());
+    let sealed = body.encrypted.as_ref().map_or(0, |sealed| sealed.byte_len());
     body.text.len() + body.client_timestamp.len() + uris + sealed + 256
 }
 
@@ -103,13 +106,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nested_message_of_any_length_is_as_one_that_was_written_apart() {
+    fn nested_backfills_the_length_for_any_size() {
         for length in [0, 127, 128, 16_383, 16_384, 2_097_151, 2_097_152] {
             let inner = vec![7; length];
-            let (mut out, mut apart) = (vec![1], vec![1]);
+            let (mut out, mut expected) = (vec![1], vec![1]);
             nested(&mut out, 3, |out| out.extend_from_slice(&inner));
-            bytes_always(&mut apart, 3, &inner);
-            assert!(out == apart, "of {length} bytes");
+            bytes_always(&mut expected, 3, &inner);
+            assert!(out == expected, "mismatch for {length} bytes");
         }
     }
 }

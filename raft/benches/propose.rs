@@ -1,7 +1,8 @@
-//! Throughput of proposing: three nodes in this process, over a network and disks in memory, groups on
-//! their own threads. It measures this room and the engine alone: no sockets, no barriers, no tables.
+//! Benchmarks proposal throughput with three in-process nodes, an in-memory network, in-memory
+//! disks and a dedicated thread for each node's groups. It measures only this crate and openraft:
+//! there are no sockets, fsyncs or tables.
 //!
-//! `cargo bench -p raft --bench propose`; a number as argument sets the seconds of a cell.
+//! Run it with `cargo bench -p raft --bench propose`. A numeric argument sets the seconds per case.
 
 #[path = "../tests/cluster/harness.rs"]
 mod harness;
@@ -15,14 +16,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use harness::{Cluster, nodes::ALL};
-use raft::{Group, GroupId, Place};
+use harness::{Cluster, nodes::ALL_NODES};
+use raft::{Group, GroupId, ThreadingMode};
 use tokio::time::Instant;
 
-/// As long as a short message with its frame.
+/// The size of a short message including its frame.
 const COMMAND_BYTES: usize = 512;
 
-/// Few segments: the simulated disk's cost grows with the number of its files.
+/// Large, so that there are few segments: the simulated disk gets slower with the number of files.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
 fn main() {
@@ -34,15 +35,15 @@ fn main() {
             .enable_all()
             .build()
             .expect("a runtime");
-        runtime.block_on(cell(groups, clients, Duration::from_secs(seconds)));
+        runtime.block_on(run_case(groups, clients, Duration::from_secs(seconds)));
     }
 }
 
-async fn cell(groups: u32, clients: u32, lasting: Duration) {
+async fn run_case(groups: u32, clients: u32, duration: Duration) {
     let cluster = Cluster::start_with(groups, SEGMENT_BYTES, |config| {
-        config.place = Place::Threads(1);
-        // Leaders stay where they are while it is measured.
-        config.balance_after = Duration::from_secs(3600);
+        config.threading = ThreadingMode::Dedicated(1);
+        // Keep leadership from moving during the measurement.
+        config.rebalance_delay = Duration::from_secs(3600);
     })
     .await;
     let mut leaders = Vec::new();
@@ -51,43 +52,44 @@ async fn cell(groups: u32, clients: u32, lasting: Duration) {
         cluster.write(group, "first").await;
         leaders.push(cluster.group(cluster.leader(group).await, group));
     }
-    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (stop, committed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let tasks: Vec<_> = (0..clients)
         .map(|client| {
             let group = leaders[client as usize % leaders.len()].clone();
-            tokio::spawn(closed_loop(group, stop.clone(), done.clone()))
+            tokio::spawn(closed_loop(group, stop.clone(), committed.clone()))
         })
         .collect();
-    tokio::time::sleep(lasting / 4).await;
-    let (begun, before) = (Instant::now(), done.load(Ordering::Relaxed));
-    tokio::time::sleep(lasting).await;
-    let rate = (done.load(Ordering::Relaxed) - before) as f64 / begun.elapsed().as_secs_f64();
+    tokio::time::sleep(duration / 4).await;
+    let (started, before) = (Instant::now(), committed.load(Ordering::Relaxed));
+    tokio::time::sleep(duration).await;
+    let rate =
+        (committed.load(Ordering::Relaxed) - before) as f64 / started.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
-    let mut waits = Vec::new();
+    let mut latencies = Vec::new();
     for task in tasks {
-        waits.extend(task.await.expect("a client ends"));
+        latencies.extend(task.await.expect("the client task does not panic"));
     }
-    waits.sort_unstable();
-    assert!(!waits.is_empty(), "nothing was committed");
-    let at = |part: f64| waits[((waits.len() - 1) as f64 * part) as usize];
-    println!("{groups:6}  {clients:7}  {rate:11.0}  {:8}  {:8}", at(0.5), at(0.99));
-    assert_eq!(cluster.running(), ALL, "nobody fell over");
+    latencies.sort_unstable();
+    assert!(!latencies.is_empty(), "nothing was committed");
+    let percentile = |fraction: f64| latencies[((latencies.len() - 1) as f64 * fraction) as usize];
+    println!("{groups:6}  {clients:7}  {rate:11.0}  {:8}  {:8}", percentile(0.5), percentile(0.99));
+    assert_eq!(cluster.running(), ALL_NODES, "all nodes are still running");
     cluster.stop().await;
 }
 
-/// Proposes as fast as it is answered; returns all waits in microseconds.
-async fn closed_loop(group: Group, stop: Arc<AtomicBool>, done: Arc<AtomicU64>) -> Vec<u64> {
+/// Proposes one command at a time until `stop` is set. Returns the latencies in microseconds.
+async fn closed_loop(group: Group, stop: Arc<AtomicBool>, committed: Arc<AtomicU64>) -> Vec<u64> {
     let command = Bytes::from(vec![b'x'; COMMAND_BYTES]);
-    let mut waits = Vec::new();
+    let mut latencies = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        let begun = Instant::now();
+        let started = Instant::now();
         if group.propose(command.clone()).await.is_err() {
-            // A starved machine: the rate will tell.
+            // The host is overloaded; this shows in the reported rate.
             tokio::time::sleep(Duration::from_millis(1)).await;
             continue;
         }
-        waits.push(u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX));
-        done.fetch_add(1, Ordering::Relaxed);
+        latencies.push(u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX));
+        committed.fetch_add(1, Ordering::Relaxed);
     }
-    waits
+    latencies
 }

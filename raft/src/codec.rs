@@ -1,6 +1,8 @@
-//! Our own encodings of what the consensus engine says, on the wire (`proto::peer`) and on disk.
-//! Law: bytes from outside never panic here, and nothing leaves here that could make the engine
-//! panic: indexes are far from overflow, entries are consecutive, leaderships are in order.
+//! Encodes openraft's RPCs, votes, log ids and memberships for the wire (`proto::peer`) and for
+//! disk.
+//!
+//! Decoders never panic on untrusted input, and reject anything that would make openraft panic:
+//! terms and indexes must be far from overflow, entries consecutive, and leader ids non-decreasing.
 
 use bytes::Bytes;
 use cluster_config::GroupId;
@@ -11,212 +13,231 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Error, Position,
-    types::{
-        AppendRequest, AppendResponse, Data, Entry, EntryPayload, LogId, Membership, SnapshotMeta,
-        StoredMembership, TransferRequest, Vote, VoteRequest, VoteResponse, leader_id, log_id,
-        position,
+    type_config::{
+        AppendEntriesRequest, AppendEntriesResponse, Entry, EntryData, EntryPayload, LogId,
+        Membership, SnapshotMeta, StoredMembership, TransferLeaderRequest, Vote, VoteRequest,
+        VoteResponse, leader_id, log_id, position,
     },
 };
 
-mod disk;
-mod rows;
+mod chunk;
+mod record;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use disk::{decode_record, encode_record, weight};
-pub(crate) use rows::{Chunk, decode_chunk, encode_end, encode_pause, encode_rows, frame, is_end};
+pub(crate) use chunk::{
+    SnapshotChunk, decode_chunk, encode_end, encode_end_of_part, encode_rows, frame_chunk,
+    is_end_chunk,
+};
+pub(crate) use record::{decode_record, encode_record, estimated_record_bytes};
 
-/// Terms and indexes beyond this are nonsense: at a million a second it takes 146 thousand years.
-const NUMBER_MAX: u64 = 1 << 62;
-/// Voter sets of one membership: one, or two while it changes.
+/// Larger terms and indexes are rejected. At a million per second, reaching this takes 146,000
+/// years.
+const TERM_OR_INDEX_MAX: u64 = 1 << 62;
+/// A membership has one voter set, or two during joint consensus.
 const VOTER_SETS_MAX: usize = 2;
 
-/// A call on the raft lane.
+/// An RPC request on the raft lane.
 #[derive(Debug)]
-pub(crate) enum Call {
-    /// Entries, or a sign of life.
-    Append(AppendRequest),
-    /// A candidate asks for a vote.
+pub(crate) enum RpcRequest {
+    /// Log entries, or a heartbeat.
+    AppendEntries(AppendEntriesRequest),
+    /// A candidate requests a vote (`RequestVote`).
     Vote(VoteRequest),
-    /// Somebody asks whether it would get a vote.
+    /// A replica asks whether it would be granted a vote.
     PreVote(VoteRequest),
-    /// The leader hands over.
-    Transfer(TransferRequest),
-    /// A follower asks how far a linearizable read must have applied.
+    /// The leader transfers leadership.
+    TransferLeader(TransferLeaderRequest),
+    /// A follower asks which index it must apply before it serves a linearizable read.
     ReadIndex,
-    /// Somebody has lost its machine's state and asks for one at this index or beyond.
-    Fetch { at_least: u64 },
+    /// A replica whose state is lost or diverged requests a snapshot at this index or later.
+    FetchState { min_index: u64 },
 }
 
-/// The answer to a [`Call`].
+/// The response to an [`RpcRequest`].
 #[derive(Debug)]
-pub(crate) enum Answer {
-    /// To `Append`.
-    Append(AppendResponse),
-    /// To `Vote` and `PreVote`.
+pub(crate) enum RpcResponse {
+    AppendEntries(AppendEntriesResponse),
+    /// Answers both `Vote` and `PreVote`.
     Vote(VoteResponse),
-    /// To `Transfer`: it was taken note of.
-    Transfer,
-    /// To `ReadIndex`.
+    /// The transfer request was received.
+    TransferLeader,
     ReadIndex(Position),
-    /// To `Fetch`: the state follows on the bulk lane.
-    Fetch,
-    /// The group is not here or cannot answer; a stable code.
+    /// The snapshot will follow on the bulk lane.
+    FetchState,
+    /// The group does not run on this node or cannot serve the request. Holds a stable error code.
     Failure(String),
 }
 
-/// A malformed message of the given kind.
+/// Builds the error for a malformed message of kind `what`.
 fn malformed(what: &'static str, reason: impl ToString) -> Error {
     Error::Malformed { what, reason: reason.to_string() }
 }
 
-pub(crate) fn encode_call(group: GroupId, call: Call) -> Bytes {
+pub(crate) fn encode_request(group: GroupId, rpc: RpcRequest) -> Bytes {
     use wire::raft_request::Request;
-    let request = match call {
-        Call::Append(append) => Request::Append(append_to_wire(append)),
-        Call::Vote(vote) => Request::Vote(vote_request_to_wire(&vote)),
-        Call::PreVote(vote) => Request::PreVote(vote_request_to_wire(&vote)),
-        Call::Transfer(transfer) => Request::Transfer(wire::TransferLeader {
+    let request = match rpc {
+        RpcRequest::AppendEntries(append) => Request::Append(append_to_wire(append)),
+        RpcRequest::Vote(vote) => Request::Vote(vote_request_to_wire(&vote)),
+        RpcRequest::PreVote(vote) => Request::PreVote(vote_request_to_wire(&vote)),
+        RpcRequest::TransferLeader(transfer) => Request::Transfer(wire::TransferLeader {
             from: Some(vote_to_wire(transfer.from_leader())),
             to: *transfer.to_node_id(),
-            last: transfer.last_log_id().map(position_to_wire),
+            last_log_id: transfer.last_log_id().map(position_to_wire),
         }),
-        Call::ReadIndex => Request::ReadIndex(wire::ReadIndexRequest {}),
-        Call::Fetch { at_least } => Request::Fetch(wire::FetchState { at_least }),
+        RpcRequest::ReadIndex => Request::ReadIndex(wire::ReadIndexRequest {}),
+        RpcRequest::FetchState { min_index } => {
+            Request::Fetch(wire::FetchState { at_least: min_index })
+        }
     };
     let request = wire::RaftRequest { group: group.0, request: Some(request) };
     request.encode_to_vec().into()
 }
 
-pub(crate) fn decode_call(bytes: Bytes) -> Result<(GroupId, Call), Error> {
+pub(crate) fn decode_request(bytes: Bytes) -> Result<(GroupId, RpcRequest), Error> {
     use wire::raft_request::Request;
     const WHAT: &str = "raft request";
     let request = wire::RaftRequest::decode(bytes).map_err(|e| malformed(WHAT, e))?;
     let group = GroupId(request.group);
-    let call = match request.request.ok_or_else(|| malformed(WHAT, "empty"))? {
-        Request::Append(append) => Call::Append(append_from_wire(append)?),
-        Request::Vote(vote) => Call::Vote(vote_request_from_wire(vote)?),
-        Request::PreVote(vote) => Call::PreVote(vote_request_from_wire(vote)?),
-        Request::Transfer(transfer) => Call::Transfer(TransferRequest::new(
+    let rpc = match request.request.ok_or_else(|| malformed(WHAT, "empty"))? {
+        Request::Append(append) => RpcRequest::AppendEntries(append_from_wire(append)?),
+        Request::Vote(vote) => RpcRequest::Vote(vote_request_from_wire(vote)?),
+        Request::PreVote(vote) => RpcRequest::PreVote(vote_request_from_wire(vote)?),
+        Request::Transfer(transfer) => RpcRequest::TransferLeader(TransferLeaderRequest::new(
             vote_from_wire(transfer.from)?,
             transfer.to,
-            transfer.last.map(position_from_wire).transpose()?,
+            transfer.last_log_id.map(position_from_wire).transpose()?,
         )),
-        Request::ReadIndex(_) => Call::ReadIndex,
-        Request::Fetch(wire::FetchState { at_least }) => Call::Fetch { at_least },
+        Request::ReadIndex(_) => RpcRequest::ReadIndex,
+        Request::Fetch(wire::FetchState { at_least: min_index }) => {
+            RpcRequest::FetchState { min_index }
+        }
     };
-    Ok((group, call))
+    Ok((group, rpc))
 }
 
-pub(crate) fn encode_answer(answer: &Answer) -> Bytes {
-    use wire::append_answer::Answer as Append;
+pub(crate) fn encode_response(rpc: &RpcResponse) -> Bytes {
+    use wire::append_response::Status as Append;
     use wire::raft_response::Response;
-    let response = match answer {
-        Answer::Append(append) => {
-            let answer = match append {
-                AppendResponse::Success => Append::Success(wire::Empty {}),
-                AppendResponse::PartialSuccess(matching) => Append::Partial(wire::PartialSuccess {
-                    matching: matching.as_ref().map(position_to_wire),
-                }),
-                AppendResponse::Conflict => Append::Conflict(wire::Empty {}),
-                AppendResponse::HigherVote(vote) => Append::HigherVote(vote_to_wire(vote)),
+    let response = match rpc {
+        RpcResponse::AppendEntries(append) => {
+            let rpc = match append {
+                AppendEntriesResponse::Success => Append::Success(wire::Empty {}),
+                AppendEntriesResponse::PartialSuccess(matching) => {
+                    Append::Partial(wire::PartialSuccess {
+                        matching: matching.as_ref().map(position_to_wire),
+                    })
+                }
+                AppendEntriesResponse::Conflict => Append::Conflict(wire::Empty {}),
+                AppendEntriesResponse::HigherVote(vote) => Append::HigherVote(vote_to_wire(vote)),
             };
-            Response::Append(wire::AppendAnswer { answer: Some(answer) })
+            Response::Append(wire::AppendResponse { status: Some(rpc) })
         }
-        Answer::Vote(vote) => Response::Vote(wire::VoteAnswer {
+        RpcResponse::Vote(vote) => Response::Vote(wire::VoteResponse {
             vote: Some(vote_to_wire(&vote.vote)),
             granted: vote.vote_granted,
-            last: vote.last_log_id.as_ref().map(position_to_wire),
+            last_log_id: vote.last_log_id.as_ref().map(position_to_wire),
         }),
-        Answer::Transfer => Response::Transfer(wire::Empty {}),
-        Answer::ReadIndex(at) => Response::ReadIndex(wire::ReadIndexAnswer {
-            position: Some(position_to_wire(&log_id(*at))),
+        RpcResponse::TransferLeader => Response::Transfer(wire::Empty {}),
+        RpcResponse::ReadIndex(at) => Response::ReadIndex(wire::ReadIndexResponse {
+            log_id: Some(position_to_wire(&log_id(*at))),
             failure: String::new(),
         }),
-        Answer::Fetch => Response::Fetch(wire::Empty {}),
-        Answer::Failure(code) => Response::Failure(code.clone()),
+        RpcResponse::FetchState => Response::Fetch(wire::Empty {}),
+        RpcResponse::Failure(code) => Response::Failure(code.clone()),
     };
     wire::RaftResponse { response: Some(response) }.encode_to_vec().into()
 }
 
-pub(crate) fn decode_answer(bytes: Bytes) -> Result<Answer, Error> {
-    use wire::append_answer::Answer as Append;
+pub(crate) fn decode_response(bytes: Bytes) -> Result<RpcResponse, Error> {
+    use wire::append_response::Status as Append;
     use wire::raft_response::Response;
     const WHAT: &str = "raft response";
     let response = wire::RaftResponse::decode(bytes).map_err(|e| malformed(WHAT, e))?;
     Ok(match response.response.ok_or_else(|| malformed(WHAT, "empty"))? {
-        Response::Append(append) => {
-            Answer::Append(match append.answer.ok_or_else(|| malformed(WHAT, "empty append"))? {
-                Append::Success(_) => AppendResponse::Success,
-                Append::Partial(partial) => AppendResponse::PartialSuccess(
+        Response::Append(append) => RpcResponse::AppendEntries(
+            match append.status.ok_or_else(|| malformed(WHAT, "empty append"))? {
+                Append::Success(_) => AppendEntriesResponse::Success,
+                Append::Partial(partial) => AppendEntriesResponse::PartialSuccess(
                     partial.matching.map(position_from_wire).transpose()?,
                 ),
-                Append::Conflict(_) => AppendResponse::Conflict,
-                Append::HigherVote(vote) => AppendResponse::HigherVote(vote_from_wire(Some(vote))?),
-            })
-        }
-        Response::Vote(vote) => Answer::Vote(VoteResponse::new(
+                Append::Conflict(_) => AppendEntriesResponse::Conflict,
+                Append::HigherVote(vote) => {
+                    AppendEntriesResponse::HigherVote(vote_from_wire(Some(vote))?)
+                }
+            },
+        ),
+        Response::Vote(vote) => RpcResponse::Vote(VoteResponse::new(
             vote_from_wire(vote.vote)?,
-            vote.last.map(position_from_wire).transpose()?,
+            vote.last_log_id.map(position_from_wire).transpose()?,
             vote.granted,
         )),
-        Response::Transfer(_) => Answer::Transfer,
-        Response::ReadIndex(answer) => match answer.position {
-            Some(at) => Answer::ReadIndex(position(&position_from_wire(at)?)),
-            None => Answer::Failure(answer.failure),
+        Response::Transfer(_) => RpcResponse::TransferLeader,
+        Response::ReadIndex(read_index) => match read_index.log_id {
+            Some(at) => RpcResponse::ReadIndex(position(&position_from_wire(at)?)),
+            None => RpcResponse::Failure(read_index.failure),
         },
-        Response::Fetch(_) => Answer::Fetch,
-        Response::Failure(code) => Answer::Failure(code),
+        Response::Fetch(_) => RpcResponse::FetchState,
+        Response::Failure(code) => RpcResponse::Failure(code),
     })
 }
 
-/// The head of a snapshot: whose, by which leader, and how far it goes.
+/// The header of a snapshot transfer: the group, the sender's vote, and the last log id and
+/// membership that the snapshot includes.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct SnapshotHead {
+pub(crate) struct SnapshotHeader {
     pub(crate) group: GroupId,
     pub(crate) vote: Vote,
     pub(crate) last: LogId,
     pub(crate) membership: StoredMembership,
-    /// Rows that were sent before.
-    pub(crate) after: u64,
+    /// The number of rows sent in earlier parts of this snapshot.
+    pub(crate) row_offset: u64,
 }
 
-impl SnapshotHead {
+impl SnapshotHeader {
     pub(crate) fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: Some(self.last), last_membership: self.membership.clone() }
     }
 }
 
-pub(crate) fn encode_head(head: &SnapshotHead) -> Bytes {
+pub(crate) fn encode_snapshot_header(header: &SnapshotHeader) -> Bytes {
     wire::SnapshotHeader {
-        group: head.group.0,
-        vote: Some(vote_to_wire(&head.vote)),
-        last: Some(position_to_wire(&head.last)),
-        membership_position: head.membership.log_id().as_ref().map(position_to_wire),
-        membership: Some(membership_to_wire(head.membership.membership())),
-        after: head.after,
+        group: header.group.0,
+        vote: Some(vote_to_wire(&header.vote)),
+        last_log_id: Some(position_to_wire(&header.last)),
+        membership_log_id: header.membership.log_id().as_ref().map(position_to_wire),
+        membership: Some(membership_to_wire(header.membership.membership())),
+        row_offset: header.row_offset,
     }
     .encode_to_vec()
     .into()
 }
 
-pub(crate) fn decode_head(bytes: Bytes) -> Result<SnapshotHead, Error> {
+pub(crate) fn decode_snapshot_header(bytes: Bytes) -> Result<SnapshotHeader, Error> {
     const WHAT: &str = "snapshot header";
-    let head = wire::SnapshotHeader::decode(bytes).map_err(|e| malformed(WHAT, e))?;
-    let last = position_from_wire(head.last.ok_or_else(|| malformed(WHAT, "no position"))?)?;
-    let at = head.membership_position.ok_or_else(|| malformed(WHAT, "no membership position"))?;
-    let at = position_from_wire(at)?;
-    let vote = vote_from_wire(head.vote)?;
-    // What the engine would answer with a panic.
-    if !vote.committed || last.leader_id > vote.leader_id || at > last {
-        return Err(malformed(WHAT, "out of order"));
+    let header = wire::SnapshotHeader::decode(bytes).map_err(|e| malformed(WHAT, e))?;
+    let last =
+        position_from_wire(header.last_log_id.ok_or_else(|| malformed(WHAT, "no position"))?)?;
+    let membership_log_id =
+        header.membership_log_id.ok_or_else(|| malformed(WHAT, "no membership position"))?;
+    let membership_log_id = position_from_wire(membership_log_id)?;
+    let vote = vote_from_wire(header.vote)?;
+    // openraft would panic on any of these.
+    if !vote.committed || last.leader_id > vote.leader_id || membership_log_id > last {
+        return Err(malformed(WHAT, "uncommitted vote, or log ids out of order"));
     }
-    let membership = membership_from_wire(head.membership)?;
-    let membership = StoredMembership::new(Some(at), membership);
-    Ok(SnapshotHead { group: GroupId(head.group), vote, last, membership, after: head.after })
+    let membership = membership_from_wire(header.membership)?;
+    let membership = StoredMembership::new(Some(membership_log_id), membership);
+    Ok(SnapshotHeader {
+        group: GroupId(header.group),
+        vote,
+        last,
+        membership,
+        row_offset: header.row_offset,
+    })
 }
 
-/// A vote alone: on disk, and as the answer to a snapshot.
+/// Encodes a vote, as stored on disk and as sent in response to a snapshot.
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     vote_to_wire(vote).encode_to_vec().into()
 }
@@ -226,22 +247,23 @@ pub(crate) fn decode_vote(bytes: Bytes) -> Result<Vote, Error> {
     vote_from_wire(Some(vote))
 }
 
-/// A position alone: the committed mark on disk.
+/// Encodes a log id, as stored on disk for the last committed entry.
 pub(crate) fn encode_position(id: &LogId) -> Bytes {
     position_to_wire(id).encode_to_vec().into()
 }
 
 pub(crate) fn decode_position(bytes: Bytes) -> Result<LogId, Error> {
-    position_from_wire(wire::Position::decode(bytes).map_err(|e| malformed("position", e))?)
+    position_from_wire(wire::LogId::decode(bytes).map_err(|e| malformed("position", e))?)
 }
 
-/// A membership and the entry that set it; what a machine keeps as `AppliedState::membership`.
+/// Encodes a membership with the log id of the entry that set it. The state machine stores the
+/// result as `AppliedState::membership`.
 pub(crate) fn encode_membership(membership: &StoredMembership) -> Bytes {
     let Some(at) = membership.log_id() else {
         return Bytes::new();
     };
     wire::LogEntry {
-        position: Some(position_to_wire(at)),
+        log_id: Some(position_to_wire(at)),
         payload: Some(wire::log_entry::Payload::Membership(membership_to_wire(
             membership.membership(),
         ))),
@@ -256,7 +278,7 @@ pub(crate) fn decode_membership(bytes: Bytes) -> Result<StoredMembership, Error>
         return Ok(StoredMembership::default());
     }
     let entry = wire::LogEntry::decode(bytes).map_err(|e| malformed(WHAT, e))?;
-    let at = position_from_wire(entry.position.ok_or_else(|| malformed(WHAT, "no position"))?)?;
+    let at = position_from_wire(entry.log_id.ok_or_else(|| malformed(WHAT, "no position"))?)?;
     match entry.payload {
         Some(wire::log_entry::Payload::Membership(membership)) => {
             Ok(StoredMembership::new(Some(at), membership_from_wire(Some(membership))?))
@@ -272,18 +294,18 @@ fn vote_to_wire(vote: &Vote) -> wire::Vote {
 
 fn vote_from_wire(vote: Option<wire::Vote>) -> Result<Vote, Error> {
     let vote = vote.ok_or_else(|| malformed("vote", "missing"))?;
-    if vote.term > NUMBER_MAX {
+    if vote.term > TERM_OR_INDEX_MAX {
         return Err(malformed("vote", "term out of range"));
     }
     Ok(Vote { leader_id: leader_id(vote.term, vote.node), committed: vote.committed })
 }
 
-fn position_to_wire(id: &LogId) -> wire::Position {
-    wire::Position { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
+fn position_to_wire(id: &LogId) -> wire::LogId {
+    wire::LogId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
 }
 
-fn position_from_wire(at: wire::Position) -> Result<LogId, Error> {
-    if at.term > NUMBER_MAX || at.index > NUMBER_MAX {
+fn position_from_wire(at: wire::LogId) -> Result<LogId, Error> {
+    if at.term > TERM_OR_INDEX_MAX || at.index > TERM_OR_INDEX_MAX {
         return Err(malformed("position", "out of range"));
     }
     Ok(log_id(Position { term: at.term, node: at.node, index: at.index }))
@@ -301,7 +323,7 @@ fn membership_from_wire(membership: Option<wire::Membership>) -> Result<Membersh
     const WHAT: &str = "membership";
     let membership = membership.ok_or_else(|| malformed(WHAT, "missing"))?;
     if membership.voters.is_empty() || membership.voters.len() > VOTER_SETS_MAX {
-        return Err(malformed(WHAT, "number of voter sets"));
+        return Err(malformed(WHAT, "expected one or two voter sets"));
     }
     let sets: Vec<BTreeSet<u64>> =
         membership.voters.into_iter().map(|set| set.nodes.into_iter().collect()).collect();
@@ -320,7 +342,7 @@ fn membership_from_wire(membership: Option<wire::Membership>) -> Result<Membersh
 fn vote_request_to_wire(request: &VoteRequest) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
-        last: request.last_log_id.as_ref().map(position_to_wire),
+        last_log_id: request.last_log_id.as_ref().map(position_to_wire),
         leadership_transfer: request.leadership_transfer,
     }
 }
@@ -328,64 +350,68 @@ fn vote_request_to_wire(request: &VoteRequest) -> wire::VoteRequest {
 fn vote_request_from_wire(request: wire::VoteRequest) -> Result<VoteRequest, Error> {
     let vote = vote_from_wire(request.vote)?;
     if vote.committed {
-        return Err(malformed("vote request", "the vote is granted already"));
+        return Err(malformed("vote request", "the vote is already committed"));
     }
-    let mut decoded = VoteRequest::new(vote, request.last.map(position_from_wire).transpose()?);
+    let mut decoded =
+        VoteRequest::new(vote, request.last_log_id.map(position_from_wire).transpose()?);
     decoded.leadership_transfer = request.leadership_transfer;
     Ok(decoded)
 }
 
-fn append_to_wire(append: AppendRequest) -> wire::AppendEntries {
+fn append_to_wire(append: AppendEntriesRequest) -> wire::AppendEntries {
     wire::AppendEntries {
         vote: Some(vote_to_wire(&append.vote)),
-        previous: append.prev_log_id.as_ref().map(position_to_wire),
+        prev_log_id: append.prev_log_id.as_ref().map(position_to_wire),
         entries: append.entries.into_iter().map(entry_to_wire).collect(),
-        commit: append.leader_commit.as_ref().map(position_to_wire),
+        leader_commit: append.leader_commit.as_ref().map(position_to_wire),
     }
 }
 
-fn append_from_wire(append: wire::AppendEntries) -> Result<AppendRequest, Error> {
+fn append_from_wire(append: wire::AppendEntries) -> Result<AppendEntriesRequest, Error> {
     const WHAT: &str = "append";
     let vote = vote_from_wire(append.vote)?;
-    let previous = append.previous.map(position_from_wire).transpose()?;
-    let commit = append.commit.map(position_from_wire).transpose()?;
+    let previous = append.prev_log_id.map(position_from_wire).transpose()?;
+    let commit = append.leader_commit.map(position_from_wire).transpose()?;
     let mut entries = Vec::with_capacity(append.entries.len());
-    let mut before = previous;
+    let mut last = previous;
     for entry in append.entries {
         let entry = entry_from_wire(entry)?;
-        let next = before.map_or(0, |id| id.index + 1);
-        let in_order = before.is_none_or(|id| id.leader_id <= entry.log_id.leader_id);
+        let next = last.map_or(0, |id| id.index + 1);
+        let in_order = last.is_none_or(|id| id.leader_id <= entry.log_id.leader_id);
         if entry.log_id.index != next || !in_order {
             return Err(malformed(WHAT, "entries are not consecutive"));
         }
-        before = Some(entry.log_id);
+        last = Some(entry.log_id);
         entries.push(entry);
     }
-    let beyond = |id: Option<LogId>| id.is_some_and(|id| id.leader_id > vote.leader_id);
-    if !vote.committed || beyond(before) || beyond(commit) {
-        return Err(malformed(WHAT, "the leader cannot have written this"));
+    let is_newer_than_vote = |id: Option<LogId>| id.is_some_and(|id| id.leader_id > vote.leader_id);
+    if !vote.committed || is_newer_than_vote(last) || is_newer_than_vote(commit) {
+        return Err(malformed(
+            WHAT,
+            "the vote is uncommitted or older than the log ids in the request",
+        ));
     }
-    Ok(AppendRequest { vote, prev_log_id: previous, entries, leader_commit: commit })
+    Ok(AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: commit })
 }
 
 fn entry_to_wire(entry: Entry) -> wire::LogEntry {
     use wire::log_entry::Payload;
     let payload = match entry.payload {
         EntryPayload::Blank => Payload::Blank(wire::Empty {}),
-        EntryPayload::Normal(Data(bytes)) => Payload::Entry(bytes),
+        EntryPayload::Normal(EntryData(bytes)) => Payload::Entry(bytes),
         EntryPayload::Membership(membership) => {
             Payload::Membership(membership_to_wire(&membership))
         }
     };
-    wire::LogEntry { position: Some(position_to_wire(&entry.log_id)), payload: Some(payload) }
+    wire::LogEntry { log_id: Some(position_to_wire(&entry.log_id)), payload: Some(payload) }
 }
 
 fn entry_from_wire(entry: wire::LogEntry) -> Result<Entry, Error> {
     use wire::log_entry::Payload;
     const WHAT: &str = "entry";
-    let at = position_from_wire(entry.position.ok_or_else(|| malformed(WHAT, "no position"))?)?;
+    let at = position_from_wire(entry.log_id.ok_or_else(|| malformed(WHAT, "no position"))?)?;
     let payload = match entry.payload.ok_or_else(|| malformed(WHAT, "no payload"))? {
-        Payload::Entry(bytes) => EntryPayload::Normal(Data(bytes)),
+        Payload::Entry(bytes) => EntryPayload::Normal(EntryData(bytes)),
         Payload::Membership(membership) => {
             EntryPayload::Membership(membership_from_wire(Some(membership))?)
         }

@@ -1,6 +1,8 @@
-//! Starts a future before anybody waits for it. A call that only has to put a message into a queue and
-//! then wait for the answer takes its place in that queue at once, on the caller's thread: the order
-//! of calls is kept without a task between.
+//! Starts a future before it is awaited.
+//!
+//! A call into openraft first enqueues a message and then waits for the response. Polling it once
+//! on the caller's thread enqueues the message immediately, which preserves the order of calls
+//! without an intermediate task.
 
 use std::{
     future::Future,
@@ -9,13 +11,14 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 
-/// Polls `future` once. What is left, if anything, waits for whoever awaits the result.
+/// Polls `future` once and returns a future for its output. It makes no further progress until that
+/// is awaited.
 pub(crate) fn start<F>(future: F) -> BoxFuture<'static, F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send,
 {
-    // Without a budget: the first poll must get as far as the queue.
+    // Disable tokio's cooperative budget: the first poll must get as far as enqueuing the message.
     let mut future = tokio::task::unconstrained(future).boxed();
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => std::future::ready(output).boxed(),

@@ -1,121 +1,124 @@
-//! What can go wrong in this room, one small enum for each operation. Every error of a proposal
-//! says whether the command may have been written ([`Certainty`]) and what to do ([`Retry`]).
+//! Error types, one per kind of operation. A proposal error tells whether the command may have been
+//! written ([`Certainty`]) and whether to retry ([`Retry`]).
 
 use std::{any::Any, sync::Arc, time::Duration};
 
 use crate::NodeId;
 
-/// Why a group, and with it the process, must stop. Nobody handles it.
+/// An unrecoverable error that stops the group and the process.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
-pub struct Fatal {
+pub struct FatalError {
     reason: Arc<str>,
 }
 
-impl Fatal {
-    /// A fatal condition with its reason, for the last line of the log.
+impl FatalError {
+    /// Creates a fatal error. `reason` is logged when the process stops.
     pub fn new(reason: impl Into<String>) -> Self {
         Self { reason: reason.into().into() }
     }
 
-    /// What a panic said.
-    pub(crate) fn of_panic(panic: &(dyn Any + Send)) -> Self {
+    /// Converts a panic payload.
+    pub(crate) fn from_panic(panic: &(dyn Any + Send)) -> Self {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
         Self::new(format!("panic: {}", text.unwrap_or("no message")))
     }
 
-    /// The reason as text.
+    /// Returns the reason.
     pub fn reason(&self) -> &str {
         &self.reason
     }
 }
 
-impl From<store::StoreError> for Fatal {
+impl From<store::StoreError> for FatalError {
     fn from(error: store::StoreError) -> Self {
         Self::new(error.to_string())
     }
 }
 
-/// Can the operation still take effect?
+/// Whether a failed operation can still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Certainty {
-    /// It did not and never will.
+    /// It has not taken effect and never will.
     Definite,
-    /// It may have, or may yet.
+    /// It may have taken effect, or may do so later.
     Unknown,
 }
 
-/// What the caller may do after an error.
+/// Whether and how the caller may retry after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// Nothing helps.
+    /// Retrying will not help.
     Never,
-    /// The same request again, here.
+    /// Retry the same request on this node.
     Same,
-    /// The same request at another node.
+    /// Retry the same request on the given node.
     Elsewhere(NodeId),
-    /// The same request again, not before this time has passed.
+    /// Retry the same request after this delay.
     After(Duration),
 }
 
-/// Why a command has no outcome.
+/// Why a proposed command has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was written: this replica does not lead.
-    #[error("this replica does not lead the group (leader: {leader:?})")]
+    /// This replica is not the leader. Nothing was written.
+    #[error("this replica is not the leader of the group (leader: {leader:?})")]
     NotLeader {
-        /// Who leads, if known here.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// Nothing was written: too much waits already.
-    #[error("too many commands wait; retry after {retry_after:?}")]
+    /// The proposal queue is full. Nothing was written.
+    #[error("the proposal queue is full; retry after {retry_after:?}")]
     Overloaded {
-        /// When room is likely.
+        /// When the queue is likely to have capacity again.
         retry_after: Duration,
     },
-    /// Nothing was written: too little of the disk of this node is free, and it leads, or too few others have room.
-    #[error("too little of the disk of node {node} is free")]
-    NoRoom {
-        /// Which node.
+    /// The leader, or a voter that is needed for a quorum, is low on disk space. Nothing was
+    /// written.
+    #[error("node {node} is low on disk space")]
+    LowDiskSpace {
+        /// The node that is low on disk space.
         node: NodeId,
     },
-    /// Nothing was written: no quorum can be reached.
+    /// No quorum is reachable. Nothing was written.
     #[error("no quorum is reachable")]
     Unavailable,
-    /// It may have been written, or may yet be.
+    /// The command may have been committed, or may be committed later.
     #[error("the command may or may not have been written")]
     Unknown,
-    /// Nothing was written: the group does not run any more.
+    /// The group has stopped. Nothing was written.
     #[error("the group has stopped")]
     Stopped,
 }
 
-/// How long to wait before asking again when no better hint exists: about one failover.
-const RETRY_SOON: Duration = Duration::from_millis(100);
-/// When a disk may have room again: nobody makes it sooner.
-pub const NO_ROOM_PAUSE: Duration = Duration::from_secs(1);
+/// The retry delay when there is no better estimate: about the duration of a failover.
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The retry delay after [`ProposeError::LowDiskSpace`]. Space is unlikely to be freed sooner.
+pub const LOW_DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl ProposeError {
-    /// Whether the command can still take effect.
+    /// Returns whether the command can still take effect.
     pub fn certainty(&self) -> Certainty {
         match self {
             Self::Unknown => Certainty::Unknown,
             Self::NotLeader { .. }
             | Self::Overloaded { .. }
-            | Self::NoRoom { .. }
+            | Self::LowDiskSpace { .. }
             | Self::Unavailable
             | Self::Stopped => Certainty::Definite,
         }
     }
 
-    /// What the caller may do.
+    /// Returns whether and how the caller may retry.
     pub fn retry(&self) -> Retry {
         match self {
             Self::NotLeader { leader: Some(node) } => Retry::Elsewhere(*node),
             Self::Overloaded { retry_after } => Retry::After(*retry_after),
-            Self::NoRoom { .. } => Retry::After(NO_ROOM_PAUSE),
-            Self::NotLeader { leader: None } | Self::Unavailable => Retry::After(RETRY_SOON),
+            Self::LowDiskSpace { .. } => Retry::After(LOW_DISK_RETRY_DELAY),
+            Self::NotLeader { leader: None } | Self::Unavailable => {
+                Retry::After(DEFAULT_RETRY_DELAY)
+            }
             Self::Unknown => Retry::Same,
             Self::Stopped => Retry::Never,
         }
@@ -128,68 +131,69 @@ pub enum ReadError {
     /// No leader could confirm its leadership in time.
     #[error("no leader confirmed the read")]
     Unavailable,
-    /// The group does not run any more.
+    /// The group has stopped.
     #[error("the group has stopped")]
     Stopped,
 }
 
 impl ReadError {
-    /// What the caller may do.
+    /// Returns whether and how the caller may retry.
     pub fn retry(&self) -> Retry {
         match self {
-            Self::Unavailable => Retry::After(RETRY_SOON),
+            Self::Unavailable => Retry::After(DEFAULT_RETRY_DELAY),
             Self::Stopped => Retry::Never,
         }
     }
 }
 
-/// Why a call to another node has no answer.
+/// Why an RPC to another node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NetworkError {
-    /// It was not sent.
+    /// The request was not sent.
     #[error("the node is unreachable")]
     Unreachable,
-    /// It may have arrived.
-    #[error("the connection was lost before the answer")]
-    Lost,
-    /// It may have arrived; no answer in time.
-    #[error("no answer in time")]
+    /// The connection broke. The request may have been delivered.
+    #[error("the connection was lost before the response arrived")]
+    ConnectionLost,
+    /// No response arrived in time. The request may have been delivered.
+    #[error("the request timed out")]
     Timeout,
-    /// It arrived and was refused, with this code.
+    /// The peer received the request and refused it for this reason.
     #[error("refused: {0}")]
     Refused(String),
 }
 
-/// Why an operation of the room itself failed.
+/// The error of operations other than proposals and reads.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// This node has no such group.
+    /// The group does not run on this node. Snapshot senders match on the end of this message, so
+    /// it must not change.
     #[error("group {0:?} is not on this node")]
     NoSuchGroup(crate::GroupId),
-    /// The group exists already.
-    #[error("group {0:?} was started twice")]
-    StartedTwice(crate::GroupId),
-    /// Bytes from outside that are no message of this protocol.
+    /// The group is already running or starting.
+    #[error("group {0:?} is already started")]
+    AlreadyStarted(crate::GroupId),
+    /// Bytes from the network or the disk could not be decoded.
     #[error("malformed {what}: {reason}")]
     Malformed {
-        /// Which message.
+        /// The kind of message.
         what: &'static str,
         /// What is wrong with it.
         reason: String,
     },
-    /// The other side sent what it must not send; it was not used.
+    /// A peer's request or snapshot was not acceptable and was ignored.
     #[error("refused: {0}")]
     Refused(String),
-    /// The other node did not answer.
+    /// An RPC to another node failed.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// The group cannot do this now.
-    #[error("not now: {0}")]
-    NotNow(String),
-    /// The room, or the group, does not run any more.
+    /// The operation is not possible in the group's current state.
+    #[error("not possible at the moment: {0}")]
+    NotReady(String),
+    /// The group, or the whole [`crate::Raft`] instance, has stopped.
     #[error("stopped")]
     Stopped,
     /// The process must stop.
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
 }

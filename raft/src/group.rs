@@ -1,4 +1,4 @@
-//! One group of this node, as the rest of the node sees it.
+//! The public handle to this node's replica of one Raft group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,188 +12,210 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use crate::proposal::queue::OutcomeReceiver;
+use crate::replica::Replica;
+use crate::storage::pending_views::ViewAvailability;
 use crate::{
-    AppliedState, Error, GroupId, NodeId, Progress, ProposeError, ReadError, Rows, Wish,
-    appoint::Moment, core::Core, line::AnswerReceiver,
+    AppliedState, Error, GroupId, MembershipProgress, NodeId, ProposeError, ReadError, RowReader,
+    TargetMembership,
 };
 
-/// How a group stands on this node.
+/// The status of a group as seen by this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Who leads, as far as this replica knows. Never a node that the detector holds for dead.
+    /// The leader, if known. Never a node that the failure detector considers dead.
     pub leader: Option<NodeId>,
-    /// This replica leads.
+    /// Whether this replica is the leader.
     pub is_leader: bool,
     /// The current term.
     pub term: u64,
-    /// The last index in the log here.
+    /// The index of the last entry in the local log.
     pub last_index: Option<u64>,
-    /// The last index applied here.
+    /// The index of the last entry applied locally.
     pub applied_index: Option<u64>,
-    /// The voters in force: those of both sets while a change goes on.
+    /// The effective voters, from both sets during joint consensus.
     pub voters: BTreeSet<NodeId>,
-    /// Those who have the log and do not vote.
-    pub observers: BTreeSet<NodeId>,
-    /// A joint change of the voters goes on.
-    pub changing: bool,
+    /// The replicas that receive the log but do not vote.
+    pub learners: BTreeSet<NodeId>,
+    /// Whether a joint consensus change of the voters is in progress.
+    pub in_joint_consensus: bool,
 }
 
-/// A handle on one group. Cheap to clone.
+/// A handle to one Raft group. Cheap to clone.
 #[derive(Clone)]
-pub struct Group(pub(crate) Arc<Core>);
+pub struct Group(pub(crate) Arc<Replica>);
 
-/// A submitted command; resolves to its outcome.
-#[must_use = "the outcome of a command is only known here"]
-pub struct Pending(AnswerReceiver);
+/// A future that resolves to the outcome of a submitted command.
+#[must_use = "await the proposal to learn the command's outcome"]
+pub struct PendingProposal(OutcomeReceiver);
 
-impl Future for Pending {
+impl Future for PendingProposal {
     type Output = Result<Bytes, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(cx).map(|answer| answer.unwrap_or(Err(ProposeError::Unknown)))
+        Pin::new(&mut self.0).poll(cx).map(|result| result.unwrap_or(Err(ProposeError::Unknown)))
     }
 }
 
-impl fmt::Debug for Pending {
+impl fmt::Debug for PendingProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pending")
+        f.write_str("PendingProposal")
     }
 }
 
 impl Group {
-    /// Which group this is.
+    /// Returns the group's id.
     pub fn id(&self) -> GroupId {
         self.0.id
     }
 
-    /// Takes a permit and a place in line now: the order of calls is the order of proposals. A command
-    /// that finds the line empty is proposed as soon as the group's thread gets to it, with all that came by then.
+    /// Enqueues a command without waiting. Commands are proposed in the order of the calls. If the
+    /// queue is idle, the command is proposed as soon as the group's thread runs, together with all
+    /// that were submitted by then.
     ///
     /// # Errors
-    /// All definite, nothing was written: this replica does not lead, too much waits, no quorum is
-    /// alive or the entry in flight takes too long, the group has stopped.
-    pub fn submit(&self, command: Bytes) -> Result<Pending, ProposeError> {
-        self.0.line.submit(command).map(Pending)
+    /// If this replica is not the leader, the queue is full, disk space is low, no quorum is alive,
+    /// the entry in flight has timed out, or the group has stopped. All of these are definite:
+    /// nothing was written.
+    pub fn submit(&self, command: Bytes) -> Result<PendingProposal, ProposeError> {
+        self.0.queue.submit(command).map(PendingProposal)
     }
 
-    /// Submits and waits for the outcome.
+    /// Submits a command and waits for its outcome.
     ///
     /// # Errors
-    /// Those of [`Group::submit`], and [`ProposeError::Unknown`] when the command was handed over and
-    /// its outcome is not known.
+    /// Those of [`Group::submit`], and [`ProposeError::Unknown`] if the command was passed to Raft
+    /// but its outcome is not known.
     pub async fn propose(&self, command: Bytes) -> Result<Bytes, ProposeError> {
         self.submit(command)?.await
     }
 
-    /// Returns when the local machine has applied everything that was committed when this was called.
-    /// Works on leaders and followers; callers at the same time share one round.
+    /// Waits until the local state machine has applied everything that was committed before this
+    /// call, so that a following local read is linearizable. Works on leaders and followers.
+    /// Concurrent callers share one ReadIndex round.
     ///
     /// # Errors
-    /// When no leader confirms, or this replica is too far behind. Nothing was read.
-    pub async fn linearize(&self) -> Result<(), ReadError> {
-        self.0.linearize().await
+    /// If no leader confirms the read, this replica is too far behind, or the group has stopped.
+    pub async fn ensure_linearizable(&self) -> Result<(), ReadError> {
+        self.0.ensure_linearizable().await
     }
 
-    /// A consistent view of this replica's whole state, and where it stands: the rows that a snapshot would stream. What the
-    /// group does meanwhile is not in it; it may be read anywhere, and should not be held for longer than that takes.
+    /// Returns a consistent view of this replica's whole state (the rows that a snapshot would
+    /// contain) and its applied state. Later writes are not visible in it. The view may be read on
+    /// any thread and should be dropped promptly.
     ///
     /// # Errors
-    /// When the tables cannot be read, or the group has stopped.
-    pub async fn view(&self) -> Result<(AppliedState, Box<dyn Rows>), Error> {
-        let core = self.0.clone();
-        let viewed = self.0.runtime.spawn(async move { core.seat.view().await }).await;
-        Ok(viewed.map_err(|_| Error::Stopped)??)
+    /// If the tables cannot be read, or the group has stopped.
+    pub async fn view(&self) -> Result<(AppliedState, Box<dyn RowReader>), Error> {
+        let replica = self.0.clone();
+        let view = self.0.runtime.spawn(async move { replica.state_machine.view().await }).await;
+        Ok(view.map_err(|_| Error::Stopped)??)
     }
 
-    /// A view of this replica's state behind exactly the entry at `index`, as soon as that is applied here. `None`: this
-    /// replica is beyond it, was carried beyond it by a snapshot, or too many wait. Every replica that answers has applied
-    /// the same log, so they have the same rows. Nothing is flushed for it. To be asked with a deadline: the entry may
-    /// never come.
+    /// Returns a view of this replica's state after exactly the entry at `index`, waiting until
+    /// that entry is applied. All replicas should have the same rows at the same index. Nothing is
+    /// flushed.
+    ///
+    /// Returns `None` if the replica is already past `index`, skips it by installing a snapshot, or
+    /// has too many pending requests. Use a timeout: the entry may never be committed.
     ///
     /// # Errors
-    /// When the tables cannot be read, or the group has stopped.
+    /// If the tables cannot be read, or the group has stopped.
     pub async fn view_at(
         &self,
         index: u64,
-    ) -> Result<Option<(AppliedState, Box<dyn Rows>)>, Error> {
-        let core = self.0.clone();
-        let asked = self.0.runtime.spawn(async move { core.seat.view_at(index).await }).await;
-        match asked.map_err(|_| Error::Stopped)?? {
-            Moment::Now(viewed) => Ok(Some(viewed)),
-            Moment::Later(view) => Ok(view.await.ok()),
-            Moment::Never => Ok(None),
+    ) -> Result<Option<(AppliedState, Box<dyn RowReader>)>, Error> {
+        let replica = self.0.clone();
+        let availability =
+            self.0.runtime.spawn(async move { replica.state_machine.view_at(index).await }).await;
+        match availability.map_err(|_| Error::Stopped)?? {
+            ViewAvailability::Now(view) => Ok(Some(view)),
+            ViewAvailability::Later(receiver) => Ok(receiver.await.ok()),
+            ViewAvailability::Never => Ok(None),
         }
     }
 
-    /// When that was durable in the log here which this replica applied at `applied_us`, both in microseconds since 1970; of
-    /// entries that were applied together, the last one. `None`: it is not yet, or it is too long ago.
-    pub fn recorded_at(&self, applied_us: u64) -> Option<u64> {
-        self.0.log.times.recorded_at(applied_us)
+    /// Returns when the entry that this replica applied at `applied_us` became durable in the local
+    /// log. Both times are in microseconds since the Unix epoch. For a batch, the last entry
+    /// counts. Returns `None` if the entry is not durable yet or is too old to be tracked.
+    pub fn persisted_at(&self, applied_us: u64) -> Option<u64> {
+        self.0.log.times.persisted_at(applied_us)
     }
 
-    /// How the group stands here, now.
+    /// Returns the group's current status on this node.
     pub fn status(&self) -> GroupStatus {
-        self.0.known()
+        self.0.current_status()
     }
 
-    /// Who leads, and the term, as in [`Group::status`]: for those who ask for each command.
+    /// Returns the leader and the term. Cheaper than [`Group::status`], for callers that ask once
+    /// per command.
     pub fn leader(&self) -> (Option<NodeId>, u64) {
         let status = self.0.status.borrow();
         (status.leader, status.term)
     }
 
-    /// The same, as it changes. Leadership is told at once, indexes within a tenth of a second.
+    /// Subscribes to the status. Leadership changes are published immediately, indexes within 100
+    /// ms.
     pub fn watch(&self) -> watch::Receiver<GroupStatus> {
         self.0.status.subscribe()
     }
 
-    /// Hands leadership over, gracefully. Returns when another replica leads.
+    /// Transfers leadership to `to`, and returns once another replica is the leader.
     ///
     /// # Errors
-    /// When this replica does not lead, the other cannot take over or does not in time. In the last
-    /// case this replica proposes nothing more in its term.
+    /// If this replica is not the leader, or `to` cannot take over or does not do so in time. In
+    /// the last case this replica proposes nothing more in the current term.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), Error> {
-        let core = self.0.clone();
-        let transfer = self.0.runtime.spawn(async move { core.transfer(to).await });
+        let replica = self.0.clone();
+        let transfer = self.0.runtime.spawn(async move { replica.transfer_leader(to).await });
         transfer.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// One step towards a wished membership; to be called until it is [`Progress::Done`], by whoever leads. Learners
-    /// come first, then a joint change of the voters, and old voters stay as observers if they are wished as such.
+    /// Takes one step towards the `target` membership. Call it on the leader until it returns
+    /// [`MembershipProgress::Done`].
+    ///
+    /// New nodes are first added as learners, then the voters change by joint consensus. Former
+    /// voters remain as learners if `target` lists them.
     ///
     /// # Errors
-    /// When this replica does not lead, another step is being taken, or the change is not committed in time. Asking
-    /// again is always safe: what was begun is seen and gone on with.
-    pub async fn set_members(&self, wish: Wish) -> Result<Progress, Error> {
-        let core = self.0.clone();
-        let step = self.0.runtime.spawn(async move { core.set_members(&wish).await });
+    /// If this replica is not the leader, another step is running, or the change is not committed
+    /// in time. Retrying is always safe: the next step continues from the current membership.
+    pub async fn step_membership(
+        &self,
+        target: TargetMembership,
+    ) -> Result<MembershipProgress, Error> {
+        let replica = self.0.clone();
+        let step = self.0.runtime.spawn(async move { replica.step_membership(&target).await });
         step.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// The states of these replicas are not what most have: from now on they lead only while nobody else can.
-    pub fn doubt(&self, replicas: BTreeSet<NodeId>) {
-        *self.0.doubted.lock() = replicas;
+    /// Sets the replicas whose state differs from that of the majority. They are only chosen as
+    /// leader if no other replica can lead.
+    pub fn set_diverged(&self, replicas: BTreeSet<NodeId>) {
+        *self.0.diverged.lock() = replicas;
     }
 
-    /// Has the leader's state take the place of this replica's, which can be read and is wrong. It goes on to vote, and takes no
-    /// entries until then; the old rows are there until all new ones are.
+    /// Replaces this replica's diverged state with a snapshot from the leader. Until it arrives,
+    /// the replica keeps voting but accepts no new entries. The old rows stay visible until all new
+    /// ones are installed.
     ///
     /// # Errors
-    /// When this replica leads, the others are no majority without it, or the leader's state does not come. Then it goes on
-    /// with what it has.
-    pub async fn renew(&self) -> Result<(), Error> {
-        let core = self.0.clone();
-        let renewed = self.0.runtime.spawn(async move { core.renew().await }).await;
-        renewed.unwrap_or(Err(Error::Stopped))
+    /// If this replica is the leader, the other voters cannot commit without it, or the snapshot
+    /// does not arrive. The replica then continues with its old state.
+    pub async fn resync(&self) -> Result<(), Error> {
+        let replica = self.0.clone();
+        let result = self.0.runtime.spawn(async move { replica.resync().await }).await;
+        result.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Who should lead this group from now on, while it is alive and votes.
-    pub fn prefer(&self, node: NodeId) {
-        self.0.preferred.store(node.0, Ordering::Release);
+    /// Sets the node that should lead this group whenever it is a live voter.
+    pub fn set_preferred_leader(&self, node: NodeId) {
+        self.0.preferred_leader.store(node.0, Ordering::Release);
     }
 
-    /// Entries that each other replica is known to be behind this one. Empty unless this replica leads.
-    pub fn behind(&self) -> BTreeMap<NodeId, u64> {
-        self.0.behind()
+    /// Returns how many entries each replica with known progress lags behind this one. Empty unless
+    /// this replica is the leader.
+    pub fn replication_lag(&self) -> BTreeMap<NodeId, u64> {
+        self.0.replication_lag()
     }
 }

@@ -1,75 +1,63 @@
-//! Stations 5 to 7 of a message's path: propose, record, drive. One Raft group per shard, each driving
-//! a [`Machine`] that this room does not know.
+//! Multi-Raft on top of openraft: one Raft group per shard, each replicating an opaque
+//! [`StateMachine`].
 //!
-//! What holds here:
-//! * an outcome is answered only after its entry is committed by a quorum and applied locally;
-//! * an answer that says "not written" is true for ever; whatever may yet be written is
-//!   [`ProposeError::Unknown`];
-//! * a log is purged only below what the machine has made durable;
-//! * no type of the consensus engine leaves this room: disk and wire carry our own encodings.
+//! Guarantees:
+//! * An outcome is returned only after its entry is committed by a quorum and applied locally.
+//! * An error that says "not written" is final. A command that may still be committed fails with
+//!   [`ProposeError::Unknown`].
+//! * The log is purged only up to what the state machine has made durable.
+//! * No openraft type leaves this crate. The disk and wire formats are our own.
 //!
-//! What this room does not do: it opens no socket and no file, reads no clock and knows no command.
-//! [`Network`] and [`Clock`] are ports; the journal belongs to `store`.
+//! The crate opens no sockets or files, does not read the system clock and does not interpret
+//! commands. The caller supplies a [`Network`], a [`Clock`] and the journal from the `store` crate.
 //!
-//! Read on: [`Raft`] holds all groups of a node; `line` is how commands wait, `driver` how committed
-//! entries reach the machine, `lead` who leads and how fast somebody else does, `inbox` and `peers` the
-//! two ends of a call, `steward` what happens from time to time, `members` who belongs to a group.
+//! Start with [`Raft`], which owns all groups of a node, and [`Group`], the handle to one of them.
+//! Internally, `queue` batches proposals, `apply` feeds committed entries to the state machine,
+//! `leadership` handles failover and transfers, `inbound` and `outbound` are the two ends of an
+//! RPC, `reconfiguration` changes the membership, and `maintenance` runs periodic work. In names,
+//! "engine" means a group's openraft instance.
 
-mod appoint;
 mod clock;
 mod codec;
 mod config;
-mod core;
-#[doc(hidden)]
-pub mod doors;
-mod driver;
 mod eager;
 mod error;
-mod figures;
-mod flushes;
+mod fatal_latch;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod group;
-mod inbox;
-mod lag;
-mod lead;
-mod line;
-mod log;
-mod machine;
-mod members;
+mod maintenance;
+mod membership;
+mod multi_raft;
 mod network;
-mod peers;
-mod places;
-mod raft;
-mod read;
-mod rebuild;
-mod receive;
-mod recover;
-mod refound;
-mod renew;
+mod proposal;
+mod recovery;
+mod replica;
 mod runtime;
-mod said;
-mod seat;
-mod send;
-mod start;
-mod steward;
-mod stop;
+mod snapshot;
+mod startup;
+mod stats;
+mod storage;
 mod threads;
-mod times;
-mod types;
+mod type_config;
 
 pub use cluster_config::{GroupId, NodeId};
 
 pub use clock::Clock;
-pub use config::{Config, Place};
+pub use config::{Config, ThreadingMode};
 pub use error::{
-    Certainty, Error, Fatal, NO_ROOM_PAUSE, NetworkError, ProposeError, ReadError, Retry,
+    Certainty, Error, FatalError, LOW_DISK_RETRY_DELAY, NetworkError, ProposeError, ReadError,
+    Retry,
 };
-pub use group::{Group, GroupStatus, Pending};
-pub use machine::{
-    AppliedState, CommittedEntry, Flush, Machine, OriginOf, Payload, Position, Rows, UsesReserve,
+pub use group::{Group, GroupStatus, PendingProposal};
+pub use membership::bootstrap::{bootstrap_log, bootstrap_state, split_state};
+pub use membership::reconfiguration::{MembershipProgress, StartMode, TargetMembership};
+pub use multi_raft::Raft;
+pub use network::{Network, NodeHealth};
+pub use recovery::quorum_loss::{LogExtent, force_single_voter, log_extents};
+pub use storage::log_reader::read_payloads_from;
+pub use storage::state_machine::{
+    AppliedState, CommittedEntry, CommittedPayload, FlushFn, OriginFn, Position, RowReader,
+    StateMachine, UsesReserveFn,
 };
-pub use members::{Founding, Progress, Wish};
-pub use network::{Condition, Network};
-pub use raft::Raft;
-pub use recover::{Reach, reach, recover};
-pub use refound::{found_after, founding_state, split_state};
-pub use said::said_from;

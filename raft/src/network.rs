@@ -1,66 +1,76 @@
-//! The port to other nodes. The adapter over the peer plane lives in `node`.
+//! The network trait through which replicas reach other nodes. The `node` crate implements it over
+//! the peer transport.
+
+pub(crate) mod catch_up;
+pub(crate) mod inbound;
+pub(crate) mod outbound;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream::BoxStream};
 
-use crate::{Fatal, NetworkError, NodeId};
+use crate::{FatalError, NetworkError, NodeId};
 
-/// What speaks against a node's leading, in its own words: it keeps its votes, and gives what it leads to whoever is better. The
-/// gravest comes first, so that of two conditions the greater one is worse.
+/// Problems that make a node a poor leader. An unhealthy node remains a voter, but transfers
+/// leadership to healthier nodes.
+///
+/// The fields are ordered by severity, so the greater of two values is the less healthy one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Condition {
-    /// It is about to stop.
-    pub leaving: bool,
-    /// Of what it keeps of its disk half is gone: it takes no commands, of nobody, and falls behind until there is room.
-    pub spent_disk: bool,
-    /// Its state of one group is not what most have. No node says that of itself: the group is told, see [`crate::Group::doubt`].
-    pub differs: bool,
-    /// Little of its disk is free.
+pub struct NodeHealth {
+    /// The node is about to stop.
+    pub shutting_down: bool,
+    /// Less than half of the disk reserve is free. The node accepts no commands, even as a
+    /// follower, and falls behind until space is freed.
+    pub critical_disk: bool,
+    /// The node's state of one group differs from that of the majority. Not reported by the node
+    /// itself, but set per group with [`crate::Group::set_diverged`].
+    pub diverged: bool,
+    /// The node is low on disk space.
     pub low_disk: bool,
-    /// Its disk takes long.
+    /// The node's disk is slow.
     pub slow_disk: bool,
 }
 
-impl Condition {
-    /// Whether nothing speaks against it.
-    pub fn is_fit(self) -> bool {
+impl NodeHealth {
+    /// Returns whether no problem is flagged.
+    pub fn is_healthy(self) -> bool {
         self == Self::default()
     }
 }
 
-/// Calls to the replicas on other nodes.
+/// Sends RPCs and snapshots to other nodes, and reports their liveness and health.
 pub trait Network: Send + Sync + 'static {
-    /// One call on the raft lane: the bytes of a `proto::peer::RaftRequest`, answered by those of a
-    /// `proto::peer::RaftResponse`. Calls to one node are delivered in the order in which this method
-    /// was called. Fails at once with [`NetworkError::Unreachable`] when the node is known to be gone.
+    /// Sends an encoded `proto::peer::RaftRequest` on the raft lane and returns the encoded
+    /// `proto::peer::RaftResponse`. Requests to one node are delivered in the order of the calls.
+    /// Fails immediately with [`NetworkError::Unreachable`] if the node is known to be down.
     fn call(
         &self,
         to: NodeId,
         request: Bytes,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, NetworkError>>;
 
-    /// A snapshot on the bulk lane: the bytes of a `proto::peer::SnapshotHeader`, then chunks. The
-    /// answer is what the other side's [`crate::Raft::receive_snapshot`] returned.
+    /// Sends a snapshot on the bulk lane: an encoded `proto::peer::SnapshotHeader`, then the
+    /// chunks. Returns the result of the peer's [`crate::Raft::receive_snapshot`].
     fn send_snapshot(
         &self,
         to: NodeId,
         header: Bytes,
-        chunks: BoxStream<'static, Result<Bytes, Fatal>>,
+        chunks: BoxStream<'static, Result<Bytes, FatalError>>,
     ) -> BoxFuture<'static, Result<Bytes, NetworkError>>;
 
-    /// The opinion of the node-level failure detector.
-    fn alive(&self, node: NodeId) -> bool;
+    /// Returns whether the node-level failure detector considers `node` alive.
+    fn is_alive(&self, node: NodeId) -> bool;
 
-    /// Whether a call to this node can be made now: one that came back is heard a moment before it can be called.
-    fn reaches(&self, node: NodeId) -> bool {
-        self.alive(node)
+    /// Returns whether a request can be sent to `node` now. A restarted node is seen alive shortly
+    /// before that is possible.
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.is_alive(node)
     }
 
-    /// How another node is, as it said last.
-    fn condition(&self, _node: NodeId) -> Condition {
-        Condition::default()
+    /// Returns the health that another node last reported.
+    fn health(&self, _node: NodeId) -> NodeHealth {
+        NodeHealth::default()
     }
 }

@@ -1,51 +1,58 @@
-//! The engine's runtime: tokio's, except that on a thread of groups the long sleeps end on common beats.
+//! The async runtime for openraft: tokio, with long sleeps aligned to a common period per thread
+//! (timer coalescing).
 //!
-//! Every group ticks about five times in the span of a heartbeat, each at moments of its own. A thread with many groups
-//! would wake for every tick, and a heartbeat would find no other to share a frame with: at 64 idle groups that was most
-//! of what a node did. Where no beat was set (tests, simulation) every sleep is exact.
+//! Each group ticks about five times per heartbeat interval, with its own phase. Without alignment,
+//! a thread with many groups wakes up for every tick and heartbeats never share a network frame;
+//! with 64 idle groups, that was most of a node's work. If no period is set (tests, simulation),
+//! all sleeps are exact.
 
 use std::{cell::Cell, future::Future, time::Duration};
 
 use openraft::{AsyncRuntime, OptionalSend, impls::TokioRuntime};
 
-/// The engine's name of a moment.
 type Instant = <TokioRuntime as AsyncRuntime>::Instant;
 
-/// Sleeps up to this long are exact: the engine waits for replies and batches by them.
-const EXACT_MAX: Duration = Duration::from_millis(5);
+/// Sleeps up to this long are not aligned, because openraft uses them to wait for replies and
+/// batches.
+const EXACT_SLEEP_MAX: Duration = Duration::from_millis(5);
 
 thread_local! {
-    /// When this thread began to beat, and from one beat to the next.
-    static BEAT: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+    /// The origin and the period of this thread's timer alignment.
+    static ALIGNMENT: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
 }
 
-/// Long sleeps on this thread end at multiples of `period` from now on. Call it within the thread's runtime.
-pub(crate) fn set_beat(period: Duration) {
-    assert!(!period.is_zero(), "a beat takes time");
-    BEAT.set(Some((now(), period)));
+/// Makes long sleeps on this thread end at multiples of `period` from now. Must be called within
+/// the thread's runtime.
+pub(crate) fn set_timer_alignment(period: Duration) {
+    assert!(!period.is_zero(), "the alignment period must not be zero");
+    ALIGNMENT.set(Some((now(), period)));
 }
 
 fn now() -> Instant {
     <Instant as openraft::Instant>::now()
 }
 
-/// When a sleep until `deadline` ends: never before it, and less than one beat after it.
-fn end_of_sleep(now: Instant, deadline: Instant, beat: Option<(Instant, Duration)>) -> Instant {
-    let Some((start, period)) = beat else { return deadline };
-    if deadline <= now + EXACT_MAX {
+/// Rounds the `deadline` of a long sleep up to the next multiple of the period.
+fn align_deadline(
+    now: Instant,
+    deadline: Instant,
+    alignment: Option<(Instant, Duration)>,
+) -> Instant {
+    let Some((start, period)) = alignment else { return deadline };
+    if deadline <= now + EXACT_SLEEP_MAX {
         return deadline;
     }
-    let into = (deadline - start).as_nanos() % period.as_nanos();
-    // Fits: less than a period.
-    let into = Duration::from_nanos(into as u64);
-    if into.is_zero() { deadline } else { deadline + (period - into) }
+    let offset = (deadline - start).as_nanos() % period.as_nanos();
+    // The cast cannot truncate: the value is less than one period.
+    let offset = Duration::from_nanos(offset as u64);
+    if offset.is_zero() { deadline } else { deadline + (period - offset) }
 }
 
-/// See the head of this file.
+/// `TokioRuntime` with an aligned `sleep_until`.
 #[derive(Debug)]
-pub(crate) struct Runtime(TokioRuntime);
+pub(crate) struct AlignedRuntime(TokioRuntime);
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for AlignedRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -71,9 +78,10 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep(duration)
     }
 
-    /// The engine's ticks sleep by this; so do its batches of finished writes, for a microsecond.
+    /// openraft uses this for its ticks, and for microsecond waits while it batches completed
+    /// writes.
     fn sleep_until(deadline: Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(end_of_sleep(now(), deadline, BEAT.get()))
+        TokioRuntime::sleep_until(align_deadline(now(), deadline, ALIGNMENT.get()))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -114,35 +122,35 @@ impl AsyncRuntime for Runtime {
 mod tests {
     use super::*;
 
-    const BEAT: Duration = Duration::from_millis(200);
+    const PERIOD: Duration = Duration::from_millis(200);
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
     }
 
     #[test]
-    fn long_sleeps_end_together_and_none_ends_early() {
+    fn long_sleeps_are_aligned_and_never_end_early() {
         let start = now();
         for at in 0..1_000 {
             let from = start + ms(at);
-            for long in [6, 50, 200, 203, 1_000] {
-                let deadline = from + ms(long);
-                let end = end_of_sleep(from, deadline, Some((start, BEAT)));
-                assert!(end >= deadline && end < deadline + BEAT);
-                assert_eq!((end - start).as_nanos() % BEAT.as_nanos(), 0);
+            for sleep_ms in [6, 50, 200, 203, 1_000] {
+                let deadline = from + ms(sleep_ms);
+                let end = align_deadline(from, deadline, Some((start, PERIOD)));
+                assert!(end >= deadline && end < deadline + PERIOD);
+                assert_eq!((end - start).as_nanos() % PERIOD.as_nanos(), 0);
             }
         }
     }
 
     #[test]
-    fn short_sleeps_and_threads_without_a_beat_are_exact() {
+    fn short_sleeps_and_unaligned_threads_are_exact() {
         let start = now();
-        let beat = Some((start, BEAT));
-        for (long, beat) in [(0, beat), (5, beat), (6, None), (203, None)] {
-            let deadline = start + ms(17) + ms(long);
-            assert_eq!(end_of_sleep(start + ms(17), deadline, beat), deadline);
+        let alignment = Some((start, PERIOD));
+        for (sleep_ms, alignment) in [(0, alignment), (5, alignment), (6, None), (203, None)] {
+            let deadline = start + ms(17) + ms(sleep_ms);
+            assert_eq!(align_deadline(start + ms(17), deadline, alignment), deadline);
         }
         let past = start + ms(1);
-        assert_eq!(end_of_sleep(start + ms(17), past, beat), past);
+        assert_eq!(align_deadline(start + ms(17), past, alignment), past);
     }
 }

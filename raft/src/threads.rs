@@ -1,6 +1,8 @@
-//! Where groups run: on single-threaded runtimes, one operating system thread each, to which groups
-//! are pinned; or all of them on the caller's runtime. Measured: local wake-ups give 1.3 to 1.9 times
-//! the rate of a pool, because batches form by themselves.
+//! The runtimes on which groups run: either dedicated single-threaded runtimes, with each group
+//! pinned to one, or the caller's runtime.
+//!
+//! In measurements, pinning gave 1.3 to 1.9 times the throughput of a shared thread pool, because
+//! thread-local wakeups let batches form naturally.
 
 use std::time::Duration;
 
@@ -10,104 +12,109 @@ use tokio::{
     sync::oneshot,
 };
 
-use crate::{Error, Fatal, GroupId, Place, flushes::Flushes, runtime::set_beat};
+use crate::runtime::set_timer_alignment;
+use crate::storage::flush_notifier::FlushNotifier;
+use crate::{Error, FatalError, GroupId, ThreadingMode};
 
-/// The runtimes of one node.
-pub(crate) struct Threads {
-    /// Each with the way to the engines on it.
-    runtimes: Vec<(Handle, Flushes)>,
-    workers: Mutex<Vec<Worker>>,
+pub(crate) struct GroupRuntimes {
+    /// Each runtime with the flush notifier for its groups.
+    runtimes: Vec<(Handle, FlushNotifier)>,
+    workers: Mutex<Vec<WorkerThread>>,
 }
 
-/// One thread: it ends when `stop` is used or dropped, and says so.
-struct Worker {
+/// A dedicated thread. It exits when `stop` is signalled or dropped, and then signals `exited`.
+struct WorkerThread {
     stop: oneshot::Sender<()>,
-    ended: oneshot::Receiver<()>,
+    exited: oneshot::Receiver<()>,
 }
 
-impl Threads {
-    /// Starts threads, or takes the runtime it is called on. Unless that is alone, long sleeps of groups end every `beat`.
-    pub(crate) fn open(place: Place, beat: Duration) -> Result<Self, Error> {
-        let count = match place {
-            Place::Threads(count) => count,
-            Place::Shared | Place::Alone => {
-                let handle = Handle::try_current()
-                    .map_err(|e| Error::NotNow(format!("no runtime to run the groups on: {e}")))?;
-                let flushes = if place == Place::Shared {
-                    set_beat(beat);
-                    Flushes::open(&handle)
+impl GroupRuntimes {
+    /// Starts the dedicated threads or adopts the current runtime. Except in simulation, long
+    /// sleeps are aligned to `timer_alignment`.
+    pub(crate) fn start(mode: ThreadingMode, timer_alignment: Duration) -> Result<Self, Error> {
+        let count = match mode {
+            ThreadingMode::Dedicated(count) => count,
+            ThreadingMode::Shared | ThreadingMode::Simulation => {
+                let handle = Handle::try_current().map_err(|e| {
+                    Error::NotReady(format!("no runtime to run the groups on: {e}"))
+                })?;
+                let flush_notifier = if mode == ThreadingMode::Shared {
+                    set_timer_alignment(timer_alignment);
+                    FlushNotifier::start(&handle)
                 } else {
-                    Flushes::default()
+                    FlushNotifier::default()
                 };
-                return Ok(Self { runtimes: vec![(handle, flushes)], workers: Mutex::default() });
+                return Ok(Self {
+                    runtimes: vec![(handle, flush_notifier)],
+                    workers: Mutex::default(),
+                });
             }
         };
         let mut runtimes = Vec::with_capacity(count);
         let mut workers = Vec::with_capacity(count);
         for number in 0..count {
-            let (handle, worker) = spawn(number, beat)?;
-            let flushes = Flushes::open(&handle);
-            runtimes.push((handle, flushes));
+            let (handle, worker) = spawn_worker(number, timer_alignment)?;
+            let flush_notifier = FlushNotifier::start(&handle);
+            runtimes.push((handle, flush_notifier));
             workers.push(worker);
         }
         Ok(Self { runtimes, workers: Mutex::new(workers) })
     }
 
-    /// The runtime of a group, always the same one.
-    pub(crate) fn of(&self, group: GroupId) -> Handle {
-        self.at(group).0.clone()
+    /// Returns the runtime to which `group` is pinned.
+    pub(crate) fn runtime_for(&self, group: GroupId) -> Handle {
+        self.entry_for(group).0.clone()
     }
 
-    /// The way to a group's engine, for what it appended.
-    pub(crate) fn flushes(&self, group: GroupId) -> Flushes {
-        self.at(group).1.clone()
+    pub(crate) fn flush_notifier(&self, group: GroupId) -> FlushNotifier {
+        self.entry_for(group).1.clone()
     }
 
-    fn at(&self, group: GroupId) -> &(Handle, Flushes) {
+    fn entry_for(&self, group: GroupId) -> &(Handle, FlushNotifier) {
         &self.runtimes[group.0 as usize % self.runtimes.len()]
     }
 
-    /// The runtime of what serves all groups.
-    pub(crate) fn common(&self) -> Handle {
+    /// Returns the runtime for tasks that serve all groups.
+    pub(crate) fn maintenance_runtime(&self) -> Handle {
         self.runtimes[0].0.clone()
     }
 
-    /// Ends the threads and waits for them.
-    pub(crate) async fn close(&self) {
+    /// Stops the dedicated threads and waits for them to exit.
+    pub(crate) async fn shutdown(&self) {
         let workers = std::mem::take(&mut *self.workers.lock());
         for worker in workers {
-            // The thread may have ended by itself; then there is nothing to stop.
+            // The thread may have exited already.
             let _ = worker.stop.send(());
-            let _ = worker.ended.await;
+            let _ = worker.exited.await;
         }
     }
 }
 
-/// The adapter to the operating system's threads.
+/// Spawns an OS thread that runs a single-threaded runtime.
 #[allow(
     clippy::disallowed_methods,
-    reason = "this is the adapter: groups need threads of their own"
+    reason = "the one place in this crate that spawns threads for groups"
 )]
-fn spawn(number: usize, beat: Duration) -> Result<(Handle, Worker), Error> {
+fn spawn_worker(number: usize, timer_alignment: Duration) -> Result<(Handle, WorkerThread), Error> {
     let runtime = Builder::new_current_thread()
         .enable_time()
         .build()
-        .map_err(|e| Fatal::new(format!("cannot build a runtime: {e}")))?;
+        .map_err(|e| FatalError::new(format!("cannot build a runtime: {e}")))?;
     let handle = runtime.handle().clone();
     let (stop, stopped) = oneshot::channel::<()>();
-    let (end, ended) = oneshot::channel();
+    let (exit_tx, exited) = oneshot::channel();
     std::thread::Builder::new()
         .name(format!("raft-{number}"))
         .spawn(move || {
             let stopped = async {
-                set_beat(beat);
+                set_timer_alignment(timer_alignment);
                 // An error means that the sender was dropped, which stops the thread as well.
                 let _ = stopped.await;
             };
             runtime.block_on(stopped);
             drop(runtime);
-            let _ = end.send(());
+            let _ = exit_tx.send(());
         })
-        .map_err(|e| Fatal::new(format!("cannot start a thread: {e}")))?;
-    Ok((handle, Worker { stop, ended }))
+        .map_err(|e| FatalError::new(format!("cannot start a thread: {e}")))?;
+    Ok((handle, WorkerThread { stop, exited }))
 }

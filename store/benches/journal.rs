@@ -1,8 +1,9 @@
-//! Micro-benchmarks of the journal on the real disk of this machine: what one durable append costs,
-//! alone and together, and what it costs to open a large journal.
+//! Micro-benchmarks of the journal on this machine's disk: the cost of a durable append, with one
+//! and with many threads, and of opening a large journal.
 //!
-//! Each thread is one group in a closed loop: append one entry of 512 bytes, wait until it is
-//! durable. Appends per second = threads / time. `JOURNAL_BENCH_FOLDER` chooses another disk.
+//! Each thread drives one Raft group in a closed loop: it appends a 512-byte entry and waits until
+//! the entry is durable. Appends per second = threads / time. Set `JOURNAL_BENCH_DIR` to a
+//! directory to measure another disk.
 
 use bytes::Bytes;
 use std::cell::Cell;
@@ -16,18 +17,18 @@ fn main() {
     divan::main();
 }
 
-fn folder() -> tempfile::TempDir {
-    let root = std::env::var_os("JOURNAL_BENCH_FOLDER").map_or_else(std::env::temp_dir, Into::into);
-    tempfile::tempdir_in(root).expect("a folder for the benchmark")
+fn bench_dir() -> tempfile::TempDir {
+    let root = std::env::var_os("JOURNAL_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
+    tempfile::tempdir_in(root).expect("a directory for the benchmark")
 }
 
-fn open(folder: &tempfile::TempDir) -> Journal {
-    let disk: Arc<dyn Disk> = Arc::new(FsDisk::open(folder.path()).expect("opens"));
+fn open(dir: &tempfile::TempDir) -> Journal {
+    let disk: Arc<dyn Disk> = Arc::new(FsDisk::open(dir.path()).expect("opens"));
     Journal::open(disk, JournalConfig::new([1; 16])).expect("opens")
 }
 
 fn record(index: u64) -> LogRecord {
-    // Not all zeros, and different each time, as encrypted messages are.
+    // Non-zero and different for each index, like encrypted messages.
     let payload: Bytes = (0..PAYLOAD_BYTES as u64).map(|at| (at * 31 + index * 17) as u8).collect();
     LogRecord { index, term: 1, node: 1, kind: 0, payload }
 }
@@ -35,12 +36,12 @@ fn record(index: u64) -> LogRecord {
 fn append_and_wait(log: &GroupLog, record: LogRecord) {
     let (done, thread) = (Arc::new(AtomicBool::new(false)), std::thread::current());
     let index = record.index;
-    let seen = Arc::clone(&done);
+    let done_flag = Arc::clone(&done);
     log.append(
         vec![record],
         Box::new(move |result| {
             result.expect("durable");
-            seen.store(true, Ordering::Release);
+            done_flag.store(true, Ordering::Release);
             thread.unpark();
         }),
     );
@@ -52,13 +53,13 @@ fn append_and_wait(log: &GroupLog, record: LogRecord) {
     }
 }
 
-/// One durable append per thread and turn; a thread is a group.
+/// One durable append per thread and iteration. Each thread has its own group.
 #[divan::bench(threads = [1, 16, 64], sample_count = 3000, sample_size = 1)]
 fn durable_append(bencher: divan::Bencher<'_, '_>) {
     static GROUPS: AtomicU32 = AtomicU32::new(0);
     thread_local!(static GROUP: Cell<Option<u32>> = const { Cell::new(None) });
-    let folder = folder();
-    let journal = open(&folder);
+    let dir = bench_dir();
+    let journal = open(&dir);
     bencher
         .with_inputs(|| {
             let group = GROUP.get().unwrap_or_else(|| GROUPS.fetch_add(1, Ordering::Relaxed));
@@ -70,28 +71,29 @@ fn durable_append(bencher: divan::Bencher<'_, '_>) {
         .bench_values(|(log, record)| append_and_wait(&log, record));
 }
 
-/// What a caller pays before it may go on: encoding, index, queue. The barrier happens elsewhere.
+/// The synchronous cost of an append: encoding, indexing and queueing. The writer thread does the
+/// fsync.
 #[divan::bench(sample_count = 20_000, sample_size = 1)]
-fn submit_alone(bencher: divan::Bencher<'_, '_>) {
-    let folder = folder();
-    let journal = open(&folder);
+fn append_without_waiting(bencher: divan::Bencher<'_, '_>) {
+    let dir = bench_dir();
+    let journal = open(&dir);
     let log = journal.group(1);
     bencher
         .with_inputs(|| vec![record(log.state().last.map_or(1, |last| last.index + 1))])
         .bench_values(|records| log.append(records, Box::new(|_| ())));
 }
 
-/// A million entries of 512 bytes in 64 groups.
-fn large() -> &'static tempfile::TempDir {
+/// Returns the directory of a journal with a million 512-byte entries in 64 groups.
+fn large_journal_dir() -> &'static tempfile::TempDir {
     static LARGE: OnceLock<tempfile::TempDir> = OnceLock::new();
     LARGE.get_or_init(|| {
-        let folder = folder();
-        let journal = open(&folder);
-        for turn in 0..1000_u64 {
+        let dir = bench_dir();
+        let journal = open(&dir);
+        for round in 0..1000_u64 {
             let (sender, receiver) = mpsc::channel::<()>();
             for group in 0..64 {
                 let sender = sender.clone();
-                let records = (turn * 16 + 1..=turn * 16 + 16).map(record).collect();
+                let records = (round * 16 + 1..=round * 16 + 16).map(record).collect();
                 journal.group(group).append(records, Box::new(move |_| drop(sender)));
             }
             drop(sender);
@@ -100,28 +102,28 @@ fn large() -> &'static tempfile::TempDir {
         let stats = journal.stats();
         println!("  (a journal of {} MB in {} segments)", stats.bytes >> 20, stats.segments);
         journal.close();
-        folder
+        dir
     })
 }
 
-/// Opening it: every byte is read and checked.
+/// Recovery reads and verifies every byte.
 #[divan::bench(sample_count = 5, sample_size = 1)]
 fn reopen_a_million_entries(bencher: divan::Bencher<'_, '_>) {
-    let folder = large();
-    bencher.bench(|| open(folder).close());
+    let dir = large_journal_dir();
+    bencher.bench(|| open(dir).close());
 }
 
-/// Opening an empty folder: what the first start of a node waits for.
+/// The cost of a node's first start.
 #[divan::bench(sample_count = 20, sample_size = 1)]
-fn open_an_empty_folder(bencher: divan::Bencher<'_, '_>) {
-    bencher.with_inputs(folder).bench_refs(|folder| open(folder));
+fn open_empty_directory(bencher: divan::Bencher<'_, '_>) {
+    bencher.with_inputs(bench_dir).bench_refs(|dir| open(dir));
 }
 
-/// Entries that are no longer in memory, 100 in one call.
+/// Reads 100 uncached entries in one call.
 #[divan::bench(sample_count = 2000, sample_size = 1)]
 fn read_100_from_disk(bencher: divan::Bencher<'_, '_>) {
-    let folder = large();
-    let journal = open(folder);
+    let dir = large_journal_dir();
+    let journal = open(dir);
     let log = journal.group(7);
     bencher.bench(|| log.read(5000, 5100, usize::MAX).expect("readable"));
 }

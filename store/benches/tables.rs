@@ -1,6 +1,8 @@
-//! What table engines cost: batches of 64 messages (three rows each and the applied index) and reads
-//! of one row, by time; then, for each engine in a process of its own, processor time for a row and
-//! memory, background threads included.
+//! Benchmarks of the table engines.
+//!
+//! First measures the time to write a batch of 64 messages (three rows each, plus the applied
+//! index) and to read one row. Then runs each engine in a child process to measure its CPU time per
+//! row and its memory, background threads included.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,47 +10,52 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use divan::Bencher;
 use divan::counter::ItemsCount;
-use store::{Batch, Engine, NodeKey, Sealer, SystemEntropy, Tables, TablesOptions, open_tables};
+use store::{
+    Batch, DataCipher, Engine, NodeKey, SystemEntropy, Tables, TablesOptions, open_tables,
+};
 
-/// Names the engine that this process is to measure.
-const CHILD: &str = "TABLES_COST_OF";
+/// Environment variable that names the engine a child process measures.
+const CHILD_ENGINE_ENV: &str = "TABLES_COST_OF";
 const MESSAGES_PER_BATCH: u64 = 64;
 const CONVERSATIONS: u64 = 2000;
-/// Messages of a measured load: with 330-byte bodies some 200 MB, many memtables.
+/// Batches written in the CPU measurement: about 200 MB with 330-byte bodies, which fills many
+/// memtables.
 const LOAD_BATCHES: u64 = 8000;
 const BATCHES_PER_FLUSH: u64 = 200;
 const ROWS_PER_BATCH: u64 = 3 * MESSAGES_PER_BATCH + 1;
 /// `utime` and `stime` in /proc are in ticks of 10 ms.
 const MICROSECONDS_PER_TICK: u64 = 10_000;
 
-const KINDS: [&str; 5] = ["fjall", "fjall sealed", "sled", "memory", "memory sealed"];
+const ENGINE_VARIANTS: [&str; 5] = ["fjall", "fjall sealed", "sled", "memory", "memory sealed"];
 
 fn main() {
-    match std::env::var(CHILD) {
-        Ok(kind) => measure(&kind),
+    match std::env::var(CHILD_ENGINE_ENV) {
+        Ok(kind) => measure_cpu_and_memory(&kind),
         Err(_) => {
             divan::main();
-            for kind in KINDS {
+            for kind in ENGINE_VARIANTS {
                 let program = std::env::current_exe().expect("this program");
-                let status = std::process::Command::new(program).env(CHILD, kind).status();
+                let status =
+                    std::process::Command::new(program).env(CHILD_ENGINE_ENV, kind).status();
                 assert!(status.expect("a child").success(), "{kind}");
             }
         }
     }
 }
 
-fn open(kind: &str, folder: &Path) -> Arc<dyn Tables> {
+fn open(kind: &str, dir: &Path) -> Arc<dyn Tables> {
     let engine: Engine = kind.split(' ').next().expect("a name").parse().expect("an engine");
-    let sealer = kind.ends_with("sealed").then(|| {
+    let cipher = kind.ends_with("sealed").then(|| {
         let key = NodeKey::from_bytes([1; 32]);
-        let sealer = Sealer::open(&folder.join("keys"), key, Box::new(SystemEntropy));
-        Arc::new(sealer.expect("a key ring"))
+        let cipher = DataCipher::open(&dir.join("keys"), key, Box::new(SystemEntropy));
+        Arc::new(cipher.expect("a key ring"))
     });
-    let options = TablesOptions { sealer, ..TablesOptions::default() };
-    open_tables(engine, folder.join("tables"), &options).expect("tables open")
+    let options = TablesOptions { cipher, ..TablesOptions::default() };
+    open_tables(engine, dir.join("tables"), &options).expect("tables open")
 }
 
-/// Batch `n` as a shard would write it: keys begin with the conversation in no order.
+/// Builds batch `n` as a shard would write it: each key starts with a pseudo-random conversation
+/// id.
 fn batch(n: u64) -> Batch {
     let mut batch = Batch::with_capacity(ROWS_PER_BATCH as usize);
     for i in n * MESSAGES_PER_BATCH..(n + 1) * MESSAGES_PER_BATCH {
@@ -67,10 +74,10 @@ fn batch(n: u64) -> Batch {
     batch
 }
 
-#[divan::bench(args = KINDS, sample_count = 200)]
+#[divan::bench(args = ENGINE_VARIANTS, sample_count = 200)]
 fn write_batch_of_64_messages(bencher: Bencher<'_, '_>, kind: &str) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let tables = open(kind, folder.path());
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let tables = open(kind, dir.path());
     let next = AtomicU64::new(0);
     bencher
         .counter(ItemsCount::new(ROWS_PER_BATCH))
@@ -78,10 +85,10 @@ fn write_batch_of_64_messages(bencher: Bencher<'_, '_>, kind: &str) {
         .bench_values(|batch| tables.write(batch).expect("written"));
 }
 
-#[divan::bench(args = KINDS)]
+#[divan::bench(args = ENGINE_VARIANTS)]
 fn read_one_row(bencher: Bencher<'_, '_>, kind: &str) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let tables = open(kind, folder.path());
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let tables = open(kind, dir.path());
     for n in 0..500 {
         tables.write(batch(n)).expect("written");
     }
@@ -92,19 +99,19 @@ fn read_one_row(bencher: Bencher<'_, '_>, kind: &str) {
             let n = next.fetch_add(1, Ordering::Relaxed) * 7919 % 500;
             batch(n).changes()[3 * (n as usize % 64)].key.clone()
         })
-        .bench_refs(|key| tables.get(key).expect("read").expect("there"));
+        .bench_refs(|key| tables.get(key).expect("read").expect("present"));
 }
 
-fn measure(kind: &str) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let tables = open(kind, folder.path());
-    let empty = resident_megabytes();
-    let prepare = processor_microseconds();
+fn measure_cpu_and_memory(kind: &str) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let tables = open(kind, dir.path());
+    let idle_megabytes = resident_megabytes();
+    let start_cpu = cpu_microseconds();
     for n in 0..LOAD_BATCHES {
         std::hint::black_box(batch(n));
     }
-    let before = processor_microseconds();
-    let preparing = before - prepare;
+    let before = cpu_microseconds();
+    let batch_build_cpu = before - start_cpu;
     for n in 0..LOAD_BATCHES {
         tables.write(batch(n)).expect("written");
         if n % BATCHES_PER_FLUSH == 0 {
@@ -112,19 +119,19 @@ fn measure(kind: &str) {
         }
     }
     tables.flush().expect("flushed");
-    let spent = (processor_microseconds() - before).saturating_sub(preparing);
-    let loaded = resident_megabytes();
+    let write_cpu = (cpu_microseconds() - before).saturating_sub(batch_build_cpu);
+    let loaded_megabytes = resident_megabytes();
     let rows = LOAD_BATCHES * ROWS_PER_BATCH;
-    let each = spent as f64 / rows as f64;
+    let cpu_per_row = write_cpu as f64 / rows as f64;
     println!(
-        "{kind}: {each:.2} us of processor a row, {:.2} a message; resident {empty} MB when \
-         opened, {loaded} MB after {rows} rows",
-        3.0 * each
+        "{kind}: {cpu_per_row:.2} us of CPU per row, {:.2} per message; resident \
+         {idle_megabytes} MB after opening, {loaded_megabytes} MB after {rows} rows",
+        3.0 * cpu_per_row
     );
 }
 
-/// User and system time of all threads of this process.
-fn processor_microseconds() -> u64 {
+/// Returns the user and system CPU time of all threads of this process.
+fn cpu_microseconds() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
     let after_name = stat.rsplit(") ").next().expect("the fields after the name");
     let fields: Vec<&str> = after_name.split(' ').collect();

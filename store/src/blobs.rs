@@ -1,239 +1,275 @@
-//! Blobs: large strings of bytes by name, written once as they come, read in pieces, never whole in memory.
+//! Blob store: large immutable files, addressed by name, written as a stream and read by range, so
+//! that no blob is ever held in memory in full.
 //!
-//! Law: a name appears only when all of its bytes and the name itself are on stable storage; until then there is only
-//! a draft under another name, which is worth nothing after a restart unless it was paused. A blob never changes.
-//! Bytes rest in segments, each sealed (or, without keys, checked by a CRC) under the blob's name and its place, so
-//! that a piece is read without the rest, and nothing that was moved, altered or cut off is read as if it were whole.
+//! Invariant: a blob appears under its name only after all its bytes are durable. Until then it is
+//! a partial file under another name, which a restart discards unless the write was paused.
 //!
-//! Folders carry the first two characters of a name, so that each of them stays short enough to be listed.
+//! A blob is stored in segments. Each is encrypted (or, without a cipher, protected by a CRC)
+//! together with the blob's name and the segment's index. A range can therefore be read on its own,
+//! and moved, modified or truncated data is detected.
+//!
+//! Blobs are spread over directories by the first two characters of their names, which keeps each
+//! directory small enough to list.
 
-mod draft;
-mod folders;
+mod dirs;
 mod format;
+mod writer;
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-pub use draft::Draft;
-pub use folders::{Folders, FsFolders, OneFolder};
+pub use dirs::{BlobDirs, FsBlobDirs, SingleBlobDir};
 pub use format::SEGMENT_BYTES;
+pub use writer::BlobWriter;
 
-use crate::disk::{Disk, DiskFile, Pace};
+use crate::disk::{Disk, DiskFile, ExecutionMode};
 use crate::error::StoreError;
-use crate::journal::RecordSeal;
-use draft::Writing;
-use format::{Frame, Layout, Role};
+use crate::journal::RecordCipher;
+use format::{BlobLayout, SegmentCodec, SegmentRole};
+use writer::ActiveWrites;
 
-/// Ends the name of a draft that a restart forgets.
-const PART: &str = ".part";
-/// Ends the name of a draft that was paused and may be gone on with.
-const PAUSED: &str = ".paused";
-/// How many characters of a name make its folder.
-const FOLDER_CHARS: usize = 2;
+/// Suffix of a partial file that is discarded after a restart.
+const PARTIAL_SUFFIX: &str = ".part";
+/// Suffix of a partial file that can be paused and resumed.
+const RESUMABLE_SUFFIX: &str = ".paused";
+/// Number of leading characters of a blob's name that select its directory.
+const DIR_PREFIX_CHARS: usize = 2;
 
-/// All blobs of a node. Cheap to clone. Calls wait for the disk: see [`Blobs::pace`].
+/// All blobs of a node. Cheap to clone. Methods may block on the disk: see
+/// [`BlobStore::execution_mode`].
 #[derive(Clone)]
-pub struct Blobs {
-    folders: Arc<dyn Folders>,
-    seal: Option<Arc<dyn RecordSeal>>,
-    drafts: Arc<std::sync::atomic::AtomicU64>,
-    writing: Arc<Writing>,
+pub struct BlobStore {
+    dirs: Arc<dyn BlobDirs>,
+    cipher: Option<Arc<dyn RecordCipher>>,
+    next_writer_id: Arc<std::sync::atomic::AtomicU64>,
+    active_writes: Arc<ActiveWrites>,
 }
 
-/// A blob that is open.
+/// A finished blob, open for reading.
 #[derive(Clone)]
 pub struct Blob {
     file: Arc<dyn DiskFile>,
-    frame: Frame,
-    layout: Layout,
+    codec: SegmentCodec,
+    layout: BlobLayout,
 }
 
-impl Blobs {
-    /// The blobs in `folders`, sealed if there is a seal.
+impl BlobStore {
+    /// Creates a store over `dirs`. Blobs are encrypted if a `cipher` is given.
     #[must_use]
-    pub fn new(folders: Arc<dyn Folders>, seal: Option<Arc<dyn RecordSeal>>) -> Self {
-        Self { folders, seal, drafts: Arc::default(), writing: Arc::default() }
+    pub fn new(dirs: Arc<dyn BlobDirs>, cipher: Option<Arc<dyn RecordCipher>>) -> Self {
+        Self { dirs, cipher, next_writer_id: Arc::default(), active_writes: Arc::default() }
     }
 
-    /// Whether calls may wait for a disk and belong on a thread that may wait.
+    /// Returns the disk's execution mode, which tells whether calls may block and so belong on a
+    /// blocking thread.
     #[must_use]
-    pub fn pace(&self) -> Pace {
-        self.folders.pace()
+    pub fn execution_mode(&self) -> ExecutionMode {
+        self.dirs.execution_mode()
     }
 
-    /// Opens a blob; `None` when there is none of this name.
+    /// Opens a blob, or returns `None` if it does not exist.
     ///
     /// # Errors
-    /// When the disk fails, or the file is no blob.
+    /// If the disk fails or the file is not a valid blob.
     pub fn open(&self, name: &str) -> Result<Option<Blob>, StoreError> {
-        let folder = self.folder(name)?;
-        let file = match folder.open(name) {
+        let dir = self.dir_for(name)?;
+        let file = match dir.open(name) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed("open", name, &error)),
+            Err(error) => return Err(io_error("open", name, &error)),
         };
-        let frame = self.frame(name);
-        let length = file.len().map_err(|error| failed("inspect", name, &error))?;
-        let layout = frame.layout(length)?;
-        frame.check_header(&*file)?;
-        Ok(Some(Blob { file, frame, layout }))
+        let codec = self.codec_for(name);
+        let length = file.len().map_err(|error| io_error("inspect", name, &error))?;
+        let layout = codec.layout(length)?;
+        codec.check_header(&*file)?;
+        Ok(Some(Blob { file, codec, layout }))
     }
 
-    /// Begins a blob. Several drafts of one name may be under way; each is whole or nothing.
+    /// Starts writing a blob. Several writers may write the same name concurrently; each publishes
+    /// its blob atomically.
     ///
     /// # Errors
-    /// When the disk fails.
-    pub fn create(&self, name: &str) -> Result<Draft, StoreError> {
-        let number = self.drafts.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let file = format!("{name}.{number}{PART}");
-        Draft::create(self.folder(name)?, self.frame(name), file, &self.writing)
+    /// If the disk fails.
+    pub fn create(&self, name: &str) -> Result<BlobWriter, StoreError> {
+        let number = self.next_writer_id.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let file = format!("{name}.{number}{PARTIAL_SUFFIX}");
+        BlobWriter::create(self.dir_for(name)?, self.codec_for(name), file, &self.active_writes)
     }
 
-    /// Begins a blob that may be paused, and is gone on with after a restart by [`Blobs::resume`].
+    /// Starts writing a blob that can be paused, and continued with [`BlobStore::resume`] even
+    /// after a restart.
     ///
     /// # Errors
-    /// When the disk fails.
-    pub fn create_resumable(&self, name: &str) -> Result<Draft, StoreError> {
-        let file = format!("{name}{PAUSED}");
-        Draft::create(self.folder(name)?, self.frame(name), file, &self.writing)
+    /// If the disk fails.
+    pub fn create_resumable(&self, name: &str) -> Result<BlobWriter, StoreError> {
+        let file = format!("{name}{RESUMABLE_SUFFIX}");
+        BlobWriter::create(self.dir_for(name)?, self.codec_for(name), file, &self.active_writes)
     }
 
-    /// Goes on with a draft: reads it from its beginning, hands each piece to `each`, and drops whatever lies beyond
-    /// the last whole one. `None` when there is none.
+    /// Resumes a paused write, or returns `None` if there is none. Passes the data written so far
+    /// to `on_data`, in order, and discards anything after the last intact segment.
     ///
     /// # Errors
-    /// When the disk fails.
-    pub fn resume(&self, name: &str, each: impl FnMut(&[u8])) -> Result<Option<Draft>, StoreError> {
-        let file = format!("{name}{PAUSED}");
-        Draft::resume(self.folder(name)?, self.frame(name), file, &self.writing, each)
+    /// If the disk fails.
+    pub fn resume(
+        &self,
+        name: &str,
+        on_data: impl FnMut(&[u8]),
+    ) -> Result<Option<BlobWriter>, StoreError> {
+        let file = format!("{name}{RESUMABLE_SUFFIX}");
+        BlobWriter::resume(
+            self.dir_for(name)?,
+            self.codec_for(name),
+            file,
+            &self.active_writes,
+            on_data,
+        )
     }
 
-    /// Forgets a blob or what was paused of one. Forgetting what is not there is fine.
+    /// Removes a blob and any paused write of it. Succeeds if neither exists.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// If the disk fails.
     pub fn remove(&self, name: &str) -> Result<(), StoreError> {
-        let folder = self.folder(name)?;
-        let paused = format!("{name}{PAUSED}");
-        for file in [name.to_owned(), draft::tail_of(&paused), paused] {
-            match folder.remove(&file) {
+        let dir = self.dir_for(name)?;
+        let paused = format!("{name}{RESUMABLE_SUFFIX}");
+        for file in [name.to_owned(), writer::tail_file_name(&paused), paused] {
+            match dir.remove(&file) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(failed("remove", name, &error));
+                    return Err(io_error("remove", name, &error));
                 }
                 _ => {}
             }
         }
-        folder.sync_folder().map_err(|error| failed("sync the folder of", name, &error))
+        dir.sync_dir().map_err(|error| io_error("sync the directory of", name, &error))
     }
 
-    /// The names of all blobs, ascending. Where there may be millions, see [`Blobs::folders`].
+    /// Returns the names of all blobs, sorted. If there may be millions, iterate over
+    /// [`BlobStore::dir_names`] instead.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// If the disk fails.
     pub fn names(&self) -> Result<Vec<String>, StoreError> {
-        let folders = self.folders()?;
-        let lists = folders.iter().map(|folder| self.names_in(folder));
+        let dirs = self.dir_names()?;
+        let lists = dirs.iter().map(|dir| self.names_in(dir));
         Ok(lists.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    /// The folders of all blobs, ascending: however many blobs there are, [`Blobs::names_in`] lists one folder at a time.
+    /// Returns the names of the blob directories, sorted, for listing blobs one directory at a time
+    /// with [`BlobStore::names_in`].
     ///
     /// # Errors
-    /// When the disk fails.
-    pub fn folders(&self) -> Result<Vec<String>, StoreError> {
-        let mut folders = self.folders.names().map_err(|error| failed("list", "", &error))?;
-        folders.retain(|name| name.len() == FOLDER_CHARS);
-        Ok(folders)
+    /// If the disk fails.
+    pub fn dir_names(&self) -> Result<Vec<String>, StoreError> {
+        let mut dirs = self.dirs.names().map_err(|error| io_error("list", "", &error))?;
+        dirs.retain(|name| name.len() == DIR_PREFIX_CHARS);
+        Ok(dirs)
     }
 
-    /// The names of the blobs in one folder, ascending.
+    /// Returns the names of the blobs in one directory, sorted.
     ///
     /// # Errors
-    /// When the disk fails.
-    pub fn names_in(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let mut names = self.files_in(folder)?;
+    /// If the disk fails.
+    pub fn names_in(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+        let mut names = self.files_in(dir)?;
         names.retain(|name| !name.contains('.'));
         Ok(names)
     }
 
-    /// Removes all drafts that a process left which ended. Where there may be millions of blobs, see [`Blobs::sweep_in`].
+    /// Removes the partial files that earlier processes left behind and returns their number. If
+    /// there may be millions of blobs, use [`BlobStore::remove_abandoned_in`].
     ///
     /// # Errors
-    /// When the disk fails.
-    pub fn sweep(&self) -> Result<usize, StoreError> {
-        self.folders()?.iter().map(|folder| self.sweep_in(folder)).sum()
+    /// If the disk fails.
+    pub fn remove_abandoned(&self) -> Result<usize, StoreError> {
+        self.dir_names()?.iter().map(|dir| self.remove_abandoned_in(dir)).sum()
     }
 
-    /// Removes those in one folder. What is being written by these blobs, or their clones, stays.
+    /// Removes the abandoned partial files in one directory and returns their number. Skips files
+    /// that this store or its clones are still writing.
     ///
     /// # Errors
-    /// When the disk fails.
-    pub fn sweep_in(&self, folder: &str) -> Result<usize, StoreError> {
-        let disk = self.folders.folder(folder).map_err(|error| failed("open", folder, &error))?;
+    /// If the disk fails.
+    pub fn remove_abandoned_in(&self, dir: &str) -> Result<usize, StoreError> {
+        let disk = self.dirs.open_dir(dir).map_err(|error| io_error("open", dir, &error))?;
         let mut removed = 0;
-        for name in self.files_in(folder)?.iter().filter(|name| name.ends_with(PART)) {
-            let swept = self.writing.sweep(&*disk, name);
-            removed += usize::from(swept.map_err(|error| failed("remove", name, &error))?);
+        for name in self.files_in(dir)?.iter().filter(|name| name.ends_with(PARTIAL_SUFFIX)) {
+            let result = self.active_writes.remove_if_abandoned(&*disk, name);
+            removed += usize::from(result.map_err(|error| io_error("remove", name, &error))?);
         }
         Ok(removed)
     }
 
     fn files_in(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
-        let listed = self.folders.folder(prefix).and_then(|folder| folder.list());
-        let mut names = listed.map_err(|error| failed("list", prefix, &error))?;
+        let listed = self.dirs.open_dir(prefix).and_then(|dir| dir.list());
+        let mut names = listed.map_err(|error| io_error("list", prefix, &error))?;
         names.retain(|name| name.starts_with(prefix));
         Ok(names)
     }
 
-    fn folder(&self, name: &str) -> Result<Arc<dyn Disk>, StoreError> {
-        let plain = name.len() >= FOLDER_CHARS && name.bytes().all(|b| b.is_ascii_alphanumeric());
-        assert!(plain, "blobs have plain names, not {name:?}");
-        self.folders.folder(&name[..FOLDER_CHARS]).map_err(|error| failed("open", name, &error))
+    fn dir_for(&self, name: &str) -> Result<Arc<dyn Disk>, StoreError> {
+        let is_valid_name =
+            name.len() >= DIR_PREFIX_CHARS && name.bytes().all(|b| b.is_ascii_alphanumeric());
+        assert!(
+            is_valid_name,
+            "blob names are alphanumeric and at least two characters long, got {name:?}"
+        );
+        self.dirs
+            .open_dir(&name[..DIR_PREFIX_CHARS])
+            .map_err(|error| io_error("open", name, &error))
     }
 
-    fn frame(&self, name: &str) -> Frame {
-        Frame { name: name.into(), seal: self.seal.clone() }
+    fn codec_for(&self, name: &str) -> SegmentCodec {
+        SegmentCodec { name: name.into(), cipher: self.cipher.clone() }
     }
 }
 
 impl Blob {
-    /// How many bytes it has.
+    /// Returns the blob's size in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.layout.bytes
     }
 
-    /// `length` bytes from `offset`; both have to lie inside.
+    /// Reads `length` bytes at `offset`.
     ///
     /// # Errors
-    /// When the disk fails, or what is there is not what was written.
+    /// If the disk fails or the data is corrupt.
+    ///
+    /// # Panics
+    /// If the range extends past the end of the blob.
     pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, StoreError> {
         let end = offset + length as u64;
-        assert!(end <= self.bytes(), "{offset}..{end} lies inside {} bytes", self.bytes());
-        let mut read = BytesMut::with_capacity(length);
+        assert!(
+            end <= self.bytes(),
+            "range {offset}..{end} exceeds the blob's {} bytes",
+            self.bytes()
+        );
+        let mut buffer = BytesMut::with_capacity(length);
         let segment_bytes = SEGMENT_BYTES as u64;
-        let mut at = offset;
-        while at < end {
-            let index = at / segment_bytes;
+        let mut position = offset;
+        while position < end {
+            let index = position / segment_bytes;
             let is_last = index + 1 == self.layout.segments;
-            let role = if is_last { Role::Last } else { Role::Middle };
+            let role = if is_last { SegmentRole::Last } else { SegmentRole::Middle };
             let segment =
-                self.frame.read(&*self.file, index, self.layout.length_of(index), role)?;
-            let from = usize::try_from(at % segment_bytes).expect("below a segment");
-            let wanted = usize::try_from(end - at).unwrap_or(usize::MAX);
-            let to = segment.len().min(from.saturating_add(wanted));
-            read.extend_from_slice(&segment[from..to]);
-            at += (to - from) as u64;
+                self.codec.read(&*self.file, index, self.layout.segment_len(index), role)?;
+            let from =
+                usize::try_from(position % segment_bytes).expect("less than the segment size");
+            let remaining = usize::try_from(end - position).unwrap_or(usize::MAX);
+            let to = segment.len().min(from.saturating_add(remaining));
+            buffer.extend_from_slice(&segment[from..to]);
+            position += (to - from) as u64;
         }
-        assert_eq!(read.len(), length, "exactly what was asked for");
-        Ok(read.freeze())
+        assert_eq!(buffer.len(), length, "read exactly the requested length");
+        Ok(buffer.freeze())
     }
 }
 
-fn failed(action: &'static str, name: &str, error: &io::Error) -> StoreError {
-    StoreError::while_doing(action, format!("assets/{name}"), error)
+fn io_error(action: &'static str, name: &str, error: &io::Error) -> StoreError {
+    StoreError::io_during(action, format!("assets/{name}"), error)
 }
 
 #[cfg(test)]

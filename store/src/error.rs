@@ -1,142 +1,145 @@
-//! What can go wrong with durable bytes: one small closed set, shared by the journal and the
-//! tables.
+//! The error type shared by the journal, the tables and the blob store.
 //!
-//! Law: a failed write or barrier is never tried again, corruption is never repaired by forgetting.
-//! The messages are for an operator at night and therefore say what to do. Nothing here decides
-//! whether the process stops: that is for the room above, which asks [`StoreError::is_fatal`].
+//! A failed write or fsync is never retried, and corruption is never repaired by discarding data.
+//! The messages are meant for operators and say what to do. The caller decides whether the process
+//! stops, using [`StoreError::is_fatal`].
 
 use std::io;
 use std::path::Path;
 
-/// Every failure of this room. Cheap to clone, because one failed barrier fails many waiters.
+/// A storage failure. Cheap to clone, because one failed fsync is reported to many waiting callers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The operating system refused an operation on a file.
+    /// An operating system call on a file failed.
     #[error("cannot {action} `{file}`: {message}")]
     Io {
-        /// What was tried, as a verb: "write", "sync", "open".
+        /// The failed operation, as a verb: "write", "sync", "open".
         action: &'static str,
-        /// File or folder.
+        /// The file or directory.
         file: String,
-        /// Class of the failure.
+        /// The kind of the I/O error.
         kind: io::ErrorKind,
-        /// The operating system's own words.
+        /// The operating system's error message.
         message: String,
     },
-    /// Bytes that had been acknowledged as durable are damaged or missing.
+    /// Data that was acknowledged as durable is corrupt or missing.
     #[error(
-        "`{file}` is damaged at byte {offset}: {what}. Do not edit or delete the file: keep a copy of the folder, \
-         wipe it and let the node join again under a fresh id, so that it fetches its data from its peers"
+        "`{file}` is damaged at byte {offset}: {detail}. Do not edit or delete the file: keep \
+         a copy of the data directory, wipe it and let the node join again under a fresh id, \
+         so that it fetches its data from its peers"
     )]
     Corrupt {
-        /// File in which the damage was found.
+        /// The corrupt file.
         file: String,
-        /// Offset of the damage, in bytes from the start of the file.
+        /// Byte offset of the corruption in the file.
         offset: u64,
         /// What was expected and what was found.
-        what: String,
+        detail: String,
     },
-    /// Another process (or another handle in this one) uses the folder.
+    /// Another process, or another handle in this one, has locked the directory.
     #[error(
-        "`{path}` is in use by another process: stop it first, two writers would destroy the folder"
+        "`{path}` is in use by another process: stop that process first, two writers would \
+         corrupt the directory"
     )]
     Locked {
-        /// The lock file.
+        /// The lock file or its directory.
         path: String,
     },
-    /// No room on the disk for new entries. Votes, truncations and purges are still accepted by the
-    /// journal.
+    /// The disk has no space for new entries. The journal still accepts votes, truncations and
+    /// purges.
     #[error(
-        "the disk of `{path}` is full: free space or add a disk; nothing that was acknowledged is lost"
+        "the disk holding `{path}` is full: free some space or enlarge the disk; no \
+         acknowledged data is lost"
     )]
     Full {
-        /// Folder or file that could not grow.
+        /// The directory or file that could not grow.
         path: String,
     },
-    /// A sealed value or record cannot be opened with the keys at hand.
-    #[error("`{what}` cannot be opened with the keys at hand: restore the node's key file")]
+    /// An encrypted value or record cannot be decrypted with this node's keys.
+    #[error("cannot decrypt `{subject}` with this node's keys: restore the node's key file")]
     WrongKey {
-        /// What could not be opened.
-        what: String,
+        /// What could not be decrypted.
+        subject: String,
     },
-    /// The file was written by a version of this program that this one cannot read.
+    /// The file has a format version that this build cannot read.
     #[error(
-        "`{file}` has format version {found}, this program reads {expected}: start the matching release"
+        "`{file}` has format version {found}, this program reads {expected}: start the release \
+         that wrote it, or use an empty data directory"
     )]
     WrongVersion {
-        /// File whose header says so.
+        /// The file that states the version.
         file: String,
-        /// Version in the header.
+        /// The version in the file.
         found: u32,
-        /// Version that this program reads.
+        /// The version that this build reads.
         expected: u32,
     },
-    /// The folder holds something else than what the configuration says: another table engine,
-    /// values that are sealed or not, or files of somebody else.
-    #[error("`{path}` cannot be used: {what}")]
-    WrongFolder {
-        /// The folder.
+    /// The directory does not match the configuration: it has another table engine or encryption
+    /// setting, or contains unrelated files.
+    #[error("`{path}` cannot be used: {detail}")]
+    IncompatibleDirectory {
+        /// The directory.
         path: String,
-        /// What it holds, what was expected, what to do.
-        what: String,
+        /// What was found, what was expected and what to do.
+        detail: String,
     },
-    /// The folder belongs to another node or cluster.
+    /// The directory belongs to another node or cluster.
     #[error(
-        "`{file}` belongs to another node or cluster: check the data folder in the configuration"
+        "`{file}` belongs to another node or cluster: check the data directory in the \
+         configuration"
     )]
     WrongIdentity {
-        /// File whose header says so.
+        /// The file whose header has the other identity.
         file: String,
     },
-    /// An earlier write or barrier failed in this process; nothing more is written or acknowledged
+    /// An earlier write or fsync failed in this process. Nothing more is written or acknowledged
     /// until a restart.
     #[error("stopped after an earlier failure: {reason}. Restart the node once the cause is known")]
     Poisoned {
-        /// The first failure, in words.
+        /// The message of the first failure.
         reason: String,
     },
-    /// A table engine failed in a way that is none of the above.
+    /// Any other failure of a table engine.
     #[error("table engine `{engine}` failed: {message}")]
     Engine {
-        /// Name of the engine as in the configuration.
+        /// The engine's name, as in the configuration.
         engine: &'static str,
-        /// The engine's own words.
+        /// The engine's error message.
         message: String,
     },
-    /// The journal or table was closed.
+    /// The journal or the tables were closed.
     #[error("the store is closed")]
     Closed,
 }
 
-/// Whether the effect of a failed operation is known.
+/// Whether a failed operation is known to have had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Certainty {
+pub enum WriteCertainty {
     /// Nothing was written.
     Definite,
-    /// The bytes may or may not be on the disk; a restart tells.
+    /// The data may or may not be on disk; only recovery can tell.
     Unknown,
 }
 
-/// Whether the same operation may be tried again.
+/// Whether a failed operation may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retry {
+pub enum RetryAdvice {
     /// Not in this process.
     Never,
-    /// Later, once the operator or a purge has made room.
+    /// Later, once an operator or a purge has freed disk space.
     Later,
 }
 
 impl StoreError {
-    /// Wraps an error of the operating system about `file`, telling a full disk from other
-    /// failures.
+    /// Wraps an I/O error on `file`. A full disk or an exceeded quota becomes [`StoreError::Full`].
     #[must_use]
     pub fn io(file: impl AsRef<Path>, error: io::Error) -> Self {
-        Self::while_doing("use", file, &error)
+        Self::io_during("use", file, &error)
     }
 
-    /// As [`StoreError::io`], with the `action` that failed, as a verb.
+    /// Like [`StoreError::io`], but names the failed `action`, as a verb.
     #[must_use]
-    pub fn while_doing(action: &'static str, file: impl AsRef<Path>, error: &io::Error) -> Self {
+    pub fn io_during(action: &'static str, file: impl AsRef<Path>, error: &io::Error) -> Self {
         let file = file.as_ref().display().to_string();
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { path: file },
@@ -144,45 +147,47 @@ impl StoreError {
         }
     }
 
-    /// Damage in `file` at `offset`.
+    /// Creates the error for corruption in `file` at byte `offset`.
     #[must_use]
-    pub fn corrupt(file: impl AsRef<Path>, offset: u64, what: impl Into<String>) -> Self {
-        Self::Corrupt { file: file.as_ref().display().to_string(), offset, what: what.into() }
+    pub fn corrupt(file: impl AsRef<Path>, offset: u64, detail: impl Into<String>) -> Self {
+        Self::Corrupt { file: file.as_ref().display().to_string(), offset, detail: detail.into() }
     }
 
-    /// `what` is sealed under a key that is not at hand.
+    /// Creates the error for a `subject` that was encrypted with a key this node does not have.
     #[must_use]
-    pub fn wrong_key(what: impl AsRef<Path>) -> Self {
-        Self::WrongKey { what: what.as_ref().display().to_string() }
+    pub fn wrong_key(subject: impl AsRef<Path>) -> Self {
+        Self::WrongKey { subject: subject.as_ref().display().to_string() }
     }
 
-    /// What later callers are told after this failure.
+    /// Returns the [`StoreError::Poisoned`] error that later callers get after this failure.
     #[must_use]
-    pub fn as_poison(&self) -> Self {
+    pub fn to_poisoned(&self) -> Self {
         Self::Poisoned { reason: self.to_string() }
     }
 
-    /// Whether the process has to stop with this reason. Only a full disk can be lived with.
+    /// Returns whether the process must stop. Only a full disk and a closed store are not fatal.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         !matches!(self, Self::Full { .. } | Self::Closed)
     }
 
-    /// Whether the operation that failed has surely left no trace.
+    /// Returns whether the failed operation definitely had no effect.
     #[must_use]
-    pub fn certainty(&self) -> Certainty {
+    pub fn certainty(&self) -> WriteCertainty {
         match self {
-            Self::Io { .. } | Self::Poisoned { .. } | Self::Engine { .. } => Certainty::Unknown,
-            _ => Certainty::Definite,
+            Self::Io { .. } | Self::Poisoned { .. } | Self::Engine { .. } => {
+                WriteCertainty::Unknown
+            }
+            _ => WriteCertainty::Definite,
         }
     }
 
-    /// Whether the same operation may be tried again in this process.
+    /// Returns whether the operation may be retried in this process.
     #[must_use]
-    pub fn retry(&self) -> Retry {
+    pub fn retry_advice(&self) -> RetryAdvice {
         match self {
-            Self::Full { .. } => Retry::Later,
-            _ => Retry::Never,
+            Self::Full { .. } => RetryAdvice::Later,
+            _ => RetryAdvice::Never,
         }
     }
 }

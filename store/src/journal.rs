@@ -1,350 +1,432 @@
-//! The journal: one segmented log shared by all Raft groups of a node (station 6, record).
+//! The journal: a segmented write-ahead log shared by all Raft groups of a node.
 //!
-//! Law: one queue, one writer, one barrier for all groups. A completion runs only after the barrier
-//! that covers its operation, in the order of submission, on failure too; a vote is therefore
-//! durable before any entry that was submitted after it. The first failed write or barrier ends all
-//! writing in this process. What the bytes mean is the caller's business. There are no
-//! transactions, no timers and no repair.
+//! All groups submit to one queue, and a single writer commits each batch with one fsync (group
+//! commit). An operation's completion callback runs only after the fsync that covers it, and
+//! callbacks run in submission order, also on failure. A vote is therefore durable before any entry
+//! submitted after it. The first failed write or fsync stops all writing in this process.
+//!
+//! Payloads are opaque. The journal has no transactions and no timers, and does not repair damage.
 //!
 //! ```text
 //! callers ──► group (index, cache) ──► queue ──► writer ──► segment files ──► completions
 //!                      ▲                            │
-//!                      └────── places on disk ──────┴──► chores: prepare, remove, move
+//!                      └───── record locations ─────┴──► maintenance: prepare, remove, relocate
 //! ```
 
-mod chores;
 mod format;
-mod found;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz_targets;
 mod group;
 mod group_log;
-mod look;
+mod inspection;
+mod maintenance;
+mod metadata;
 mod queue;
 mod recovery;
+mod replay;
 mod scan;
 mod scrub;
 mod segments;
 mod shared;
-mod tempo;
-pub(crate) mod thrown;
+mod slow_disk;
+mod suspects;
 mod writer;
-mod written;
 
 pub use group_log::GroupLog;
-pub use look::{GroupSeen, JournalSeen, look};
-pub use scrub::Scrub;
+pub use inspection::{GroupLogSummary, JournalSummary, inspect};
+pub use scrub::SegmentScrub;
 
 #[cfg(doc)]
-use crate::disk::Space;
-use crate::disk::{Disk, DiskLock, DiskThread, Pace, Work};
+use crate::disk::DiskSpace;
+use crate::disk::{Disk, DiskLock, DiskThread, ExecutionMode, ThreadTask};
 use crate::error::StoreError;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use shared::Shared;
+use shared::JournalShared;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Runs once, after the barrier that covers the operation (on the writer's thread) or when it has
-/// failed; in the order of submission of the whole journal. It must be short and must not wait for
-/// the journal.
-pub type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
-/// Called once, with the first fatal error.
-pub type OnFatal = Box<dyn Fn(&StoreError) + Send + Sync>;
-/// Called when there is work for [`Journal::step`].
-pub type OnWork = Box<dyn Fn() + Send + Sync>;
+/// Callback that receives the result of a journal operation.
+///
+/// It runs once, on the writer's thread, after the fsync that covers the operation or after a
+/// failure. Callbacks run in submission order across all groups. They must be short and must not
+/// wait for the journal.
+pub type CompletionCallback = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+/// Hook that is called once, with the first fatal error.
+pub type FatalErrorHook = Box<dyn Fn(&StoreError) + Send + Sync>;
+/// Hook that is called when [`Journal::step`] has work to do.
+pub type WorkReadyHook = Box<dyn Fn() + Send + Sync>;
 
-/// The largest vote or committed position.
+/// Maximum size of an encoded vote or committed position.
 pub const VOTE_BYTES_MAX: usize = 4096;
 
-/// One entry of a group's log. The journal gives `kind` and `payload` no meaning.
+/// An entry of a Raft group's log. `kind` and `payload` are opaque to the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogRecord {
-    /// Place in the group's log; dense.
+    /// Log index. Indexes have no gaps.
     pub index: u64,
-    /// Term in which a leader wrote it.
+    /// Term of the leader that created the entry.
     pub term: u64,
     /// Node part of the leader id.
     pub node: u64,
-    /// The caller's own kind, kept as it is.
+    /// Caller-defined entry type.
     pub kind: u8,
-    /// The caller's bytes, at most 64 MiB.
+    /// Caller-defined content, at most 64 MiB.
     pub payload: Bytes,
 }
 
 impl LogRecord {
-    /// Term, node and index.
+    /// Returns the entry's term, leader node and index.
     #[must_use]
     pub fn position(&self) -> LogPosition {
         LogPosition { term: self.term, node: self.node, index: self.index }
     }
 }
 
-/// A place in a group's log with the leader that wrote it.
+/// A Raft log id: an index plus the term and node of the leader that created the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
-    /// Term.
+    /// The leader's term.
     pub term: u64,
     /// Node part of the leader id.
     pub node: u64,
-    /// Index.
+    /// Log index.
     pub index: u64,
 }
 
-/// What a group has in the journal.
+/// A Raft group's vote, committed position and log bounds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
     /// Last saved vote.
     pub vote: Option<Bytes>,
-    /// Last saved committed position; after a restart possibly an older one.
+    /// Last saved committed position. After a restart it may be an older one.
     pub committed: Option<Bytes>,
-    /// Index of the first record, or of the next one when there is none (0 when there never was
-    /// any).
+    /// Index of the first entry. For an empty log it is the next index, or 0 if there never was an
+    /// entry.
     pub first: u64,
-    /// Last record, or the purged position when there is none.
+    /// The last entry, or the purged position if the log is empty.
     pub last: Option<LogPosition>,
-    /// Up to where records were purged.
+    /// The last purged position.
     pub purged: Option<LogPosition>,
 }
 
-/// Encrypts payloads at rest. `aad` binds group, index, term, node and kind, so that swapped
-/// records do not open.
-pub trait RecordSeal: Send + Sync + 'static {
-    /// Seals `plaintext` under `aad`.
+/// Authenticated encryption of payloads at rest. The journal puts an entry's group, index, term,
+/// node and kind into the associated data `aad`, so swapped records fail to decrypt.
+pub trait RecordCipher: Send + Sync + 'static {
+    /// Encrypts `plaintext` and authenticates it together with `aad`.
     fn seal(&self, aad: &[u8], plaintext: &[u8]) -> Vec<u8>;
-    /// Opens what [`RecordSeal::seal`] made under the same `aad`.
+    /// Decrypts the output of [`RecordCipher::seal`] for the same `aad`.
     ///
     /// # Errors
-    /// [`StoreError::WrongKey`] for any other bytes, key or `aad`.
-    fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, StoreError>;
+    /// [`StoreError::WrongKey`] or [`StoreError::Corrupt`] if the key, the ciphertext or `aad`
+    /// differs.
+    fn open(&self, aad: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, StoreError>;
 }
 
-/// Settings of a journal.
+/// Journal settings.
 #[derive(Clone)]
 pub struct JournalConfig {
-    /// Bytes of a full segment, 64 KiB to 1 GiB. May differ from one start to the next.
+    /// Size of a regular segment, 64 KiB to 1 GiB. May change between restarts.
     pub segment_bytes: u64,
-    /// Bytes of recent payloads kept in memory for each group.
+    /// Bytes of recent payloads cached in memory per group.
     pub cache_bytes_per_group: usize,
-    /// Cluster and node to which the folder belongs.
+    /// Identifies the cluster and node that own the directory.
     pub identity: [u8; 16],
-    /// Encryption of payloads at rest. Records written without it stay readable.
-    pub seal: Option<Arc<dyn RecordSeal>>,
-    /// From this number of segments on, the few live entries of the oldest are copied forward so
-    /// that it can go.
+    /// Encrypts payloads at rest. If set, an unencrypted entry is rejected as
+    /// [`StoreError::Corrupt`], because a checksum can be forged without the key.
+    pub cipher: Option<Arc<dyn RecordCipher>>,
+    /// Above this number of segments, the live entries of the oldest are copied forward so that it
+    /// can be removed.
     pub segments_max: usize,
 }
 
 impl JournalConfig {
-    /// 16 MiB segments (a full one is filled in some ten milliseconds and covers seconds of load),
-    /// 1 MiB of cache for each group (a follower that lags by less is served from memory), no
-    /// encryption, copying from 16 segments on.
+    /// Returns the defaults: 16 MiB segments (zero-filled in tens of milliseconds, and enough for
+    /// seconds of load), 1 MiB of cache per group (a follower that lags by less is served from
+    /// memory), no encryption, and copying forward above 16 segments.
     #[must_use]
     pub fn new(identity: [u8; 16]) -> Self {
         Self {
             segment_bytes: 16 << 20,
             cache_bytes_per_group: 1 << 20,
             identity,
-            seal: None,
+            cipher: None,
             segments_max: 16,
         }
     }
 }
 
-/// Figures for metrics, and for a watchdog: `waiting_bytes > 0` while `batches` stands still means
-/// a stuck disk.
+/// Journal counters and gauges, for metrics and watchdogs. If `queued_bytes > 0` while `batches`
+/// does not advance, the disk is stuck.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JournalStats {
-    /// Batches written, one barrier each.
+    /// Batches written, with one fsync each.
     pub batches: u64,
-    /// Operations that were completed by them.
+    /// Operations completed by those batches.
     pub operations: u64,
-    /// Bytes of batches.
+    /// Total size of those batches in bytes.
     pub bytes: u64,
-    /// Bytes submitted and not yet durable.
-    pub waiting_bytes: u64,
-    /// Segment files, with the one prepared ahead, without those kept for reuse.
+    /// Bytes submitted but not yet durable.
+    pub queued_bytes: u64,
+    /// Number of segment files, including the preallocated one and excluding spares.
     pub segments: u64,
-    /// Bytes of entries that are still needed.
+    /// Bytes of entries on disk that have not been purged or truncated.
     pub live_bytes: u64,
-    /// Free bytes of the disk, if it can tell.
+    /// Free bytes on the disk, if known.
     pub free_bytes: Option<u64>,
-    /// New entries are refused for want of room.
-    pub full: bool,
-    /// Little of the disk is free, by [`Space::is_low`] and [`Journal::release_reserve`]: time to refuse new messages at the
-    /// door.
-    pub low: bool,
-    /// The disk takes long over batches, by what [`Journal::look_at_disk`] found last.
-    pub slow: bool,
-    /// How far this journal has been written, durably. It only grows, over all starts: a lower one is that of an earlier state
-    /// of the disk.
-    pub reach: u64,
+    /// Whether new entries are refused for lack of disk space.
+    pub disk_full: bool,
+    /// Whether less than the disk reserve is free (see [`DiskSpace`]), so that the node should stop
+    /// admitting new messages. [`Journal::release_reserve`] lowers the threshold.
+    pub disk_low: bool,
+    /// Whether the last [`Journal::check_disk_health`] found the disk slow.
+    pub disk_slow: bool,
+    /// The durable end of the journal, as one number. It never decreases, even across restarts, so
+    /// a lower value reveals a disk that was rolled back.
+    pub durable_position: u64,
 }
 
-/// Handle on a node's journal; cheap to clone. The last one that goes closes the journal.
+/// Progress of [`Journal::retire`]. A retired segment takes no more writes, and is deleted instead
+/// of recycled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RetirementState {
+    /// New entries may still go to a segment that is being retired.
+    Open,
+    /// New entries go to newer segments. The retired ones stay until their entries are purged.
+    Closed,
+    /// The retired segments are deleted.
+    Removed,
+}
+
+/// Handle to a node's journal. Cheap to clone; dropping the last clone closes the journal.
 #[derive(Clone)]
 pub struct Journal {
-    owner: Arc<Owner>,
+    inner: Arc<JournalInner>,
 }
 
-struct Owner {
-    shared: Arc<Shared>,
+struct JournalInner {
+    shared: Arc<JournalShared>,
     threads: Mutex<Vec<Box<dyn DiskThread>>>,
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
 
 impl Journal {
-    /// Opens or creates the journal in the disk's folder. Everything reported afterwards is
-    /// durable.
+    /// Opens the journal in the directory of `disk`, or creates it. All recovered state is durable
+    /// when this returns.
     ///
     /// # Errors
     /// [`StoreError::Locked`], [`StoreError::WrongIdentity`], [`StoreError::WrongVersion`],
-    /// [`StoreError::Corrupt`], or a failure of the disk. In no case was anything of value changed.
+    /// [`StoreError::Corrupt`] or an I/O error. A failed open destroys no data.
     ///
     /// # Panics
-    /// When `segment_bytes` is out of its bounds.
+    /// If `segment_bytes` is out of range.
     pub fn open(disk: Arc<dyn Disk>, config: JournalConfig) -> Result<Self, StoreError> {
         let bounds = 64 << 10..=1 << 30;
-        assert!(bounds.contains(&config.segment_bytes), "segments have 64 KiB to 1 GiB");
-        let lock = lock(&*disk)?;
-        let shared = Shared::open(Arc::clone(&disk), config)?;
-        let owner = Owner { shared, threads: Mutex::new(Vec::new()), lock: Mutex::new(Some(lock)) };
-        if disk.pace() == Pace::Threads {
-            let (of_writer, of_chores) = (Arc::clone(&owner.shared), Arc::clone(&owner.shared));
-            owner.start(&*disk, "journal-writer", Box::new(move || writer::run(&of_writer)))?;
-            owner.start(&*disk, "journal-chores", Box::new(move || chores::run(&of_chores)))?;
+        assert!(
+            bounds.contains(&config.segment_bytes),
+            "segment_bytes must be between 64 KiB and 1 GiB"
+        );
+        let lock = lock_dir(&*disk)?;
+        let shared = JournalShared::open(Arc::clone(&disk), config)?;
+        let inner =
+            JournalInner { shared, threads: Mutex::new(Vec::new()), lock: Mutex::new(Some(lock)) };
+        if disk.execution_mode() == ExecutionMode::Threads {
+            let (writer_shared, maintenance_shared) =
+                (Arc::clone(&inner.shared), Arc::clone(&inner.shared));
+            inner.spawn_thread(
+                &*disk,
+                "journal-writer",
+                Box::new(move || writer::run(&writer_shared)),
+            )?;
+            inner.spawn_thread(
+                &*disk,
+                "journal-maint",
+                Box::new(move || maintenance::run(&maintenance_shared)),
+            )?;
         }
-        Ok(Self { owner: Arc::new(owner) })
+        Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// The log of one group, empty if nothing was ever written to it.
+    /// Returns the log of Raft group `id`, which is empty if the group never wrote anything.
     #[must_use]
     pub fn group(&self, id: u32) -> GroupLog {
-        GroupLog::new(Arc::clone(&self.owner.shared), id)
+        GroupLog::new(Arc::clone(&self.inner.shared), id)
     }
 
-    /// Groups that have ever written something, ascending.
+    /// Returns the ids of the groups that have state in the journal, in ascending order.
     #[must_use]
     pub fn groups(&self) -> Vec<u32> {
-        let groups = self.owner.shared.groups.lock();
+        let groups = self.inner.shared.groups.lock();
         let written = groups.values().filter(|group| group.lock().state() != GroupState::default());
         written.map(|group| group.id).collect()
     }
 
-    /// Sets the hook for the first fatal error; called at once if there was one already.
-    pub fn set_on_fatal(&self, hook: OnFatal) {
-        self.owner.shared.fatal.set_hook(hook);
-    }
-
-    /// Sets the hook that is called when [`Journal::step`] has something to do (stepped disks
-    /// only).
-    pub fn set_on_work(&self, hook: OnWork) {
-        *self.owner.shared.on_work.lock() = Some(hook);
-    }
-
-    /// The first fatal error, if there was one.
+    /// Groups whose log may lack acknowledged records, ascending: recovery cut a last batch that
+    /// may have been synced. A group stays suspect across restarts, until
+    /// [`GroupLog::clear_suspicion`] or [`Journal::accept_loss`].
     #[must_use]
-    pub fn fatal(&self) -> Option<StoreError> {
-        self.owner.shared.fatal.first().cloned()
+    pub fn suspect_groups(&self) -> Vec<u32> {
+        self.inner.shared.suspects.groups()
     }
 
-    /// Figures as of now.
+    /// Clears all suspect groups, durably, and returns them. This is the operator's override: what
+    /// the cut batch held may be lost for good. Call it before any group is started. Blocks.
+    ///
+    /// # Errors
+    /// When the disk fails. It can be repeated after reopening the journal.
+    pub fn accept_loss(&self) -> Result<Vec<u32>, StoreError> {
+        let suspects = &self.inner.shared.suspects;
+        let groups = suspects.groups();
+        for &group in &groups {
+            if suspects.clear(group) {
+                suspects.remove_marker(group)?;
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Sets the hook for the first fatal error. It is called immediately if that error already
+    /// occurred.
+    pub fn set_on_fatal(&self, hook: FatalErrorHook) {
+        self.inner.shared.fatal.set_hook(hook);
+    }
+
+    /// Sets the hook that is called when [`Journal::step`] has work to do. Only used with a stepped
+    /// disk.
+    pub fn set_on_work(&self, hook: WorkReadyHook) {
+        *self.inner.shared.on_work.lock() = Some(hook);
+    }
+
+    /// Returns the first fatal error, if any.
+    #[must_use]
+    pub fn fatal_error(&self) -> Option<StoreError> {
+        self.inner.shared.fatal.first().cloned()
+    }
+
+    /// Returns the current counters and gauges.
     #[must_use]
     pub fn stats(&self) -> JournalStats {
-        self.owner.shared.stats()
+        self.inner.shared.stats()
     }
 
-    /// [`JournalStats::low`] alone.
+    /// Returns only [`JournalStats::disk_low`].
     #[must_use]
-    pub fn is_low(&self) -> bool {
-        self.owner.shared.is_low()
+    pub fn is_disk_low(&self) -> bool {
+        self.inner.shared.is_disk_low()
     }
 
-    /// Whether half of what is kept of the disk is gone ([`Space::is_spent`]), whatever was released: time to take no entries.
+    /// Returns whether less than half of the disk reserve is free (see [`DiskSpace`]), even if the
+    /// reserve was released. The caller should then stop appending entries.
     #[must_use]
-    pub fn is_spent(&self) -> bool {
-        self.owner.shared.is_spent()
+    pub fn is_disk_critically_low(&self) -> bool {
+        self.inner.shared.is_disk_critically_low()
     }
 
-    /// Lets messages in although little of the disk is free, until half of what is kept is gone ([`Space::is_spent`]). There
-    /// being room again ends it.
+    /// Releases half of the disk reserve: the disk no longer counts as low until it is critically
+    /// low. The release ends once the full reserve is free again.
     pub fn release_reserve(&self) {
-        self.owner.shared.released.store(true, Ordering::Relaxed);
+        self.inner.shared.reserve_released.store(true, Ordering::Relaxed);
     }
 
-    /// Judges how long the disk takes: whether it is slow, so that others should lead (rule W10). To be called about ten
-    /// times a second, by one caller. A slow disk that nobody writes to is tried beside the journal, and one that was full is
-    /// used again once it has room: otherwise whoever appends would find that out, by an entry that is refused.
+    /// Runs the periodic disk checks and returns whether the disk is slow, in which case other
+    /// nodes should lead. A single caller should call it about ten times per second.
+    ///
+    /// It also schedules a probe write if a slow disk is idle, and retries segment allocation once
+    /// a full disk has space again. Otherwise only a refused append would trigger that retry.
     #[must_use]
-    pub fn look_at_disk(&self) -> bool {
-        let shared = &self.owner.shared;
-        let seen = shared.tempo.look(shared.now());
-        if seen.untried {
-            shared.chores.try_disk();
+    pub fn check_disk_health(&self) -> bool {
+        let shared = &self.inner.shared;
+        let health = shared.slow_disk_detector.check(shared.now());
+        if health.needs_probe {
+            shared.maintenance.schedule_probe();
         }
-        if shared.queue.is_full() && !shared.is_spent() {
-            shared.chores.prepare();
-            shared.attend();
+        if shared.queue.is_disk_full() && !shared.is_disk_critically_low() {
+            shared.maintenance.schedule_prepare();
+            shared.drive();
         }
-        seen.slow
+        health.slow
     }
 
-    /// Begins to look at the first segment after the one of this number, of which 0 is before all; `None` after the last.
-    /// It is read by whoever asks, as slowly as they like.
+    /// Starts scrubbing the first segment with a number above `after` (0 selects the oldest), or
+    /// returns `None` if there is none. The caller does the reads, at its own rate.
     #[must_use]
-    pub fn scrub(&self, after: u32) -> Option<Scrub> {
-        Scrub::begin(&self.owner.shared, after)
+    pub fn scrub(&self, after: u32) -> Option<SegmentScrub> {
+        SegmentScrub::start(&self.inner.shared, after)
     }
 
-    /// This segment is damaged: nothing more is written to it or to those before it, and its file is set aside instead of
-    /// being used again, once no entry in it or before it is needed. To have it go, purge.
-    pub fn leave_segment(&self, number: u32) {
-        self.owner.shared.segments.leave(number);
+    /// Marks segment `number` as corrupt. Nothing more is written to it or to older segments. Once
+    /// none of them has live entries, its file is quarantined instead of recycled. The caller must
+    /// purge the logs to get there.
+    pub fn quarantine_segment(&self, number: u32) {
+        self.inner.shared.segments.mark_damaged(number);
     }
 
-    /// On a stepped disk: writes one batch and runs its completions; when none waits, does one chore
-    /// (makes the next segment, removes old ones, copies entries forward). Whether there was anything
-    /// to do. A simulation that is slow to call it has chores that lag behind, as a busy disk has.
+    /// Returns the number of the segment that is being written.
+    #[must_use]
+    pub fn active_segment(&self) -> u32 {
+        self.inner.shared.durable_position.lock().segment
+    }
+
+    /// Drives the deletion of all journal files up to at least `segment`, including recycled files
+    /// and the purged entries left in them. Does not block: call it repeatedly, and purge each
+    /// group's log to its end once it returns [`RetirementState::Closed`]. A restart cancels it.
+    #[must_use]
+    pub fn retire(&self, segment: u32) -> RetirementState {
+        maintenance::retire(&self.inner.shared, segment)
+    }
+
+    /// Does one unit of background work on a stepped disk and returns whether there was any.
+    ///
+    /// Writes one batch and runs its completions or, if no batch is queued, runs one maintenance
+    /// task (preallocating a segment, removing old ones, or copying entries forward). A simulation
+    /// that calls it rarely lets maintenance lag, as on a busy disk.
     pub fn step(&self) -> bool {
-        let shared = &self.owner.shared;
-        writer::step(shared) == Some(true) || shared.chores.run_pending(shared)
+        let shared = &self.inner.shared;
+        writer::step(shared) == Some(true) || shared.maintenance.run_pending(shared)
     }
 
-    /// Writes what waits, stops the threads and releases the folder, whoever else still has a
-    /// handle. Operations submitted later are answered [`StoreError::Closed`].
+    /// Writes all queued operations, stops the threads and unlocks the directory, even if other
+    /// handles exist. Later operations fail with [`StoreError::Closed`].
     pub fn close(self) {
-        self.owner.close();
+        self.inner.close();
     }
 }
 
-/// Takes the journal in the disk's folder for this process alone.
-fn lock(disk: &dyn Disk) -> Result<Box<dyn DiskLock>, StoreError> {
+/// Locks the journal's directory exclusively.
+fn lock_dir(disk: &dyn Disk) -> Result<Box<dyn DiskLock>, StoreError> {
     disk.lock("LOCK").map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => StoreError::Locked { path: disk.location() },
-        _ => StoreError::while_doing("lock", disk.location(), &error),
+        _ => StoreError::io_during("lock", disk.location(), &error),
     })
 }
 
-impl Owner {
-    fn start(&self, disk: &dyn Disk, name: &str, work: Work) -> Result<(), StoreError> {
+impl JournalInner {
+    fn spawn_thread(
+        &self,
+        disk: &dyn Disk,
+        name: &str,
+        work: ThreadTask,
+    ) -> Result<(), StoreError> {
         let thread = disk.spawn(name, work);
-        let thread = thread.map_err(|error| StoreError::while_doing("start", name, &error))?;
+        let thread = thread.map_err(|error| StoreError::io_during("start", name, &error))?;
         self.threads.lock().push(thread);
         Ok(())
     }
 
     fn close(&self) {
         self.shared.queue.close();
-        self.shared.chores.close();
+        self.shared.maintenance.close();
         for thread in self.threads.lock().drain(..) {
             thread.join();
         }
-        if self.shared.pace != Pace::Threads {
+        if self.shared.execution_mode != ExecutionMode::Threads {
             while writer::step(&self.shared) == Some(true) {}
         }
         self.lock.lock().take();
     }
 }
 
-impl Drop for Owner {
+impl Drop for JournalInner {
     fn drop(&mut self) {
         self.close();
     }

@@ -1,38 +1,38 @@
-//! Durable bytes without meaning: the journal (the shared Raft log of a node) and the tables
-//! (state).
+//! Storage for a Synod node: the journal (the Raft log of all its groups), the tables (applied
+//! state) and blobs.
 //!
-//! Station 6 of a message's path. Nothing here knows what a conversation, a vote or a membership
-//! is: the journal keeps records in order and says when they are on stable storage; the tables keep
-//! rows. The rooms above give the bytes their meaning.
+//! This crate stores opaque bytes. It knows nothing about conversations or memberships, and does
+//! not interpret votes; the crates above it do.
 //!
-//! * [`Disk`] is the port to files: [`FsDisk`] is the real one, [`MemoryDisk`] the one that can
-//!   lose power.
-//! * [`Journal`] writes the records of all groups of one node with one writer and one barrier per
-//!   batch.
-//! * [`Blobs`] are large strings of bytes in files of their own.
-//! * [`tables`] keeps rows behind one trait with several engines; [`seal`] encrypts values and
-//!   records at rest.
+//! * [`Disk`] abstracts file I/O. [`FsDisk`] is the real implementation, and [`MemoryDisk`]
+//!   simulates crashes and power loss.
+//! * [`Journal`] is a write-ahead log with one writer and one fsync per batch for all Raft groups.
+//! * [`BlobStore`] keeps large immutable objects in separate files.
+//! * [`tables`] is an ordered key-value store with several engines behind one trait.
+//! * [`encryption`] encrypts table values, journal records and blobs at rest.
 
 #![forbid(unsafe_code)]
 
 pub mod blobs;
 pub mod disk;
-#[doc(hidden)]
-pub mod doors;
+pub mod encryption;
 pub mod error;
-mod figures;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod journal;
-pub mod seal;
+mod stats;
 pub mod tables;
 
-pub use blobs::{Blob, Blobs, Folders, FsFolders, OneFolder};
-pub use disk::{Disk, FileLock, FsDisk, MemoryDisk, Pace};
-pub use error::{Certainty, Retry, StoreError};
+pub use blobs::{Blob, BlobDirs, BlobStore, FsBlobDirs, SingleBlobDir};
+pub use disk::{Disk, ExecutionMode, FileLock, FsDisk, MemoryDisk};
+pub use encryption::{DataCipher, EncryptedTables, Entropy, KeyId, NodeKey, SystemEntropy};
+pub use error::{RetryAdvice, StoreError, WriteCertainty};
 pub use journal::{
-    Done, GroupLog, GroupSeen, GroupState, Journal, JournalConfig, JournalSeen, JournalStats,
-    LogPosition, LogRecord, RecordSeal, Scrub,
+    CompletionCallback, GroupLog, GroupLogSummary, GroupState, Journal, JournalConfig,
+    JournalStats, JournalSummary, LogPosition, LogRecord, RecordCipher, RetirementState,
+    SegmentScrub,
 };
-pub use seal::{Entropy, KeyId, NodeKey, Sealed, Sealer, SystemEntropy};
 pub use tables::{
     Batch, Direction, Engine, KeyRange, MemoryTables, Row, RowView, Tables, TablesOptions,
     open_tables,

@@ -1,14 +1,14 @@
-//! Tables: the applied state of every shard of this node, as rows of bytes in key order.
+//! Tables: an ordered key-value store that holds the applied state of all shards on this node.
 //!
-//! Station 7 (drive) writes here and everything that reads applied state reads here. The law: a
-//! batch is atomic and visible when [`Tables::write`] returns, but it is durable only after the next
-//! [`Tables::flush`]; a crash may take back unflushed batches, always the newest first and always
-//! whole. So the log may be purged only up to an index that was applied before a finished flush.
+//! The state machines write here, and all reads of applied state are served from here. A batch is
+//! atomic and visible when [`Tables::write`] returns, but durable only after the next
+//! [`Tables::flush`]. A crash may lose unflushed batches, always whole ones and newest first. The
+//! Raft log may therefore be purged only up to an index that was applied before a completed flush.
 //!
-//! One trait, three engines that pass one conformance suite and one crash suite. What a row means,
-//! which shard owns it and when to flush are decided by others.
+//! Three engines implement the [`Tables`] trait and share the conformance and crash test suites.
+//! The caller decides what a row means, which shard owns it and when to flush.
 
-mod before;
+mod before_images;
 mod buffered;
 mod fjall;
 mod marker;
@@ -23,15 +23,18 @@ use std::str::FromStr;
 use bytes::{Bytes, BytesMut};
 
 pub use self::memory::MemoryTables;
-pub use self::open::{TablesOptions, is_open_elsewhere, open_as_they_lie, open_tables};
-pub use self::suspect::{acquit, are_suspect};
+pub use self::open::{
+    TablesOptions, check_format, is_open_elsewhere, open_raw_tables, open_tables,
+};
+pub use self::suspect::{are_suspect, verify_suspect_tables};
 use crate::StoreError;
 
-/// The longest key: the longest key kind holds a conversation id, a message id and a device id,
-/// about 170 bytes, so there is room for six times that.
+/// Maximum key length. The longest key in use holds a conversation id, a message id and a device
+/// id: about 170 bytes, a sixth of this.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// The longest value. A message row is at most about 100 KiB; one of many MiB is a mistake.
+/// Maximum value length. A message row is at most about 100 KiB, so a value of many MiB indicates a
+/// bug.
 pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A row: key and value.
@@ -40,30 +43,30 @@ pub type Row = (Bytes, Bytes);
 /// Keys from `start` (inclusive) to `end` (exclusive), in byte order. Empty when `start >= end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
-    /// The first key that belongs to the range.
+    /// Inclusive lower bound.
     pub start: Bytes,
-    /// The first key after it that does not.
+    /// Exclusive upper bound.
     pub end: Bytes,
 }
 
 impl KeyRange {
-    /// The keys `start <= key < end`.
+    /// Creates the range `start <= key < end`.
     pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self { start: start.into(), end: end.into() }
     }
 
-    /// Whether `key` lies in the range.
+    /// Returns whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.start.as_ref() <= key && key < self.end.as_ref()
     }
 
-    /// Whether no key can lie in the range.
+    /// Returns whether the range contains no keys.
     pub fn is_empty(&self) -> bool {
         self.start >= self.end
     }
 }
 
-/// Which way a scan walks.
+/// The order in which a scan returns rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// From the smallest key up.
@@ -72,74 +75,74 @@ pub enum Direction {
     Descending,
 }
 
-/// Changes that take effect together or not at all, in the order given: a later change of the same
-/// key wins.
+/// Row changes that are applied atomically and in order: the last change to a key wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    changes: Vec<Change>,
+    changes: Vec<RowChange>,
 }
 
-/// One change of one row: `value` is `None` for a delete.
+/// A put or a delete of one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct RowChange {
     /// The row's key, 1 to [`KEY_BYTES_MAX`] bytes.
     pub key: Bytes,
-    /// The new value, or `None` when the row goes away. An empty value is a row like any other.
+    /// The new value, or `None` to delete the row. An empty value is not a delete.
     pub value: Option<Bytes>,
 }
 
 impl Batch {
-    /// An empty batch.
+    /// Creates an empty batch.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty batch with room for `rows` changes.
+    /// Creates an empty batch with capacity for `rows` changes.
     pub fn with_capacity(rows: usize) -> Self {
         Self { changes: Vec::with_capacity(rows) }
     }
 
-    /// Writes a row, over an older one of that key.
+    /// Inserts or overwrites a row.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.changes.push(Change { key: key.into(), value: Some(value.into()) });
+        self.changes.push(RowChange { key: key.into(), value: Some(value.into()) });
     }
 
-    /// Removes a row, if there is one.
+    /// Deletes a row if it exists.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
-        self.changes.push(Change { key: key.into(), value: None });
+        self.changes.push(RowChange { key: key.into(), value: None });
     }
 
-    /// The changes, in order.
-    pub fn changes(&self) -> &[Change] {
+    /// Returns the changes, in order.
+    pub fn changes(&self) -> &[RowChange] {
         &self.changes
     }
 
-    /// The changes, in order, given away.
-    pub fn into_changes(self) -> Vec<Change> {
+    /// Consumes the batch and returns its changes, in order.
+    pub fn into_changes(self) -> Vec<RowChange> {
         self.changes
     }
 
-    /// How many changes there are.
+    /// Returns the number of changes.
     pub fn len(&self) -> usize {
         self.changes.len()
     }
 
-    /// Whether there is nothing to do.
+    /// Returns whether the batch has no changes.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
 }
 
-/// Rows in key order. Shared by all shards of a node: reads from any thread, writes from several.
+/// An ordered key-value store, shared by all shards of a node. Supports concurrent readers and
+/// writers.
 pub trait Tables: Send + Sync + 'static {
-    /// The value under `key`.
+    /// Returns the value of `key`, if any.
     ///
     /// # Errors
-    /// Only fatal ones: the disk failed or the files are damaged.
+    /// If the disk fails or the files are corrupt. All errors are fatal.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Up to `rows_max` rows of `range`, beginning at the end that `direction` names. The rows are
-    /// those of one moment: no batch is seen in part.
+    /// Returns up to `rows_max` rows of `range` in the given `direction`. The result is a
+    /// consistent snapshot: it never shows part of a batch.
     ///
     /// # Errors
     /// As [`Tables::get`].
@@ -150,57 +153,87 @@ pub trait Tables: Send + Sync + 'static {
         rows_max: usize,
     ) -> Result<Vec<Row>, StoreError>;
 
-    /// Applies `batch` atomically. Visible to every reader on return; durable only after a flush.
-    /// Batches reach the disk in the order of the calls.
+    /// Applies `batch` atomically. It is visible to all readers on return, but durable only after a
+    /// flush. Batches reach the disk in call order.
     ///
     /// # Errors
-    /// Fatal ones, after which the tables refuse every further write ([`StoreError::Poisoned`]).
+    /// All errors are fatal, and later writes fail with [`StoreError::Poisoned`].
     ///
     /// # Panics
-    /// If a key is empty or longer than [`KEY_BYTES_MAX`], or a value longer than
-    /// [`VALUE_BYTES_MAX`]: callers check what comes from outside before it becomes a row.
+    /// If a key is empty or longer than [`KEY_BYTES_MAX`], or a value is longer than
+    /// [`VALUE_BYTES_MAX`]. Callers must validate external input first.
     fn write(&self, batch: Batch) -> Result<(), StoreError>;
 
-    /// As [`Tables::write`], with what `seal` makes of each key and value in place of the value. An engine that copies its
-    /// rows asks for one at a time: its memory is given back, and still warm, before the next is made.
+    /// Like [`Tables::write`], but stores `encrypt(key, value)` in place of each value.
+    ///
+    /// An engine that copies its rows can override this to encrypt one value at a time, so that
+    /// each buffer is freed, and reused while still in the CPU cache, before the next is allocated.
     ///
     /// # Errors
     /// As [`Tables::write`].
-    fn write_sealed(
+    fn write_encrypted(
         &self,
         batch: Batch,
-        seal: &dyn Fn(&[u8], &Bytes) -> Bytes,
+        encrypt: &dyn Fn(&[u8], &Bytes) -> Bytes,
     ) -> Result<(), StoreError> {
-        let mut sealed = Batch::with_capacity(batch.len());
-        for Change { key, value } in batch.into_changes() {
-            let value = value.map(|value| seal(&key, &value));
-            sealed.changes.push(Change { key, value });
+        let mut encrypted = Batch::with_capacity(batch.len());
+        for RowChange { key, value } in batch.into_changes() {
+            let value = value.map(|value| encrypt(&key, &value));
+            encrypted.changes.push(RowChange { key, value });
         }
-        self.write(sealed)
+        self.write(encrypted)
     }
 
-    /// A barrier: when it returns, every batch whose write returned before the call is on stable
-    /// storage.
+    /// Makes durable every batch whose write returned before this call.
     ///
     /// # Errors
-    /// Fatal ones. A failed flush is never tried again: nobody knows what the disk holds.
+    /// All errors are fatal. A failed flush must not be retried, because the state of the disk is
+    /// unknown.
     fn flush(&self) -> Result<(), StoreError>;
 
-    /// The rows of `range` as they are now, read lazily in ascending order while others write on.
+    /// Returns a snapshot of `range` that is read lazily, in ascending order, while writes
+    /// continue.
     ///
     /// # Errors
     /// As [`Tables::get`].
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError>;
 
-    /// Whether so much waits for the disk that whoever writes next may have to wait as well.
-    fn would_wait(&self) -> bool {
+    /// Returns whether so much data is buffered that the next write may block on the disk.
+    fn would_block(&self) -> bool {
         false
+    }
+
+    /// Records that earlier writes replaced or removed `bytes` of content that must leave the disk.
+    fn note_erased(&self, _bytes: u64) {}
+
+    /// Returns what [`Tables::compact`] would gain and cost.
+    fn garbage_stats(&self) -> GarbageStats {
+        GarbageStats::default()
+    }
+
+    /// Removes from the engine's files every value that was replaced or deleted before the call,
+    /// and returns the space to the file system. Blocks while it rewrites all rows and while older
+    /// views are open; reads and writes continue. Does nothing on sled, which cannot do it.
+    ///
+    /// # Errors
+    /// When the disk fails or is full, or an older view stays open for an hour.
+    fn compact(&self) -> Result<(), StoreError> {
+        Ok(())
     }
 }
 
-/// A consistent view of a key range: what it shows is the state at the moment it was taken.
+/// The statistics that decide when tables are compacted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GarbageStats {
+    /// Sum of [`Tables::note_erased`] since the tables were opened. Compaction does not reset it.
+    pub erased_bytes: u64,
+    /// Size of the files that a compaction rewrites.
+    pub file_bytes: u64,
+}
+
+/// An iterator over a key range as it was when the view was created.
 pub trait RowView: Send {
-    /// The next row in ascending key order, or `None` after the last.
+    /// Returns the next row in ascending key order, or `None` at the end.
     ///
     /// # Errors
     /// As [`Tables::get`].
@@ -233,28 +266,41 @@ impl<T: Tables + ?Sized> Tables for std::sync::Arc<T> {
         (**self).view(range)
     }
 
-    fn would_wait(&self) -> bool {
-        (**self).would_wait()
+    fn would_block(&self) -> bool {
+        (**self).would_block()
+    }
+
+    fn note_erased(&self, bytes: u64) {
+        (**self).note_erased(bytes);
+    }
+
+    fn garbage_stats(&self) -> GarbageStats {
+        (**self).garbage_stats()
+    }
+
+    fn compact(&self) -> Result<(), StoreError> {
+        (**self).compact()
     }
 }
 
-/// Which library keeps the rows.
+/// The storage engine behind the tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Engine {
     /// Log-structured merge tree: the default.
     #[default]
     Fjall,
-    /// Selectable, at a price: more CPU for a row, and a loss of power may cost the node its copy.
+    /// Not recommended: uses more CPU per row, and a power loss may destroy the node's copy of the
+    /// data.
     Sled,
-    /// Nothing survives the process: tests and simulation.
+    /// In memory only, for tests and simulation.
     Memory,
 }
 
 impl Engine {
-    /// All engines, for suites that must hold over each.
+    /// All engines, for test suites that run against each.
     pub const ALL: [Self; 3] = [Self::Fjall, Self::Sled, Self::Memory];
 
-    /// The name used in configuration and in the marker file.
+    /// Returns the name used in the configuration and in the marker file.
     pub fn name(self) -> &'static str {
         match self {
             Self::Fjall => "fjall",
@@ -281,12 +327,12 @@ impl FromStr for Engine {
     }
 }
 
-/// A name that is no engine.
+/// The error for an unrecognized engine name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no storage engine is called {0:?}; there are fjall, sled and memory")]
+#[error("unknown storage engine {0:?}; expected fjall, sled or memory")]
 pub struct UnknownEngine(pub String);
 
-/// Asserts the bounds that [`Tables::write`] states; every engine calls it first.
+/// Asserts the size limits of [`Tables::write`]. Every engine calls it before writing.
 pub(crate) fn assert_bounds(batch: &Batch) {
     for change in &batch.changes {
         assert!(!change.key.is_empty(), "a row needs a key");
@@ -296,8 +342,8 @@ pub(crate) fn assert_bounds(batch: &Batch) {
     }
 }
 
-/// The smallest key greater than `key`.
-pub(crate) fn just_after(key: &[u8]) -> Bytes {
+/// Returns the smallest key greater than `key`.
+pub(crate) fn successor_key(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.extend_from_slice(&[0]);

@@ -1,14 +1,16 @@
-//! Damage: a torn tail is cut, everything else refuses to open and says where. Never does a journal
-//! open with other contents than were written.
+//! Corruption tests. A torn tail is truncated; any other corruption makes opening fail with its
+//! location. A journal never opens with contents other than those written.
 
-use crate::journal::{Model, Random, Run, open, record, state, wait};
-use store::{Disk, Journal, LogPosition, MemoryDisk, StoreError};
+use crate::journal::{JournalModel, RandomWorkload, SeededRng, open, record, state, wait};
+use std::ops::Range;
+use store::{Disk, Journal, LogPosition, LogRecord, MemoryDisk, StoreError};
 
-const HEADER: usize = 4096;
+const SEGMENT_HEADER_BYTES: usize = 4096;
+const SECTOR_BYTES: usize = 512;
 
-/// Two groups, batches of one record, over about six segments of which none was removed. Returns
-/// the segments' names.
-fn filled() -> (MemoryDisk, Vec<String>) {
+/// Writes two groups in single-record batches over about six segments, none of which is removed.
+/// Returns the disk and the segment names.
+fn filled_journal() -> (MemoryDisk, Vec<String>) {
     let disk = MemoryDisk::default();
     let journal = open(disk.clone()).expect("opens");
     for index in 1..=500_u64 {
@@ -17,189 +19,287 @@ fn filled() -> (MemoryDisk, Vec<String>) {
         wait(|done| log.append(vec![record(log.id(), index, 1)], done)).expect("durable");
     }
     journal.close();
-    let names = segments(&disk);
+    let names = segment_names(&disk);
     assert!(names.len() > 3);
     (disk, names)
 }
 
-fn segments(disk: &MemoryDisk) -> Vec<String> {
+fn segment_names(disk: &MemoryDisk) -> Vec<String> {
     let names = disk.list().expect("a live disk");
     names.into_iter().filter(|name| name.ends_with(".segment")).collect()
 }
 
-fn used(bytes: &[u8]) -> usize {
+fn used_len(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// Name of the last segment with batches, and its bytes.
-fn tail(disk: &MemoryDisk, names: &[String]) -> (String, Vec<u8>) {
+/// Returns the name and contents of the last segment that has batches.
+fn last_used_segment(disk: &MemoryDisk, names: &[String]) -> (String, Vec<u8>) {
     let mut with_batches = names.iter().rev().filter_map(|name| {
-        let bytes = disk.contents(name).expect("it is there");
-        (used(&bytes) > HEADER).then(|| (name.clone(), bytes))
+        let bytes = disk.contents(name).expect("the file exists");
+        (used_len(&bytes) > SEGMENT_HEADER_BYTES).then(|| (name.clone(), bytes))
     });
     with_batches.next().expect("there is one")
 }
 
-fn lengths(journal: &Journal) -> (usize, usize) {
+fn entry_counts(journal: &Journal) -> (usize, usize) {
     let read = |group| journal.group(group).read(0, u64::MAX, usize::MAX).expect("readable").len();
     (read(0), read(1))
 }
 
-fn refusal(disk: &MemoryDisk) -> (String, u64) {
+fn expect_corrupt(disk: &MemoryDisk) -> (String, u64) {
     match open(disk.clone()).err() {
         Some(error @ StoreError::Corrupt { .. }) => {
             assert!(error.is_fatal());
-            assert!(error.to_string().contains("join again"), "it says what to do: {error}");
+            assert!(error.to_string().contains("join again"), "the error says what to do: {error}");
             let StoreError::Corrupt { file, offset, .. } = error else { unreachable!() };
             (file, offset)
         }
-        other => panic!("should be refused as corrupt, was {other:?}"),
+        other => panic!("expected a corruption error, got {other:?}"),
     }
 }
 
 #[test]
-fn a_flipped_byte_in_the_last_batch_cuts_that_batch_alone() {
-    let (disk, names) = filled();
-    let (name, mut bytes) = tail(&disk, &names);
-    let end = used(&bytes);
+fn bit_flip_in_last_batch_truncates_only_that_batch() {
+    let (disk, names) = filled_journal();
+    let (name, mut bytes) = last_used_segment(&disk, &names);
+    let end = used_len(&bytes);
     bytes[end - 1] ^= 1;
     disk.put(&name, bytes);
     let journal = open(disk.clone()).expect("a torn tail is legal");
-    assert_eq!(lengths(&journal), (249, 250));
-    // And it goes on from there.
+    assert_eq!(entry_counts(&journal), (249, 250));
+    // Writing continues from there.
     wait(|done| journal.group(0).append(vec![record(0, 250, 2)], done)).expect("durable");
     journal.close();
     assert_eq!(state(&open(disk).expect("opens"), 0).last.map(|last| last.term), Some(2));
 }
 
+/// Two groups, and a last batch with one entry of `payload_bytes` that begins `shift` bytes later
+/// than it otherwise would. Returns the disk, the segment's name and the range of that batch.
+fn with_last_batch(shift: usize, payload_bytes: usize) -> (MemoryDisk, String, Range<usize>) {
+    let disk = MemoryDisk::default();
+    let journal = open(disk.clone()).expect("opens");
+    let append = |group, bytes| {
+        let entry = LogRecord { payload: vec![0x5a; bytes].into(), ..record(group, 1, 1) };
+        wait(|done| journal.group(group).append(vec![entry], done)).expect("durable");
+        journal.stats().durable_position as u32 as usize
+    };
+    append(0, 8);
+    let start = append(1, shift);
+    let entry = LogRecord { payload: vec![0x5a; payload_bytes].into(), ..record(1, 2, 1) };
+    wait(|done| journal.group(1).append(vec![entry], done)).expect("durable");
+    let end = journal.stats().durable_position as u32 as usize;
+    journal.close();
+    let name = segment_names(&disk).swap_remove(0);
+    (disk, name, start..end)
+}
+
+/// The suspect groups after `flip_bits` to a copy of the segment, whose last batch must be cut.
+fn suspects_after(disk: &MemoryDisk, name: &str, damage: impl FnOnce(&mut [u8])) -> Vec<u32> {
+    let (copy, mut bytes) = (disk.copy(), disk.contents(name).expect("the file exists"));
+    damage(&mut bytes);
+    copy.put(name, bytes);
+    let journal = open(copy).expect("the last batch is cut");
+    assert_eq!(entry_counts(&journal), (1, 1));
+    journal.suspect_groups()
+}
+
 #[test]
-fn a_flipped_byte_before_the_last_batch_refuses() {
-    let (disk, names) = filled();
+fn damage_to_any_byte_of_the_last_batch_makes_all_groups_suspect() {
+    // Every position of the batch relative to the sectors.
+    for shift in (0..SECTOR_BYTES).step_by(8) {
+        let (disk, name, batch) = with_last_batch(shift, 16);
+        for at in batch.clone().skip(shift / 8 % 8).step_by(8) {
+            let suspects = suspects_after(&disk, &name, |bytes| bytes[at] ^= 1 << (at % 8));
+            assert_eq!(suspects, [0, 1], "byte {at} of {batch:?}");
+        }
+        let garbage = suspects_after(&disk, &name, |bytes| bytes[batch.clone()].fill(0xff));
+        assert_eq!(garbage, [0, 1], "{batch:?}");
+    }
+}
+
+#[test]
+fn last_batch_with_an_unwritten_sector_makes_no_group_suspect() {
+    let (disk, name, batch) = with_last_batch(0, 4 * SECTOR_BYTES);
+    for sector in batch.start / SECTOR_BYTES..batch.end.div_ceil(SECTOR_BYTES) {
+        let unwritten = (sector * SECTOR_BYTES).max(batch.start)..(sector + 1) * SECTOR_BYTES;
+        let suspects = suspects_after(&disk, &name, |bytes| bytes[unwritten].fill(0));
+        assert!(suspects.is_empty(), "sector {sector} of {batch:?}");
+    }
+    let header = batch.start..batch.start + 40;
+    let suspects = suspects_after(&disk, &name, |bytes| bytes[header].fill(0));
+    assert_eq!(suspects, [0, 1], "a power cut does not zero a part of a sector");
+}
+
+#[test]
+fn misdirected_last_batch_makes_all_groups_suspect() {
+    let (disk, name, batch) = with_last_batch(0, 100);
+    for to in [batch.start - SEGMENT_HEADER_BYTES, batch.start + 3 * SEGMENT_HEADER_BYTES] {
+        let suspects = suspects_after(&disk, &name, |bytes| {
+            bytes.copy_within(batch.clone(), to);
+            bytes[batch.clone()].fill(0);
+        });
+        assert_eq!(suspects, [0, 1], "written at {to}");
+    }
+}
+
+#[test]
+fn groups_stay_suspect_across_power_cuts_until_they_are_cleared() {
+    for operations in 0..20 {
+        let (disk, name, batch) = with_last_batch(0, 4 * SECTOR_BYTES);
+        disk.flip_bits(&name, batch.end as u64 - 1, 1).expect("the file exists");
+        disk.stop_after(operations);
+        let interrupted = open(disk.clone());
+        let disk = disk.power_loss(operations);
+        drop(interrupted);
+        let journal = open(disk.clone()).expect("opens");
+        assert_eq!(journal.suspect_groups(), [0, 1], "cut after {operations} operations");
+        wait(|done| journal.group(1).append(vec![record(1, 2, 2)], done)).expect("durable");
+        journal.group(1).clear_suspicion();
+        let disk = disk.power_loss(operations);
+        let journal = open(disk.clone()).expect("opens");
+        assert_eq!(journal.accept_loss(), Ok(vec![0]));
+        let journal = open(disk.power_loss(operations)).expect("opens");
+        assert!(journal.suspect_groups().is_empty());
+    }
+}
+
+#[test]
+fn bit_flip_in_an_older_segment_is_rejected() {
+    let (disk, names) = filled_journal();
     for name in &names[..names.len() - 2] {
-        let good = disk.contents(name).expect("it is there");
+        let good = disk.contents(name).expect("the file exists");
         let mut bad = good.clone();
-        let at = HEADER + used(&good[HEADER..]) / 2;
+        let at = SEGMENT_HEADER_BYTES + used_len(&good[SEGMENT_HEADER_BYTES..]) / 2;
         bad[at] ^= 0x10;
         disk.put(name, bad);
-        let (file, offset) = refusal(&disk);
+        let (file, offset) = expect_corrupt(&disk);
         assert_eq!(&file, name);
-        assert!((HEADER as u64..=at as u64).contains(&offset), "{offset} is the batch of {at}");
+        assert!(
+            (SEGMENT_HEADER_BYTES as u64..=at as u64).contains(&offset),
+            "{offset} is the batch of {at}"
+        );
         disk.put(name, good);
     }
     open(disk).expect("all damage was undone");
 }
 
 #[test]
-fn a_flipped_byte_in_the_tail_segment_before_its_last_batch_refuses() {
-    let (disk, names) = filled();
-    let (name, mut bytes) = tail(&disk, &names);
-    bytes[HEADER + 50] ^= 1;
+fn bit_flip_before_the_last_batch_of_the_last_segment_is_rejected() {
+    let (disk, names) = filled_journal();
+    let (name, mut bytes) = last_used_segment(&disk, &names);
+    bytes[SEGMENT_HEADER_BYTES + 50] ^= 1;
     disk.put(&name, bytes);
-    assert_eq!(refusal(&disk).0, name);
+    assert_eq!(expect_corrupt(&disk).0, name);
 }
 
 #[test]
-fn a_damaged_segment_header_refuses() {
-    let (disk, names) = filled();
+fn corrupt_segment_header_is_rejected() {
+    let (disk, names) = filled_journal();
     for name in names {
-        let good = disk.contents(&name).expect("it is there");
+        let good = disk.contents(&name).expect("the file exists");
         let mut bad = good.clone();
         bad[30] ^= 1;
         disk.put(&name, bad);
-        assert_eq!(refusal(&disk), (name.clone(), 0));
+        assert_eq!(expect_corrupt(&disk), (name.clone(), 0));
         disk.put(&name, good);
     }
 }
 
 #[test]
-fn another_format_version_is_named() {
-    let (disk, names) = filled();
-    let mut bytes = disk.contents(&names[1]).expect("it is there");
+fn other_format_version_is_reported() {
+    let (disk, names) = filled_journal();
+    let mut bytes = disk.contents(&names[1]).expect("the file exists");
     bytes[8] = 9;
     disk.put(&names[1], bytes);
     let refused = open(disk).err();
-    let want = StoreError::WrongVersion { file: names[1].clone(), found: 9, expected: 1 };
-    assert_eq!(refused, Some(want));
+    let expected = StoreError::WrongVersion { file: names[1].clone(), found: 9, expected: 1 };
+    assert_eq!(refused, Some(expected));
 }
 
 #[test]
-fn a_tail_that_ends_within_its_last_batch_is_cut() {
-    let (disk, names) = filled();
-    let (name, mut bytes) = tail(&disk, &names);
-    let end = used(&bytes);
+fn torn_last_batch_is_truncated() {
+    let (disk, names) = filled_journal();
+    let (name, mut bytes) = last_used_segment(&disk, &names);
+    let end = used_len(&bytes);
     bytes[end - 3..].fill(0);
     disk.put(&name, bytes);
     let journal = open(disk.clone()).expect("a torn tail is legal");
-    assert_eq!(lengths(&journal), (249, 250));
+    assert_eq!(entry_counts(&journal), (249, 250));
     for index in 250..300 {
         wait(|done| journal.group(0).append(vec![record(0, index, 2)], done)).expect("durable");
     }
     journal.close();
-    assert_eq!(lengths(&open(disk).expect("opens")), (299, 250));
+    assert_eq!(entry_counts(&open(disk).expect("opens")), (299, 250));
 }
 
 #[test]
-fn a_last_segment_that_is_shorter_than_it_was_made_refuses() {
-    let (disk, names) = filled();
-    let (name, bytes) = tail(&disk, &names);
-    for kept in [used(&bytes) - 3, used(&bytes) / 2, bytes.len() - 1] {
-        disk.put(&name, bytes[..kept].to_vec());
-        assert_eq!(refusal(&disk), (name.clone(), kept as u64), "{kept} of {} bytes", bytes.len());
+fn last_segment_shorter_than_its_initial_length_is_rejected() {
+    let (disk, names) = filled_journal();
+    let (name, bytes) = last_used_segment(&disk, &names);
+    for len in [used_len(&bytes) - 3, used_len(&bytes) / 2, bytes.len() - 1] {
+        disk.put(&name, bytes[..len].to_vec());
+        assert_eq!(
+            expect_corrupt(&disk),
+            (name.clone(), len as u64),
+            "{len} of {} bytes",
+            bytes.len()
+        );
     }
     disk.put(&name, bytes);
-    assert_eq!(lengths(&open(disk).expect("opens")), (250, 250));
+    assert_eq!(entry_counts(&open(disk).expect("opens")), (250, 250));
 }
 
 #[test]
-fn a_segment_that_ends_early_refuses() {
-    let (disk, names) = filled();
-    let bytes = disk.contents(&names[1]).expect("it is there");
-    disk.put(&names[1], bytes[..used(&bytes) / 2].to_vec());
-    assert_eq!(refusal(&disk).0, names[1]);
+fn truncated_segment_is_rejected() {
+    let (disk, names) = filled_journal();
+    let bytes = disk.contents(&names[1]).expect("the file exists");
+    disk.put(&names[1], bytes[..used_len(&bytes) / 2].to_vec());
+    assert_eq!(expect_corrupt(&disk).0, names[1]);
 }
 
 #[test]
-fn swapped_segments_refuse() {
-    let (disk, names) = filled();
+fn swapped_segments_are_rejected() {
+    let (disk, names) = filled_journal();
     let (one, two) = (disk.contents(&names[0]), disk.contents(&names[1]));
-    disk.put(&names[0], two.expect("it is there"));
-    disk.put(&names[1], one.expect("it is there"));
-    assert_eq!(refusal(&disk), (names[0].clone(), 0));
+    disk.put(&names[0], two.expect("the file exists"));
+    disk.put(&names[1], one.expect("the file exists"));
+    assert_eq!(expect_corrupt(&disk), (names[0].clone(), 0));
 }
 
 #[test]
-fn a_missing_segment_refuses_and_is_named() {
+fn missing_segment_is_rejected_and_named() {
     for missing in 0..3 {
-        let (disk, names) = filled();
-        disk.remove(&names[missing]).expect("it is there");
-        let (file, _) = refusal(&disk);
+        let (disk, names) = filled_journal();
+        disk.remove(&names[missing]).expect("the file exists");
+        let (file, _) = expect_corrupt(&disk);
         assert!(
             file == names[missing] || missing > 0 && file == names[0],
             "{file} for {}",
             names[missing]
         );
     }
-    // The last one with entries: its predecessor says that there is more.
-    let (disk, names) = filled();
-    let (last, _) = tail(&disk, &names);
+    // Remove the last segment with entries. Its predecessor's seal shows that it existed.
+    let (disk, names) = filled_journal();
+    let (last, _) = last_used_segment(&disk, &names);
     for name in names.iter().filter(|name| **name >= last) {
-        disk.remove(name).expect("it is there");
+        disk.remove(name).expect("the file exists");
     }
-    refusal(&disk);
+    expect_corrupt(&disk);
 }
 
 #[test]
-fn a_batch_taken_from_another_place_is_no_batch() {
-    // The old frames of a recycled segment, at the very places where they would be looked for.
-    let (disk, names) = filled();
-    let (name, bytes) = tail(&disk, &names);
-    let old = disk.contents(&names[0]).expect("it is there");
-    let end = used(&bytes).next_multiple_of(8);
+fn batches_from_another_segment_are_ignored() {
+    // Simulates stale batches of a recycled file, at exactly the offsets they were written for.
+    let (disk, names) = filled_journal();
+    let (name, bytes) = last_used_segment(&disk, &names);
+    let old = disk.contents(&names[0]).expect("the file exists");
+    let end = used_len(&bytes).next_multiple_of(8);
     let mut mixed = bytes.clone();
     mixed[end..].copy_from_slice(&old[end..]);
     disk.put(&name, mixed);
-    let journal = open(disk).expect("the old frames count for nothing");
-    assert_eq!(lengths(&journal), (250, 250));
+    let journal = open(disk).expect("the stale batches are ignored");
+    assert_eq!(entry_counts(&journal), (250, 250));
 }
 
 #[test]
@@ -217,25 +317,25 @@ fn recycled_segments_do_not_bring_old_entries_back() {
             .expect("durable");
         drop(log);
         journal.close();
-        let newest = segments(&disk).pop().expect("there is one");
-        let prepared = disk.contents(&newest).expect("it is there");
-        recycled |= used(&prepared) > HEADER;
+        let files = disk.list().expect("a live disk");
+        recycled |= files.iter().any(|name| name.ends_with(".spare"));
         journal = open(disk.clone()).expect("opens");
+        assert!(journal.suspect_groups().is_empty(), "old records do not look like damage");
         assert_eq!(state(&journal, 1).last.map(|last| last.index), Some(from + 59));
         assert_eq!(journal.group(1).read(0, u64::MAX, usize::MAX).expect("readable").len(), 9);
     }
-    assert!(recycled, "or the test says nothing");
+    assert!(recycled, "the test must recycle a segment");
 }
 
 #[test]
-fn no_single_damage_anywhere_changes_what_is_read() {
+fn no_single_bit_flip_yields_wrong_entries() {
     let disk = MemoryDisk::default();
-    let mut run = Run::new(99, 3);
-    let mut states: Vec<Model> = Vec::new();
+    let mut workload = RandomWorkload::new(99, 3);
+    let mut states: Vec<JournalModel> = Vec::new();
     let journal = open(disk.clone()).expect("opens");
     for _ in 0..600 {
-        run.call(&journal);
-        states.push(run.model.clone());
+        workload.submit_random_call(&journal);
+        states.push(workload.model.clone());
     }
     journal.close();
     let (full, cut) = (&states[states.len() - 1], &states[states.len() - 2]);
@@ -243,22 +343,22 @@ fn no_single_damage_anywhere_changes_what_is_read() {
         .list()
         .expect("a live disk")
         .into_iter()
-        .map(|name| (disk.contents(&name).expect("it is there"), name))
+        .map(|name| (disk.contents(&name).expect("the file exists"), name))
         .collect();
     let segments: Vec<_> = files.iter().filter(|(_, name)| name.ends_with(".segment")).collect();
-    let mut random = Random(7);
+    let mut rng = SeededRng(7);
     let mut refused = 0;
     for _ in 0..400 {
-        let (good, name) = segments[random.below(segments.len() as u64) as usize];
+        let (good, name) = segments[rng.below(segments.len() as u64) as usize];
         let mut bad = good.clone();
-        let at = random.below(used(good) as u64) as usize;
-        bad[at] ^= 1 << random.below(8);
+        let at = rng.below(used_len(good) as u64) as usize;
+        bad[at] ^= 1 << rng.below(8);
         let disk = MemoryDisk::default();
         files.iter().for_each(|(bytes, name)| disk.put(name, bytes.clone()));
         disk.put(name, bad);
         match open(disk) {
-            // Padding, the tail, old frames of a recycled file, or a segment that was going to be
-            // removed.
+            // The flip hit padding, the tail, stale data in a recycled file, or a segment that was
+            // about to be removed.
             Ok(journal) => {
                 let explained =
                     [full, cut].iter().any(|state| state.difference(&journal, 3).is_none());
@@ -266,22 +366,22 @@ fn no_single_damage_anywhere_changes_what_is_read() {
             }
             Err(StoreError::Corrupt { .. }) => refused += 1,
             Err(StoreError::WrongVersion { .. } | StoreError::WrongIdentity { .. }) => {
-                assert!(at < HEADER);
+                assert!(at < SEGMENT_HEADER_BYTES);
                 refused += 1;
             }
             Err(other) => panic!("byte {at} of {name}: {other}"),
         }
     }
-    assert!(refused > 200, "only {refused} refusals");
+    assert!(refused > 200, "only {refused} flips were rejected");
 }
 
 #[test]
-fn damage_is_noticed_by_a_read_too() {
-    let (disk, names) = filled();
+fn read_detects_corruption() {
+    let (disk, names) = filled_journal();
     let journal = open(disk.clone()).expect("opens");
     let name = &names[0];
-    // Not through `put`, which would make a new file: through the file that the journal has open.
-    let file = disk.open(name).expect("it is there");
+    // Write to the file that the journal has open; `put` would replace it with a new one.
+    let file = disk.open(name).expect("the file exists");
     let mut byte = [0];
     file.read_at(&mut byte, 4096 + 400).expect("inside");
     file.write_at(&[byte[0] ^ 1], 4096 + 400).expect("inside");

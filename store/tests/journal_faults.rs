@@ -1,4 +1,4 @@
-//! Disks that fail, disks that are full, and records that are sealed.
+//! Tests of the journal with I/O errors, a full disk and encryption.
 
 use crate::journal as support;
 use crate::journal::{config, record, state, wait};
@@ -6,48 +6,49 @@ use bytes::Bytes;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use store::disk::{DiskFile, DiskLock, DiskThread, Fault, Space, Work};
+use store::disk::{DiskFile, DiskLock, DiskSpace, DiskThread, InjectedFault, ThreadTask};
 use store::{
-    Disk, FsDisk, Journal, JournalConfig, LogPosition, MemoryDisk, Pace, RecordSeal, StoreError,
+    Disk, ExecutionMode, FsDisk, Journal, JournalConfig, LogPosition, MemoryDisk, RecordCipher,
+    StoreError,
 };
 
-/// A disk of which one barrier fails, once, and whose reads can be held up.
-struct TestDisk {
+/// A disk wrapper that can fail one fsync and block reads.
+struct HookedDisk {
     inner: Arc<dyn Disk>,
-    hooks: Arc<Hooks>,
+    hooks: Arc<DiskHooks>,
 }
 
 #[derive(Default)]
-struct Hooks {
-    fail: AtomicBool,
+struct DiskHooks {
+    fail_next_sync: AtomicBool,
     reads: AtomicUsize,
-    /// Held by a test while reads shall wait.
-    gate: Mutex<()>,
+    /// A test holds this to block reads.
+    read_gate: Mutex<()>,
 }
 
-struct TestFile {
+struct HookedFile {
     inner: Arc<dyn DiskFile>,
-    hooks: Arc<Hooks>,
+    hooks: Arc<DiskHooks>,
 }
 
-impl TestDisk {
+impl HookedDisk {
     fn wrap(&self, inner: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        Arc::new(TestFile { inner, hooks: Arc::clone(&self.hooks) })
+        Arc::new(HookedFile { inner, hooks: Arc::clone(&self.hooks) })
     }
 }
 
-impl DiskFile for TestFile {
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+impl DiskFile for HookedFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.hooks.reads.fetch_add(1, Ordering::SeqCst);
-        drop(self.hooks.gate.lock());
-        self.inner.read_at(into, offset)
+        drop(self.hooks.read_gate.lock());
+        self.inner.read_at(buffer, offset)
     }
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.inner.write_at(bytes, offset)
     }
     fn sync_data(&self) -> io::Result<()> {
-        match self.hooks.fail.swap(false, Ordering::SeqCst) {
-            true => Err(io::Error::other("the barrier failed, once")),
+        match self.hooks.fail_next_sync.swap(false, Ordering::SeqCst) {
+            true => Err(io::Error::other("injected fsync failure")),
             false => self.inner.sync_data(),
         }
     }
@@ -59,7 +60,7 @@ impl DiskFile for TestFile {
     }
 }
 
-impl Disk for TestDisk {
+impl Disk for HookedDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         Ok(self.wrap(self.inner.open(name)?))
     }
@@ -75,64 +76,63 @@ impl Disk for TestDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         self.inner.list()
     }
-    fn sync_folder(&self) -> io::Result<()> {
-        self.inner.sync_folder()
+    fn sync_dir(&self) -> io::Result<()> {
+        self.inner.sync_dir()
     }
     fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLock>> {
         self.inner.lock(name)
     }
-    fn space(&self) -> Option<Space> {
+    fn space(&self) -> Option<DiskSpace> {
         self.inner.space()
     }
     fn location(&self) -> String {
         self.inner.location()
     }
-    fn pace(&self) -> Pace {
-        self.inner.pace()
+    fn execution_mode(&self) -> ExecutionMode {
+        self.inner.execution_mode()
     }
-    fn spawn(&self, name: &str, work: Work) -> io::Result<Box<dyn DiskThread>> {
+    fn spawn(&self, name: &str, work: ThreadTask) -> io::Result<Box<dyn DiskThread>> {
         self.inner.spawn(name, work)
     }
 }
 
 #[test]
-fn after_one_failed_barrier_nothing_is_ever_acknowledged() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let inner = FsDisk::open(folder.path()).expect("opens");
-    let hooks = Arc::new(Hooks::default());
-    let disk = TestDisk { inner: Arc::new(inner.clone()), hooks: Arc::clone(&hooks) };
+fn nothing_is_acknowledged_after_a_failed_fsync() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let inner = FsDisk::open(dir.path()).expect("opens");
+    let hooks = Arc::new(DiskHooks::default());
+    let disk = HookedDisk { inner: Arc::new(inner.clone()), hooks: Arc::clone(&hooks) };
     let journal = Journal::open(Arc::new(disk), config()).expect("opens");
-    let (log, told) = (journal.group(1), Arc::new(AtomicUsize::new(0)));
-    let count = Arc::clone(&told);
+    let (log, hook_calls) = (journal.group(1), Arc::new(AtomicUsize::new(0)));
+    let count = Arc::clone(&hook_calls);
     journal.set_on_fatal(Box::new(move |error| {
         assert!(matches!(error, StoreError::Io { action: "sync", .. }));
         count.fetch_add(1, Ordering::SeqCst);
     }));
     wait(|done| log.append(vec![record(1, 1, 1)], done)).expect("durable");
-    hooks.fail.store(true, Ordering::SeqCst);
-    let first =
-        wait(|done| log.append(vec![record(1, 2, 1)], done)).expect_err("the barrier failed");
+    hooks.fail_next_sync.store(true, Ordering::SeqCst);
+    let first = wait(|done| log.append(vec![record(1, 2, 1)], done)).expect_err("the fsync failed");
     assert!(first.is_fatal() && matches!(first, StoreError::Io { .. }));
-    // The disk is well again, and still:
+    // The disk works again, but the journal stays poisoned.
     for index in 3..10 {
         let later = wait(|done| log.append(vec![record(1, index, 1)], done));
         assert!(matches!(later, Err(StoreError::Poisoned { .. })));
         assert!(wait(|done| log.save_vote(Bytes::new(), done)).is_err());
     }
-    assert_eq!((told.load(Ordering::SeqCst), journal.fatal()), (1, Some(first)));
+    assert_eq!((hook_calls.load(Ordering::SeqCst), journal.fatal_error()), (1, Some(first)));
     drop((journal, log));
     let journal = Journal::open(Arc::new(inner), config()).expect("opens");
     let last = state(&journal, 1).last.expect("the first entry was acknowledged");
-    assert!(last.index == 1 || last.index == 2, "what was not written is not there");
+    assert!(last.index == 1 || last.index == 2, "entries after the failure were not written");
 }
 
 #[test]
-fn a_failed_write_ends_all_writing_too() {
+fn failed_write_stops_all_writing() {
     let disk = MemoryDisk::default();
     let journal = support::open(disk.clone()).expect("opens");
     let log = journal.group(1);
     wait(|done| log.append(vec![record(1, 1, 1)], done)).expect("durable");
-    disk.fail_next(Fault::Write);
+    disk.fail_next(InjectedFault::Write);
     assert!(wait(|done| log.append(vec![record(1, 2, 1)], done)).is_err());
     assert!(wait(|done| log.append(vec![record(1, 3, 1)], done)).is_err());
     let journal = support::open(disk.kill()).expect("half a batch is a torn tail");
@@ -140,32 +140,32 @@ fn a_failed_write_ends_all_writing_too() {
 }
 
 #[test]
-fn a_hook_set_after_the_failure_is_told_at_once() {
+fn hook_set_after_a_failure_is_called_immediately() {
     let disk = MemoryDisk::default();
     let journal = support::open(disk.clone()).expect("opens");
-    disk.fail_next(Fault::Sync);
+    disk.fail_next(InjectedFault::Sync);
     assert!(wait(|done| journal.group(1).save_vote(Bytes::new(), done)).is_err());
-    let told = Arc::new(AtomicBool::new(false));
-    let tell = Arc::clone(&told);
-    journal.set_on_fatal(Box::new(move |_| tell.store(true, Ordering::SeqCst)));
-    assert!(told.load(Ordering::SeqCst));
+    let hook_called = Arc::new(AtomicBool::new(false));
+    let hook_flag = Arc::clone(&hook_called);
+    journal.set_on_fatal(Box::new(move |_| hook_flag.store(true, Ordering::SeqCst)));
+    assert!(hook_called.load(Ordering::SeqCst));
 }
 
 #[test]
-fn a_completion_that_panics_does_not_leave_a_silent_journal() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let disk = FsDisk::open(folder.path()).expect("opens");
+fn panicking_completion_is_reported_as_fatal() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = FsDisk::open(dir.path()).expect("opens");
     let journal =
         std::mem::ManuallyDrop::new(Journal::open(Arc::new(disk), config()).expect("opens"));
-    journal.group(1).save_vote(Bytes::new(), Box::new(|_| panic!("planned, by a test")));
-    support::wait_until("the panic is told", || journal.fatal().is_some());
-    support::wait_until("later calls are answered", || {
+    journal.group(1).save_vote(Bytes::new(), Box::new(|_| panic!("intentional panic in a test")));
+    support::wait_until("the panic is reported", || journal.fatal_error().is_some());
+    support::wait_until("later calls fail", || {
         wait(|done| journal.group(1).save_vote(Bytes::new(), done)).is_err()
     });
 }
 
 #[test]
-fn a_failed_read_is_an_error_and_not_an_end_of_the_log() {
+fn failed_read_is_an_error_not_the_end_of_the_log() {
     let disk = MemoryDisk::default();
     let journal = support::open(disk.clone()).expect("opens");
     wait(|done| journal.group(1).append((1..50).map(|index| record(1, index, 1)).collect(), done))
@@ -174,21 +174,24 @@ fn a_failed_read_is_an_error_and_not_an_end_of_the_log() {
         drop(journal);
         support::open(disk.clone()).expect("opens")
     };
-    disk.fail_next(Fault::Read);
+    disk.fail_next(InjectedFault::Read);
     assert!(matches!(
         journal.group(1).read(1, 50, 9000),
         Err(StoreError::Io { action: "read", .. })
     ));
     let refused = {
         drop(journal);
-        disk.fail_next(Fault::Read);
+        disk.fail_next(InjectedFault::Read);
         support::open(disk.clone()).err()
     };
-    assert!(matches!(refused, Some(StoreError::Io { .. })), "an unreadable file is no empty file");
+    assert!(
+        matches!(refused, Some(StoreError::Io { .. })),
+        "an unreadable file is not treated as empty"
+    );
 }
 
-/// Appends until it is refused; the last index that was taken.
-fn fill(journal: &Journal, from: u64) -> u64 {
+/// Appends until the disk is full and returns the last accepted index.
+fn append_until_full(journal: &Journal, from: u64) -> u64 {
     for index in from.. {
         match wait(|done| journal.group(1).append(vec![record(1, index, 1)], done)) {
             Ok(()) => {}
@@ -200,22 +203,22 @@ fn fill(journal: &Journal, from: u64) -> u64 {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a read that waits needs a thread to wait in")]
-fn a_segment_that_is_being_read_is_not_recycled() {
-    let (disk, hooks) = (MemoryDisk::default(), Arc::new(Hooks::default()));
-    let under_test = TestDisk { inner: Arc::new(disk.clone()), hooks: Arc::clone(&hooks) };
+#[expect(clippy::disallowed_methods, reason = "the blocked read needs its own thread")]
+fn segment_is_not_recycled_while_being_read() {
+    let (disk, hooks) = (MemoryDisk::default(), Arc::new(DiskHooks::default()));
+    let under_test = HookedDisk { inner: Arc::new(disk.clone()), hooks: Arc::clone(&hooks) };
     let config = JournalConfig { cache_bytes_per_group: 0, ..config() };
     let journal = Journal::open(Arc::new(under_test), config).expect("opens");
     let log = journal.group(1);
     wait(|done| log.append((1..=100).map(|index| record(1, index, 1)).collect(), done))
         .expect("durable");
-    let gate = hooks.gate.lock().expect("not poisoned");
+    let read_gate = hooks.read_gate.lock().expect("not poisoned");
     let before = hooks.reads.load(Ordering::SeqCst);
     let reader = {
         let log = log.clone();
         std::thread::spawn(move || log.read(50, 51, 1))
     };
-    support::wait_until("the reader is at the disk", || {
+    support::wait_until("the reader is blocked on the disk", || {
         hooks.reads.load(Ordering::SeqCst) > before
     });
     for index in 101..2000 {
@@ -223,20 +226,23 @@ fn a_segment_that_is_being_read_is_not_recycled() {
         wait(|done| log.purge(record(1, index, 1).position(), done)).expect("durable");
     }
     let names = disk.list().expect("a live disk");
-    assert!(!names.contains(&"00000001.segment".to_owned()), "it has gone meanwhile: {names:?}");
-    drop(gate);
+    assert!(
+        !names.contains(&"00000001.segment".to_owned()),
+        "the segment was removed meanwhile: {names:?}"
+    );
+    drop(read_gate);
     let read = reader.join().expect("no panic");
     assert_eq!(read, Ok(vec![record(1, 50, 1)]));
 }
 
 #[test]
-fn a_full_disk_refuses_entries_but_takes_votes_truncations_and_purges() {
+fn full_disk_rejects_entries_but_accepts_votes_truncations_and_purges() {
     let disk = MemoryDisk::default();
     let mut journal = support::open(disk.clone()).expect("opens");
     disk.set_capacity(400 << 10);
-    let last = fill(&journal, 1);
-    assert!(journal.stats().full && journal.stats().low && last > 500);
-    for life in 0..3 {
+    let last = append_until_full(&journal, 1);
+    assert!(journal.stats().disk_full && journal.stats().disk_low && last > 500);
+    for restart in 0..3 {
         let log = journal.group(1);
         assert_eq!(
             log.state().last.map(|last| last.index),
@@ -244,100 +250,102 @@ fn a_full_disk_refuses_entries_but_takes_votes_truncations_and_purges() {
             "a refused entry is not there"
         );
         let refused = wait(|done| log.append(vec![record(1, last + 1, 1)], done));
-        assert!(matches!(&refused, Err(error) if !error.is_fatal()) || life > 0 && refused.is_ok());
+        assert!(
+            matches!(&refused, Err(error) if !error.is_fatal()) || restart > 0 && refused.is_ok()
+        );
         if refused.is_ok() {
             wait(|done| log.truncate_after(Some(last), done))
-                .expect("a full disk takes truncations");
+                .expect("a full disk accepts truncations");
         }
-        wait(|done| log.save_vote(Bytes::from(vec![life; 16]), done))
-            .expect("a full disk takes votes");
+        wait(|done| log.save_vote(Bytes::from(vec![restart; 16]), done))
+            .expect("a full disk accepts votes");
         drop(log);
-        assert_eq!(journal.fatal(), None);
-        // And it starts with nothing free.
+        assert_eq!(journal.fatal_error(), None);
+        // The journal also opens without free space.
         journal.close();
         journal = support::open(disk.clone()).expect("opens on a full disk");
-        assert_eq!(state(&journal, 1).vote, Some(Bytes::from(vec![life; 16])));
+        assert_eq!(state(&journal, 1).vote, Some(Bytes::from(vec![restart; 16])));
     }
-    // A purge makes room on its own.
+    // A purge alone frees space.
     let log = journal.group(1);
-    let upto = log.position(last - 5).expect("it is there");
-    wait(|done| log.purge(upto, done)).expect("a full disk takes purges");
-    let again = fill(&journal, last + 1);
-    assert!(again > last + 300, "{again} after {last}");
+    let upto = log.position(last - 5).expect("the entry exists");
+    wait(|done| log.purge(upto, done)).expect("a full disk accepts purges");
+    let new_last = append_until_full(&journal, last + 1);
+    assert!(new_last > last + 300, "{new_last} after {last}");
     journal.close();
     assert_eq!(
         state(&support::open(disk).expect("opens"), 1).last.map(|last| last.index),
-        Some(again)
+        Some(new_last)
     );
 }
 
 #[test]
-fn room_that_comes_back_is_used() {
+fn appends_resume_after_space_is_freed() {
     let disk = MemoryDisk::default();
     let journal = support::open(disk.clone()).expect("opens");
     disk.set_capacity(400 << 10);
-    let last = fill(&journal, 1);
+    let last = append_until_full(&journal, 1);
     disk.set_capacity(2 << 20);
-    let _ = wait(|done| journal.group(1).append(vec![record(1, last + 1, 1)], done)); // This one asks again.
+    let _ = wait(|done| journal.group(1).append(vec![record(1, last + 1, 1)], done)); // Retries the allocation.
     let next = journal.group(1).state().last.map_or(1, |last| last.index + 1);
-    wait(|done| journal.group(1).append(vec![record(1, next, 1)], done)).expect("there is room");
-    assert!(!journal.stats().full);
+    wait(|done| journal.group(1).append(vec![record(1, next, 1)], done))
+        .expect("there is free space");
+    assert!(!journal.stats().disk_full);
 }
 
 #[test]
-fn room_that_comes_back_is_used_before_an_entry_is_refused() {
+fn disk_check_finds_freed_space_before_an_append_fails() {
     let disk = MemoryDisk::default();
     let journal = support::open(disk.clone()).expect("opens");
     disk.set_capacity(400 << 10);
-    let last = fill(&journal, 1);
-    assert!(!journal.look_at_disk() && journal.stats().full, "there is no room still");
+    let last = append_until_full(&journal, 1);
+    assert!(!journal.check_disk_health() && journal.stats().disk_full, "the disk is still full");
     disk.set_capacity(2 << 20);
-    assert!(!journal.look_at_disk() && !journal.stats().full);
+    assert!(!journal.check_disk_health() && !journal.stats().disk_full);
     for index in last + 1..last + 500 {
-        wait(|done| journal.group(1).append(vec![record(1, index, 1)], done)).expect("room");
+        wait(|done| journal.group(1).append(vec![record(1, index, 1)], done))
+            .expect("enough space");
     }
 }
 
-/// No cipher, but it tells whether the bytes, the key and the place are the right ones.
-struct ToySeal(u8);
+/// An insecure stand-in for a cipher that still detects a wrong key or wrong associated data.
+struct XorCipher(u8);
 
-impl RecordSeal for ToySeal {
+impl RecordCipher for XorCipher {
     fn seal(&self, aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
-        let check = crc32c::crc32c(aad) ^ u32::from(self.0);
-        let mut sealed = check.to_le_bytes().to_vec();
-        sealed.extend(plaintext.iter().map(|byte| byte ^ self.0));
-        sealed
+        let tag = crc32c::crc32c(aad) ^ u32::from(self.0);
+        let mut ciphertext = tag.to_le_bytes().to_vec();
+        ciphertext.extend(plaintext.iter().map(|byte| byte ^ self.0));
+        ciphertext
     }
 
-    fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, StoreError> {
-        let (check, bytes) = sealed.split_at_checked(4).ok_or(StoreError::wrong_key("short"))?;
-        if check != (crc32c::crc32c(aad) ^ u32::from(self.0)).to_le_bytes() {
+    fn open(&self, aad: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, StoreError> {
+        let (tag, bytes) = ciphertext.split_at_checked(4).ok_or(StoreError::wrong_key("short"))?;
+        if tag != (crc32c::crc32c(aad) ^ u32::from(self.0)).to_le_bytes() {
             return Err(StoreError::wrong_key("a record"));
         }
         Ok(bytes.iter().map(|byte| byte ^ self.0).collect())
     }
 }
 
-fn sealed(key: u8) -> JournalConfig {
-    JournalConfig { seal: Some(Arc::new(ToySeal(key))), cache_bytes_per_group: 0, ..config() }
+fn encrypted_config(key: u8) -> JournalConfig {
+    JournalConfig { cipher: Some(Arc::new(XorCipher(key))), cache_bytes_per_group: 0, ..config() }
 }
 
 #[test]
-fn payloads_are_sealed_at_rest_and_opened_by_the_same_key_alone() {
+fn payloads_are_encrypted_at_rest_and_need_the_same_key() {
     let disk = MemoryDisk::default();
     let open = |config| Journal::open(Arc::new(disk.clone()), config).expect("opens");
     let mut secret = record(1, 2, 1);
     secret.payload = Bytes::from_static(b"the plain words of somebody");
-    let journal = open(config());
+    let journal = open(encrypted_config(0x5a));
     wait(|done| journal.group(1).append(vec![record(1, 1, 1)], done)).expect("durable");
-    journal.close();
-    let journal = open(sealed(0x5a));
     wait(|done| journal.group(1).append(vec![secret.clone()], done)).expect("durable");
     assert_eq!(
         journal.group(1).read(1, 3, 1 << 20).expect("readable"),
         [record(1, 1, 1), secret.clone()]
     );
-    // Copies of old entries stay sealed, and stay readable.
+    // Entries that are copied forward stay encrypted and readable.
     for index in 1..1500 {
         let log = journal.group(2);
         wait(|done| log.append(vec![record(2, index, 1)], done)).expect("durable");
@@ -352,21 +360,43 @@ fn payloads_are_sealed_at_rest_and_opened_by_the_same_key_alone() {
     );
     journal.close();
     for name in disk.list().expect("a live disk").iter().filter(|name| *name != "LOCK") {
-        let bytes = disk.contents(name).expect("it is there");
+        let bytes = disk.contents(name).expect("the file exists");
         assert!(!bytes.windows(11).any(|window| window == b"plain words"), "{name}");
     }
-    for config in [config(), sealed(0x11)] {
+    for config in [config(), encrypted_config(0x11)] {
         let refused = open(config).group(1).read(2, 3, 1 << 20).err();
         assert!(matches!(refused, Some(StoreError::WrongKey { .. })));
     }
 }
 
 #[test]
-fn a_sealed_record_is_bound_to_group_index_and_term() {
-    let seal = Arc::new(Spy(Mutex::default()));
-    let config = JournalConfig { seal: Some(seal.clone()), ..config() };
+fn plaintext_entry_is_rejected_by_recovery_and_by_reads() {
+    let write = |config, payload: &'static [u8]| {
+        let disk = MemoryDisk::default();
+        let journal = Journal::open(Arc::new(disk.clone()), config).expect("opens");
+        let entry = store::LogRecord { payload: Bytes::from_static(payload), ..record(1, 1, 1) };
+        wait(|done| journal.group(1).append(vec![entry], done)).expect("durable");
+        (disk, journal)
+    };
+    let is_rejected = |error: Option<StoreError>| matches!(error, Some(StoreError::Corrupt { detail: what, .. }) if what.contains("not encrypted"));
+    // The forged entry has valid checksums and the length of the encrypted one below. Writing it
+    // needs no key.
+    let (forged, journal) = write(config(), b"a forged entry");
+    journal.close();
+    assert!(is_rejected(Journal::open(Arc::new(forged.clone()), encrypted_config(0x5a)).err()));
+
+    let (disk, journal) = write(encrypted_config(0x5a), b"a real one");
+    let bytes = forged.contents("00000001.segment").expect("the file exists");
+    disk.open("00000001.segment").and_then(|file| file.write_at(&bytes, 0)).expect("writable");
+    assert!(is_rejected(journal.group(1).read(1, 2, 1 << 20).err()));
+}
+
+#[test]
+fn associated_data_covers_group_index_term_node_and_kind() {
+    let cipher = Arc::new(AadRecorder(Mutex::default()));
+    let config = JournalConfig { cipher: Some(cipher.clone()), ..config() };
     let journal = Journal::open(Arc::new(MemoryDisk::default()), config).expect("opens");
-    let places = [
+    let identities = [
         (1, 5, 1, 1, 0),
         (2, 5, 1, 1, 0),
         (1, 6, 1, 1, 0),
@@ -374,28 +404,28 @@ fn a_sealed_record_is_bound_to_group_index_and_term() {
         (1, 5, 1, 2, 0),
         (1, 5, 1, 1, 7),
     ];
-    for (group, index, term, node, kind) in places {
+    for (group, index, term, node, kind) in identities {
         let log = journal.group(group);
         wait(|done| log.truncate_after(None, done)).expect("durable");
         let record = store::LogRecord { index, term, node, kind, payload: Bytes::new() };
         wait(|done| log.append(vec![record], done)).expect("durable");
     }
-    let mut seen = seal.0.lock().expect("not poisoned").clone();
+    let mut seen = cipher.0.lock().expect("not poisoned").clone();
     seen.sort();
     seen.dedup();
-    assert_eq!(seen.len(), places.len(), "no two places share their associated data");
+    assert_eq!(seen.len(), identities.len(), "each entry has distinct associated data");
     let _ = LogPosition { term: 0, node: 0, index: 0 };
 }
 
-struct Spy(Mutex<Vec<Vec<u8>>>);
+struct AadRecorder(Mutex<Vec<Vec<u8>>>);
 
-impl RecordSeal for Spy {
+impl RecordCipher for AadRecorder {
     fn seal(&self, aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
         self.0.lock().expect("not poisoned").push(aad.to_vec());
         plaintext.to_vec()
     }
 
-    fn open(&self, _aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, StoreError> {
-        Ok(sealed.to_vec())
+    fn open(&self, _aad: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, StoreError> {
+        Ok(ciphertext.to_vec())
     }
 }

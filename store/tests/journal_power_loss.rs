@@ -1,38 +1,39 @@
-//! Power losses and kills on the simulated disk, from seeds: whatever was acknowledged is there, in
-//! order, and nothing else.
+//! Seeded power losses and kills on the simulated disk. After each, the journal must contain every
+//! acknowledged call, in order, and nothing that was not submitted.
 //!
-//! Every seed is a folder with several lives. A life ends after a random number of disk operations,
-//! anywhere: between a write and its barrier, in the middle of a change of segments, of a removal
-//! or of a recovery. A failure prints its seed.
+//! Each seed restarts one journal several times. A run stops after a random number of disk
+//! operations, which can be anywhere: between a write and its fsync, or during a segment rollover,
+//! a removal or a recovery. A failure prints its seed.
 
-use crate::journal::{Random, Run, config, open};
+use crate::journal::{RandomWorkload, SeededRng, config, open};
 use std::sync::Arc;
-use store::disk::Fault;
-use store::{Journal, MemoryDisk, Pace};
+use store::disk::InjectedFault;
+use store::{ExecutionMode, Journal, MemoryDisk};
 
 const GROUPS: u32 = 4;
 
-struct World {
+struct CrashSimulation {
     disk: MemoryDisk,
-    random: Random,
-    run: Run,
+    rng: SeededRng,
+    workload: RandomWorkload,
     trace: String,
 }
 
-impl World {
-    fn new(seed: u64, pace: Pace) -> Self {
+impl CrashSimulation {
+    fn new(seed: u64, execution_mode: ExecutionMode) -> Self {
         Self {
-            disk: MemoryDisk::new(pace),
-            random: Random(seed ^ 0xfeed),
-            run: Run::new(seed, GROUPS),
+            disk: MemoryDisk::new(execution_mode),
+            rng: SeededRng(seed ^ 0xfeed),
+            workload: RandomWorkload::new(seed, GROUPS),
             trace: format!("seed {seed}"),
         }
     }
 
-    /// Ends all handles: a kill or a power loss.
-    fn stop(&mut self, power: bool) {
-        self.disk = if power { self.disk.power_loss(self.random.next()) } else { self.disk.kill() };
-        self.trace += if power { ", power loss" } else { ", kill" };
+    /// Invalidates all handles with a power loss or a kill.
+    fn crash(&mut self, power_loss: bool) {
+        self.disk =
+            if power_loss { self.disk.power_loss(self.rng.next()) } else { self.disk.kill() };
+        self.trace += if power_loss { ", power loss" } else { ", kill" };
     }
 
     fn open(&mut self) -> Option<Journal> {
@@ -43,67 +44,70 @@ impl World {
         }
     }
 
-    /// Opens, possibly stopped again and again while it recovers, and judges.
+    /// Opens the journal, possibly crashing several times during recovery, and checks its contents.
     fn recover(&mut self) -> Journal {
         loop {
-            if self.random.below(3) == 0 {
-                let operations = self.random.below(12);
+            if self.rng.below(3) == 0 {
+                let operations = self.rng.below(12);
                 self.disk.stop_after(operations);
                 self.trace += &format!(", recovery stopped after {operations}");
             }
             let Some(journal) = self.open() else {
-                let power = self.random.below(2) == 0;
-                self.stop(power);
+                let power_loss = self.rng.below(2) == 0;
+                self.crash(power_loss);
                 continue;
             };
-            self.run.judge(&journal).unwrap_or_else(|why| panic!("{}: {why}", self.trace));
-            if self.random.below(2) == 0 {
+            self.workload
+                .check_recovered(&journal)
+                .unwrap_or_else(|error| panic!("{}: {error}", self.trace));
+            if self.rng.below(2) == 0 {
                 return journal;
             }
-            // What was reported is durable (rule W7): it survives a power loss at once.
-            self.stop(true);
+            // Recovered state must be durable, so it must survive an immediate power loss.
+            self.crash(true);
             drop(journal);
         }
     }
 
-    fn live(&mut self, journal: &Journal, faults: bool) {
-        let operations = self.random.below(250);
+    fn run_workload(&mut self, journal: &Journal, faults: bool) {
+        let operations = self.rng.below(250);
         self.disk.stop_after(operations);
-        self.trace += &format!(", life of {operations}");
-        if faults && self.random.below(2) == 0 {
-            let fault = if self.random.below(2) == 0 { Fault::Sync } else { Fault::Write };
+        self.trace += &format!(", run of {operations} operations");
+        if faults && self.rng.below(2) == 0 {
+            let fault =
+                if self.rng.below(2) == 0 { InjectedFault::Sync } else { InjectedFault::Write };
             self.disk.fail_next(fault);
             self.trace += &format!(" with {fault:?}");
         }
-        let busy = self.random.below(2) == 0;
-        for _ in 0..self.random.below(200) {
-            self.run.call(journal);
-            for _ in 0..self.random.below(3) {
-                // A busy disk has no time for chores, so that segments are made in a hurry.
-                if !busy || journal.stats().waiting_bytes > 0 {
+        let busy = self.rng.below(2) == 0;
+        for _ in 0..self.rng.below(200) {
+            self.workload.submit_random_call(journal);
+            for _ in 0..self.rng.below(3) {
+                // A busy disk never gets to maintenance, so the writer creates segments on demand.
+                if !busy || journal.stats().queued_bytes > 0 {
                     journal.step();
                 }
             }
-            if journal.fatal().is_some() && self.random.below(4) == 0 {
+            if journal.fatal_error().is_some() && self.rng.below(4) == 0 {
                 break;
             }
         }
     }
 }
 
-fn many_lives(seed: u64, pace: Pace, faults: bool) {
-    let mut world = World::new(seed, pace);
+fn crash_repeatedly(seed: u64, execution_mode: ExecutionMode, faults: bool) {
+    let mut simulation = CrashSimulation::new(seed, execution_mode);
     for _ in 0..8 {
-        let journal = world.recover();
-        world.live(&journal, faults);
-        let power = world.random.below(3) > 0;
-        world.stop(power);
+        let journal = simulation.recover();
+        simulation.run_workload(&journal, faults);
+        let power_loss = simulation.rng.below(3) > 0;
+        simulation.crash(power_loss);
         drop(journal);
     }
-    world.recover();
+    simulation.recover();
 }
 
-/// Seeds to try: `JOURNAL_SEEDS` as `from..to`, for a longer hunt.
+/// Returns the seeds to test. Set `JOURNAL_SEEDS` to `from..to` for a longer search.
 fn seeds(default: u64) -> std::ops::Range<u64> {
     let Ok(range) = std::env::var("JOURNAL_SEEDS") else {
         return 0..default;
@@ -115,40 +119,40 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 #[test]
 fn no_acknowledged_call_is_lost_when_batches_are_small() {
     for seed in seeds(60) {
-        many_lives(seed, Pace::Inline, false);
+        crash_repeatedly(seed, ExecutionMode::Inline, false);
     }
 }
 
 #[test]
 fn no_acknowledged_call_is_lost_when_batches_are_large() {
     for seed in seeds(60) {
-        many_lives(seed, Pace::Stepped, false);
+        crash_repeatedly(seed, ExecutionMode::Stepped, false);
     }
 }
 
 #[test]
-fn no_acknowledged_call_is_lost_when_barriers_and_writes_fail() {
+fn no_acknowledged_call_is_lost_when_fsyncs_and_writes_fail() {
     for seed in seeds(60) {
-        many_lives(seed, Pace::Stepped, true);
+        crash_repeatedly(seed, ExecutionMode::Stepped, true);
     }
 }
 
 #[test]
-fn the_simulation_is_a_function_of_its_seed() {
+fn simulation_is_deterministic_per_seed() {
     let files = |seed| {
-        let disk = MemoryDisk::new(Pace::Stepped);
+        let disk = MemoryDisk::new(ExecutionMode::Stepped);
         let journal = Journal::open(Arc::new(disk.clone()), config()).expect("opens");
-        let mut run = Run::new(seed, GROUPS);
+        let mut workload = RandomWorkload::new(seed, GROUPS);
         for _ in 0..400 {
-            run.call(&journal);
-            if run.random.below(3) == 0 {
+            workload.submit_random_call(&journal);
+            if workload.rng.below(3) == 0 {
                 journal.step();
             }
         }
         let disk = disk.power_loss(seed);
         let names = store::Disk::list(&disk).expect("a live disk");
-        names.iter().map(|name| disk.contents(name).expect("it is there")).collect::<Vec<_>>()
+        names.iter().map(|name| disk.contents(name).expect("the file exists")).collect::<Vec<_>>()
     };
     assert!(files(5) == files(5));
-    assert!(files(5) != files(6), "or the comparison says nothing");
+    assert!(files(5) != files(6), "different seeds must give different files");
 }

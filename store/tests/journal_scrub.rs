@@ -1,12 +1,13 @@
-//! Damage at rest is found while the journal runs: whatever a start would miss or refuse, a scrub tells before.
+//! Tests that scrubbing a running journal finds all corruption that recovery would reject or
+//! truncate.
 
-use crate::journal::{Random, Run, open, record, wait};
-use store::disk::Pace;
+use crate::journal::{RandomWorkload, SeededRng, open, record, wait};
+use store::disk::ExecutionMode;
 use store::{Journal, MemoryDisk, StoreError};
 
-/// Batches of one record, over several segments, all needed.
-fn filled() -> (MemoryDisk, Journal) {
-    let disk = MemoryDisk::new(Pace::Inline);
+/// Writes single-record batches over several segments, all of which stay live.
+fn filled_journal() -> (MemoryDisk, Journal) {
+    let disk = MemoryDisk::new(ExecutionMode::Inline);
     let journal = open(disk.clone()).expect("an empty disk");
     for index in 1..=500_u64 {
         let log = journal.group(index as u32 % 2);
@@ -16,91 +17,95 @@ fn filled() -> (MemoryDisk, Journal) {
     (disk, journal)
 }
 
-/// Looks at every segment: records that are there, and what is wrong.
-fn scrub(journal: &Journal) -> (u64, Vec<StoreError>) {
-    let (mut after, mut records, mut wrong) = (0, 0, Vec::new());
+/// Scrubs every segment. Returns the number of valid records and the errors.
+fn scrub_all(journal: &Journal) -> (u64, Vec<StoreError>) {
+    let (mut after, mut records, mut errors) = (0, 0, Vec::new());
     while let Some(mut scrub) = journal.scrub(after) {
         after = scrub.segment();
-        while scrub.read().expect("the disk reads") > 0 {}
-        match scrub.check() {
+        while scrub.read_chunk().expect("the disk reads") > 0 {}
+        match scrub.verify() {
             Ok(found) => records += found,
-            Err(error) => wrong.push(error),
+            Err(error) => errors.push(error),
         }
     }
-    (records, wrong)
+    (records, errors)
 }
 
-fn names(disk: &MemoryDisk) -> Vec<String> {
+fn segment_names(disk: &MemoryDisk) -> Vec<String> {
     use store::Disk as _;
     let names = disk.list().expect("a live disk");
     names.into_iter().filter(|name| name.ends_with(".segment")).collect()
 }
 
 #[test]
-fn a_sound_journal_is_read_whole_and_nothing_is_found() {
-    let (_disk, journal) = filled();
-    let (records, wrong) = scrub(&journal);
-    assert_eq!(wrong, []);
-    assert!(records >= 500, "every entry was looked at: {records}");
+fn scrub_of_intact_journal_reads_everything_and_finds_nothing() {
+    let (_disk, journal) = filled_journal();
+    let (records, errors) = scrub_all(&journal);
+    assert_eq!(errors, []);
+    assert!(records >= 500, "every entry was scrubbed: {records}");
 }
 
 #[test]
-fn a_changed_bit_is_found_wherever_it_would_be_missed() {
-    let (disk, journal) = filled();
-    let whole: Vec<_> = (0..2).map(|g| journal.group(g).state()).collect();
-    let (mut told, mut random) = (0, Random(11));
-    for name in names(&disk) {
-        let used = disk.contents(&name).expect("there");
+fn scrub_finds_every_bit_flip_that_affects_recovery() {
+    let (disk, journal) = filled_journal();
+    let expected: Vec<_> = (0..2).map(|g| journal.group(g).state()).collect();
+    let (mut detected, mut rng) = (0, SeededRng(11));
+    for name in segment_names(&disk) {
+        let used = disk.contents(&name).expect("present");
         let used = used.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         for _ in 0..150 {
-            let (offset, mask) = (random.below(used as u64), 1 << random.below(8));
-            disk.damage(&name, offset, mask).expect("there");
-            let (_, wrong) = scrub(&journal);
-            if let [StoreError::Corrupt { file, .. }] = &wrong[..] {
+            let (offset, mask) = (rng.below(used as u64), 1 << rng.below(8));
+            disk.flip_bits(&name, offset, mask).expect("present");
+            let (_, errors) = scrub_all(&journal);
+            if let [StoreError::Corrupt { file, .. }] = &errors[..] {
                 assert_eq!(*file, name, "the segment is named");
-                told += 1;
+                detected += 1;
             } else {
-                assert_eq!(wrong, [], "{name} byte {offset}");
-                let start = open(disk.copy().kill()).expect("a start does not mind either");
-                let found: Vec<_> = (0..2).map(|g| start.group(g).state()).collect();
-                assert_eq!(found, whole, "{name} byte {offset}: a start loses nothing");
+                assert_eq!(errors, [], "{name} byte {offset}");
+                let recovered = open(disk.copy().kill()).expect("recovery is unaffected too");
+                let found: Vec<_> = (0..2).map(|g| recovered.group(g).state()).collect();
+                assert_eq!(found, expected, "{name} byte {offset}: recovery loses nothing");
             }
-            disk.damage(&name, offset, mask).expect("there");
+            disk.flip_bits(&name, offset, mask).expect("present");
         }
     }
-    assert!(told > 500, "most bits are of records: {told}");
-    assert_eq!(scrub(&journal).1, [], "all of them were set right again");
+    assert!(detected > 500, "most flips hit records: {detected}");
+    assert_eq!(scrub_all(&journal).1, [], "all flips were undone");
 }
 
 #[test]
-fn damage_in_the_batch_that_was_written_last_is_found_although_a_start_would_cut_it() {
-    let (disk, journal) = filled();
-    let last = names(&disk).into_iter().rev().find_map(|name| {
-        let bytes = disk.contents(&name).expect("there");
+fn scrub_finds_corrupt_last_batch_that_recovery_would_truncate() {
+    let (disk, journal) = filled_journal();
+    let last = segment_names(&disk).into_iter().rev().find_map(|name| {
+        let bytes = disk.contents(&name).expect("present");
         let end = bytes.iter().rposition(|byte| *byte != 0)?;
         (end > 4096).then_some((name, end as u64))
     });
     let (name, end) = last.expect("something was written");
-    disk.damage(&name, end, 1).expect("there");
-    assert_eq!(scrub(&journal).1.len(), 1);
-    let start = open(disk.copy().kill()).expect("taken for a torn tail");
-    assert_eq!(start.group(0).state().last.map(|last| last.index), Some(249), "one is gone");
+    disk.flip_bits(&name, end, 1).expect("present");
+    assert_eq!(scrub_all(&journal).1.len(), 1);
+    let recovered = open(disk.copy().kill()).expect("treated as a torn tail");
+    assert_eq!(
+        recovered.group(0).state().last.map(|last| last.index),
+        Some(249),
+        "one entry is lost"
+    );
 }
 
 #[test]
-fn whatever_is_called_a_sound_journal_stays_sound() {
+fn scrub_has_no_false_positives_under_random_calls() {
     for seed in 0..20 {
-        let disk = MemoryDisk::new(Pace::Inline);
+        let disk = MemoryDisk::new(ExecutionMode::Inline);
         let journal = open(disk.clone()).expect("an empty disk");
-        let mut run = Run::new(seed, 3);
+        let mut workload = RandomWorkload::new(seed, 3);
         for call in 0..400 {
-            run.call(&journal);
+            workload.submit_random_call(&journal);
             if call % 40 == 0 {
-                assert_eq!(scrub(&journal).1, [], "seed {seed}, call {call}");
+                assert_eq!(scrub_all(&journal).1, [], "seed {seed}, call {call}");
             }
         }
         journal.close();
         let journal = open(disk.power_loss(seed)).expect("opens");
-        assert_eq!(scrub(&journal).1, [], "seed {seed}, after power was lost");
+        assert_eq!(scrub_all(&journal).1, [], "seed {seed}, after power was lost");
     }
 }

@@ -1,6 +1,6 @@
-//! Journal and tables as those above them use them: every file of this folder as a module of one program, linked once.
-//! Children that are killed are this program, too, started again for one test. `cargo xtask verify` knows a file that
-//! nobody includes.
+//! Integration tests of the journal and the tables. All files in this directory are modules of one
+//! binary, so that it is linked only once. Crash tests re-run this binary as their child process.
+//! `cargo xtask verify` detects files that are not included here.
 
 #[path = "support/child.rs"]
 mod child;
@@ -8,21 +8,22 @@ mod child;
 mod journal;
 #[path = "support/power.rs"]
 mod power;
+#[path = "support/skip.rs"]
+mod skip;
 #[path = "support/tables.rs"]
 mod tables;
-#[path = "support/untried.rs"]
-mod untried;
 
-mod honesty;
 mod journal_conformance;
 mod journal_corruption;
 mod journal_crash;
 mod journal_faults;
-mod journal_look;
-mod journal_plug;
+mod journal_inspection;
+mod journal_power_cut;
 mod journal_power_loss;
+mod journal_retire;
 mod journal_scrub;
+mod skip_reporting;
 mod tables_conformance;
 mod tables_crash;
+mod tables_encryption;
 mod tables_model;
-mod tables_seal;

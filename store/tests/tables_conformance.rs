@@ -1,24 +1,24 @@
-//! One suite that every table engine passes, sealed and plain: what `Tables` promises while the
-//! machine stays up. What survives a crash is the crash suite's business.
+//! Conformance suite for the `Tables` trait, run on every engine with and without encryption.
+//! Crashes are covered by `tables_crash.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::tables::{Kind, drain, everything, put, rows};
+use crate::tables::{EngineVariant, all_rows, drain, full_range, put};
 use store::{Batch, Direction, KeyRange, StoreError, Tables, open_tables};
 
-fn fresh(kind: Kind) -> (tempfile::TempDir, Arc<dyn Tables>) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let tables = kind.open(folder.path());
-    (folder, tables)
+fn open_fresh(variant: EngineVariant) -> (tempfile::TempDir, Arc<dyn Tables>) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let tables = variant.open(dir.path());
+    (dir, tables)
 }
 
 fn keys(rows: &[store::Row]) -> Vec<String> {
     rows.iter().map(|(key, _)| String::from_utf8_lossy(key).into_owned()).collect()
 }
 
-fn a_row_is_read_back_until_it_is_deleted(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
+fn row_is_readable_until_deleted(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
     assert_eq!(tables.get(b"a").expect("read"), None);
     put(&*tables, "a", "1");
     put(&*tables, "a", "2");
@@ -28,19 +28,19 @@ fn a_row_is_read_back_until_it_is_deleted(kind: Kind) {
     batch.delete("never there");
     tables.write(batch).expect("written");
     assert_eq!(tables.get(b"a").expect("read"), None);
-    assert!(rows(&*tables).is_empty());
+    assert!(all_rows(&*tables).is_empty());
 }
 
-fn an_empty_value_is_a_row_and_an_empty_batch_is_nothing(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
+fn empty_value_is_stored_and_empty_batch_is_a_no_op(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
     put(&*tables, "empty", "");
     tables.write(Batch::new()).expect("written");
     assert_eq!(tables.get(b"empty").expect("read").as_deref(), Some(b"".as_slice()));
-    assert_eq!(keys(&rows(&*tables)), ["empty"]);
+    assert_eq!(keys(&all_rows(&*tables)), ["empty"]);
 }
 
-fn the_last_change_of_a_key_in_a_batch_wins(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
+fn last_change_of_a_key_in_a_batch_wins(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
     let mut batch = Batch::new();
     batch.put("kept", "1");
     batch.delete("kept");
@@ -52,8 +52,8 @@ fn the_last_change_of_a_key_in_a_batch_wins(kind: Kind) {
     assert_eq!(tables.get(b"gone").expect("read"), None);
 }
 
-fn scans_go_both_ways_within_bounds_and_limits(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
+fn scans_respect_direction_bounds_and_limit(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
     for key in ["d", "a", "c", "b", "aa", "b\u{0}"] {
         put(&*tables, key, key);
     }
@@ -72,23 +72,23 @@ fn scans_go_both_ways_within_bounds_and_limits(kind: Kind) {
     assert_eq!(scan("x", "z", Ascending, 9), [""; 0], "no row in range");
 }
 
-fn keys_are_ordered_as_bytes(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
-    let mut wanted: Vec<Vec<u8>> =
+fn keys_are_ordered_as_bytes(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
+    let mut expected: Vec<Vec<u8>> =
         (0..=255u8).flat_map(|a| [vec![a], vec![a, 0], vec![a, 255]]).collect();
     let mut batch = Batch::new();
-    for key in wanted.iter().rev() {
+    for key in expected.iter().rev() {
         batch.put(key.clone(), key.clone());
     }
     tables.write(batch).expect("written");
-    wanted.sort();
+    expected.sort();
     let found = tables.scan(KeyRange::new(vec![0], vec![255; 9]), Direction::Ascending, 1000);
     let found: Vec<Vec<u8>> = found.expect("scanned").iter().map(|(key, _)| key.to_vec()).collect();
-    assert_eq!(found, wanted);
+    assert_eq!(found, expected);
 }
 
-fn the_largest_keys_and_values_come_back_whole(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
+fn large_keys_and_values_round_trip(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
     let key = vec![7; store::tables::KEY_BYTES_MAX];
     let value: Vec<u8> = (0..3_000_000u32).map(|i| (i % 251) as u8).collect();
     let mut batch = Batch::new();
@@ -99,11 +99,11 @@ fn the_largest_keys_and_values_come_back_whole(kind: Kind) {
     assert!(tables.get(&key).expect("read").as_deref() == Some(value.as_slice()));
 }
 
-fn what_was_flushed_is_there_after_a_reopen(kind: Kind) {
-    if !kind.is_durable() {
+fn flushed_rows_survive_reopening(variant: EngineVariant) {
+    if !variant.is_durable() {
         return;
     }
-    let (folder, tables) = fresh(kind);
+    let (dir, tables) = open_fresh(variant);
     put(&*tables, "stays", "1");
     put(&*tables, "goes", "1");
     tables.flush().expect("flushed");
@@ -112,36 +112,36 @@ fn what_was_flushed_is_there_after_a_reopen(kind: Kind) {
     batch.put("large", vec![3; 700_000]);
     tables.write(batch).expect("written");
     tables.flush().expect("flushed");
-    let before = rows(&*tables);
+    let before = all_rows(&*tables);
     drop(tables);
-    let tables = kind.open(folder.path());
-    assert!(rows(&*tables) == before);
+    let tables = variant.open(dir.path());
+    assert!(all_rows(&*tables) == before);
     assert_eq!(before.len(), 2);
 }
 
-fn a_folder_is_open_once(kind: Kind) {
-    if !kind.is_durable() {
+fn directory_cannot_be_opened_twice(variant: EngineVariant) {
+    if !variant.is_durable() {
         return;
     }
-    let (folder, tables) = fresh(kind);
-    let path = folder.path().join("tables");
+    let (dir, tables) = open_fresh(variant);
+    let path = dir.path().join("tables");
     let options = store::TablesOptions::default();
-    let error = open_tables(kind.engine, &path, &options).err().expect("taken");
+    let error = open_tables(variant.engine, &path, &options).err().expect("accepted");
     assert!(matches!(error, StoreError::Locked { .. }), "{error:?}");
     drop(tables);
-    drop(kind.open(folder.path()));
+    drop(variant.open(dir.path()));
 }
 
-fn a_view_shows_the_moment_it_was_taken(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
-    // More rows than a view reads at once, so that writers get between its steps.
+fn view_is_unaffected_by_later_writes(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
+    // More rows than a view reads in one chunk, so that writes happen between chunks.
     let mut batch = Batch::new();
     for i in 0..2000 {
         batch.put(format!("k{i:05}"), format!("old {i}"));
     }
     tables.write(batch).expect("written");
-    let before = rows(&*tables);
-    let mut view = tables.view(everything()).expect("a view");
+    let before = all_rows(&*tables);
+    let mut view = tables.view(full_range()).expect("a view");
     let first = view.next().expect("read").expect("a row");
     assert_eq!(first, before[0]);
 
@@ -158,15 +158,15 @@ fn a_view_shows_the_moment_it_was_taken(kind: Kind) {
     put(&*tables, "k00000", "newer");
     tables.flush().expect("flushed");
 
-    assert!(drain(&mut *view) == before[1..], "the view moved");
-    assert!(view.next().expect("read").is_none(), "an ended view stays at its end");
-    let after = rows(&*tables);
+    assert!(drain(&mut *view) == before[1..], "the view changed");
+    assert!(view.next().expect("read").is_none(), "an exhausted view stays exhausted");
+    let after = all_rows(&*tables);
     assert_eq!(after.len(), 2000, "500 deleted, 500 inserted");
-    assert!(drain(&mut *tables.view(everything()).expect("a view")) == after);
+    assert!(drain(&mut *tables.view(full_range()).expect("a view")) == after);
 }
 
-fn a_view_keeps_to_its_range(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
+fn view_returns_only_its_range(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
     for key in ["a", "b", "c", "d"] {
         put(&*tables, key, key);
     }
@@ -179,31 +179,31 @@ fn a_view_keeps_to_its_range(kind: Kind) {
     assert!(drain(&mut *none).is_empty());
 }
 
-/// Tells the writer to end, also when an assertion unwinds.
-struct EndOnDrop<'a>(&'a AtomicBool);
+/// Stops the writer thread, even when an assertion panics.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for EndOnDrop<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// Every batch moves an amount between two rows; any consistent look finds the same sum.
-fn readers_never_see_half_a_batch(kind: Kind) {
-    let (_folder, tables) = fresh(kind);
+/// Every batch transfers an amount between two rows, so every consistent read finds the same sum.
+fn readers_never_see_half_a_batch(variant: EngineVariant) {
+    let (_dir, tables) = open_fresh(variant);
     const ROWS: u64 = 600;
-    const EACH: u64 = 1000;
+    const INITIAL_BALANCE: u64 = 1000;
     let key = |row: u64| format!("r{row:04}");
     let mut batch = Batch::new();
     for row in 0..ROWS {
-        batch.put(key(row), EACH.to_be_bytes().to_vec());
+        batch.put(key(row), INITIAL_BALANCE.to_be_bytes().to_vec());
     }
     tables.write(batch).expect("written");
     let amount = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("8 bytes"));
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let mut balance = [EACH; ROWS as usize];
+            let mut balance = [INITIAL_BALANCE; ROWS as usize];
             let mut step = 0u64;
             while !done.load(Ordering::Relaxed) {
                 step += 1;
@@ -220,45 +220,45 @@ fn readers_never_see_half_a_batch(kind: Kind) {
                 tables.write(batch).expect("written");
             }
         });
-        let _end = EndOnDrop(&done);
-        // The first view is opened early and always one stays behind.
-        let mut views = vec![tables.view(everything()).expect("a view")];
-        for look in 0..30 {
-            let seen = match look % 3 {
-                0 => rows(&*tables),
-                1 => tables.scan(everything(), Direction::Descending, 9999).expect("scanned"),
+        let _stop = StopOnDrop(&done);
+        // Open one view early, and always keep one unread.
+        let mut views = vec![tables.view(full_range()).expect("a view")];
+        for read_number in 0..30 {
+            let seen = match read_number % 3 {
+                0 => all_rows(&*tables),
+                1 => tables.scan(full_range(), Direction::Descending, 9999).expect("scanned"),
                 _ => {
-                    views.push(tables.view(everything()).expect("a view"));
-                    // Some views are read at once, some only when much more has been written.
-                    let at = if look % 2 == 0 { 0 } else { views.len() - 1 };
+                    views.push(tables.view(full_range()).expect("a view"));
+                    // Some views are read immediately, others only after many more writes.
+                    let at = if read_number % 2 == 0 { 0 } else { views.len() - 1 };
                     drain(&mut *views.swap_remove(at))
                 }
             };
             assert_eq!(seen.len() as u64, ROWS);
             let sum: u64 = seen.iter().map(|(_, value)| amount(value)).sum();
-            assert_eq!(sum, ROWS * EACH, "look {look} saw half a batch");
+            assert_eq!(sum, ROWS * INITIAL_BALANCE, "read {read_number} saw half a batch");
         }
     });
 }
 
 macro_rules! suite {
-    ($($name:ident: $engine:ident, $sealed:literal;)*) => {$(
+    ($($name:ident: $engine:ident, $encrypted:literal;)*) => {$(
         mod $name {
-            use super::Kind;
+            use super::EngineVariant;
 
-            const KIND: Kind = Kind { engine: store::Engine::$engine, sealed: $sealed };
+            const KIND: EngineVariant = EngineVariant { engine: store::Engine::$engine, encrypted: $encrypted };
 
             suite!(@tests
-                a_row_is_read_back_until_it_is_deleted,
-                an_empty_value_is_a_row_and_an_empty_batch_is_nothing,
-                the_last_change_of_a_key_in_a_batch_wins,
-                scans_go_both_ways_within_bounds_and_limits,
+                row_is_readable_until_deleted,
+                empty_value_is_stored_and_empty_batch_is_a_no_op,
+                last_change_of_a_key_in_a_batch_wins,
+                scans_respect_direction_bounds_and_limit,
                 keys_are_ordered_as_bytes,
-                the_largest_keys_and_values_come_back_whole,
-                what_was_flushed_is_there_after_a_reopen,
-                a_folder_is_open_once,
-                a_view_shows_the_moment_it_was_taken,
-                a_view_keeps_to_its_range,
+                large_keys_and_values_round_trip,
+                flushed_rows_survive_reopening,
+                directory_cannot_be_opened_twice,
+                view_is_unaffected_by_later_writes,
+                view_returns_only_its_range,
                 readers_never_see_half_a_batch,
             );
         }
@@ -273,9 +273,9 @@ macro_rules! suite {
 
 suite! {
     fjall: Fjall, false;
-    fjall_sealed: Fjall, true;
+    fjall_encrypted: Fjall, true;
     sled: Sled, false;
-    sled_sealed: Sled, true;
+    sled_encrypted: Sled, true;
     memory: Memory, false;
-    memory_sealed: Memory, true;
+    memory_encrypted: Memory, true;
 }

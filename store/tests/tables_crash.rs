@@ -1,6 +1,7 @@
-//! What survives: a child process writes numbered batches and flushes now and then; it is killed, or
-//! its disk loses power, at a moment nobody chose. After reopening, the rows are exactly those of
-//! some first batches, and of no fewer than the last finished flush covered.
+//! Crash tests for the table engines. A child process writes numbered batches and flushes
+//! periodically, until it is killed or its disk loses power at a random time. After reopening, the
+//! rows must be exactly those of a prefix of the batches that includes everything covered by the
+//! last completed flush.
 
 use crate::power;
 
@@ -12,20 +13,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use crate::tables::{Kind, everything};
+use crate::tables::{EngineVariant, full_range};
 use bytes::Bytes;
 use store::{Batch, Direction, Engine, Row, StoreError, Tables};
 
-/// Tells the child what to open: engine, sealed or plain, honest or lying, folder.
-const CHILD: &str = "TABLES_CRASH_CHILD";
+/// Environment variable with the child's arguments: engine, `sealed` or `plain`, `honest` or
+/// `lying` (whether it really flushes), and directory.
+const CHILD_ENV: &str = "TABLES_CRASH_CHILD";
 const KILLS: u64 = 30;
 const POWER_CUTS: u64 = 12;
-/// How long a child may take to open what the one before left.
-const OPEN_PATIENCE: Duration = Duration::from_secs(60);
+/// How long a child may take to recover the tables that its predecessor left.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Model = BTreeMap<Bytes, Bytes>;
 
-/// The changes of batch `n`: a counter, a few rows written and one deleted, of many sizes.
+/// Builds batch `n`: it updates a counter, deletes one row and writes a few rows of varying size.
 fn batch(n: u64) -> Batch {
     let row = |i: u64| format!("row {:03}", i % 211);
     let mut batch = Batch::new();
@@ -43,7 +45,7 @@ fn count(tables: &dyn Tables) -> Result<u64, StoreError> {
     Ok(count.map_or(0, |bytes| u64::from_be_bytes(bytes.as_ref().try_into().expect("8 bytes"))))
 }
 
-/// The state after the first `n` batches, moved on from an earlier one.
+/// Applies the batches after `from`, up to and including `to`, to `model`.
 fn advance(model: &mut Model, from: u64, to: u64) {
     for n in from + 1..=to {
         for change in batch(n).into_changes() {
@@ -55,24 +57,24 @@ fn advance(model: &mut Model, from: u64, to: u64) {
     }
 }
 
-/// Not a test of its own: the process that is killed. Without its variable it does nothing.
+/// The child process of the crash tests. Does nothing unless its environment variable is set.
 #[test]
 fn child_writes_until_it_is_killed() {
-    let Ok(told) = std::env::var(CHILD) else { return };
-    let mut words = told.splitn(4, ' ');
+    let Ok(arguments) = std::env::var(CHILD_ENV) else { return };
+    let mut words = arguments.splitn(4, ' ');
     let mut word = || words.next().expect("four words");
     let engine: Engine = word().parse().expect("an engine");
-    let kind = Kind { engine, sealed: word() == "sealed" };
-    let honest = word() == "honest";
-    let tables = kind.open(Path::new(word()));
-    let flush = || if honest { tables.flush() } else { Ok(()) };
-    let say = |flushed: u64| {
+    let variant = EngineVariant { engine, encrypted: word() == "sealed" };
+    let real_flush = word() == "honest";
+    let tables = variant.open(Path::new(word()));
+    let flush = || if real_flush { tables.flush() } else { Ok(()) };
+    let report_flushed = |flushed: u64| {
         let mut out = std::io::stdout().lock();
         writeln!(out, "flushed {flushed}").and_then(|()| out.flush()).is_ok()
     };
     let written = AtomicU64::new(count(&*tables).expect("read"));
-    // Opening makes durable what it adopts.
-    assert!(say(written.load(Ordering::SeqCst)));
+    // Opening made the recovered state durable.
+    assert!(report_flushed(written.load(Ordering::SeqCst)));
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -89,7 +91,7 @@ fn child_writes_until_it_is_killed() {
             let now = written.load(Ordering::SeqCst);
             if now < flushed + now % 701 {
                 std::thread::yield_now();
-            } else if flush().is_ok() && say(now) {
+            } else if flush().is_ok() && report_flushed(now) {
                 flushed = now;
             } else {
                 stop.store(true, Ordering::SeqCst);
@@ -98,121 +100,128 @@ fn child_writes_until_it_is_killed() {
     });
 }
 
-/// A running child and what it said it flushed.
-struct Writer {
+/// A running child process and the flushes it has reported.
+struct ChildWriter {
     child: Child,
     flushed: Receiver<u64>,
-    listener: Option<std::thread::JoinHandle<()>>,
+    stdout_reader: Option<std::thread::JoinHandle<()>>,
 }
 
-impl Writer {
-    fn start(kind: Kind, honest: bool, folder: &Path) -> Self {
-        let sealed = if kind.sealed { "sealed" } else { "plain" };
-        let honest = if honest { "honest" } else { "lying" };
+impl ChildWriter {
+    fn start(variant: EngineVariant, real_flush: bool, dir: &Path) -> Self {
+        let encryption = if variant.encrypted { "sealed" } else { "plain" };
+        let real_flush = if real_flush { "honest" } else { "lying" };
         let mut child = Command::new(std::env::current_exe().expect("this test's program"))
             .args(["--exact", "tables_crash::child_writes_until_it_is_killed", "--nocapture"])
-            .env(CHILD, format!("{} {sealed} {honest} {}", kind.engine, folder.display()))
+            .env(
+                CHILD_ENV,
+                format!("{} {encryption} {real_flush} {}", variant.engine, dir.display()),
+            )
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
             .spawn()
             .expect("a child starts");
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let (tell, flushed) = channel();
-        let listen = move || {
+        let (sender, flushed) = channel();
+        let read_stdout = move || {
             for line in lines.map_while(Result::ok) {
                 if let Some(n) = line.strip_prefix("flushed ").and_then(|n| n.parse().ok()) {
-                    let _ = tell.send(n);
+                    let _ = sender.send(n);
                 }
             }
         };
-        #[expect(clippy::disallowed_methods, reason = "a test's pipe needs a reader of its own")]
-        let listener = std::thread::spawn(listen);
-        Self { child, flushed, listener: Some(listener) }
+        #[expect(clippy::disallowed_methods, reason = "the child's stdout needs a reader thread")]
+        let stdout_reader = std::thread::spawn(read_stdout);
+        Self { child, flushed, stdout_reader: Some(stdout_reader) }
     }
 
-    /// Lets it write for `time`, then kills it; what it last said it had flushed.
-    fn kill_after(mut self, time: Duration) -> u64 {
-        let last = self.write_for(time);
-        self.end();
-        self.listener.take().expect("once").join().expect("the listener ends with the pipe");
-        last.max(self.said())
+    /// Lets the child write for `duration` and kills it. Returns the last batch it reported as
+    /// flushed.
+    fn kill_after(mut self, duration: Duration) -> u64 {
+        let last = self.write_for(duration);
+        self.kill();
+        self.stdout_reader
+            .take()
+            .expect("once")
+            .join()
+            .expect("the reader thread exits when the pipe closes");
+        last.max(self.last_reported())
     }
 
-    /// Lets it write for `time`, then cuts the power under it. Only what it had said before counts:
-    /// a process that outlives its disk by a moment may be told that a barrier succeeded which
-    /// raced with the cut.
-    fn cut_after(mut self, time: Duration, disk: &power::Disk) -> u64 {
-        let last = self.write_for(time);
-        let last = last.max(self.said());
+    /// Lets the child write for `duration` and cuts the power. Returns the last batch reported as
+    /// flushed before the cut, because an fsync that races with the cut may falsely succeed.
+    fn cut_power_after(mut self, duration: Duration, disk: &power::LoopbackDisk) -> u64 {
+        let last = self.write_for(duration);
+        let last = last.max(self.last_reported());
         disk.cut_power().expect("power is cut");
-        self.end();
+        self.kill();
         last
     }
 
-    fn write_for(&mut self, time: Duration) -> u64 {
-        let opened = self.flushed.recv_timeout(OPEN_PATIENCE).expect("the child opens its tables");
-        // Nobody speaks on this channel, so this waits for exactly that long.
-        let (_open, pause) = channel::<()>();
-        let _ = pause.recv_timeout(time);
+    fn write_for(&mut self, duration: Duration) -> u64 {
+        let opened = self.flushed.recv_timeout(OPEN_TIMEOUT).expect("the child opens its tables");
+        // Nothing is sent on this channel, so this is a sleep.
+        let (_sender, pause) = channel::<()>();
+        let _ = pause.recv_timeout(duration);
         opened
     }
 
-    fn said(&self) -> u64 {
+    fn last_reported(&self) -> u64 {
         self.flushed.try_iter().max().unwrap_or(0)
     }
 }
 
-impl Writer {
-    fn end(&mut self) {
+impl ChildWriter {
+    fn kill(&mut self) {
         self.child.kill().expect("killed");
         self.child.wait().expect("reaped");
     }
 }
 
-impl Drop for Writer {
+impl Drop for ChildWriter {
     fn drop(&mut self) {
-        // Also when a check panics; harmless for a child that is reaped already.
-        self.end();
+        // Also runs when a check panics. Harmless if the child was already reaped.
+        self.kill();
     }
 }
 
-/// Moments to strike: the same every run, though what the child is at then is not.
-struct Moments(u64);
+/// Deterministic delays before each crash. The child's progress at those times still varies.
+struct CrashDelays(u64);
 
-impl Moments {
+impl CrashDelays {
     fn next(&mut self) -> Duration {
         self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         Duration::from_millis(5 + (self.0 >> 33) % 150)
     }
 }
 
-/// How a round broke the law.
+/// How a round violated the durability guarantee.
 #[derive(Debug)]
-#[expect(dead_code, reason = "the fields are for whoever reads why a suite failed")]
-enum Breach {
-    /// The engine says that its files are damaged.
-    Refused(StoreError),
-    /// A lawful state, but older than one that was durable.
-    Older { durable: u64, found: u64 },
-    /// A state that never was.
-    NeverWas(u64),
+#[expect(dead_code, reason = "the fields are only printed when a test fails")]
+enum Violation {
+    /// The engine failed to open or read its files.
+    Unreadable(StoreError),
+    /// A valid state, but older than one that was durable.
+    RolledBack { durable: u64, found: u64 },
+    /// A state that matches no prefix of the batches.
+    InvalidState(u64),
 }
 
-/// What must be on the disk, round after round.
-struct Known {
-    kind: Kind,
+/// Tracks the expected state on disk from round to round.
+struct CrashChecker {
+    variant: EngineVariant,
     batches: u64,
     model: Model,
 }
 
-impl Known {
-    fn new(kind: Kind) -> Self {
-        Self { kind, batches: 0, model: Model::new() }
+impl CrashChecker {
+    fn new(variant: EngineVariant) -> Self {
+        Self { variant, batches: 0, model: Model::new() }
     }
 
-    /// Compares what a round left behind with what it may have left.
-    fn check(&mut self, folder: &Path, flushed: u64) -> Result<(), Breach> {
-        let (found, rows) = read(self.kind, folder).map_err(Breach::Refused)?;
+    /// Checks the recovered rows, given the last batch that was reported as `flushed`.
+    fn check(&mut self, dir: &Path, flushed: u64) -> Result<(), Violation> {
+        let (found, rows) = read_state(self.variant, dir).map_err(Violation::Unreadable)?;
         let durable = self.batches.max(flushed);
         if found < self.batches {
             self.model.clear();
@@ -220,104 +229,114 @@ impl Known {
         }
         advance(&mut self.model, self.batches, found);
         self.batches = found;
-        let wanted = self.model.iter().map(|(key, value)| (key.clone(), value.clone()));
-        if rows != wanted.collect::<Vec<Row>>() {
-            Err(Breach::NeverWas(found))
+        let expected = self.model.iter().map(|(key, value)| (key.clone(), value.clone()));
+        if rows != expected.collect::<Vec<Row>>() {
+            Err(Violation::InvalidState(found))
         } else if found < durable {
-            Err(Breach::Older { durable, found })
+            Err(Violation::RolledBack { durable, found })
         } else {
             Ok(())
         }
     }
 }
 
-fn read(kind: Kind, folder: &Path) -> Result<(u64, Vec<Row>), StoreError> {
-    let tables = kind.try_open(folder)?;
-    let rows = tables.scan(everything(), Direction::Ascending, usize::MAX)?;
+fn read_state(variant: EngineVariant, dir: &Path) -> Result<(u64, Vec<Row>), StoreError> {
+    let tables = variant.try_open(dir)?;
+    let rows = tables.scan(full_range(), Direction::Ascending, usize::MAX)?;
     Ok((count(&*tables)?, rows))
 }
 
-/// Rounds of writing and being killed; the first breach is the error.
-fn kill_often(kind: Kind, honest: bool) -> Result<u64, Breach> {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (mut known, mut moments) = (Known::new(kind), Moments(kind.engine as u64));
+/// Runs rounds of writing and killing. Returns the number of batches written, or the first
+/// violation.
+fn kill_repeatedly(variant: EngineVariant, real_flush: bool) -> Result<u64, Violation> {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (mut checker, mut delays) =
+        (CrashChecker::new(variant), CrashDelays(variant.engine as u64));
     for _ in 0..KILLS {
-        let writer = Writer::start(kind, honest, folder.path());
-        let flushed = writer.kill_after(moments.next());
-        known.check(folder.path(), flushed)?;
+        let writer = ChildWriter::start(variant, real_flush, dir.path());
+        let flushed = writer.kill_after(delays.next());
+        checker.check(dir.path(), flushed)?;
     }
-    Ok(known.batches)
+    Ok(checker.batches)
 }
 
-/// The same with the power cut, on to the end: all breaches. `None` where this machine has no disk
-/// for it.
-fn cut_power_often(kind: Kind, honest: bool) -> Option<Vec<Breach>> {
-    let disk = power::Disk::plug_in(700)?;
-    let (mut known, mut moments) = (Known::new(kind), Moments(7 + kind.engine as u64));
-    let mut breaches = Vec::new();
-    let mut folder = disk.path().join("node 0");
-    std::fs::create_dir(&folder).expect("a folder");
+/// Runs rounds of writing and cutting power. Returns all violations, or `None` if this machine
+/// cannot create a loop-mounted disk.
+fn cut_power_repeatedly(variant: EngineVariant, real_flush: bool) -> Option<Vec<Violation>> {
+    let disk = power::LoopbackDisk::create_or_skip(700)?;
+    let (mut checker, mut delays) =
+        (CrashChecker::new(variant), CrashDelays(7 + variant.engine as u64));
+    let mut violations = Vec::new();
+    let mut dir = disk.path().join("node 0");
+    std::fs::create_dir(&dir).expect("a directory");
     for round in 1..=POWER_CUTS {
-        let writer = Writer::start(kind, honest, &folder);
-        let flushed = writer.cut_after(moments.next(), &disk);
-        disk.power_up().expect("mounted again");
-        if let Err(breach) = known.check(&folder, flushed) {
-            if matches!(breach, Breach::Refused(_)) {
-                // What the node does: it begins anew and copies from its peers.
-                folder = disk.path().join(format!("node {round}"));
-                std::fs::create_dir(&folder).expect("a folder");
-                known = Known::new(kind);
+        let writer = ChildWriter::start(variant, real_flush, &dir);
+        let flushed = writer.cut_power_after(delays.next(), &disk);
+        disk.remount().expect("mounted again");
+        if let Err(violation) = checker.check(&dir, flushed) {
+            if matches!(violation, Violation::Unreadable(_)) {
+                // Start over in an empty directory, as a node does before it copies from its peers.
+                dir = disk.path().join(format!("node {round}"));
+                std::fs::create_dir(&dir).expect("a directory");
+                checker = CrashChecker::new(variant);
             }
-            breaches.push(breach);
+            violations.push(violation);
         }
     }
-    eprintln!("{kind:?}: {POWER_CUTS} cuts, up to batch {}, breaches {breaches:?}", known.batches);
-    Some(breaches)
+    eprintln!(
+        "{variant:?}: {POWER_CUTS} cuts, up to batch {}, violations {violations:?}",
+        checker.batches
+    );
+    Some(violations)
 }
 
-const FJALL: Kind = Kind { engine: Engine::Fjall, sealed: false };
-const FJALL_SEALED: Kind = Kind { engine: Engine::Fjall, sealed: true };
-const SLED: Kind = Kind { engine: Engine::Sled, sealed: false };
+const FJALL: EngineVariant = EngineVariant { engine: Engine::Fjall, encrypted: false };
+const FJALL_ENCRYPTED: EngineVariant = EngineVariant { engine: Engine::Fjall, encrypted: true };
+const SLED: EngineVariant = EngineVariant { engine: Engine::Sled, encrypted: false };
 
 #[test]
 fn fjall_keeps_a_prefix_of_batches_when_killed() {
-    let batches = kill_often(FJALL, true).expect("nothing flushed is lost");
+    let batches = kill_repeatedly(FJALL, true).expect("nothing flushed is lost");
     assert!(batches > KILLS, "the children wrote {batches} batches");
 }
 
 #[test]
 fn sled_keeps_a_prefix_of_batches_when_killed() {
-    let batches = kill_often(SLED, true).expect("nothing flushed is lost");
+    let batches = kill_repeatedly(SLED, true).expect("nothing flushed is lost");
     assert!(batches > KILLS, "the children wrote {batches} batches");
 }
 
 #[test]
 fn fjall_keeps_flushed_batches_when_power_fails() {
-    let Some(breaches) = cut_power_often(FJALL_SEALED, true) else { return };
-    assert!(breaches.is_empty(), "{breaches:?}");
+    let Some(violations) = cut_power_repeatedly(FJALL_ENCRYPTED, true) else { return };
+    assert!(violations.is_empty(), "{violations:?}");
 }
 
-/// The library reuses places in its file before what replaced them is on stable storage, and no
-/// barrier from outside can help that: about one cut in a hundred leaves it damaged or set back. It
-/// must then say so, or show an older state, which the law "purged up to at most what was durably
-/// applied" notices when the node starts. It must never show a state that never was.
+/// Sled reuses space in its file before the replacement data is durable, which no extra fsync can
+/// fix: about one power cut in a hundred leaves it corrupt or rolled back. It must then report an
+/// error or show an older state, which a node detects at startup if its log was purged beyond the
+/// applied index. It must never show a state that never existed.
 #[test]
-fn sled_never_shows_a_state_that_never_was_when_power_fails() {
-    let Some(breaches) = cut_power_often(SLED, true) else { return };
-    let never_was = breaches.iter().find(|breach| matches!(breach, Breach::NeverWas(_)));
-    assert!(never_was.is_none(), "{never_was:?}");
-    assert!(breaches.len() as u64 <= POWER_CUTS / 2, "no barrier at all? {breaches:?}");
+fn sled_never_shows_an_invalid_state_when_power_fails() {
+    let Some(violations) = cut_power_repeatedly(SLED, true) else { return };
+    let invalid_state =
+        violations.iter().find(|violation| matches!(violation, Violation::InvalidState(_)));
+    assert!(invalid_state.is_none(), "{invalid_state:?}");
+    assert!(
+        violations.len() as u64 <= POWER_CUTS / 2,
+        "too many violations; is fsync missing? {violations:?}"
+    );
 }
 
-/// The suite itself is believed because it notices a flush that does nothing.
+/// Validates the suite itself: it must detect a flush that does nothing.
 #[test]
-fn a_flush_that_does_nothing_is_noticed_when_killed() {
-    let breach = kill_often(FJALL, false).expect_err("the lie is noticed");
-    assert!(matches!(breach, Breach::Older { .. }), "{breach:?}");
+fn no_op_flush_is_detected_when_killed() {
+    let violation = kill_repeatedly(FJALL, false).expect_err("the no-op flush is detected");
+    assert!(matches!(violation, Violation::RolledBack { .. }), "{violation:?}");
 }
 
 #[test]
-fn a_flush_that_does_nothing_is_noticed_when_power_fails() {
-    let Some(breaches) = cut_power_often(FJALL, false) else { return };
-    assert!(!breaches.is_empty(), "the lie went unnoticed");
+fn no_op_flush_is_detected_when_power_fails() {
+    let Some(violations) = cut_power_repeatedly(FJALL, false) else { return };
+    assert!(!violations.is_empty(), "the no-op flush was not detected");
 }

@@ -1,9 +1,10 @@
-//! Every table engine against a sorted map: random batches, reads, scans, views, flushes, reopens.
+//! Model-based tests that compare every table engine with a sorted map under random batches, reads,
+//! scans, views, flushes and reopens.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::tables::{Kind, drain, rows};
+use crate::tables::{EngineVariant, all_rows, drain};
 use proptest::prelude::*;
 use store::{Batch, Direction, Engine, KeyRange, Row, RowView, Tables};
 
@@ -20,7 +21,7 @@ enum Step {
     Reopen,
 }
 
-/// Few and short keys, so that steps meet.
+/// Generates short keys from a small alphabet, so that steps often hit the same rows.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(prop::sample::select(vec![0u8, 1, b'a', b'b', 0xfe]), 1..4)
 }
@@ -47,10 +48,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A view and the rows it must still show.
-struct Open {
+/// A view and the rows it has yet to return.
+struct OpenView {
     view: Box<dyn RowView>,
-    wanted: std::vec::IntoIter<Row>,
+    expected: std::vec::IntoIter<Row>,
 }
 
 fn in_range(model: &Model, start: &[u8], end: &[u8]) -> Vec<Row> {
@@ -59,19 +60,19 @@ fn in_range(model: &Model, start: &[u8], end: &[u8]) -> Vec<Row> {
     rows.map(|(key, value)| (key.clone().into(), value.clone().into())).collect()
 }
 
-struct World {
-    kind: Kind,
-    folder: tempfile::TempDir,
+struct ModelHarness {
+    variant: EngineVariant,
+    dir: tempfile::TempDir,
     tables: Option<Arc<dyn Tables>>,
     model: Model,
-    views: Vec<Open>,
+    views: Vec<OpenView>,
 }
 
-impl World {
-    fn new(kind: Kind) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let tables = Some(kind.open(folder.path()));
-        Self { kind, folder, tables, model: Model::new(), views: Vec::new() }
+impl ModelHarness {
+    fn new(variant: EngineVariant) -> Self {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let tables = Some(variant.open(dir.path()));
+        Self { variant, dir, tables, model: Model::new(), views: Vec::new() }
     }
 
     fn tables(&self) -> &dyn Tables {
@@ -86,27 +87,27 @@ impl World {
                 assert_eq!(found.as_deref(), self.model.get(&key).map(Vec::as_slice));
             }
             Step::Scan { start, end, descending, rows_max } => {
-                let mut wanted = in_range(&self.model, &start, &end);
+                let mut expected = in_range(&self.model, &start, &end);
                 let direction = match descending {
                     true => Direction::Descending,
                     false => Direction::Ascending,
                 };
                 if descending {
-                    wanted.reverse();
+                    expected.reverse();
                 }
-                wanted.truncate(rows_max);
+                expected.truncate(rows_max);
                 let range = KeyRange::new(start, end);
-                assert_eq!(self.tables().scan(range, direction, rows_max).expect("read"), wanted);
+                assert_eq!(self.tables().scan(range, direction, rows_max).expect("read"), expected);
             }
             Step::TakeView { start, end } => {
-                let wanted = in_range(&self.model, &start, &end).into_iter();
+                let expected = in_range(&self.model, &start, &end).into_iter();
                 let view = self.tables().view(KeyRange::new(start, end)).expect("a view");
-                self.views.push(Open { view, wanted });
+                self.views.push(OpenView { view, expected });
             }
             Step::ReadView { rows } => {
-                for Open { view, wanted } in &mut self.views {
+                for OpenView { view, expected } in &mut self.views {
                     for _ in 0..rows {
-                        assert_eq!(view.next().expect("read"), wanted.next());
+                        assert_eq!(view.next().expect("read"), expected.next());
                     }
                 }
             }
@@ -134,52 +135,58 @@ impl World {
 
     fn reopen(&mut self) {
         self.finish_views();
-        if self.kind.is_durable() {
+        if self.variant.is_durable() {
             self.tables().flush().expect("flushed");
             self.tables = None;
-            self.tables = Some(self.kind.open(self.folder.path()));
+            self.tables = Some(self.variant.open(self.dir.path()));
         }
     }
 
     fn finish_views(&mut self) {
-        for Open { mut view, wanted } in self.views.drain(..) {
-            assert_eq!(drain(&mut *view), wanted.collect::<Vec<_>>());
+        for OpenView { mut view, expected } in self.views.drain(..) {
+            assert_eq!(drain(&mut *view), expected.collect::<Vec<_>>());
         }
     }
 
     fn finish(mut self) {
         self.finish_views();
-        assert_eq!(rows(self.tables()), in_range(&self.model, &[0], &[0xff; 8]));
+        assert_eq!(all_rows(self.tables()), in_range(&self.model, &[0], &[0xff; 8]));
     }
 }
 
-fn engine_behaves_like_a_sorted_map(kind: Kind, cases: u32) {
+fn engine_behaves_like_a_sorted_map(variant: EngineVariant, cases: u32) {
     let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |(steps in prop::collection::vec(step(), 1..60))| {
-        let mut world = World::new(kind);
+        let mut harness = ModelHarness::new(variant);
         for step in steps {
-            world.run(step);
+            harness.run(step);
         }
-        world.finish();
+        harness.finish();
     });
 }
 
 #[test]
 fn fjall_behaves_like_a_sorted_map() {
-    engine_behaves_like_a_sorted_map(Kind { engine: Engine::Fjall, sealed: false }, 40);
+    engine_behaves_like_a_sorted_map(EngineVariant { engine: Engine::Fjall, encrypted: false }, 40);
 }
 
 #[test]
 fn sled_behaves_like_a_sorted_map() {
-    engine_behaves_like_a_sorted_map(Kind { engine: Engine::Sled, sealed: false }, 40);
+    engine_behaves_like_a_sorted_map(EngineVariant { engine: Engine::Sled, encrypted: false }, 40);
 }
 
 #[test]
 fn memory_behaves_like_a_sorted_map() {
-    engine_behaves_like_a_sorted_map(Kind { engine: Engine::Memory, sealed: false }, 200);
+    engine_behaves_like_a_sorted_map(
+        EngineVariant { engine: Engine::Memory, encrypted: false },
+        200,
+    );
 }
 
 #[test]
-fn sealed_tables_behave_like_a_sorted_map() {
-    engine_behaves_like_a_sorted_map(Kind { engine: Engine::Memory, sealed: true }, 100);
+fn encrypted_tables_behave_like_a_sorted_map() {
+    engine_behaves_like_a_sorted_map(
+        EngineVariant { engine: Engine::Memory, encrypted: true },
+        100,
+    );
 }

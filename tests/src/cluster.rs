@@ -1,4 +1,5 @@
-//! A cluster of nodes as tasks of one test process, or as processes of their own where `SYNOD_TEST_NODE` names the program.
+//! A test cluster. Its nodes run as tasks of the test process or, if `SYNOD_TEST_NODE` names a node
+//! executable, as child processes.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -13,216 +14,218 @@ use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Certificates, http, ports};
+use crate::{TestCa, http, ports};
 
-/// How long a cluster may take to be ready; a slow machine under other tests included.
-const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Names the program `hosted` of this room, if nodes are to be processes.
-const PROGRAM: &str = "SYNOD_TEST_NODE";
-/// The pause between two looks at a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(25);
+/// Timeout for a node to become ready; allows for a slow machine that runs other tests too.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Environment variable with the path of this crate's `test_node` binary. If it is set, nodes run
+/// as child processes.
+const NODE_BINARY_ENV: &str = "SYNOD_TEST_NODE";
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// What kind of cluster a test wants.
+/// The size and storage engine of a test cluster.
 #[derive(Debug, Clone, Copy)]
-pub struct Shape {
-    /// How many nodes.
+pub struct ClusterOptions {
+    /// Number of nodes.
     pub nodes: u64,
-    /// How many shards.
+    /// Number of shards.
     pub shards: u32,
     /// The table engine.
     pub engine: &'static str,
 }
 
-impl Default for Shape {
+impl Default for ClusterOptions {
     fn default() -> Self {
         Self { nodes: 3, shards: 4, engine: "fjall" }
     }
 }
 
-/// Pushes go to servers of the test, soon, and are given up soon.
-const PUSH: &str = "[push]\nallow_plain = true\nallow_private = true\nauthorities = \"../ca.pem\"\n\
+/// Push settings that allow the test's local servers as targets, with short delays and few
+/// attempts.
+const PUSH_CONFIG: &str = "[push]\nallow_plain = true\nallow_private = true\nca_file = \"../ca.pem\"\n\
                     grace_ms = 200\nsweep_ms = 1000\nretry_min_ms = 50\nretry_max_ms = 200\nattempts_max = 4\n";
 
-struct Place {
+struct NodeAddresses {
     client: SocketAddr,
     peer: SocketAddr,
     operations: SocketAddr,
     plain: SocketAddr,
 }
 
-struct Running {
+struct RunningNode {
     stop: CancellationToken,
     task: JoinHandle<Result<(), String>>,
 }
 
-/// Nodes on loopback with their own folders. Dropping it stops them.
+/// A cluster of nodes on loopback, each with its own directory. Dropping it stops the nodes.
 pub struct Cluster {
-    folder: TempDir,
-    certificates: Certificates,
-    places: Vec<Place>,
-    running: Vec<Option<Running>>,
+    dir: TempDir,
+    ca: TestCa,
+    addresses: Vec<NodeAddresses>,
+    running: Vec<Option<RunningNode>>,
 }
 
 impl Cluster {
     /// Starts all nodes and waits until each is ready.
     ///
     /// # Panics
-    /// When a node cannot start or is not ready in time: the test cannot go on.
-    pub async fn start(shape: Shape) -> Self {
-        let mut cluster = Self::prepare(shape);
-        for node in 1..=shape.nodes {
+    /// If a node fails to start or is not ready in time.
+    pub async fn start(options: ClusterOptions) -> Self {
+        let mut cluster = Self::prepare(options);
+        for node in 1..=options.nodes {
             cluster.start_node(node);
         }
-        for node in 1..=shape.nodes {
+        for node in 1..=options.nodes {
             cluster.wait_ready(node).await;
         }
         cluster
     }
 
-    /// Writes files for all nodes, and starts none.
+    /// Writes the config and certificate files of all nodes without starting them.
     ///
     /// # Panics
-    /// When the temporary folder cannot be written.
+    /// If the temporary directory is not writable.
     #[must_use]
-    pub fn prepare(shape: Shape) -> Self {
-        Self::prepare_as("test", shape, "")
+    pub fn prepare(options: ClusterOptions) -> Self {
+        Self::prepare_named("test", options, "")
     }
 
-    /// Writes files for all nodes of a cluster of this name, each with some more lines, and starts none.
+    /// Like [`Cluster::prepare`], but with the given cluster name and with `extra_config` appended
+    /// to each config file.
     ///
     /// # Panics
-    /// When the temporary folder cannot be written.
+    /// If the temporary directory is not writable.
     #[must_use]
-    pub fn prepare_as(name: &str, shape: Shape, more: &str) -> Self {
-        let folder = TempDir::new().expect("a temporary folder");
-        let certificates = Certificates::create(name, folder.path());
-        let places: Vec<Place> = (0..shape.nodes)
-            .map(|_| Place {
+    pub fn prepare_named(name: &str, options: ClusterOptions, extra_config: &str) -> Self {
+        let dir = TempDir::new().expect("a temporary directory can be created");
+        let ca = TestCa::create(name, dir.path());
+        let addresses: Vec<NodeAddresses> = (0..options.nodes)
+            .map(|_| NodeAddresses {
                 client: ports::free(),
                 peer: ports::free(),
                 operations: ports::free(),
                 plain: ports::free(),
             })
             .collect();
-        let running = places.iter().map(|_| None).collect();
-        let cluster = Self { folder, certificates, places, running };
-        for node in 1..=shape.nodes {
-            let home = cluster.home(node);
-            std::fs::create_dir_all(&home).expect("writable folder");
-            cluster.certificates.issue(node, &home);
-            let text = cluster.config_text(node, shape);
+        let running = addresses.iter().map(|_| None).collect();
+        let cluster = Self { dir, ca, addresses, running };
+        for node in 1..=options.nodes {
+            let node_dir = cluster.node_dir(node);
+            std::fs::create_dir_all(&node_dir).expect("the directory is writable");
+            cluster.ca.write_node_files(node, &node_dir);
+            let text = cluster.config_text(node, options);
             let text = text.replace("id = \"test\"", &format!("id = \"{name}\""));
-            let text = format!("{text}{more}");
-            std::fs::write(home.join("node.toml"), text).expect("writable folder");
+            let text = format!("{text}{extra_config}");
+            std::fs::write(node_dir.join("node.toml"), text).expect("the directory is writable");
         }
         cluster
     }
 
-    fn config_text(&self, node: u64, shape: Shape) -> String {
-        let place = self.place(node);
+    fn config_text(&self, node: u64, options: ClusterOptions) -> String {
+        let addresses = self.node_addresses(node);
         let mut text = format!(
             "node = {node}\ndata = \"data\"\n\
              [listen]\nclient = \"{}\"\npeer = \"{}\"\noperations = \"{}\"\nplain = \"{}\"\n\
-             [tls]\nauthority = \"../ca.pem\"\nclient_certificate = \"client.pem\"\nclient_key = \"client.key\"\n\
+             [tls]\nca_file = \"../ca.pem\"\nclient_certificate = \"client.pem\"\nclient_key = \"client.key\"\n\
              peer_certificate = \"peer.pem\"\npeer_key = \"peer.key\"\n\
              [storage]\nengine = \"{}\"\nsegment_bytes = 2097152\n\
-             [runtime]\nplane_threads = 1\nraft_threads = 2\n[faults]\nenabled = true\n{PUSH}\
+             [runtime]\nplane_threads = 1\nraft_threads = 2\n[faults]\nenabled = true\n{PUSH_CONFIG}\
              [cluster]\nid = \"test\"\nshards = {}\nreplication = {}\n",
-            place.client,
-            place.peer,
-            place.operations,
-            place.plain,
-            shape.engine,
-            shape.shards,
-            shape.nodes.min(3),
+            addresses.client,
+            addresses.peer,
+            addresses.operations,
+            addresses.plain,
+            options.engine,
+            options.shards,
+            options.nodes.min(3),
         );
-        for (id, place) in (1u64..).zip(&self.places) {
+        for (id, addresses) in (1u64..).zip(&self.addresses) {
             let _ = write!(
                 text,
                 "[[cluster.nodes]]\nid = {id}\nclient = \"{}\"\npeer = \"{}\"\noperations = \"{}\"\n",
-                place.client, place.peer, place.operations,
+                addresses.client, addresses.peer, addresses.operations,
             );
         }
         text
     }
 
-    fn place(&self, node: u64) -> &Place {
-        &self.places[usize::try_from(node).expect("small") - 1]
+    fn node_addresses(&self, node: u64) -> &NodeAddresses {
+        &self.addresses[usize::try_from(node).expect("small") - 1]
     }
 
-    fn slot(&mut self, node: u64) -> &mut Option<Running> {
+    fn running_mut(&mut self, node: u64) -> &mut Option<RunningNode> {
         &mut self.running[usize::try_from(node).expect("small") - 1]
     }
 
-    /// The folder of a node's files; its data is in `data` below it.
+    /// Returns a node's directory. Its data is in the `data` subdirectory.
     #[must_use]
-    pub fn home(&self, node: u64) -> PathBuf {
-        self.folder.path().join(format!("n{node}"))
+    pub fn node_dir(&self, node: u64) -> PathBuf {
+        self.dir.path().join(format!("n{node}"))
     }
 
-    /// Where clients reach a node.
+    /// Returns the address of a node's client listener.
     #[must_use]
     pub fn client_address(&self, node: u64) -> SocketAddr {
-        self.place(node).client
+        self.node_addresses(node).client
     }
 
-    /// Where clients reach each node.
+    /// Returns the client listener addresses of all nodes.
     #[must_use]
     pub fn client_addresses(&self) -> Vec<SocketAddr> {
-        self.places.iter().map(|place| place.client).collect()
+        self.addresses.iter().map(|addresses| addresses.client).collect()
     }
 
-    /// Where nodes reach a node.
+    /// Returns the address of a node's peer transport.
     #[must_use]
     pub fn peer_address(&self, node: u64) -> SocketAddr {
-        self.place(node).peer
+        self.node_addresses(node).peer
     }
 
-    /// Where a node serves plain HTTP.
+    /// Returns the address at which a node serves plain HTTP.
     #[must_use]
     pub fn plain_address(&self, node: u64) -> SocketAddr {
-        self.place(node).plain
+        self.node_addresses(node).plain
     }
 
-    /// Where a node's operations port is.
+    /// Returns the address of a node's operations port.
     #[must_use]
     pub fn operations_address(&self, node: u64) -> SocketAddr {
-        self.place(node).operations
+        self.node_addresses(node).operations
     }
 
-    /// The certificate to pin, PEM.
+    /// Returns the CA certificate to pin, in PEM format.
     #[must_use]
     pub fn ca_pem(&self) -> Vec<u8> {
-        self.certificates.ca_pem()
+        self.ca.ca_pem()
     }
 
-    /// The cluster's authority.
+    /// Returns the cluster's CA.
     #[must_use]
-    pub fn certificates(&self) -> &Certificates {
-        &self.certificates
+    pub fn ca(&self) -> &TestCa {
+        &self.ca
     }
 
-    /// The configuration of a node, as it would read it.
+    /// Loads a node's config file, with cheap password hashing enabled.
     ///
     /// # Panics
-    /// When the harness wrote a bad file.
+    /// If the file is invalid.
     #[must_use]
     pub fn config(&self, node: u64) -> node::config::Config {
-        let config = node::config::Config::load(&self.home(node).join("node.toml"))
-            .expect("the harness writes good files");
-        // An eighth of all the work of the tests was trying passwords.
+        let config = node::config::Config::load(&self.node_dir(node).join("node.toml"))
+            .expect("the generated config is valid");
+        // Full-cost password hashing took an eighth of the tests' total work.
         node::config::Config { cheap_passwords: true, ..config }
     }
 
-    /// Starts a node that does not run.
+    /// Starts a stopped node without waiting for it to be ready.
     ///
     /// # Panics
-    /// When it runs already.
+    /// If the node is already running.
     pub fn start_node(&mut self, node: u64) {
         let stop = CancellationToken::new();
-        let run: BoxFuture<'static, Result<(), String>> = match std::env::var_os(PROGRAM) {
+        let run: BoxFuture<'static, Result<(), String>> = match std::env::var_os(NODE_BINARY_ENV) {
             Some(program) => {
-                process(program, self.home(node).join("node.toml"), stop.clone()).boxed()
+                run_process(program, self.node_dir(node).join("node.toml"), stop.clone()).boxed()
             }
             None => {
                 let run = node::run(self.config(node), stop.clone());
@@ -230,32 +233,32 @@ impl Cluster {
             }
         };
         let task = tokio::spawn(async move {
-            let ended = run.await;
-            if let Err(error) = &ended {
-                eprintln!("node {node} ended: {error}");
+            let result = run.await;
+            if let Err(error) = &result {
+                eprintln!("node {node} exited with an error: {error}");
             }
-            ended
+            result
         });
-        let before = self.slot(node).replace(Running { stop, task });
-        assert!(before.is_none(), "node {node} runs already");
+        let previous = self.running_mut(node).replace(RunningNode { stop, task });
+        assert!(previous.is_none(), "node {node} is already running");
     }
 
-    /// Stops a node and waits until it has let go of everything.
+    /// Stops a node and waits until it has released its resources.
     ///
     /// # Panics
-    /// When it does not run, or ended with an error.
+    /// If the node is not running or exits with an error.
     pub async fn stop_node(&mut self, node: u64) {
-        let running = self.slot(node).take().expect("the node runs");
+        let running = self.running_mut(node).take().expect("the node is running");
         running.stop.cancel();
         running.task.await.expect("the node did not panic").expect("the node stops cleanly");
     }
 
-    /// Stops all nodes that run and waits until they have.
+    /// Stops all running nodes and waits for them to exit.
     ///
     /// # Panics
-    /// When one ended with an error.
+    /// If a node exits with an error.
     pub async fn stop_all(&mut self) {
-        let running: Vec<Running> = self.running.iter_mut().filter_map(Option::take).collect();
+        let running: Vec<RunningNode> = self.running.iter_mut().filter_map(Option::take).collect();
         for running in &running {
             running.stop.cancel();
         }
@@ -264,95 +267,123 @@ impl Cluster {
         }
     }
 
-    /// Stops all nodes and removes their folders.
+    /// Stops all nodes and removes their directories.
     ///
     /// # Panics
-    /// When a node ended with an error.
+    /// If a node exits with an error.
     pub async fn stop(mut self) {
         self.stop_all().await;
     }
 
-    /// Waits until a node says that it is ready.
+    /// Waits until a node's `/readyz` reports that it is ready.
     ///
     /// # Panics
-    /// When it is not in time.
+    /// If the node exits or is not ready in time.
     pub async fn wait_ready(&self, node: u64) {
         let address = self.operations_address(node);
         let running = self.running[usize::try_from(node).expect("small") - 1].as_ref();
-        let running = running.expect("the node runs");
+        let running = running.expect("the node is running");
         let ready = async {
-            while http::plain(address, "GET", "/readyz", None, "").await.map(|(status, _)| status)
+            while http::status_and_body(address, "GET", "/readyz", None, "")
+                .await
+                .map(|(status, _)| status)
                 != Some(200)
             {
-                assert!(!running.task.is_finished(), "node {node} ended before it was ready");
-                tokio::time::sleep(LOOK_AGAIN).await;
+                assert!(!running.task.is_finished(), "node {node} exited before it was ready");
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(READY_WITHIN, ready).await.is_err() {
-            let (_, why) = http::json(address, "GET", "/readyz", None, None).await;
-            panic!("node {node} is not ready within {READY_WITHIN:?}: {why}");
+        if tokio::time::timeout(READY_TIMEOUT, ready).await.is_err() {
+            let (_, reason) = http::json(address, "GET", "/readyz", None, None).await;
+            panic!("node {node} is not ready within {READY_TIMEOUT:?}: {reason}");
         }
     }
 
-    /// The node's own account of its shards.
+    /// Returns a node's `/status` response, which describes its shards.
     ///
     /// # Panics
-    /// When the operations port does not answer.
+    /// If the operations port does not respond.
     pub async fn status(&self, node: u64) -> serde_json::Value {
         let (_, body) =
             http::json(self.operations_address(node), "GET", "/status", None, None).await;
         body
     }
 
-    /// Makes an operator for whom the key of node 1 vouches; their token. The other nodes hear of them soon.
+    /// Creates an operator through a claim signed with the key of node 1, and returns the
+    /// operator's token. Other nodes may learn of it slightly later.
     ///
     /// # Panics
-    /// When node 1 does not run, or refuses.
-    pub async fn operator(&self, name: &str) -> String {
+    /// If node 1 is not running or refuses the request.
+    pub async fn create_operator(&self, name: &str) -> String {
         let config = self.config(1);
-        let vouched = node::identity::vouch(&config, &node::SystemClock, &node::SystemEntropy);
-        let (secret, vouched) = vouched.expect("a node that was started has a key");
-        let open = serde_json::to_value(vouched).expect("plain values");
+        let signed = node::identity::sign_claim(&config, &node::SystemClock, &node::SystemEntropy);
+        let (secret, signed) = signed.expect("a node that was started has a key");
+        let open_request = serde_json::to_value(signed).expect("plain values");
         let address = self.operations_address(1);
-        let (status, told) = http::json(address, "POST", "/claim", None, Some(&open)).await;
-        assert_eq!(status, 201, "the claim is opened: {told}");
+        let (status, response) =
+            http::json(address, "POST", "/claim", None, Some(&open_request)).await;
+        assert_eq!(status, 201, "opening the claim failed: {response}");
         let token = format!("{name:x>48}");
         let claim = serde_json::json!({ "secret": secret, "name": name, "token": token });
         let (address, path) = (self.plain_address(1), "/v1/cluster/claim");
-        let (status, told) = http::json(address, "POST", path, None, Some(&claim)).await;
-        assert_eq!(status, 201, "the claim is taken: {told}");
+        let (status, response) = http::json(address, "POST", path, None, Some(&claim)).await;
+        assert_eq!(status, 201, "redeeming the claim failed: {response}");
         token
     }
 
-    /// Cuts `node` off from `others`, both ways; an empty list heals. Set at one side is enough.
+    /// Partitions `node` from `others` in both directions; setting it on one side is enough. An
+    /// empty list heals the partition.
     ///
     /// # Panics
-    /// When the operations port refuses.
-    pub async fn cut(&self, node: u64, others: &[u64]) {
+    /// If the operations port refuses the request.
+    pub async fn partition(&self, node: u64, others: &[u64]) {
         let body = serde_json::json!({ "cut": others });
-        let address = self.operations_address(node);
-        let (status, body) = http::json(address, "POST", "/fault", None, Some(&body)).await;
-        assert_eq!(status / 100, 2, "the fault switch answers: {body}");
+        let (status, body) = self.operations_request(node, "POST", "/fault", Some(&body)).await;
+        assert_eq!(status / 100, 2, "fault injection failed: {body}");
+    }
+
+    /// Calls a protected route of a node's operations port with a token made from the node's key.
+    ///
+    /// # Panics
+    /// If the node was never started or does not respond.
+    pub async fn operations_request(
+        &self,
+        node: u64,
+        method: &str,
+        path: &str,
+        body: Option<&serde_json::Value>,
+    ) -> (u16, serde_json::Value) {
+        let token = node::identity::request_token(&self.config(node), &node::SystemClock, path);
+        let token = token.expect("a node that was started has a key");
+        http::json(self.operations_address(node), method, path, Some(&token), body).await
     }
 }
 
-/// A node as a process, until it ends or is to stop.
-async fn process(program: OsString, file: PathBuf, stop: CancellationToken) -> Result<(), String> {
+/// Runs a node as a child process until it exits or `stop` is cancelled.
+async fn run_process(
+    program: OsString,
+    config_file: PathBuf,
+    stop: CancellationToken,
+) -> Result<(), String> {
     let mut command = Command::new(program);
-    let child =
-        command.arg(file).arg("--cheap-passwords").stdin(Stdio::piped()).kill_on_drop(true).spawn();
+    let child = command
+        .arg(config_file)
+        .arg("--cheap-passwords")
+        .stdin(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn();
     let mut child = child.map_err(|error| error.to_string())?;
-    // It ends when its standard input does.
+    // The node stops when its standard input is closed.
     let input = child.stdin.take();
-    let by_itself = stop.run_until_cancelled(child.wait()).await;
-    let ended = match by_itself {
-        Some(ended) => ended,
+    let early_exit = stop.run_until_cancelled(child.wait()).await;
+    let result = match early_exit {
+        Some(result) => result,
         None => {
             drop(input);
             child.wait().await
         }
     };
-    match ended {
+    match result {
         Ok(status) if status.success() => Ok(()),
         other => Err(format!("{other:?}")),
     }

@@ -1,4 +1,4 @@
-//! The smallest HTTP client that can be wrong: one request, one connection, plain text.
+//! A minimal HTTP/1.1 client that opens one connection per request.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -7,28 +7,29 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// What a server answered.
+/// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The status code.
     pub status: u16,
-    /// Header lines, names in lower case.
+    /// The headers, with names in lower case.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
 }
 
-impl Answer {
-    /// The value of a header.
+impl HttpResponse {
+    /// Returns the value of a header; `name` must be in lower case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// The body as JSON; an empty one is null, one that does not claim to be JSON a text.
+    /// Parses the body as JSON. An empty body yields null, and a body with a non-JSON content type
+    /// yields a string.
     ///
     /// # Panics
-    /// When it is something else.
+    /// If any other body is not valid JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         if self.body.is_empty() {
@@ -42,25 +43,25 @@ impl Answer {
     }
 }
 
-/// One request over plain HTTP. `None` when nobody answers.
+/// Sends a request over plain HTTP. Returns `None` if there is no response.
 pub async fn request(
     address: SocketAddr,
     method: &str,
     path: &str,
     bearer: Option<&str>,
     body: &str,
-) -> Option<Answer> {
+) -> Option<HttpResponse> {
     let stream = TcpStream::connect(address).await.ok()?;
     request_over(stream, (method, path), bearer, body).await
 }
 
-/// One request over an open stream, plain or not. `None` when nobody answers.
+/// Sends a request over an open stream, plain or TLS. Returns `None` if there is no response.
 pub async fn request_over<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     (method, path): (&str, &str),
     bearer: Option<&str>,
     body: &str,
-) -> Option<Answer> {
+) -> Option<HttpResponse> {
     let bearer =
         bearer.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let request = format!(
@@ -69,71 +70,79 @@ pub async fn request_over<S: AsyncRead + AsyncWrite + Unpin>(
         body.len()
     );
     stream.write_all(request.as_bytes()).await.ok()?;
-    // TLS keeps what the socket did not take at once, or the task had no turn left for.
+    // A TLS stream may still buffer data that the socket did not accept or the task had no budget
+    // left to write.
     stream.flush().await.ok()?;
-    let mut answer = Vec::new();
-    if let Err(error) = stream.read_to_end(&mut answer).await {
-        eprintln!("{method} {path}: {error} after {} bytes", answer.len());
+    let mut response = Vec::new();
+    if let Err(error) = stream.read_to_end(&mut response).await {
+        eprintln!("{method} {path}: {error} after {} bytes", response.len());
         return None;
     }
-    parse(answer)
+    parse_response(response)
 }
 
-fn parse(mut answer: Vec<u8>) -> Option<Answer> {
-    let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let head = std::str::from_utf8(&answer[..end]).ok()?;
+fn parse_response(mut response: Vec<u8>) -> Option<HttpResponse> {
+    let end = response.windows(4).position(|four| four == b"\r\n\r\n")?;
+    let head = std::str::from_utf8(&response[..end]).ok()?;
     let status = head.split(' ').nth(1)?.parse().ok()?;
-    let named = |line: &str| {
+    let parse_header = |line: &str| {
         let (name, value) = line.split_once(':')?;
         Some((name.to_ascii_lowercase(), value.trim().to_owned()))
     };
-    let headers = head.split("\r\n").skip(1).filter_map(named).collect();
-    Some(Answer { status, headers, body: answer.split_off(end + 4) })
+    let headers = head.split("\r\n").skip(1).filter_map(parse_header).collect();
+    Some(HttpResponse { status, headers, body: response.split_off(end + 4) })
 }
 
-/// One request over plain HTTP with any headers and any bytes. The answer is read from the moment that the request
-/// begins, and survives a server that does not want all of it. `None` when nobody answers.
-pub async fn exchange(
+/// Sends a request with arbitrary headers and body over plain HTTP. Returns `None` if there is no
+/// response.
+///
+/// Reads while it writes, so it gets the response even if the server does not consume the whole
+/// body.
+pub async fn request_raw(
     address: SocketAddr,
     (method, path): (&str, &str),
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Option<Answer> {
+) -> Option<HttpResponse> {
     let stream = TcpStream::connect(address).await.ok()?;
-    let (mut from, mut to) = stream.into_split();
+    let (mut reader, mut writer) = stream.into_split();
     let mut head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
     for (name, value) in headers {
         let _ = write!(head, "{name}: {value}\r\n");
     }
     let _ = write!(head, "Content-Length: {}\r\n\r\n", body.len());
-    let said = async {
-        to.write_all(head.as_bytes()).await.ok()?;
-        to.write_all(body).await.ok()
+    let write_request = async {
+        writer.write_all(head.as_bytes()).await.ok()?;
+        writer.write_all(body).await.ok()
     };
-    let mut answer = Vec::new();
-    let heard = async {
-        // A connection that is reset after the answer came is an answer.
-        let _ = from.read_to_end(&mut answer).await;
+    let mut response = Vec::new();
+    let read_response = async {
+        // A connection reset after the response has arrived is not an error.
+        let _ = reader.read_to_end(&mut response).await;
     };
-    futures::future::join(said, heard).await;
-    parse(answer)
+    futures::future::join(write_request, read_response).await;
+    parse_response(response)
 }
 
-/// One request over plain HTTP: status and body. `None` when nobody answers.
-pub async fn plain(
+/// Sends a request over plain HTTP and returns the status and body, or `None` if there is no
+/// response.
+pub async fn status_and_body(
     address: SocketAddr,
     method: &str,
     path: &str,
     bearer: Option<&str>,
     body: &str,
 ) -> Option<(u16, Vec<u8>)> {
-    request(address, method, path, bearer, body).await.map(|answer| (answer.status, answer.body))
+    request(address, method, path, bearer, body)
+        .await
+        .map(|response| (response.status, response.body))
 }
 
-/// One request with a JSON body and a JSON answer; an empty answer is null.
+/// Sends a request with an optional JSON body, and returns the status and the JSON response (null
+/// if empty).
 ///
 /// # Panics
-/// When nobody answers, or with something else.
+/// If there is no response or it is not valid JSON.
 pub async fn json(
     address: SocketAddr,
     method: &str,
@@ -142,34 +151,38 @@ pub async fn json(
     body: Option<&Value>,
 ) -> (u16, Value) {
     let body = body.map_or_else(String::new, Value::to_string);
-    let answer = request(address, method, path, bearer, &body).await.expect("the node answers");
-    (answer.status, answer.json())
+    let response = request(address, method, path, bearer, &body).await.expect("the node responds");
+    (response.status, response.json())
 }
 
-/// As [`json`], asked once more where the node could not carry it through and says that it may be repeated: while a machine stands
-/// still every node says so. The last of the three is whether it was, so that the first time may have done it.
+/// Like [`json`], but retries once after a retryable 503 or 504, which every node returns while the
+/// test machine is stalled.
+///
+/// The third value tells whether the request was retried, in which case the first attempt may have
+/// taken effect.
 ///
 /// # Panics
-/// As [`json`].
-pub async fn json_or_again(
+/// As for [`json`].
+pub async fn json_with_retry(
     address: SocketAddr,
     method: &str,
     path: &str,
     bearer: Option<&str>,
     body: Option<&Value>,
 ) -> (u16, Value, bool) {
-    let (status, answer) = json(address, method, path, bearer, body).await;
-    let is_late = matches!(status, 503 | 504) && answer["retryable"] == true;
-    if !is_late {
-        return (status, answer, false);
+    let (status, response) = json(address, method, path, bearer, body).await;
+    let is_retryable = matches!(status, 503 | 504) && response["retryable"] == true;
+    if !is_retryable {
+        return (status, response, false);
     }
-    let (status, answer) = json(address, method, path, bearer, body).await;
-    (status, answer, true)
+    let (status, response) = json(address, method, path, bearer, body).await;
+    (status, response, true)
 }
 
-/// `text` as one segment of a path or one value of a query: everything but the unreserved is escaped (RFC 3986, 2.1).
+/// Percent-encodes `text` as a path segment or query value: everything except unreserved characters
+/// is escaped (RFC 3986, 2.1).
 #[must_use]
-pub fn escape(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     let mut escaped = String::new();
     for byte in text.bytes() {
         match byte {

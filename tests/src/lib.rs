@@ -1,26 +1,27 @@
-//! What needs more than one room: whole clusters in one process, over real sockets and real disks.
+//! Integration test harness: complete clusters in one process, on real sockets and disks.
 //!
-//! [`Cluster`] starts nodes as tasks of the test, each with its own folder, certificates and ports. It breaks
-//! nothing by itself: a node is stopped and started again, and the fault switch cuts nodes off. Processes that
-//! are killed for real are tested beside the binary, in `cli/tests`. [`Stranger`] and [`Chat`] are the client of
-//! somebody who has read the published interface and nothing else.
+//! [`Cluster`] runs nodes as tasks of the test, each with its own directory, certificates and
+//! ports. Its only faults are clean restarts and network partitions; tests that kill real processes
+//! are in `cli/tests`. [`ExternalClient`] and [`ChatConnection`] are a client written against the
+//! public API only.
 
 mod certificates;
-mod chat;
+mod chat_connection;
 mod cluster;
 pub mod http;
 mod http_2;
+pub mod mls_framing;
 pub mod ports;
-mod shared;
+mod shared_cluster;
+#[path = "../../store/tests/support/skip.rs"]
+mod skip;
 mod small_disk;
-mod stranger;
+mod smoke;
 pub mod tls;
-#[path = "../../store/tests/support/untried.rs"]
-mod untried;
 
-pub use certificates::Certificates;
-pub use chat::{Chat, in_time, items};
-pub use cluster::{Cluster, Shape};
-pub use shared::Shared;
+pub use certificates::TestCa;
+pub use chat_connection::{ChatConnection, payload_items, with_timeout};
+pub use cluster::{Cluster, ClusterOptions};
+pub use shared_cluster::SharedCluster;
 pub use small_disk::SmallDisk;
-pub use stranger::{PASSWORD, Stranger, problem};
+pub use smoke::{ExternalClient, PASSWORD, expect_problem};

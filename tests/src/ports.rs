@@ -1,30 +1,34 @@
-//! Ports that nobody has: below those that the system gives to outgoing connections, so that no client of another
-//! test sits on one by chance between the moment it is chosen and the moment it is used.
+//! Allocates free loopback ports for tests.
+//!
+//! The ports are below the OS's ephemeral range, so another test's outgoing connection cannot take
+//! one between its allocation and its use.
 
-#![allow(unreachable_pub, reason = "the binary's tests have this file as a module of their own")]
+#![allow(unreachable_pub, reason = "the cli tests include this file as a private module")]
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The first port to choose from: above those that tests of the demo name.
-const FIRST: u32 = 20_000;
-/// How many there are to choose from; Linux gives out ports from 32768 on.
-const COUNT: u32 = 12_000;
-/// The distance between two processes that start one after the other: more ports than one of them uses.
+/// The lowest port to allocate; above the fixed ports that the demo's tests use.
+const FIRST_PORT: u32 = 20_000;
+/// Size of the port range. Linux's ephemeral ports start at 32768.
+const PORT_COUNT: u32 = 12_000;
+/// Offset between the first ports of consecutive process ids; larger than the number of ports that
+/// one process uses.
 const STRIDE: u32 = 1_009;
 
-/// How many this process has tried.
+/// Number of ports that this process has tried.
 static TRIED: AtomicU32 = AtomicU32::new(0);
 
-/// An address on loopback that is free for TCP and UDP and that this process has not chosen before.
+/// Returns a loopback address that is free for TCP and UDP and that this process has not allocated
+/// before.
 ///
 /// # Panics
-/// When loopback has no free port: the machine cannot run the test.
+/// If no port in the range is free.
 pub fn free() -> SocketAddr {
-    for _ in 0..COUNT {
+    for _ in 0..PORT_COUNT {
         let tried = TRIED.fetch_add(1, Ordering::Relaxed);
-        let offset = (std::process::id().wrapping_mul(STRIDE).wrapping_add(tried)) % COUNT;
-        let port = u16::try_from(FIRST + offset).expect("below 32768");
+        let offset = (std::process::id().wrapping_mul(STRIDE).wrapping_add(tried)) % PORT_COUNT;
+        let port = u16::try_from(FIRST_PORT + offset).expect("below 32768");
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
             return address;

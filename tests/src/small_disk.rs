@@ -1,89 +1,98 @@
-//! A small file system of its own, on a loop device: needs root, loop devices and mkfs.ext4.
+//! A small ext4 file system on a loop device, for disk-full tests. Requires root, loop devices and
+//! `mkfs.ext4`.
 
-#![allow(unreachable_pub, reason = "the binary's tests have this file as a module of their own")]
+#![allow(unreachable_pub, reason = "the cli tests include this file as a private module")]
 
 use std::ffi::OsStr;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::untried::untried;
+use crate::skip::report_skipped;
 
-/// Large enough for a node that is hardly used, small enough to be filled in a moment. Of 230 MiB a node keeps half free.
+/// Large enough for a lightly used node, small enough to fill quickly. About 230 MiB are usable, of
+/// which a node reserves half.
 const IMAGE_BYTES: u64 = 256 << 20;
 
-/// Unmounted when it goes.
+/// A mounted loop-device file system, unmounted on drop.
 pub struct SmallDisk {
-    mounted: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts an empty one at `mounted`; its image lies beside that. `None` where this cannot be done, which is said.
+    /// Mounts an empty file system at `mount_point`, with its image file next to it. If that is
+    /// impossible, reports the test as skipped and returns `None`.
     #[must_use]
-    pub fn mount(mounted: &Path) -> Option<Self> {
-        let disk = Self::try_mount(mounted);
-        disk.inspect_err(|why| untried(&format!("no loop-mounted file system: {why}"))).ok()
+    pub fn mount(mount_point: &Path) -> Option<Self> {
+        let disk = Self::try_mount(mount_point);
+        disk.inspect_err(|reason| report_skipped(&format!("no loop-mounted file system: {reason}")))
+            .ok()
     }
 
-    fn try_mount(mounted: &Path) -> Result<Self, String> {
-        let image = mounted.with_extension("image");
-        let failed = |error: std::io::Error| error.to_string();
-        File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).map_err(failed)?;
-        std::fs::create_dir_all(mounted).map_err(failed)?;
-        let quiet = ["-q", "-F", "-m", "0"].map(OsStr::new);
-        run("mkfs.ext4", &[&quiet[..], &[image.as_os_str()]].concat())?;
-        let through = ["-o", "loop"].map(OsStr::new);
-        run("mount", &[&through[..], &[image.as_os_str(), mounted.as_os_str()]].concat())?;
-        // What mkfs leaves there is no part of a data folder.
-        std::fs::remove_dir(mounted.join("lost+found")).map_err(failed)?;
-        Ok(Self { mounted: mounted.to_owned() })
+    fn try_mount(mount_point: &Path) -> Result<Self, String> {
+        let image = mount_point.with_extension("image");
+        let describe = |error: std::io::Error| error.to_string();
+        File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).map_err(describe)?;
+        std::fs::create_dir_all(mount_point).map_err(describe)?;
+        let mkfs_options = ["-q", "-F", "-m", "0"].map(OsStr::new);
+        run("mkfs.ext4", &[&mkfs_options[..], &[image.as_os_str()]].concat())?;
+        let mount_options = ["-o", "loop"].map(OsStr::new);
+        run(
+            "mount",
+            &[&mount_options[..], &[image.as_os_str(), mount_point.as_os_str()]].concat(),
+        )?;
+        // A data directory must not contain what mkfs leaves behind.
+        std::fs::remove_dir(mount_point.join("lost+found")).map_err(describe)?;
+        Ok(Self { mount_point: mount_point.to_owned() })
     }
 
-    fn filler(&self) -> PathBuf {
-        self.mounted.join("somebody-elses-file")
+    fn filler_path(&self) -> PathBuf {
+        self.mount_point.join("somebody-elses-file")
     }
 
-    /// Somebody else takes all that is free but so many MiB.
+    /// Fills the disk with an unrelated file, leaving `mib` MiB free.
     ///
     /// # Panics
-    /// When less is free.
+    /// If the space cannot be allocated and `mib` is not 0.
     pub fn fill_but(&self, mib: u64) {
-        let filler = self.filler();
-        let before = filler.metadata().map_or(0, |file| file.len()).to_string();
-        let more = (free_kib(&self.mounted) << 10).saturating_sub(mib << 20).to_string();
-        let place = ["-o", &before, "-l", &more].map(OsStr::new);
-        let taken = run("fallocate", &[&place[..], &[filler.as_os_str()]].concat());
-        // Nodes write meanwhile. What does not fit is as good as taken when nothing is to be left.
-        assert!(taken.is_ok() || mib == 0, "{taken:?}");
+        let filler = self.filler_path();
+        let offset = filler.metadata().map_or(0, |file| file.len()).to_string();
+        let length = (free_kib(&self.mount_point) << 10).saturating_sub(mib << 20).to_string();
+        let range_options = ["-o", &offset, "-l", &length].map(OsStr::new);
+        let result = run("fallocate", &[&range_options[..], &[filler.as_os_str()]].concat());
+        // Nodes write concurrently, so the allocation may not fit. That is fine if the disk is
+        // meant to be full.
+        assert!(result.is_ok() || mib == 0, "{result:?}");
     }
 
-    /// What somebody else took is free again.
+    /// Frees the space again by deleting the filler file.
     ///
     /// # Panics
-    /// When nothing was taken.
+    /// If the disk was not filled.
     pub fn free(&self) {
-        std::fs::remove_file(self.filler()).expect("it was written");
+        std::fs::remove_file(self.filler_path()).expect("the filler file exists");
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a node that is still stopping does not keep the test's folder.
-        let _ = run("umount", &["-l".as_ref(), self.mounted.as_os_str()]);
+        // Unmount lazily, so that a node that is still stopping does not block the removal of the
+        // test directory.
+        let _ = run("umount", &["-l".as_ref(), self.mount_point.as_os_str()]);
     }
 }
 
 fn run(program: &str, arguments: &[&OsStr]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).output();
     let output = output.map_err(|error| format!("{program}: {error}"))?;
-    let words = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("{program}: {}", words.trim())) }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(format!("{program}: {}", stderr.trim())) }
 }
 
-/// What is free, as the system tells it.
+/// Returns the free space in KiB, as reported by `df`.
 fn free_kib(at: &Path) -> u64 {
     let output = Command::new("df").args(["--output=avail", "-k"]).arg(at).output();
-    let output = String::from_utf8(output.expect("df runs").stdout).expect("figures");
-    let figure = output.lines().last().expect("a line");
-    figure.trim().parse().expect("a figure")
+    let output = String::from_utf8(output.expect("df runs").stdout).expect("df prints UTF-8");
+    let last_line = output.lines().last().expect("df prints a line");
+    last_line.trim().parse().expect("df prints a number")
 }

@@ -1,4 +1,4 @@
-//! TLS by a client that is not ours: with or without a certificate of its own.
+//! TLS connections made directly with `rustls`, with or without a client certificate.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,50 +9,50 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// A certificate and its key, PEM.
-pub type Shown<'a> = (&'a [u8], &'a [u8]);
+/// A client certificate and its key, in PEM format.
+pub type ClientIdentity<'a> = (&'a [u8], &'a [u8]);
 
-/// Connects to `address`, whose certificate `ca_pem` must vouch for, offers one protocol, and shows a certificate if it
-/// has one and is asked.
+/// Connects to `address`, verifying the server against `ca_pem` and offering one ALPN protocol.
+/// Presents `identity`, if given, when the server requests a client certificate.
 ///
 /// # Errors
-/// When the server is not trusted, or hangs up.
+/// If the server is not trusted or closes the connection.
 ///
 /// # Panics
-/// When what the test made up is not PEM.
+/// If a certificate or key is not valid PEM.
 pub async fn connect(
     address: SocketAddr,
     ca_pem: &[u8],
     protocol: &str,
-    shown: Option<Shown<'_>>,
+    identity: Option<ClientIdentity<'_>>,
 ) -> io::Result<TlsStream<TcpStream>> {
     let name = ServerName::from(address.ip());
-    connect_as(address, name, ca_pem, protocol, shown).await
+    connect_with_name(address, name, ca_pem, protocol, identity).await
 }
 
-/// The same, for a server of another name.
+/// Like [`connect`], but expects the server name `name` instead of the IP address.
 ///
 /// # Errors
-/// When the server is not trusted, or hangs up.
+/// If the server is not trusted or closes the connection.
 ///
 /// # Panics
-/// When what the test made up is not PEM.
-pub async fn connect_as(
+/// If a certificate or key is not valid PEM.
+pub async fn connect_with_name(
     address: SocketAddr,
     name: ServerName<'static>,
     ca_pem: &[u8],
     protocol: &str,
-    shown: Option<Shown<'_>>,
+    identity: Option<ClientIdentity<'_>>,
 ) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     let certificate = CertificateDer::from_pem_slice(ca_pem).expect("the cluster's certificate");
-    roots.add(certificate).expect("a certificate of an authority");
+    roots.add(certificate).expect("a valid CA certificate");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .expect("the provider knows them")
+        .expect("the provider supports the default versions")
         .with_root_certificates(roots);
-    let mut config = match shown {
+    let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some((certificate, key)) => {
             let chain = CertificateDer::pem_slice_iter(certificate).collect::<Result<_, _>>();

@@ -1,18 +1,18 @@
-//! Contract section 4: accounts, sessions and tokens, and how errors read everywhere.
+//! Tests of accounts, sessions and tokens, and of the error format shared by all endpoints.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tests::http::escape;
-use tests::{Cluster, PASSWORD, Shared, Stranger, http, problem};
+use tests::http::percent_encode;
+use tests::{Cluster, ExternalClient, PASSWORD, SharedCluster, expect_problem, http};
 
-/// How long a session that ended may still be good somewhere.
-const ENDS_WITHIN: Duration = Duration::from_secs(5);
+/// How long a node may still accept a session after it has ended.
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-async fn post(cluster: &Cluster, node: u64, path: &str, body: &Value) -> http::Answer {
+async fn post(cluster: &Cluster, node: u64, path: &str, body: &Value) -> http::HttpResponse {
     let address = cluster.plain_address(node);
     let body = body.to_string();
-    http::request(address, "POST", path, None, &body).await.expect("the node answers")
+    http::request(address, "POST", path, None, &body).await.expect("the node responds")
 }
 
 fn credentials(user: &str, password: &str) -> Value {
@@ -20,203 +20,214 @@ fn credentials(user: &str, password: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_id_of_the_alphabet_is_a_user_and_is_addressed_url_encoded() {
-    let cluster = Shared::cluster().await;
-    let reader = cluster.user(1, "alphabet-reader").await;
-    let mut chat = reader.chat().await;
+async fn valid_user_ids_can_register_and_be_addressed_url_encoded() {
+    let cluster = SharedCluster::acquire().await;
+    let reader = cluster.create_user(1, "alphabet-reader").await;
+    let mut chat = reader.open_chat().await;
     let longest = "x".repeat(64);
     let ids = ["q", "aZ09._-=+/", "bm9ib2R5+/8=", "/", "a/b", "...", "+", longest.as_str()];
     for (node, id) in [1, 2, 3].into_iter().cycle().zip(ids) {
-        let someone = cluster.user(node, id).await;
-        assert_eq!(someone.user, id);
-        let escaped = escape(id);
-        let stored = chat.stored(id, "m1", "to you").await;
+        let recipient = cluster.create_user(node, id).await;
+        assert_eq!(recipient.user, id);
+        let escaped = percent_encode(id);
+        let stored = chat.send_text_ok(id, "m1", "to you").await;
         assert_eq!(stored["receiverId"], id);
-        let presence = reader.granted("GET", &format!("/v1/presence/{escaped}"), None).await;
+        let presence = reader.request_ok("GET", &format!("/v1/presence/{escaped}"), None).await;
         assert_eq!(presence["userId"], id);
-        let page = reader.granted("GET", &format!("/messages/{escaped}"), None).await;
-        assert_eq!(tests::items(&page).len(), 1, "{page}");
-        let own = someone.granted("GET", "/messages/alphabet-reader", None).await;
-        assert_eq!(tests::items(&own)[0]["receiverId"], id, "{own}");
+        let page = reader.request_ok("GET", &format!("/messages/{escaped}"), None).await;
+        assert_eq!(tests::payload_items(&page).len(), 1, "{page}");
+        let own = recipient.request_ok("GET", "/messages/alphabet-reader", None).await;
+        assert_eq!(tests::payload_items(&own)[0]["receiverId"], id, "{own}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_ids_are_refused_with_the_fields_name() {
-    let cluster = Shared::cluster().await;
+async fn invalid_ids_are_refused_with_the_field_name() {
+    let cluster = SharedCluster::acquire().await;
     let too_long = "x".repeat(65);
     for id in ["", ".", "..", "a b", "ä", "a%", "a\n", "a@b", too_long.as_str()] {
-        let answer = post(&cluster, 1, "/v1/users", &credentials(id, PASSWORD)).await;
-        let refused = problem(&answer);
-        assert!([400, 422].contains(&answer.status), "{id:?}: {refused}");
-        assert_eq!(refused["field"], "userId", "{id:?}");
+        let response = post(&cluster, 1, "/v1/users", &credentials(id, PASSWORD)).await;
+        let error = expect_problem(&response);
+        assert!([400, 422].contains(&response.status), "{id:?}: {error}");
+        assert_eq!(error["field"], "userId", "{id:?}");
     }
-    let who = cluster.user(2, "dotty").await;
+    let client = cluster.create_user(2, "dotty").await;
     for path in ["/messages/%2E", "/messages/%2E%2E", "/v1/presence/%2E%2E", "/messages/a%20b"] {
-        let (status, refused) = who.refused("GET", path, None).await;
-        assert_eq!(status, 400, "{path}: {refused}");
+        let (status, error) = client.request_err("GET", path, None).await;
+        assert_eq!(status, 400, "{path}: {error}");
     }
     let group = json!({ "groupId": "..", "name": "", "members": [] });
-    let (status, refused) = who.refused("POST", "/v1/groups", Some(&group)).await;
-    assert_eq!((status, &refused["field"]), (400, &json!("groupId")));
+    let (status, error) = client.request_err("POST", "/v1/groups", Some(&group)).await;
+    assert_eq!((status, &error["field"]), (400, &json!("groupId")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_is_taken_once_by_a_user_or_a_group_at_every_node() {
-    let cluster = Shared::cluster().await;
-    let first = cluster.user(1, "taken").await;
+async fn users_and_groups_share_one_namespace_on_every_node() {
+    let cluster = SharedCluster::acquire().await;
+    let first = cluster.create_user(1, "taken").await;
     let group = json!({ "groupId": "taken-group", "name": "G", "members": [] });
-    first.granted("POST", "/v1/groups", Some(&group)).await;
+    first.request_ok("POST", "/v1/groups", Some(&group)).await;
     for node in 1..=3 {
         for name in ["taken", "taken-group"] {
-            let answer = post(&cluster, node, "/v1/users", &credentials(name, "other")).await;
-            assert_eq!((answer.status, &problem(&answer)["code"]), (409, &json!("name_taken")));
+            let response =
+                post(&cluster, node, "/v1/users", &credentials(name, "another password")).await;
+            assert_eq!(
+                (response.status, &expect_problem(&response)["code"]),
+                (409, &json!("name_taken"))
+            );
             let group = json!({ "groupId": name, "name": "G", "members": [] });
-            let at = first.at(cluster.plain_address(node));
-            let (status, refused) = at.refused("POST", "/v1/groups", Some(&group)).await;
-            assert_eq!((status, &refused["code"]), (409, &json!("name_taken")), "{name}");
+            let via_node = first.via(cluster.plain_address(node));
+            let (status, error) = via_node.request_err("POST", "/v1/groups", Some(&group)).await;
+            assert_eq!((status, &error["code"]), (409, &json!("name_taken")), "{name}");
         }
     }
-    // The password is still the first one's.
-    Stranger::log_in(cluster.plain_address(3), "taken", "again").await;
+    // The original password still works.
+    ExternalClient::log_in(cluster.plain_address(3), "taken", "again").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_many_who_register_a_name_at_once_one_has_it() {
-    let cluster = Shared::cluster().await;
+async fn only_one_concurrent_registration_of_a_name_succeeds() {
+    let cluster = SharedCluster::acquire().await;
     let attempts = (0..6u64).map(|n| {
         let body = credentials("raced", &format!("secret-{n}"));
         let cluster = &cluster;
         async move { post(cluster, n % 3 + 1, "/v1/users", &body).await.status }
     });
     let statuses = futures::future::join_all(attempts).await;
-    let made = statuses.iter().filter(|status| **status == 201).count();
+    let created = statuses.iter().filter(|status| **status == 201).count();
     let taken = statuses.iter().filter(|status| **status == 409).count();
-    assert_eq!((made, taken), (1, 5), "{statuses:?}");
+    assert_eq!((created, taken), (1, 5), "{statuses:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_user_and_a_wrong_password_are_told_the_same() {
-    let cluster = Shared::cluster().await;
-    cluster.user(1, "guarded").await;
+async fn unknown_user_and_wrong_password_get_the_same_response() {
+    let cluster = SharedCluster::acquire().await;
+    cluster.create_user(1, "guarded").await;
     for node in 1..=3 {
-        let mut told = Vec::new();
+        let mut responses = Vec::new();
         for (user, password) in
             [("guarded", "wrong"), ("nobody-here", "wrong"), ("no such id", "wrong")]
         {
-            let answer = post(&cluster, node, "/v1/sessions", &credentials(user, password)).await;
-            assert_eq!(answer.status, 401);
-            let mut headers = answer.headers.clone();
-            // What is left of the address's allowance tells of the attempts, not of the user.
+            let response = post(&cluster, node, "/v1/sessions", &credentials(user, password)).await;
+            assert_eq!(response.status, 401);
+            let mut headers = response.headers.clone();
+            // The rate limit header depends on the number of attempts from this address, not on the
+            // user.
             headers.retain(|(name, _)| name != "date" && name != "ratelimit");
-            told.push((headers, problem(&answer)));
+            responses.push((headers, expect_problem(&response)));
         }
-        assert_eq!(told[0].1["retryable"], json!(false));
-        assert!(told.iter().all(|one| *one == told[0]), "{told:?}");
+        assert_eq!(responses[0].1["retryable"], json!(false));
+        assert!(responses.iter().all(|one| *one == responses[0]), "{responses:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_is_complete_and_good_at_every_node_at_once() {
-    let cluster = Shared::cluster().await;
-    cluster.user(1, "complete").await;
+async fn new_session_has_all_fields_and_is_valid_on_every_node() {
+    let cluster = SharedCluster::acquire().await;
+    cluster.create_user(1, "complete").await;
     let mut devices = Vec::new();
     for node in 1..=3 {
-        let answer = post(&cluster, node, "/v1/sessions", &credentials("complete", PASSWORD)).await;
-        assert_eq!(answer.status, 201);
-        let session = answer.json();
+        let response =
+            post(&cluster, node, "/v1/sessions", &credentials("complete", PASSWORD)).await;
+        assert_eq!(response.status, 201);
+        let session = response.json();
         let (device, expires) = (&session["deviceId"], &session["expiresAt"]);
         assert_eq!(session["userId"], "complete");
-        let device = device.as_str().expect("a device");
-        assert_ne!(device, "0000000000000000", "0 is nobody's device");
+        let device = device.as_str().expect("a device id");
+        assert_ne!(device, "0000000000000000", "device id 0 is reserved");
         devices.push(device.to_owned());
-        let expires = expires.as_str().expect("a moment");
+        let expires = expires.as_str().expect("a timestamp");
         assert!(expires.ends_with('Z') && expires.contains('T'), "RFC 3339: {expires}");
-        let who = Stranger::with(cluster.plain_address(node), &session);
+        let client = ExternalClient::from_session(cluster.plain_address(node), &session);
         for other in 1..=3 {
-            who.at(cluster.plain_address(other)).granted("GET", "/v1/conversations", None).await;
+            client
+                .via(cluster.plain_address(other))
+                .request_ok("GET", "/v1/conversations", None)
+                .await;
         }
     }
     devices.sort_unstable();
     devices.dedup();
-    assert_eq!(devices.len(), 3, "each session is a device of its own");
-    let nameless = json!({ "userId": "complete", "password": PASSWORD });
-    assert_eq!(post(&cluster, 1, "/v1/sessions", &nameless).await.status, 201);
+    assert_eq!(devices.len(), 3, "each session gets its own device id");
+    let without_device_name = json!({ "userId": "complete", "password": PASSWORD });
+    assert_eq!(post(&cluster, 1, "/v1/sessions", &without_device_name).await.status, 201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refresh_token_is_good_once_and_shown_twice_ends_the_session() {
-    let cluster = Shared::cluster().await;
-    let old = cluster.user(1, "fresh").await;
-    let mut link = old.at(cluster.plain_address(3)).chat().await;
-    let shown = json!({ "refreshToken": old.refresh });
-    let answer = post(&cluster, 2, "/v1/sessions/refresh", &shown).await;
-    assert_eq!(answer.status / 100, 2, "{}", answer.json());
-    let new = Stranger::with(cluster.plain_address(2), &answer.json());
+async fn reusing_a_refresh_token_ends_the_session() {
+    let cluster = SharedCluster::acquire().await;
+    let old = cluster.create_user(1, "fresh").await;
+    let mut conn = old.via(cluster.plain_address(3)).open_chat().await;
+    let body = json!({ "refreshToken": old.refresh });
+    let response = post(&cluster, 2, "/v1/sessions/refresh", &body).await;
+    assert_eq!(response.status / 100, 2, "{}", response.json());
+    let new = ExternalClient::from_session(cluster.plain_address(2), &response.json());
     assert_eq!((&new.user, &new.device), (&old.user, &old.device), "the same session");
     assert_ne!(new.refresh, old.refresh, "refresh tokens rotate");
     for node in 1..=3 {
-        new.at(cluster.plain_address(node)).granted("GET", "/v1/conversations", None).await;
+        new.via(cluster.plain_address(node)).request_ok("GET", "/v1/conversations", None).await;
     }
     let next =
         post(&cluster, 3, "/v1/sessions/refresh", &json!({ "refreshToken": new.refresh })).await;
-    let next = Stranger::with(cluster.plain_address(3), &next.json());
+    let next = ExternalClient::from_session(cluster.plain_address(3), &next.json());
 
     for stale in [&old.refresh, &new.refresh] {
-        let answer =
+        let response =
             post(&cluster, 1, "/v1/sessions/refresh", &json!({ "refreshToken": stale })).await;
-        assert_eq!(answer.status, 401, "{}", problem(&answer));
+        assert_eq!(response.status, 401, "{}", expect_problem(&response));
     }
-    let answer =
+    let response =
         post(&cluster, 1, "/v1/sessions/refresh", &json!({ "refreshToken": next.refresh })).await;
-    assert_eq!(answer.status, 401, "somebody has a copy, so nobody keeps the session");
-    let (error, _) = link.end_within(ENDS_WITHIN).await;
+    assert_eq!(response.status, 401, "token reuse indicates theft, so the whole session ends");
+    let (error, _) = conn.wait_for_close(REVOCATION_TIMEOUT).await;
     assert_eq!(error["code"], "session_ended", "{error}");
     for garbage in ["", "x", "a.b.c"] {
-        let answer =
+        let response =
             post(&cluster, 1, "/v1/sessions/refresh", &json!({ "refreshToken": garbage })).await;
-        assert_eq!(answer.status, 401, "{}", problem(&answer));
+        assert_eq!(response.status, 401, "{}", expect_problem(&response));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ended_session_is_refused_by_every_node_live_links_included() {
-    let cluster = Shared::cluster().await;
-    let leaving = cluster.user(1, "leaving").await;
-    let staying = leaving.another("second").await;
-    let mut links = Vec::new();
+async fn ended_session_is_refused_by_every_node_and_its_connections_close() {
+    let cluster = SharedCluster::acquire().await;
+    let leaving = cluster.create_user(1, "leaving").await;
+    let staying = leaving.new_device("second").await;
+    let mut conns = Vec::new();
     for node in 1..=3 {
-        links.push(leaving.at(cluster.plain_address(node)).chat().await);
+        conns.push(leaving.via(cluster.plain_address(node)).open_chat().await);
     }
-    let mut kept = staying.chat().await;
-    let answer = leaving.answer("DELETE", "/v1/sessions/current", None).await;
-    assert_eq!(answer.status, 204, "{:?}", answer.body);
-    for link in &mut links {
-        let (error, _) = link.end_within(ENDS_WITHIN).await;
+    let mut other_conn = staying.open_chat().await;
+    let response = leaving.request("DELETE", "/v1/sessions/current", None).await;
+    assert_eq!(response.status, 204, "{:?}", response.body);
+    for conn in &mut conns {
+        let (error, _) = conn.wait_for_close(REVOCATION_TIMEOUT).await;
         assert_eq!(error["code"], "session_ended", "{error}");
     }
-    let refused = async {
+    let all_refuse = async {
         for node in 1..=3 {
-            let here = leaving.at(cluster.plain_address(node));
-            while here.ask("GET", "/v1/conversations", None).await.0 != 401 {
+            let via_node = leaving.via(cluster.plain_address(node));
+            while via_node.request_json("GET", "/v1/conversations", None).await.0 != 401 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            let mut chat = here.chat_unnamed("").await;
-            chat.raw(&json!({ "token": leaving.token }).to_string()).await;
-            let (error, _) = chat.end_within(ENDS_WITHIN).await;
+            let mut chat = via_node.open_chat_unauthenticated("").await;
+            chat.send_raw(&json!({ "token": leaving.token }).to_string()).await;
+            let (error, _) = chat.wait_for_close(REVOCATION_TIMEOUT).await;
             assert_eq!(error["code"], "session_ended", "{error}");
         }
     };
-    tokio::time::timeout(ENDS_WITHIN, refused).await.expect("refused everywhere in time");
-    let shown = json!({ "refreshToken": leaving.refresh });
-    assert_eq!(post(&cluster, 2, "/v1/sessions/refresh", &shown).await.status, 401);
-    kept.stored("leaving", "m1", "the other device goes on").await;
-    staying.granted("GET", "/v1/conversations", None).await;
+    tokio::time::timeout(REVOCATION_TIMEOUT, all_refuse)
+        .await
+        .expect("every node refuses the session in time");
+    let body = json!({ "refreshToken": leaving.refresh });
+    assert_eq!(post(&cluster, 2, "/v1/sessions/refresh", &body).await.status, 401);
+    other_conn.send_text_ok("leaving", "m1", "the other device goes on").await;
+    staying.request_ok("GET", "/v1/conversations", None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_other_call_needs_a_bearer() {
-    let cluster = Shared::cluster().await;
+async fn protected_routes_require_a_bearer_token() {
+    let cluster = SharedCluster::acquire().await;
     let calls = [
         ("DELETE", "/v1/sessions/current"),
         ("GET", "/messages/anybody"),
@@ -230,23 +241,24 @@ async fn every_other_call_needs_a_bearer() {
     ];
     for (method, path) in calls {
         for bearer in [None, Some("not.a.token")] {
-            let answer = http::request(cluster.plain_address(2), method, path, bearer, "{}").await;
-            let answer = answer.expect("the node answers");
-            let refused = problem(&answer);
+            let response =
+                http::request(cluster.plain_address(2), method, path, bearer, "{}").await;
+            let response = response.expect("the node responds");
+            let error = expect_problem(&response);
             assert_eq!(
-                (answer.status, &refused["code"]),
+                (response.status, &error["code"]),
                 (401, &json!("unauthenticated")),
                 "{path}"
             );
-            assert_eq!(answer.header("www-authenticate"), Some("Bearer"), "{path}");
+            assert_eq!(response.header("www-authenticate"), Some("Bearer"), "{path}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_types_are_refused_by_name_and_unknown_fields_ignored() {
-    let cluster = Shared::cluster().await;
-    let who = cluster.user(1, "typist").await;
+async fn wrong_field_types_are_refused_and_unknown_fields_ignored() {
+    let cluster = SharedCluster::acquire().await;
+    let client = cluster.create_user(1, "typist").await;
     let cases = [
         ("/v1/users", json!({ "userId": 5, "password": "p" }), "userId"),
         ("/v1/users", json!({ "userId": "typist-2", "password": ["p"] }), "password"),
@@ -268,19 +280,20 @@ async fn wrong_types_are_refused_by_name_and_unknown_fields_ignored() {
         ("/v1/groups", json!({ "name": "G", "members": [], "history": "none" }), "history"),
     ];
     for (path, body, field) in cases {
-        let (status, refused) = who.refused("POST", path, Some(&body)).await;
-        assert!([400, 422].contains(&status), "{path} {body}: {refused}");
-        assert_eq!(refused["field"], field, "{path} {body}");
-        assert!(refused["detail"].as_str().expect("text").contains(field), "{refused}");
+        let (status, error) = client.request_err("POST", path, Some(&body)).await;
+        assert!([400, 422].contains(&status), "{path} {body}: {error}");
+        assert_eq!(error["field"], field, "{path} {body}");
+        assert!(error["detail"].as_str().expect("text").contains(field), "{error}");
     }
-    let more = json!({ "userId": "typist-3", "password": PASSWORD, "colour": "red", "age": 7 });
-    assert_eq!(post(&cluster, 1, "/v1/users", &more).await.status, 201);
+    let extra_fields =
+        json!({ "userId": "typist-3", "password": PASSWORD, "colour": "red", "age": 7 });
+    assert_eq!(post(&cluster, 1, "/v1/users", &extra_fields).await.status, 201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn malformed_requests_unknown_paths_and_other_methods_are_problems() {
-    let cluster = Shared::cluster().await;
-    let who = cluster.user(3, "clumsy").await;
+async fn bad_requests_paths_and_methods_return_problem_details() {
+    let cluster = SharedCluster::acquire().await;
+    let client = cluster.create_user(3, "clumsy").await;
     let huge = format!("{{\"userId\":\"{}\"}}", "x".repeat(300 << 10));
     let cases = [
         ("POST", "/v1/users", "{\"userId\":", 400, "invalid_request"),
@@ -303,14 +316,14 @@ async fn malformed_requests_unknown_paths_and_other_methods_are_problems() {
     ];
     for (method, path, body, status, code) in cases {
         let address = cluster.plain_address(3);
-        let answer = http::request(address, method, path, Some(&who.token), body).await;
-        let answer = answer.expect("the node answers");
-        let refused = problem(&answer);
+        let response = http::request(address, method, path, Some(&client.token), body).await;
+        let response = response.expect("the node responds");
+        let error = expect_problem(&response);
         assert_eq!(
-            (answer.status, &refused["code"]),
+            (response.status, &error["code"]),
             (status, &json!(code)),
-            "{method} {path} {refused}"
+            "{method} {path} {error}"
         );
-        assert_eq!(refused["retryable"], json!(false));
+        assert_eq!(error["retryable"], json!(false));
     }
 }

@@ -1,31 +1,35 @@
-//! Backups of a cluster that is in use, and new clusters that begin with them.
+//! Tests of backups taken from a cluster in use, and of new clusters restored from them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use node::backup::{self, Error, Source, Verified};
+use node::backup::{self, Error, RestoreSource, VerifyResult};
 use serde_json::{Value, json};
-use tests::{Chat, Cluster, Shape, SmallDisk, Stranger, http, in_time};
+use tests::{
+    ChatConnection, Cluster, ClusterOptions, ExternalClient, SmallDisk, http, with_timeout,
+};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// So slow that much happens while a backup is made.
-const SLOWLY: &str = "[backup]\nevery_seconds = 0\nkeep = 2\nbytes_per_second = 150000\n";
-/// Conversations of two; more than there are shards.
+/// Throttles the backup, so that many writes happen while it runs.
+const THROTTLED_BACKUP_CONFIG: &str =
+    "[backup]\nevery_seconds = 0\nkeep = 2\nbytes_per_second = 150000\n";
+/// The number of direct conversations; more than there are shards.
 const PAIRS: usize = 6;
-/// Between two things that one of them does while a backup is made: all at full speed would keep the machine from everything else.
-const PAUSE: Duration = Duration::from_millis(50);
-/// Messages that each says before anything else happens.
-const SAID_BEFORE: usize = 30;
-/// Of a small disk backups leave 23 MiB to others. With so much more free there is no room for a file of the size below, but with
-/// what another one takes.
+/// The pause between a client's operations during a backup. At full speed the clients would starve
+/// the machine.
+const WORKLOAD_PAUSE: Duration = Duration::from_millis(50);
+/// The number of messages that each sender sends before the backup starts.
+const MESSAGES_BEFORE_BACKUP: usize = 30;
+/// Backups leave 23 MiB of a small disk free. With this much free space a file of `FILE_BYTES` fits
+/// only after the space of another one is reclaimed.
 const FREE_MIB: u64 = 32;
 const FILE_BYTES: u32 = 16 << 20;
 
-async fn cluster(name: &str, shape: Shape, more: &str) -> Cluster {
-    let mut cluster = Cluster::prepare_as(name, shape, more);
+async fn start_cluster(name: &str, shape: ClusterOptions, extra_config: &str) -> Cluster {
+    let mut cluster = Cluster::prepare_named(name, shape, extra_config);
     for node in 1..=shape.nodes {
         cluster.start_node(node);
     }
@@ -35,33 +39,33 @@ async fn cluster(name: &str, shape: Shape, more: &str) -> Cluster {
     cluster
 }
 
-/// Has a node make a backup and waits for it; what the node lists of it.
+/// Makes a backup on a node and waits for it. Returns its entry in the node's list of backups.
 async fn back_up(cluster: &Cluster, node: u64) -> Value {
-    let id = begin(cluster, node).await;
-    finished(cluster, node, &id).await
+    let id = start_backup(cluster, node).await;
+    wait_for_backup(cluster, node, &id).await
 }
 
-async fn begin(cluster: &Cluster, node: u64) -> String {
-    let address = cluster.operations_address(node);
-    let (status, begun) = http::json(address, "POST", "/backup", None, None).await;
-    assert_eq!(status, 202, "{begun}");
-    begun["id"].as_str().expect("a name").to_owned()
+async fn start_backup(cluster: &Cluster, node: u64) -> String {
+    let (status, response) = cluster.operations_request(node, "POST", "/backup", None).await;
+    assert_eq!(status, 202, "{response}");
+    response["id"].as_str().expect("a backup id").to_owned()
 }
 
-async fn finished(cluster: &Cluster, node: u64, id: &str) -> Value {
-    let address = cluster.operations_address(node);
-    in_time(async {
+async fn wait_for_backup(cluster: &Cluster, node: u64, id: &str) -> Value {
+    with_timeout(async {
         loop {
-            let (status, told) = http::json(address, "GET", "/backups", None, None).await;
-            assert_eq!(status, 200, "{told}");
-            assert_eq!(told["failed"], Value::Null, "{told}");
-            let backups = told["backups"].as_array().expect("a list");
-            let made = backups.iter().find(|made| made["id"] == id);
-            // It is there before those that it takes the place of are gone; only then it has ended.
-            let goes_on = told["running"]["id"] == id;
-            match made {
-                Some(made) if !goes_on => return made.clone(),
-                _ => assert!(goes_on, "it is being made, or it is made: {told}"),
+            let (status, response) =
+                cluster.operations_request(node, "GET", "/backups", None).await;
+            assert_eq!(status, 200, "{response}");
+            assert_eq!(response["failed"], Value::Null, "{response}");
+            let backups = response["backups"].as_array().expect("a list");
+            let entry = backups.iter().find(|entry| entry["id"] == id);
+            // A backup is listed before the ones that it replaces are deleted, and has finished
+            // only after that.
+            let is_running = response["running"]["id"] == id;
+            match entry {
+                Some(entry) if !is_running => return entry.clone(),
+                _ => assert!(is_running, "the backup is neither running nor listed: {response}"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -69,31 +73,40 @@ async fn finished(cluster: &Cluster, node: u64, id: &str) -> Value {
     .await
 }
 
-/// Where a node keeps its backups, and with what key.
-fn source(cluster: &Cluster, node: u64) -> Source {
-    let data = cluster.home(node).join("data");
-    Source { folder: data.join("backups"), key: data.join("backup.key"), backup: None, to_ms: None }
+/// Returns the directory and the key of a node's backups.
+fn backup_source(cluster: &Cluster, node: u64) -> RestoreSource {
+    let data = cluster.node_dir(node).join("data");
+    RestoreSource {
+        dir: data.join("backups"),
+        key: data.join("backup.key"),
+        backup: None,
+        to_ms: None,
+    }
 }
 
-async fn verify(source: &Source) -> Result<Verified, Error> {
+async fn verify(source: &RestoreSource) -> Result<VerifyResult, Error> {
     let source = source.clone();
-    let scratch = tempfile::tempdir().expect("a folder");
+    let scratch = tempfile::tempdir().expect("a temporary directory");
     let verified = tokio::task::spawn_blocking(move || backup::verify(&source, scratch.path()));
     verified.await.expect("no panic")
 }
 
-async fn restore(source: &Source, cluster: &Cluster, node: u64) -> Result<backup::Restored, Error> {
+async fn restore(
+    source: &RestoreSource,
+    cluster: &Cluster,
+    node: u64,
+) -> Result<backup::RestoreResult, Error> {
     let (source, config) = (source.clone(), cluster.config(node));
     let restored = tokio::task::spawn_blocking(move || backup::restore(&source, &config, None));
     restored.await.expect("no panic")
 }
 
-/// A new cluster of so many nodes with the state of a backup.
-async fn begin_with(source: &Source, name: &str, nodes: u64) -> Cluster {
-    let shape = Shape { nodes, ..Shape::default() };
-    let mut cluster = Cluster::prepare_as(name, shape, SLOWLY);
+/// Restores a backup into a new cluster of `nodes` nodes, and starts it.
+async fn start_from_backup(source: &RestoreSource, name: &str, nodes: u64) -> Cluster {
+    let shape = ClusterOptions { nodes, ..ClusterOptions::default() };
+    let mut cluster = Cluster::prepare_named(name, shape, THROTTLED_BACKUP_CONFIG);
     for node in 1..=nodes {
-        let restored = restore(source, &cluster, node).await.expect("a sound backup");
+        let restored = restore(source, &cluster, node).await.expect("a valid backup");
         assert_eq!((restored.cluster.as_str(), restored.history_epoch), (name, 1));
         cluster.start_node(node);
     }
@@ -103,162 +116,174 @@ async fn begin_with(source: &Source, name: &str, nodes: u64) -> Cluster {
     cluster
 }
 
-/// One who says numbered messages to another.
-struct Speaker {
-    who: Stranger,
+/// A user who sends numbered messages to a peer.
+struct MessageSender {
+    client: ExternalClient,
     peer: String,
-    chat: Chat,
-    said: Vec<Value>,
+    chat: ChatConnection,
+    acks: Vec<Value>,
 }
 
-impl Speaker {
-    async fn arrive(cluster: &Cluster, node: u64, user: &str, peer: &str) -> Self {
-        let who = Stranger::arrive(cluster.plain_address(node), user).await;
-        let chat = who.chat().await;
-        Self { who, peer: peer.to_owned(), chat, said: Vec::new() }
+impl MessageSender {
+    async fn register(cluster: &Cluster, node: u64, user: &str, peer: &str) -> Self {
+        let client = ExternalClient::register(cluster.plain_address(node), user).await;
+        let chat = client.open_chat().await;
+        Self { client, peer: peer.to_owned(), chat, acks: Vec::new() }
     }
 
-    async fn say(&mut self) {
-        let id = format!("m{}", self.said.len() + 1);
-        let text = format!("{} says {id}", self.who.user);
-        let stored = self.chat.stored(&self.peer, &id, &text).await;
-        self.said.push(stored);
+    async fn send_next(&mut self) {
+        let id = format!("m{}", self.acks.len() + 1);
+        let text = format!("{} says {id}", self.client.user);
+        let stored = self.chat.send_text_ok(&self.peer, &id, &text).await;
+        self.acks.push(stored);
     }
 
-    /// The restored history has all that was acknowledged at that time at its place, and nothing that was never said.
-    async fn assert_kept(&self, node: std::net::SocketAddr, said_before: usize) {
-        let history = self.who.at(node).history(&self.peer).await;
-        let places = history.iter().map(|one| one["sequence"].as_u64());
-        assert!(places.eq((1..=history.len() as u64).map(Some)), "1..n without a gap");
-        for stored in &self.said[..said_before] {
-            let place = stored["sequence"].as_u64().expect("a place");
-            let kept = &history[usize::try_from(place).expect("small") - 1];
+    /// Asserts that the restored history has no gaps, and has the first `acked_count` acknowledged
+    /// messages with their original seq and timestamp.
+    async fn assert_restored(&self, node: std::net::SocketAddr, acked_count: usize) {
+        let history = self.client.via(node).history(&self.peer).await;
+        let seqs = history.iter().map(|message| message["sequence"].as_u64());
+        assert!(seqs.eq((1..=history.len() as u64).map(Some)), "seqs are 1..n without a gap");
+        for stored in &self.acks[..acked_count] {
+            let seq = stored["sequence"].as_u64().expect("a seq");
+            let restored = &history[usize::try_from(seq).expect("small") - 1];
             assert_eq!(
-                (&kept["messageId"], &kept["senderId"]),
-                (&stored["messageId"], &json!(self.who.user))
+                (&restored["messageId"], &restored["senderId"]),
+                (&stored["messageId"], &json!(self.client.user))
             );
             assert_eq!(
-                kept["serverTimestamp"], stored["timestamp"],
-                "and so is its time: {kept} {stored}"
+                restored["serverTimestamp"], stored["timestamp"],
+                "the timestamp is preserved: {restored} {stored}"
             );
         }
     }
 }
 
-async fn speakers(cluster: &Cluster) -> Vec<Speaker> {
+async fn register_senders(cluster: &Cluster) -> Vec<MessageSender> {
     let mut all = Vec::new();
     for n in 0..PAIRS {
         let (one, other) = (format!("one-{n}"), format!("other-{n}"));
-        all.push(Speaker::arrive(cluster, 1 + n as u64 % 3, &one, &other).await);
-        all.push(Speaker::arrive(cluster, 1 + (n + 1) as u64 % 3, &other, &one).await);
+        all.push(MessageSender::register(cluster, 1 + n as u64 % 3, &one, &other).await);
+        all.push(MessageSender::register(cluster, 1 + (n + 1) as u64 % 3, &other, &one).await);
     }
     all
 }
 
-/// Speaks for as long as nobody says that it is enough, at least a little.
-fn keep_speaking(mut speaker: Speaker, enough: Arc<AtomicBool>) -> JoinHandle<Speaker> {
+/// Spawns a task that sends messages until `stop` is set.
+fn spawn_sending(mut sender: MessageSender, stop: Arc<AtomicBool>) -> JoinHandle<MessageSender> {
     tokio::spawn(async move {
-        while !enough.load(Ordering::Relaxed) {
-            speaker.say().await;
-            tokio::time::sleep(PAUSE).await;
+        while !stop.load(Ordering::Relaxed) {
+            sender.send_next().await;
+            tokio::time::sleep(WORKLOAD_PAUSE).await;
         }
-        speaker
+        sender
     })
 }
 
-/// New users who found groups with each other, while a backup is made: what refers and what it refers to come to be in
-/// between its steps.
-fn keep_founding(cluster: &Cluster, enough: Arc<AtomicBool>) -> JoinHandle<u64> {
+/// Spawns a task that registers users and creates groups until `stop` is set, and returns the
+/// number of groups. Rows and the rows that they refer to are thus created between the steps of a
+/// backup.
+fn spawn_group_creation(cluster: &Cluster, stop: Arc<AtomicBool>) -> JoinHandle<u64> {
     let node = cluster.plain_address(2);
     tokio::spawn(async move {
         let mut number = 0;
-        while !enough.load(Ordering::Relaxed) {
-            let name = |who: &str| format!("late-{who}-{number}");
-            let owner = Stranger::arrive(node, &name("owner")).await;
-            Stranger::arrive(node, &name("guest")).await;
+        while !stop.load(Ordering::Relaxed) {
+            let name = |role: &str| format!("late-{role}-{number}");
+            let owner = ExternalClient::register(node, &name("owner")).await;
+            ExternalClient::register(node, &name("guest")).await;
             let group =
                 json!({ "groupId": name("group"), "name": "G", "members": [name("guest")] });
-            let (status, made) = owner.ask("POST", "/v1/groups", Some(&group)).await;
-            assert_eq!(status, 201, "{made}");
+            let (status, response) = owner.request_json("POST", "/v1/groups", Some(&group)).await;
+            assert_eq!(status, 201, "{response}");
             number += 1;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(WORKLOAD_PAUSE).await;
         }
         number
     })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_before_a_backup_is_in_a_new_cluster_of_any_size() {
-    let mut old = cluster("old", Shape::default(), SLOWLY).await;
-    let mut speakers = speakers(&old).await;
-    for _ in 0..SAID_BEFORE {
-        futures::future::join_all(speakers.iter_mut().map(Speaker::say)).await;
+async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
+    let mut old = start_cluster("old", ClusterOptions::default(), THROTTLED_BACKUP_CONFIG).await;
+    let mut senders = register_senders(&old).await;
+    for _ in 0..MESSAGES_BEFORE_BACKUP {
+        futures::future::join_all(senders.iter_mut().map(MessageSender::send_next)).await;
     }
-    let owner = &speakers[0].who;
+    let owner = &senders[0].client;
     let file: Vec<u8> = (0..200_000_u32).map(|n| (n % 251) as u8).collect();
     let uri = owner.upload("application/octet-stream", &file).await;
     owner.upload("text/plain", b"").await;
-    let crew = json!({ "groupId": "crew", "name": "The crew", "members": ["one-1", "one-2"] });
-    assert_eq!(owner.ask("POST", "/v1/groups", Some(&crew)).await.0, 201);
-    let mut chat = owner.chat().await;
-    let mut item = chat.to_group("crew", "g1", "hello");
+    let group = json!({ "groupId": "crew", "name": "The crew", "members": ["one-1", "one-2"] });
+    assert_eq!(owner.request_json("POST", "/v1/groups", Some(&group)).await.0, 201);
+    let mut chat = owner.open_chat().await;
+    let mut item = chat.group_message("crew", "g1", "hello");
     (item["attachment"], item["attachmentURI"]) = (json!(true), json!(uri));
-    chat.accepted(item).await;
+    chat.send_ok(item).await;
 
-    // Everybody goes on while the backup is made; nobody is cut off, which would end this test.
-    let enough = Arc::new(AtomicBool::new(false));
-    let begun = begin(&old, 2).await;
-    let speaking: Vec<_> =
-        speakers.into_iter().map(|one| keep_speaking(one, Arc::clone(&enough))).collect();
-    let founding = keep_founding(&old, Arc::clone(&enough));
-    let made = finished(&old, 2, &begun).await;
-    enough.store(true, Ordering::Relaxed);
-    let speakers = futures::future::join_all(speaking).await;
-    let speakers: Vec<Speaker> = speakers.into_iter().map(|one| one.expect("no panic")).collect();
-    let founded = founding.await.expect("no panic");
-    assert!(founded > 0, "groups came to be meanwhile");
-    assert!(speakers.iter().all(|one| one.said.len() > SAID_BEFORE), "all went on");
-    assert_eq!((&made["assets"], &made["assets_missing"]), (&json!(2), &json!(0)), "{made}");
+    // The workload continues during the backup. A disconnected client would fail the test.
+    let stop = Arc::new(AtomicBool::new(false));
+    let backup_id = start_backup(&old, 2).await;
+    let send_tasks: Vec<_> =
+        senders.into_iter().map(|one| spawn_sending(one, Arc::clone(&stop))).collect();
+    let group_task = spawn_group_creation(&old, Arc::clone(&stop));
+    let entry = wait_for_backup(&old, 2, &backup_id).await;
+    stop.store(true, Ordering::Relaxed);
+    let senders = futures::future::join_all(send_tasks).await;
+    let senders: Vec<MessageSender> =
+        senders.into_iter().map(|one| one.expect("no panic")).collect();
+    let groups_created = group_task.await.expect("no panic");
+    assert!(groups_created > 0, "groups were created during the backup");
+    assert!(
+        senders.iter().all(|one| one.acks.len() > MESSAGES_BEFORE_BACKUP),
+        "all senders continued during the backup"
+    );
+    assert_eq!((&entry["assets"], &entry["assetsMissing"]), (&json!(2), &json!(0)), "{entry}");
     old.stop_all().await;
 
-    let source = source(&old, 2);
-    let verified = verify(&source).await.expect("it can be read");
-    assert_eq!(verified.found.problems, Vec::<String>::new());
-    assert!(verified.found.messages >= (2 * PAIRS * SAID_BEFORE) as u64, "{:?}", verified.found);
+    let source = backup_source(&old, 2);
+    let verified = verify(&source).await.expect("the backup is readable");
+    assert_eq!(verified.report.problems, Vec::<String>::new());
+    assert!(
+        verified.report.messages >= (2 * PAIRS * MESSAGES_BEFORE_BACKUP) as u64,
+        "{:?}",
+        verified.report
+    );
     for (name, nodes) in [("new", 3), ("alone", 1)] {
-        let mut new = begin_with(&source, name, nodes).await;
-        for (n, speaker) in speakers.iter().enumerate() {
+        let mut new = start_from_backup(&source, name, nodes).await;
+        for (n, sender) in senders.iter().enumerate() {
             let node = new.plain_address(1 + n as u64 % nodes);
-            speaker.assert_kept(node, SAID_BEFORE).await;
+            sender.assert_restored(node, MESSAGES_BEFORE_BACKUP).await;
         }
-        assert_lives_on(&new, nodes, &file, &uri).await;
-        assert_lists_are_whole(&new, founded).await;
+        assert_cluster_is_usable(&new, nodes, &file, &uri).await;
+        assert_conversation_lists_complete(&new, groups_created).await;
         new.stop_all().await;
     }
 }
 
-/// Passwords open sessions, groups and files are what they were, and what is said next follows.
-async fn assert_lives_on(new: &Cluster, nodes: u64, file: &[u8], uri: &str) {
+/// Asserts that passwords still work, the group and the asset are intact, and a new message gets
+/// the next seq.
+async fn assert_cluster_is_usable(new: &Cluster, nodes: u64, file: &[u8], uri: &str) {
     let node = new.plain_address(nodes);
-    let one = Stranger::log_in(node, "one-1", "new").await;
-    let group = one.granted("GET", "/v1/groups/crew", None).await;
+    let client = ExternalClient::log_in(node, "one-1", "new").await;
+    let group = client.request_ok("GET", "/v1/groups/crew", None).await;
     assert_eq!(group["members"].as_array().map(Vec::len), Some(3), "{group}");
-    let said = one.history("crew").await;
-    assert_eq!((said.len(), &said[0]["attachmentURI"][0]), (1, &json!(uri)), "{said:?}");
-    let answer = one.exchange("GET", uri, &[], b"").await;
-    assert_eq!(answer.status, 200);
-    assert!(answer.body == file, "the bytes are what they were");
-    let mut chat = one.chat().await;
-    let item = chat.to_group("crew", "g2", "and on");
-    assert_eq!(chat.accepted(item).await["sequence"], json!(2));
+    let history = client.history("crew").await;
+    assert_eq!((history.len(), &history[0]["attachmentURI"][0]), (1, &json!(uri)), "{history:?}");
+    let response = client.request_raw("GET", uri, &[], b"").await;
+    assert_eq!(response.status, 200);
+    assert!(response.body == file, "the asset's bytes are unchanged");
+    let mut chat = client.open_chat().await;
+    let item = chat.group_message("crew", "g2", "and on");
+    assert_eq!(chat.send_ok(item).await["sequence"], json!(2));
 }
 
-/// Whoever is in a group has it in the list, and has an account.
-async fn assert_lists_are_whole(new: &Cluster, founded: u64) {
+/// Asserts that every member of a restored group has an account, and has the group in their
+/// conversation list.
+async fn assert_conversation_lists_complete(new: &Cluster, groups_created: u64) {
     let node = new.plain_address(1);
     let (mut groups, mut accounts) = (0, 0);
-    for number in 0..founded {
-        let name = |who: &str| format!("late-{who}-{number}");
+    for number in 0..groups_created {
+        let name = |role: &str| format!("late-{role}-{number}");
         let login =
             json!({ "userId": name("owner"), "password": tests::PASSWORD, "deviceName": "d" });
         let (status, session) = http::json(node, "POST", "/v1/sessions", None, Some(&login)).await;
@@ -266,20 +291,20 @@ async fn assert_lists_are_whole(new: &Cluster, founded: u64) {
             continue;
         }
         accounts += 1;
-        let owner = Stranger::with(node, &session);
+        let owner = ExternalClient::from_session(node, &session);
         let path = format!("/v1/groups/{}", name("group"));
-        if owner.ask("GET", &path, None).await.0 != 200 {
+        if owner.request_json("GET", &path, None).await.0 != 200 {
             continue;
         }
         groups += 1;
-        for who in ["owner", "guest"] {
-            let member = Stranger::log_in(node, &name(who), "e").await;
-            // What was still owed when the backup was made is carried out now.
-            in_time(async {
+        for role in ["owner", "guest"] {
+            let member = ExternalClient::log_in(node, &name(role), "e").await;
+            // Outbox entries that were pending at the time of the backup are delivered now.
+            with_timeout(async {
                 loop {
-                    let list = member.granted("GET", "/v1/conversations", None).await;
-                    let lines = list["conversations"].as_array().expect("a list");
-                    if lines.iter().any(|line| line["groupId"] == name("group")) {
+                    let list = member.request_ok("GET", "/v1/conversations", None).await;
+                    let items = list["conversations"].as_array().expect("a list");
+                    if items.iter().any(|item| item["groupId"] == name("group")) {
                         return;
                     }
                     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -292,65 +317,67 @@ async fn assert_lists_are_whole(new: &Cluster, founded: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_later_backup_writes_what_changed_and_old_ones_give_way() {
-    let more = "[backup]\nevery_seconds = 0\nkeep = 2\n";
-    let shape = Shape { nodes: 1, shards: 2, engine: "fjall" };
-    let old = cluster("old", shape, more).await;
-    let anna = Stranger::arrive(old.plain_address(1), "anna").await;
-    Stranger::arrive(old.plain_address(1), "ben").await;
-    let mut chat = anna.chat().await;
+async fn later_backups_are_incremental_and_old_ones_are_pruned() {
+    let extra_config = "[backup]\nevery_seconds = 0\nkeep = 2\n";
+    let shape = ClusterOptions { nodes: 1, shards: 2, engine: "fjall" };
+    let old = start_cluster("old", shape, extra_config).await;
+    let anna = ExternalClient::register(old.plain_address(1), "anna").await;
+    ExternalClient::register(old.plain_address(1), "ben").await;
+    let mut chat = anna.open_chat().await;
     for n in 0..1500 {
         chat.send("ben", &format!("m{n}"), &"so many words ".repeat(40)).await;
     }
-    chat.stored("ben", "last", "the last one").await;
+    chat.send_text_ok("ben", "last", "the last one").await;
     let file: Vec<u8> = (0..2_500_000_u32).map(|n| (n % 251) as u8).collect();
     anna.upload("application/octet-stream", &file).await;
     let first = back_up(&old, 1).await;
-    assert_eq!(first["new_bytes"], first["bytes"], "{first}");
-    chat.stored("ben", "one more", "one more").await;
-    // Names are times in seconds.
+    assert_eq!(first["newBytes"], first["bytes"], "{first}");
+    chat.send_text_ok("ben", "one more", "one more").await;
+    // Backup ids are timestamps in whole seconds.
     tokio::time::sleep(Duration::from_millis(1100)).await;
     let second = back_up(&old, 1).await;
-    let share = second["new_bytes"].as_f64().expect("a number")
+    let share = second["newBytes"].as_f64().expect("a number")
         / second["bytes"].as_f64().expect("a number");
-    assert!(share < 0.5, "{share} of it was written anew: {second}");
+    assert!(share < 0.5, "a fraction of {share} was written again: {second}");
     for backup in [&first, &second] {
-        let id = backup["id"].as_str().expect("a name").parse().expect("a name");
-        let verified = verify(&Source { backup: Some(id), ..source(&old, 1) }).await;
-        assert_eq!(verified.expect("readable").found.problems, Vec::<String>::new());
+        let id = backup["id"].as_str().expect("a backup id").parse().expect("a valid backup id");
+        let verified = verify(&RestoreSource { backup: Some(id), ..backup_source(&old, 1) }).await;
+        assert_eq!(verified.expect("readable").report.problems, Vec::<String>::new());
     }
     tokio::time::sleep(Duration::from_millis(1100)).await;
     back_up(&old, 1).await;
-    let left = backup::list(&source(&old, 1).folder).expect("a folder");
-    let ids: Vec<&str> = left.iter().map(|one| one.id.as_str()).collect();
-    assert_eq!(ids.len(), 2, "two are kept");
-    assert_eq!(ids[0], second["id"].as_str().expect("a name"));
-    for backup in &left {
-        let verified = verify(&Source { backup: Some(backup.id.clone()), ..source(&old, 1) }).await;
+    let remaining =
+        backup::list(&backup_source(&old, 1).dir).expect("the backup directory is readable");
+    let ids: Vec<&str> = remaining.iter().map(|one| one.id.as_str()).collect();
+    assert_eq!(ids.len(), 2, "two backups are retained");
+    assert_eq!(ids[0], second["id"].as_str().expect("a backup id"));
+    for backup in &remaining {
+        let verified =
+            verify(&RestoreSource { backup: Some(backup.id.clone()), ..backup_source(&old, 1) })
+                .await;
         assert_eq!(
-            verified.expect("nothing that they need is gone").found.problems,
+            verified.expect("pruning deleted no chunk that is still needed").report.problems,
             Vec::<String>::new()
         );
     }
     old.stop().await;
 }
 
-/// When a message was stored, or a time that a node told.
-fn time_of(text: &Value) -> u64 {
-    backup::parse_time(text.as_str().expect("a text")).expect("a time")
+/// Parses a JSON timestamp into milliseconds.
+fn timestamp_ms(text: &Value) -> u64 {
+    backup::parse_time(text.as_str().expect("a string")).expect("a valid timestamp")
 }
 
-/// Waits until the log beside the backups of the first node has everything up to `at_ms`.
-async fn kept_until(cluster: &Cluster, at_ms: u64) {
-    let address = cluster.operations_address(1);
-    in_time(async {
+/// Waits until the log archive of node 1 covers everything up to `at_ms`.
+async fn wait_for_log_archive(cluster: &Cluster, at_ms: u64) {
+    with_timeout(async {
         loop {
-            let (status, told) = http::json(address, "GET", "/backups", None, None).await;
-            assert_eq!(status, 200, "{told}");
-            let spans = told["any_moment"].as_array().expect("a list");
-            assert!(spans.len() <= 1, "nothing was left out: {told}");
-            // It is told in whole seconds.
-            if spans.iter().any(|span| time_of(&span["until"]) > at_ms) {
+            let (status, response) = cluster.operations_request(1, "GET", "/backups", None).await;
+            assert_eq!(status, 200, "{response}");
+            let windows = response["restoreWindows"].as_array().expect("a list");
+            assert!(windows.len() <= 1, "the log archive has no gap: {response}");
+            // The window's end is reported in whole seconds.
+            if windows.iter().any(|window| timestamp_ms(&window["until"]) > at_ms) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -360,235 +387,257 @@ async fn kept_until(cluster: &Cluster, at_ms: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_goes_back_to_any_moment_after_a_backup() {
-    let shape = Shape { nodes: 1, shards: 4, engine: "fjall" };
-    let mut old = cluster("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
+async fn point_in_time_restore_reaches_any_time_after_a_backup() {
+    let shape = ClusterOptions { nodes: 1, shards: 4, engine: "fjall" };
+    let mut old = start_cluster("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
     let node = old.plain_address(1);
-    let anna = Stranger::arrive(node, "anna").await;
-    Stranger::arrive(node, "ben").await;
-    let mut chat = anna.chat().await;
-    chat.stored("ben", "m1", "before the backup").await;
+    let anna = ExternalClient::register(node, "anna").await;
+    ExternalClient::register(node, "ben").await;
+    let mut chat = anna.open_chat().await;
+    chat.send_text_ok("ben", "m1", "before the backup").await;
     back_up(&old, 1).await;
-    // What is not in the backup: somebody, a file, and a message that speaks of both.
-    Stranger::arrive(node, "carl").await;
+    // These are only in the log archive: a user, an asset, and a message that refers to both.
+    ExternalClient::register(node, "carl").await;
     let uri = anna.upload("text/plain", b"a file").await;
     let mut item = chat.message("carl", "m2", "before the moment");
     (item["attachment"], item["attachmentURI"]) = (json!(true), json!(uri));
-    let last = chat.accepted(item).await;
-    // Entries bear milliseconds.
+    let last = chat.send_ok(item).await;
+    // Log entries have millisecond timestamps.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let path = format!("/v1/messages/{}", last["canonicalId"].as_str().expect("a name"));
-    anna.granted("DELETE", &path, None).await;
-    let after = chat.stored("carl", "m3", "after the moment").await;
-    kept_until(&old, time_of(&after["timestamp"])).await;
+    let path = format!("/v1/messages/{}", last["canonicalId"].as_str().expect("a canonical id"));
+    anna.request_ok("DELETE", &path, None).await;
+    let after = chat.send_text_ok("carl", "m3", "after the moment").await;
+    wait_for_log_archive(&old, timestamp_ms(&after["timestamp"])).await;
     old.stop_all().await;
 
-    let newest = source(&old, 1);
-    let moment = Source { to_ms: Some(time_of(&last["timestamp"])), ..newest.clone() };
+    let newest = backup_source(&old, 1);
+    let moment = RestoreSource { to_ms: Some(timestamp_ms(&last["timestamp"])), ..newest.clone() };
     let (then, now) = (vec!["before the moment"], vec!["", "after the moment"]);
-    for (source, name, said) in [(&moment, "then", then), (&newest, "now", now)] {
-        let mut new = begin_with(source, name, 1).await;
-        let anna = Stranger::log_in(new.plain_address(1), "anna", "new").await;
+    for (source, name, expected_texts) in [(&moment, "then", then), (&newest, "now", now)] {
+        let mut new = start_from_backup(source, name, 1).await;
+        let anna = ExternalClient::log_in(new.plain_address(1), "anna", "new").await;
         assert_eq!(anna.history("ben").await.len(), 1);
         let history = anna.history("carl").await;
         let texts: Vec<&Value> = history.iter().map(|one| &one["messageText"]).collect();
-        assert_eq!(texts, said, "{name}");
-        // Anna may always read it. He may because it was sent to him.
-        let carl = Stranger::log_in(new.plain_address(1), "carl", "new").await;
-        let file = carl.exchange("GET", &uri, &[], b"").await;
+        assert_eq!(texts, expected_texts, "{name}");
+        // Anna can always read the asset; Carl only until the message that refers to it is deleted.
+        let carl = ExternalClient::log_in(new.plain_address(1), "carl", "new").await;
+        let file = anna.request_raw("GET", &uri, &[], b"").await;
         assert_eq!((file.status, &file.body[..]), (200, &b"a file"[..]), "{name}");
-        let next = anna.chat().await.stored("carl", "m4", "and on").await;
-        assert_eq!(next["sequence"], json!(said.len() + 1));
+        let status = carl.request_raw("GET", &uri, &[], b"").await.status;
+        assert_eq!(status, if name == "then" { 200 } else { 403 });
+        let next = anna.open_chat().await.send_text_ok("carl", "m4", "and on").await;
+        assert_eq!(next["sequence"], json!(expected_texts.len() + 1));
         new.stop_all().await;
     }
 }
 
-/// Has a shard of the first node split in half, and waits until both halves are in the map.
-async fn split(cluster: &Cluster, operator: &str, shard: u32) {
+/// Splits a shard in half through node 1, and waits until the new shard has a leader.
+async fn split_shard(cluster: &Cluster, operator: &str, shard: u32) {
     let (node, path) = (cluster.plain_address(1), format!("/v1/cluster/shards/{shard}/split"));
-    let ask = async |method, path: &str, body: Option<Value>| {
+    let request = async |method, path: &str, body: Option<Value>| {
         http::json(node, method, path, Some(operator), body.as_ref()).await
     };
-    in_time(async {
-        // The level that knows splits comes by itself, soon after the start.
-        let begun = loop {
-            match ask("POST", &path, Some(json!({}))).await {
-                (200..300, begun) => break begun,
-                _ => tokio::time::sleep(PAUSE).await,
+    with_timeout(async {
+        // The feature level that allows splits is enabled automatically, soon after startup.
+        let response = loop {
+            match request("POST", &path, Some(json!({}))).await {
+                (200..300, response) => break response,
+                _ => tokio::time::sleep(WORKLOAD_PAUSE).await,
             }
         };
-        let half = format!("/v1/cluster/shards/{}", begun["to"]);
-        while !ask("GET", &half, None).await.1["leader"].is_number() {
-            tokio::time::sleep(PAUSE).await;
+        let new_shard_path = format!("/v1/cluster/shards/{}", response["to"]);
+        while !request("GET", &new_shard_path, None).await.1["leader"].is_number() {
+            tokio::time::sleep(WORKLOAD_PAUSE).await;
         }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_goes_back_to_moments_before_between_and_behind_splits() {
-    let shape = Shape { nodes: 1, shards: 1, engine: "fjall" };
-    let mut old = cluster("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
-    let operator = old.operator("ada").await;
-    let mut speakers = Vec::new();
+async fn point_in_time_restore_works_before_between_and_after_shard_splits() {
+    let shape = ClusterOptions { nodes: 1, shards: 1, engine: "fjall" };
+    let mut old = start_cluster("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
+    let operator = old.create_operator("ada").await;
+    let mut senders = Vec::new();
     for n in 0..PAIRS {
         let (one, other) = (format!("one-{n}"), format!("other-{n}"));
-        Stranger::arrive(old.plain_address(1), &other).await;
-        speakers.push(Speaker::arrive(&old, 1, &one, &other).await);
+        ExternalClient::register(old.plain_address(1), &other).await;
+        senders.push(MessageSender::register(&old, 1, &one, &other).await);
     }
     back_up(&old, 1).await;
     let mut moments = Vec::new();
-    // The second split is of what the first one made.
+    // The second split divides the shard that the first one created.
     for shard in [Some(1), Some(2), None] {
-        futures::future::join_all(speakers.iter_mut().map(Speaker::say)).await;
-        let last = speakers.iter().filter_map(|one| one.said.last());
-        moments.extend(last.map(|said| time_of(&said["timestamp"])).max());
-        // Entries bear milliseconds.
+        futures::future::join_all(senders.iter_mut().map(MessageSender::send_next)).await;
+        let last = senders.iter().filter_map(|one| one.acks.last());
+        moments.extend(last.map(|sent| timestamp_ms(&sent["timestamp"])).max());
+        // Log entries have millisecond timestamps.
         tokio::time::sleep(Duration::from_millis(20)).await;
         if let Some(shard) = shard {
-            split(&old, &operator, shard).await;
+            split_shard(&old, &operator, shard).await;
         }
     }
-    kept_until(&old, moments[2]).await;
+    wait_for_log_archive(&old, moments[2]).await;
     old.stop_all().await;
 
-    for (said, moment) in (1..).zip(moments) {
-        let source = Source { to_ms: Some(moment), ..source(&old, 1) };
-        let mut new = begin_with(&source, "new", 1).await;
-        for speaker in &speakers {
-            speaker.assert_kept(new.plain_address(1), said).await;
-            let again = Stranger::log_in(new.plain_address(1), &speaker.who.user, "new").await;
-            let next = again.chat().await.stored(&speaker.peer, "next", "and on").await;
-            assert_eq!(next["sequence"], json!(said + 1), "nothing that came later is there");
+    for (sent, moment) in (1..).zip(moments) {
+        let source = RestoreSource { to_ms: Some(moment), ..backup_source(&old, 1) };
+        let mut new = start_from_backup(&source, "new", 1).await;
+        for sender in &senders {
+            sender.assert_restored(new.plain_address(1), sent).await;
+            let client =
+                ExternalClient::log_in(new.plain_address(1), &sender.client.user, "new").await;
+            let next = client.open_chat().await.send_text_ok(&sender.peer, "next", "and on").await;
+            assert_eq!(next["sequence"], json!(sent + 1), "no later message was restored");
         }
         new.stop_all().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_without_room_has_that_of_the_log_which_only_older_ones_need() {
-    let place = tempfile::tempdir().expect("a folder");
-    let folder = place.path().join("backups");
-    let Some(disk) = SmallDisk::mount(&folder) else { return };
-    let more = format!("[backup]\nfolder = \"{}\"\nlog_every_seconds = 1\n", folder.display());
-    let old = cluster("old", Shape { nodes: 1, shards: 2, engine: "fjall" }, &more).await;
-    let anna = Stranger::arrive(old.plain_address(1), "anna").await;
-    Stranger::arrive(old.plain_address(1), "ben").await;
-    let mut chat = anna.chat().await;
+async fn backup_on_a_full_disk_reclaims_log_that_only_older_backups_need() {
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir.path().join("backups");
+    let Some(disk) = SmallDisk::mount(&dir) else { return };
+    let extra_config = format!("[backup]\ndir = \"{}\"\nlog_every_seconds = 1\n", dir.display());
+    let old = start_cluster(
+        "old",
+        ClusterOptions { nodes: 1, shards: 2, engine: "fjall" },
+        &extra_config,
+    )
+    .await;
+    let anna = ExternalClient::register(old.plain_address(1), "anna").await;
+    ExternalClient::register(old.plain_address(1), "ben").await;
+    let mut chat = anna.open_chat().await;
     for number in 1..=2_u32 {
         back_up(&old, 1).await;
-        // No two pieces are alike: the same ones would be kept once.
+        // All chunks differ, because identical ones would be deduplicated.
         let words = (0..FILE_BYTES / 4).map(|word| word | (number << 24));
         let file: Vec<u8> = words.flat_map(u32::to_le_bytes).collect();
         anna.upload("application/octet-stream", &file).await;
-        let said = chat.stored("ben", &format!("m{number}"), "behind the file").await;
-        kept_until(&old, time_of(&said["timestamp"])).await;
+        let ack = chat.send_text_ok("ben", &format!("m{number}"), "behind the file").await;
+        wait_for_log_archive(&old, timestamp_ms(&ack["timestamp"])).await;
     }
     disk.fill_but(FREE_MIB);
-    let made = back_up(&old, 1).await;
-    assert_eq!((&made["assets"], &made["assets_missing"]), (&json!(2), &json!(0)), "{made}");
-    // What is said next is kept as before.
-    let said = chat.stored("ben", "m3", "and on").await;
-    kept_until(&old, time_of(&said["timestamp"])).await;
+    let entry = back_up(&old, 1).await;
+    assert_eq!((&entry["assets"], &entry["assetsMissing"]), (&json!(2), &json!(0)), "{entry}");
+    // Later messages are still archived.
+    let ack = chat.send_text_ok("ben", "m3", "and on").await;
+    wait_for_log_archive(&old, timestamp_ms(&ack["timestamp"])).await;
     old.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_that_failed_is_tried_again_after_a_pause_and_its_node_says_when() {
-    let place = tempfile::tempdir().expect("a folder");
-    let key = place.path().join("key");
-    std::fs::write(&key, "no key").expect("writable");
-    let more = format!("[backup]\nevery_seconds = 1\nkey = \"{}\"\n", key.display());
-    let old = cluster("old", Shape { nodes: 1, shards: 2, engine: "fjall" }, &more).await;
-    let address = old.operations_address(1);
-    let told = in_time(async {
+async fn failed_backup_is_retried_after_a_delay_that_the_node_reports() {
+    let temp_dir = tempfile::tempdir().expect("a temporary directory");
+    std::fs::write(temp_dir.path().join("chunks"), "not a directory").expect("writable");
+    let extra_config = format!("[backup]\nevery_seconds = 1\ndir = {:?}\n", temp_dir.path());
+    let old = start_cluster(
+        "old",
+        ClusterOptions { nodes: 1, shards: 2, engine: "fjall" },
+        &extra_config,
+    )
+    .await;
+    let response = with_timeout(async {
         loop {
-            let (status, told) = http::json(address, "GET", "/backups", None, None).await;
-            assert_eq!(status, 200, "{told}");
-            if told["failed"] != Value::Null && told["running"] == Value::Null {
-                return told;
+            let (status, response) = old.operations_request(1, "GET", "/backups", None).await;
+            assert_eq!(status, 200, "{response}");
+            if response["failed"] != Value::Null && response["running"] == Value::Null {
+                return response;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
     .await;
     let now_ms = node::Clock::now(&node::SystemClock).0;
-    assert!(time_of(&told["next_at"]) > now_ms + 5_000, "one is due each second: {told}");
+    assert!(
+        timestamp_ms(&response["nextAt"]) > now_ms + 5_000,
+        "the retry is delayed although a backup is due every second: {response}"
+    );
     old.stop().await;
 }
 
-fn chunks(source: &Source) -> Vec<PathBuf> {
-    let folders = std::fs::read_dir(source.folder.join("chunks")).expect("chunks");
-    let files = folders
-        .flat_map(|folder| std::fs::read_dir(folder.expect("readable").path()).expect("readable"));
+fn chunk_files(source: &RestoreSource) -> Vec<PathBuf> {
+    let dirs = std::fs::read_dir(source.dir.join("chunks")).expect("chunks");
+    let files =
+        dirs.flat_map(|dir| std::fs::read_dir(dir.expect("readable").path()).expect("readable"));
     files.map(|file| file.expect("readable").path()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_with_a_backup_is_told_and_nothing_is_restored_from_it() {
-    let shape = Shape { nodes: 1, shards: 2, engine: "fjall" };
-    let mut old = cluster("old", shape, "[backup]\nevery_seconds = 0\n").await;
-    let anna = Stranger::arrive(old.plain_address(1), "anna").await;
-    Stranger::arrive(old.plain_address(1), "ben").await;
-    anna.chat().await.stored("ben", "m1", "hello").await;
-    let made = back_up(&old, 1).await;
+async fn invalid_restores_fail_with_a_specific_error_and_write_nothing() {
+    let shape = ClusterOptions { nodes: 1, shards: 2, engine: "fjall" };
+    let mut old = start_cluster("old", shape, "[backup]\nevery_seconds = 0\n").await;
+    let anna = ExternalClient::register(old.plain_address(1), "anna").await;
+    ExternalClient::register(old.plain_address(1), "ben").await;
+    anna.open_chat().await.send_text_ok("ben", "m1", "hello").await;
+    let entry = back_up(&old, 1).await;
     old.stop_all().await;
-    let source = source(&old, 1);
-    let mut new = Cluster::prepare_as("new", shape, "");
-    let refused = |error: Result<backup::Restored, Error>| error.expect_err("it must be refused");
+    let source = backup_source(&old, 1);
+    let mut new = Cluster::prepare_named("new", shape, "");
+    let refused =
+        |error: Result<backup::RestoreResult, Error>| error.expect_err("the restore is refused");
 
-    // The same name would let old nodes take part.
-    let same = Cluster::prepare_as("old", shape, "");
+    // Reusing the cluster name would let the old nodes join.
+    let same = Cluster::prepare_named("old", shape, "");
     assert!(matches!(refused(restore(&source, &same, 1).await), Error::Refused(_)));
-    // Another key, however good, does not open it.
-    let other = new.home(1).join("other.key");
+    // A well-formed but different key does not decrypt the backup.
+    let other = new.node_dir(1).join("other.key");
     std::fs::write(&other, [9; 32]).expect("writable");
-    let locked = Source { key: other, ..source.clone() };
-    assert!(matches!(verify(&locked).await, Err(Error::WrongKey { .. })));
-    assert!(matches!(refused(restore(&locked, &new, 1).await), Error::WrongKey { .. }));
-    // A time before the first.
-    let early = Source { to_ms: Some(1), ..source.clone() };
-    assert!(matches!(refused(restore(&early, &new, 1).await), Error::NoBackup { .. }));
-    // Somebody's data.
-    std::fs::create_dir_all(new.home(1).join("data")).expect("writable");
-    std::fs::write(new.home(1).join("data/theirs"), "x").expect("writable");
+    let wrong_key = RestoreSource { key: other, ..source.clone() };
+    assert!(matches!(verify(&wrong_key).await, Err(Error::WrongKey { .. })));
+    assert!(matches!(refused(restore(&wrong_key, &new, 1).await), Error::WrongKey { .. }));
+    // A time before the first backup.
+    let early = RestoreSource { to_ms: Some(1), ..source.clone() };
+    assert!(matches!(refused(restore(&early, &new, 1).await), Error::NotFound { .. }));
+    // A data directory that is not empty.
+    std::fs::create_dir_all(new.node_dir(1).join("data")).expect("writable");
+    std::fs::write(new.node_dir(1).join("data/theirs"), "x").expect("writable");
     assert!(matches!(refused(restore(&source, &new, 1).await), Error::NotEmpty { .. }));
-    std::fs::remove_file(new.home(1).join("data/theirs")).expect("ours");
-    // One bit of any chunk, or of the manifest.
-    let manifest = source.folder.join(made["id"].as_str().expect("a name")).join("manifest.json");
-    let files = chunks(&source);
+    std::fs::remove_file(new.node_dir(1).join("data/theirs")).expect("valid");
+    // One flipped bit in any chunk, or in the manifest.
+    let manifest =
+        source.dir.join(entry["id"].as_str().expect("a backup id")).join("manifest.json");
+    let files = chunk_files(&source);
     assert!(files.len() >= 5, "{files:?}");
     for file in files.iter().chain([&manifest]) {
-        let whole = std::fs::read(file).expect("readable");
-        let mut rotten = whole.clone();
-        let middle = rotten.len() / 2;
-        rotten[middle] ^= 0x02;
-        std::fs::write(file, &rotten).expect("writable");
-        let found = verify(&source).await.expect_err("a bit is not what it was");
-        assert!(matches!(found, Error::Damaged { .. }), "{}: {found}", file.display());
+        let original = std::fs::read(file).expect("readable");
+        let mut corrupted = original.clone();
+        let middle = corrupted.len() / 2;
+        corrupted[middle] ^= 0x02;
+        std::fs::write(file, &corrupted).expect("writable");
+        let error = verify(&source).await.expect_err("the flipped bit is detected");
+        assert!(matches!(error, Error::Damaged { .. }), "{}: {error}", file.display());
         assert!(matches!(refused(restore(&source, &new, 1).await), Error::Damaged { .. }));
-        std::fs::remove_file(file).expect("ours");
+        std::fs::remove_file(file).expect("valid");
         assert!(verify(&source).await.is_err(), "{} is missing", file.display());
-        std::fs::write(file, &whole).expect("writable");
+        std::fs::write(file, &original).expect("writable");
     }
-    let data = new.home(1).join("data");
-    for (folder, files) in [(&new.home(1), 7), (&data, 0)] {
-        assert_eq!(std::fs::read_dir(folder).expect("readable").count(), files, "nothing is left");
+    let data = new.node_dir(1).join("data");
+    for (dir, files) in [(&new.node_dir(1), 7), (&data, 0)] {
+        assert_eq!(
+            std::fs::read_dir(dir).expect("readable").count(),
+            files,
+            "failed restores leave no files behind"
+        );
     }
-    assert!(verify(&source).await.expect("whole again").found.problems.is_empty());
+    assert!(verify(&source).await.expect("the backup is intact again").report.problems.is_empty());
     assert!(restore(&source, &new, 1).await.is_ok());
     assert!(matches!(refused(restore(&source, &new, 1).await), Error::NotEmpty { .. }));
 
-    // As if the power had gone when only some of it was in its place: nobody starts there before it was done again.
+    // Simulate a power loss in the middle of a restore. The node must refuse to start until the
+    // restore is repeated.
     let entries = std::fs::read_dir(&data).expect("readable").map(|entry| entry.expect("readable"));
     let names: Vec<String> =
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     std::fs::create_dir(data.join("restoring")).expect("writable");
     std::fs::write(data.join("restoring/moving"), names.join("\n")).expect("writable");
-    std::fs::rename(data.join("tables"), data.join("restoring/tables")).expect("one disk");
-    let half = node::run(new.config(1), CancellationToken::new()).await;
-    let half = half.expect_err("it is half a node").to_string();
-    assert!(half.contains("do it again"), "{half}");
+    std::fs::rename(data.join("tables"), data.join("restoring/tables"))
+        .expect("both paths are on one file system");
+    let error = node::run(new.config(1), CancellationToken::new()).await;
+    let error = error.expect_err("a half-restored node does not start").to_string();
+    assert!(error.contains("run it again"), "{error}");
     assert!(restore(&source, &new, 1).await.is_ok());
     new.start_node(1);
     new.wait_ready(1).await;

@@ -1,44 +1,48 @@
-//! End-to-end encryption as the cluster sees it: bytes that it does not read, keys that change one step at a time, and
-//! nothing stored that somebody could read who was removed. The secrets here are any bytes; what is in them is the
-//! clients' business and tested there.
+//! Tests of the server's side of end-to-end encryption: it stores opaque ciphertext, advances the
+//! epoch one handshake at a time, and accepts no message that a removed member could decrypt.
+//!
+//! The payloads are arbitrary bytes in MLS framing. The cryptography is tested in the clients.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use chat::{ConversationId, Epoch, GroupId, Handshake, MlsContent, UserId};
 use futures::future::join_all;
 use futures::{SinkExt as _, StreamExt as _};
 use prost::Message as _;
 use proto::frames::{
-    self, ClientFrame, Handshake, MessageBody, Sealed, ServerFrame, client_frame, sealed, send,
-    sent, server_frame,
+    self, ClientFrame, MessageBody, Sealed, ServerFrame, client_frame, sealed, send, sent,
+    server_frame,
 };
 use serde_json::{Value, json};
-use tests::{Shared, Stranger, in_time, items};
+use tests::{ExternalClient, SharedCluster, mls_framing, payload_items, with_timeout};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::{self, client::IntoClientRequest as _};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
-use transport::{ClientTls, Link};
+use transport::{ClientTls, FramedConnection};
 
-use crate::processes::Processes;
+use crate::process_cluster::ProcessCluster;
 
-/// A device that speaks frames, as a client that encrypts does.
-pub(crate) struct Device {
+/// A WebSocket client for the binary protocol, which encrypting clients use.
+pub(crate) struct BinaryClient {
     socket: WebSocketStream<MaybeTlsStream<TcpStream>>,
-    heard: Vec<frames::Message>,
+    delivered: Vec<frames::Message>,
 }
 
-impl Device {
-    /// A link of a session at the plain address of a node.
-    pub(crate) async fn at(node: SocketAddr, who: &Stranger) -> Self {
+impl BinaryClient {
+    /// Opens an authenticated connection to a node's plain HTTP address.
+    pub(crate) async fn connect(node: SocketAddr, client: &ExternalClient) -> Self {
         let url = format!("ws://{node}/chat?encoding=binary");
-        let mut request = url.into_client_request().expect("a good address");
-        let bearer = format!("Bearer {}", who.token).parse().expect("a token is a header value");
+        let mut request = url.into_client_request().expect("a valid URL");
+        let bearer =
+            format!("Bearer {}", client.token).parse().expect("a token is a valid header value");
         request.headers_mut().insert("authorization", bearer);
-        let (socket, _) = tokio_tungstenite::connect_async(request).await.expect("a link");
-        Self { socket, heard: Vec::new() }
+        let (socket, _) =
+            tokio_tungstenite::connect_async(request).await.expect("the connection opens");
+        Self { socket, delivered: Vec::new() }
     }
 
-    /// Sends a body and tells its place, or why it has none. Whatever is only busy is asked again.
+    /// Sends a message and returns its seq or the refusal. Retries after retryable errors.
     pub(crate) async fn send(
         &mut self,
         to: send::To,
@@ -46,12 +50,12 @@ impl Device {
         body: MessageBody,
     ) -> Result<u64, frames::Problem> {
         let (to, message_id, body) = (Some(to), id.to_owned(), Some(body));
-        let send = frames::Send { tag: 1, to, order: 0, message_id, body };
+        let send = frames::Send { tag: 1, to, order: 0, predecessor: None, message_id, body };
         let frame = ClientFrame { frame: Some(client_frame::Frame::Send(send)) };
         loop {
             let bytes = tungstenite::Message::binary(frame.encode_to_vec());
-            self.socket.send(bytes).await.expect("the link stands");
-            match in_time(self.answer()).await {
+            self.socket.send(bytes).await.expect("the connection is open");
+            match with_timeout(self.next_send_result()).await {
                 sent::Result::Stored(stored) => return Ok(stored.seq),
                 sent::Result::Problem(problem) if problem.retryable => {}
                 sent::Result::Problem(problem) => return Err(problem),
@@ -59,56 +63,76 @@ impl Device {
         }
     }
 
-    async fn answer(&mut self) -> sent::Result {
+    async fn next_send_result(&mut self) -> sent::Result {
         loop {
-            if let Some(server_frame::Frame::Sent(sent)) = self.frame().await {
+            if let Some(server_frame::Frame::Sent(sent)) = self.next_frame().await {
                 return sent.result.expect("a result");
             }
         }
     }
 
-    /// The next frame, unless it is a ping or delivers messages, which are kept.
-    async fn frame(&mut self) -> Option<server_frame::Frame> {
-        let message = self.socket.next().await.expect("the link stands").expect("a frame");
+    /// Returns the next frame, or `None` if it is a ping or a delivery. Delivered messages are
+    /// buffered.
+    async fn next_frame(&mut self) -> Option<server_frame::Frame> {
+        let message = self.socket.next().await.expect("the connection is open").expect("a frame");
         let tungstenite::Message::Binary(bytes) = message else { return None };
-        let frame = ServerFrame::decode(bytes).expect("the node speaks its own frames").frame;
-        match frame.expect("a kind of frame") {
+        let frame = ServerFrame::decode(bytes).expect("a valid server frame").frame;
+        match frame.expect("the frame is not empty") {
             server_frame::Frame::Deliver(deliver) => {
-                self.heard.extend(deliver.messages);
+                self.delivered.extend(deliver.messages);
                 None
             }
             other => Some(other),
         }
     }
 
-    /// The message with this place, as soon as it is delivered.
-    async fn delivered(&mut self, seq: u64) -> frames::Message {
-        let delivered = async {
+    /// Waits until the message with this seq is delivered.
+    async fn wait_for_message(&mut self, seq: u64) -> frames::Message {
+        let wait = async {
             loop {
-                if let Some(message) = self.heard.iter().find(|message| message.seq == seq) {
+                if let Some(message) = self.delivered.iter().find(|message| message.seq == seq) {
                     return message.clone();
                 }
-                self.frame().await;
+                self.next_frame().await;
             }
         };
-        in_time(delivered).await
+        with_timeout(wait).await
     }
 }
 
-fn body(epoch: u64, what: sealed::What) -> MessageBody {
-    MessageBody { sealed: Some(Sealed { epoch, what: Some(what) }), ..MessageBody::default() }
+fn encrypted_body(epoch: u64, content: sealed::Content) -> MessageBody {
+    MessageBody { sealed: Some(Sealed { epoch, content: Some(content) }), ..MessageBody::default() }
 }
 
-/// Something said in an epoch.
-pub(crate) fn secret(epoch: u64, bytes: &str) -> MessageBody {
-    body(epoch, sealed::What::Message(Bytes::copy_from_slice(bytes.as_bytes())))
+/// Builds an encrypted message for `epoch`, with `bytes` as its ciphertext.
+pub(crate) fn ciphertext_body(epoch: u64, bytes: &str) -> MessageBody {
+    encrypted_body(epoch, sealed::Content::Message(Bytes::copy_from_slice(bytes.as_bytes())))
 }
 
-/// The step from an epoch to the next, by somebody who knows the members as of a change.
-pub(crate) fn keys(epoch: u64, change: u64, by: &str) -> MessageBody {
-    let of = |what: &str| Bytes::from(format!("{what} of {by} after {epoch}"));
-    let (commit, welcome, group_info) = (of("commit"), of("welcome"), of("info"));
-    body(epoch, sealed::What::Handshake(Handshake { commit, welcome, group_info, change }))
+/// Builds a handshake that ends `epoch`, from a sender that knows the membership up to change
+/// number `change`.
+pub(crate) fn key_change_body(
+    id: ConversationId,
+    epoch: u64,
+    change: u64,
+    label: &str,
+) -> MessageBody {
+    handshake_body(epoch, mls_framing::handshake(id, epoch, change, label.as_bytes()))
+}
+
+fn handshake_body(epoch: u64, handshake: Handshake) -> MessageBody {
+    let sealed =
+        chat::EncryptedPayload { epoch: Epoch(epoch), content: MlsContent::Handshake(handshake) };
+    MessageBody { sealed: Some(sealed.into()), ..MessageBody::default() }
+}
+
+fn direct_id(one: &str, other: &str) -> ConversationId {
+    let user = |name| UserId::parse(name).expect("valid");
+    ConversationId::direct(&user(one), &user(other))
+}
+
+fn group_id(name: &str) -> ConversationId {
+    ConversationId::group(&GroupId::parse(name).expect("valid"))
 }
 
 fn to_user(name: &str) -> send::To {
@@ -119,243 +143,346 @@ fn to_group(name: &str) -> send::To {
     send::To::Group(name.to_owned())
 }
 
-/// The code of a refusal and the number that goes with it.
-fn refusal(answer: Result<u64, frames::Problem>) -> (String, u64) {
-    let problem = answer.expect_err("it is refused");
+/// Returns the `code` and `expected` fields of a refusal.
+fn refusal_code(result: Result<u64, frames::Problem>) -> (String, u64) {
+    let problem = result.expect_err("it is refused");
     (problem.code, problem.expected)
 }
 
-fn coded(code: &str, number: u64) -> (String, u64) {
+fn expected_code(code: &str, number: u64) -> (String, u64) {
     (code.to_owned(), number)
 }
 
-async fn group(owner: &Stranger, name: &str, members: &[&str]) -> String {
+async fn create_group(owner: &ExternalClient, name: &str, members: &[&str]) -> String {
     let body = json!({ "groupId": name, "members": members, "history": "all" });
-    let made = owner.granted("POST", "/v1/groups", Some(&body)).await;
-    made["conversationId"].as_str().expect("an id").to_owned()
+    let created = owner.request_ok("POST", "/v1/groups", Some(&body)).await;
+    created["conversationId"].as_str().expect("an id").to_owned()
 }
 
-/// The one conversation in somebody's list.
-pub(crate) async fn listed(who: &Stranger) -> Value {
-    let list = who.granted("GET", "/v1/conversations", None).await;
+/// Returns the first entry of the user's conversation list.
+pub(crate) async fn first_conversation(client: &ExternalClient) -> Value {
+    let list = client.request_ok("GET", "/v1/conversations", None).await;
     assert!(list["conversations"][0].is_object(), "{list}");
     list["conversations"][0].clone()
 }
 
-/// What somebody joins with: epoch, sequence, and the bytes in base64.
-async fn standing(who: &Stranger, conversation: &str) -> Value {
-    who.granted("GET", &format!("/v1/conversations/{conversation}/encryption"), None).await
+/// Fetches what a device needs to join: the epoch, the seq and the base64 group info.
+async fn encryption_state(client: &ExternalClient, conversation: &str) -> Value {
+    client.request_ok("GET", &format!("/v1/conversations/{conversation}/encryption"), None).await
 }
 
-/// The epochs that ended in a history, in its order.
-fn steps(history: &[Value]) -> Vec<u64> {
+/// Returns the epoch that each handshake in `history` ended, in order.
+fn handshake_epochs(history: &[Value]) -> Vec<u64> {
     let handshakes = history.iter().filter(|message| message["sealed"]["handshake"].is_object());
     handshakes.map(|message| message["sealed"]["epoch"].as_u64().expect("a number")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_who_begin_at_once_one_makes_the_keys_and_the_other_joins() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "mls-anna").await;
-    let ben = cluster.user(2, "mls-ben").await;
-    let mut hers = Device::at(cluster.plain_address(1), &anna).await;
-    let mut his = Device::at(cluster.plain_address(2), &ben).await;
-    let (one, other) = futures::join!(
-        hers.send(to_user("mls-ben"), "h1", keys(0, 0, "anna")),
-        his.send(to_user("mls-anna"), "h1", keys(0, 0, "ben")),
+async fn one_of_two_concurrent_first_handshakes_wins_and_the_loser_joins() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "mls-anna").await;
+    let ben = cluster.create_user(2, "mls-ben").await;
+    let cid = direct_id("mls-anna", "mls-ben");
+    let mut anna_conn = BinaryClient::connect(cluster.plain_address(1), &anna).await;
+    let mut ben_conn = BinaryClient::connect(cluster.plain_address(2), &ben).await;
+    let (anna_result, ben_result) = futures::join!(
+        anna_conn.send(to_user("mls-ben"), "h1", key_change_body(cid, 0, 0, "anna")),
+        ben_conn.send(to_user("mls-anna"), "h1", key_change_body(cid, 0, 0, "ben")),
     );
-    assert_eq!([one.is_ok(), other.is_ok()].iter().filter(|won| **won).count(), 1, "one wins");
-    let (winner, lost) = if one.is_ok() { ("anna", other) } else { ("ben", one) };
-    assert_eq!(refusal(lost), coded("stale_epoch", 1));
-    let line = listed(&anna).await;
-    assert_eq!((&line["encrypted"], &line["lastSequence"]), (&json!(true), &json!(1)), "{line}");
-    let conversation = line["conversationId"].as_str().expect("an id");
-    let shown = &line["lastMessage"]["sealed"]["handshake"];
-    assert_eq!(shown["groupInfo"], "", "a list has no keys: {line}");
-    for who in [&anna, &ben] {
+    assert_eq!(
+        [anna_result.is_ok(), ben_result.is_ok()].iter().filter(|won| **won).count(),
+        1,
+        "exactly one handshake wins"
+    );
+    let (winner, lost) =
+        if anna_result.is_ok() { ("anna", ben_result) } else { ("ben", anna_result) };
+    assert_eq!(refusal_code(lost), expected_code("stale_epoch", 1));
+    let entry = first_conversation(&anna).await;
+    assert_eq!((&entry["encrypted"], &entry["lastSequence"]), (&json!(true), &json!(1)), "{entry}");
+    let conversation = entry["conversationId"].as_str().expect("an id");
+    let handshake = &entry["lastMessage"]["sealed"]["handshake"];
+    assert_eq!(handshake["groupInfo"], "", "the conversation list omits the group info: {entry}");
+    for client in [&anna, &ben] {
         for node in 1..=3 {
-            let found = standing(&who.at(cluster.plain_address(node)), conversation).await;
-            assert_eq!((&found["epoch"], &found["sequence"]), (&json!(1), &json!(1)), "{found}");
-            let info = base64(&format!("info of {winner} after 0"));
-            assert_eq!(found["groupInfo"], json!(info));
+            let state =
+                encryption_state(&client.via(cluster.plain_address(node)), conversation).await;
+            assert_eq!((&state["epoch"], &state["sequence"]), (&json!(1), &json!(1)), "{state}");
+            let info = base64(mls_framing::handshake(cid, 0, 0, winner.as_bytes()).group_info);
+            assert_eq!(state["groupInfo"], json!(info));
         }
     }
-    // Whoever lost joins by a handshake of their own; asked again, it is the same one and not stale.
+    // The loser joins with its own handshake. A retry is deduplicated instead of being refused as
+    // stale.
     for _ in 0..2 {
-        assert_eq!(his.send(to_user("mls-anna"), "h2", keys(1, 0, "ben")).await, Ok(2));
+        assert_eq!(
+            ben_conn.send(to_user("mls-anna"), "h2", key_change_body(cid, 1, 0, "ben")).await,
+            Ok(2)
+        );
     }
-    assert_eq!(hers.send(to_user("mls-ben"), "m1", secret(1, "late")).await, Ok(3));
-    assert_eq!(hers.send(to_user("mls-ben"), "m2", secret(2, "in time")).await, Ok(4));
+    assert_eq!(anna_conn.send(to_user("mls-ben"), "m1", ciphertext_body(1, "late")).await, Ok(3));
+    assert_eq!(
+        anna_conn.send(to_user("mls-ben"), "m2", ciphertext_body(2, "in time")).await,
+        Ok(4)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn however_many_change_the_keys_at_once_each_epoch_is_made_once() {
+async fn a_malformed_handshake_is_refused_and_does_not_advance_the_epoch() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "mal-anna").await;
+    cluster.create_user(2, "mal-ben").await;
+    let cid = direct_id("mal-anna", "mal-ben");
+    let mut anna_conn = BinaryClient::connect(cluster.plain_address(1), &anna).await;
+    let handshake_for = |id, epoch| mls_framing::handshake(id, epoch, 0, b"anna");
+    for epoch in 0..3 {
+        let valid = || handshake_for(cid, epoch);
+        let Handshake { commit, welcome, group_info, .. } = handshake_for(cid, epoch.max(1));
+        let mut cases = vec![
+            ("group_info", Handshake { commit: vec![1], group_info: vec![1], ..valid() }),
+            ("group_info", Handshake::default()),
+            (
+                "group_info",
+                Handshake { group_info: [valid().group_info, vec![0]].concat(), ..valid() },
+            ),
+            ("group_info", Handshake { group_info: commit, ..valid() }),
+            ("group_info", handshake_for(group_id("another"), epoch)),
+            ("group_info", handshake_for(cid, epoch + 1)),
+            ("commit", Handshake { commit: vec![1], ..valid() }),
+            ("commit", Handshake { commit: welcome, ..valid() }),
+            ("commit", Handshake { commit: handshake_for(cid, epoch + 1).commit, ..valid() }),
+            ("welcome", Handshake { welcome: vec![1], ..valid() }),
+            ("welcome", Handshake { welcome: group_info, ..valid() }),
+        ];
+        let complete = valid().group_info;
+        let truncated = (0..complete.len()).map(|end| complete[..end].to_vec());
+        cases.extend(
+            truncated.map(|group_info| ("group_info", Handshake { group_info, ..valid() })),
+        );
+        if epoch > 0 {
+            cases.push(("group_info", handshake_for(cid, epoch - 1)));
+            cases.push(("commit", Handshake { commit: Vec::new(), ..valid() }));
+        }
+        for (part, handshake) in cases {
+            let body = handshake_body(epoch, handshake.clone());
+            let problem =
+                anna_conn.send(to_user("mal-ben"), "bad", body).await.expect_err("malformed");
+            assert_eq!(problem.code, "invalid_request", "{handshake:?}");
+            assert!(
+                problem.detail.starts_with(&format!("sealed.handshake.{part} ")),
+                "{problem:?}"
+            );
+        }
+        let body = handshake_body(epoch, valid());
+        assert_eq!(
+            anna_conn.send(to_user("mal-ben"), &format!("h{epoch}"), body).await,
+            Ok(epoch + 1)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exactly_one_concurrent_handshake_wins_each_epoch() {
     const ROUNDS: u64 = 8;
-    let cluster = Shared::cluster().await;
+    let cluster = SharedCluster::acquire().await;
     let names = ["race-anna", "race-ben", "race-cara"];
     let mut users = Vec::new();
     for (node, name) in (1..).zip(names) {
-        users.push(cluster.user(node, name).await);
+        users.push(cluster.create_user(node, name).await);
     }
-    let conversation = group(&users[0], "race", &names[1..]).await;
+    let conversation = create_group(&users[0], "race", &names[1..]).await;
+    let cid = group_id("race");
     let mut devices = Vec::new();
     for (node, user) in (1..).zip(&users) {
-        devices.push(Device::at(cluster.plain_address(node), user).await);
+        devices.push(BinaryClient::connect(cluster.plain_address(node), user).await);
     }
     assert_eq!(
-        refusal(devices[1].send(to_group("race"), "no", keys(0, 0, "ben")).await),
-        coded("not_allowed", 0),
-        "an owner or an admin begins"
+        refusal_code(
+            devices[1].send(to_group("race"), "no", key_change_body(cid, 0, 0, "ben")).await
+        ),
+        expected_code("not_allowed", 0),
+        "only an owner or admin can enable encryption"
     );
-    assert_eq!(devices[0].send(to_group("race"), "h0", keys(0, 0, "anna")).await, Ok(1));
+    assert_eq!(
+        devices[0].send(to_group("race"), "h0", key_change_body(cid, 0, 0, "anna")).await,
+        Ok(1)
+    );
     for epoch in 1..=ROUNDS {
         let id = format!("h{epoch}");
         let race = devices.iter_mut().zip(names);
-        let race = race.map(|(device, by)| device.send(to_group("race"), &id, keys(epoch, 0, by)));
+        let race = race.map(|(device, name)| {
+            device.send(to_group("race"), &id, key_change_body(cid, epoch, 0, name))
+        });
         let (won, lost): (Vec<_>, Vec<_>) =
             join_all(race).await.into_iter().partition(Result::is_ok);
-        assert_eq!(won, [Ok(epoch + 1)], "one step");
+        assert_eq!(won, [Ok(epoch + 1)], "exactly one handshake wins");
         for lost in lost {
-            assert_eq!(refusal(lost), coded("stale_epoch", epoch + 1));
+            assert_eq!(refusal_code(lost), expected_code("stale_epoch", epoch + 1));
         }
     }
-    // A device that comes later finds every step, each once, in its order.
-    let phone = users[2].another("phone").await;
-    let history = phone.at(cluster.plain_address(1)).history("race").await;
-    assert_eq!(steps(&history), (0..=ROUNDS).collect::<Vec<_>>());
-    assert_eq!(standing(&phone, &conversation).await["epoch"], json!(ROUNDS + 1));
+    // A new device finds each handshake exactly once in the history, in order.
+    let phone = users[2].new_device("phone").await;
+    let history = phone.via(cluster.plain_address(1)).history("race").await;
+    assert_eq!(handshake_epochs(&history), (0..=ROUNDS).collect::<Vec<_>>());
+    assert_eq!(encryption_state(&phone, &conversation).await["epoch"], json!(ROUNDS + 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_removal_nothing_is_stored_that_the_removed_one_could_read() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "put-anna").await;
-    let ben = cluster.user(2, "put-ben").await;
-    let cara = cluster.user(3, "put-cara").await;
-    let dan = cluster.user(1, "put-dan").await;
-    let conversation = group(&anna, "rem", &["put-ben", "put-cara", "put-dan"]).await;
-    let mut hers = Device::at(cluster.plain_address(1), &anna).await;
-    let mut his = Device::at(cluster.plain_address(2), &ben).await;
-    let remove = async |who: &str| {
-        let path = format!("/v1/groups/rem/members/{who}");
-        anna.granted("DELETE", &path, None).await;
+async fn messages_are_refused_after_a_removal_until_the_keys_change() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "put-anna").await;
+    let ben = cluster.create_user(2, "put-ben").await;
+    let cara = cluster.create_user(3, "put-cara").await;
+    let dan = cluster.create_user(1, "put-dan").await;
+    let cid = group_id("rem");
+    let conversation = create_group(&anna, "rem", &["put-ben", "put-cara", "put-dan"]).await;
+    let mut anna_conn = BinaryClient::connect(cluster.plain_address(1), &anna).await;
+    let mut ben_conn = BinaryClient::connect(cluster.plain_address(2), &ben).await;
+    let remove = async |member: &str| {
+        let path = format!("/v1/groups/rem/members/{member}");
+        anna.request_ok("DELETE", &path, None).await;
     };
-    assert_eq!(hers.send(to_group("rem"), "h1", keys(0, 0, "anna")).await, Ok(1));
-    assert_eq!(his.send(to_group("rem"), "m1", secret(1, "all four")).await, Ok(2));
+    assert_eq!(
+        anna_conn.send(to_group("rem"), "h1", key_change_body(cid, 0, 0, "anna")).await,
+        Ok(1)
+    );
+    assert_eq!(ben_conn.send(to_group("rem"), "m1", ciphertext_body(1, "all four")).await, Ok(2));
     remove("put-cara").await;
     remove("put-dan").await;
-    let due = his.send(to_group("rem"), "m2", secret(1, "not cara")).await;
-    assert_eq!(refusal(due), coded("rekey_due", 0));
-    // Ben has heard of one removal only: dan would be left among those who have the new keys.
-    let unaware = his.send(to_group("rem"), "h1", keys(1, 1, "ben")).await;
-    assert_eq!(refusal(unaware), coded("stale_members", 2));
-    assert_eq!(his.send(to_group("rem"), "h1", keys(1, 2, "ben")).await, Ok(3));
-    let late = hers.send(to_group("rem"), "m1", secret(1, "on its way")).await;
-    assert_eq!(refusal(late), coded("stale_epoch", 2));
-    assert_eq!(hers.send(to_group("rem"), "m1", secret(2, "us two")).await, Ok(4));
-    for (who, node) in [(&cara, 3), (&dan, 1)] {
-        let mut gone = Device::at(cluster.plain_address(node), who).await;
-        let back = gone.send(to_group("rem"), "h1", keys(2, 2, "nobody")).await;
-        assert_eq!(refusal(back).0, "not_a_member");
+    let due = ben_conn.send(to_group("rem"), "m2", ciphertext_body(1, "not cara")).await;
+    assert_eq!(refusal_code(due), expected_code("rekey_due", 0));
+    // Ben knows of only one removal, so his handshake would give dan the new keys.
+    let unaware = ben_conn.send(to_group("rem"), "h1", key_change_body(cid, 1, 1, "ben")).await;
+    assert_eq!(refusal_code(unaware), expected_code("stale_members", 2));
+    assert_eq!(
+        ben_conn.send(to_group("rem"), "h1", key_change_body(cid, 1, 2, "ben")).await,
+        Ok(3)
+    );
+    let late = anna_conn.send(to_group("rem"), "m1", ciphertext_body(1, "on its way")).await;
+    assert_eq!(refusal_code(late), expected_code("stale_epoch", 2));
+    assert_eq!(anna_conn.send(to_group("rem"), "m1", ciphertext_body(2, "us two")).await, Ok(4));
+    for (member, node) in [(&cara, 3), (&dan, 1)] {
+        let mut removed_conn = BinaryClient::connect(cluster.plain_address(node), member).await;
+        let rejoin =
+            removed_conn.send(to_group("rem"), "h1", key_change_body(cid, 2, 2, "nobody")).await;
+        assert_eq!(refusal_code(rejoin).0, "not_a_member");
         let path = format!("/v1/conversations/{conversation}/encryption");
-        let (status, problem) = who.refused("GET", &path, None).await;
+        let (status, problem) = member.request_err("GET", &path, None).await;
         assert_eq!((status, &problem["code"]), (403, &json!("not_a_member")));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_encrypted_is_refused_in_json_and_no_empty_message_is_stored_for_it() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "jsn-anna").await;
-    let _ben = cluster.user(2, "jsn-ben").await;
-    let mut text = anna.chat().await;
-    let mut item = text.message("jsn-ben", "s1", "");
+async fn json_protocol_refuses_encrypted_messages_and_stores_nothing() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "jsn-anna").await;
+    let _ben = cluster.create_user(2, "jsn-ben").await;
+    let mut json_chat = anna.open_chat().await;
+    let mut item = json_chat.message("jsn-ben", "s1", "");
     item["sealed"] = json!({ "epoch": 1, "message": base64("x") });
-    let error = text.failed(item).await;
-    let told = (&error["code"], &error["field"], &error["retryable"]);
-    assert_eq!(told, (&json!("invalid_request"), &json!("sealed"), &json!(false)), "{error}");
+    let error = json_chat.send_err(item).await;
+    let actual = (&error["code"], &error["field"], &error["retryable"]);
+    assert_eq!(actual, (&json!("invalid_request"), &json!("sealed"), &json!(false)), "{error}");
     assert_eq!(anna.history("jsn-ben").await, Vec::<Value>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_encrypted_conversation_takes_and_finds_no_plain_text() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "pln-anna").await;
-    let ben = cluster.user(2, "pln-ben").await;
-    let (mut text, mut hers) =
-        (anna.chat().await, Device::at(cluster.plain_address(3), &anna).await);
-    let mut his = ben.chat().await;
-    let first = text.stored("pln-ben", "m1", "in the open").await;
-    assert_eq!(his.messages(1).await[0]["messageText"], "in the open");
+async fn encrypted_conversation_refuses_plaintext_and_is_not_searched() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "pln-anna").await;
+    let ben = cluster.create_user(2, "pln-ben").await;
+    let cid = direct_id("pln-anna", "pln-ben");
+    let (mut json_chat, mut anna_conn) =
+        (anna.open_chat().await, BinaryClient::connect(cluster.plain_address(3), &anna).await);
+    let mut ben_conn = ben.open_chat().await;
+    let first = json_chat.send_text_ok("pln-ben", "m1", "in the open").await;
+    assert_eq!(ben_conn.next_messages(1).await[0]["messageText"], "in the open");
     let conversation = first["conversationId"].as_str().expect("an id");
     let path = format!("/v1/conversations/{conversation}/encryption");
-    let (status, problem) = ben.refused("GET", &path, None).await;
+    let (status, problem) = ben.request_err("GET", &path, None).await;
     assert_eq!((status, &problem["code"]), (404, &json!("not_encrypted")));
-    let early = hers.send(to_user("pln-ben"), "s1", secret(0, "x")).await;
-    assert_eq!(refusal(early), coded("not_encrypted", 0));
-    assert_eq!(hers.send(to_user("pln-ben"), "h1", keys(0, 0, "anna")).await, Ok(2));
+    let early = anna_conn.send(to_user("pln-ben"), "s1", ciphertext_body(0, "x")).await;
+    assert_eq!(refusal_code(early), expected_code("not_encrypted", 0));
+    assert_eq!(
+        anna_conn.send(to_user("pln-ben"), "h1", key_change_body(cid, 0, 0, "anna")).await,
+        Ok(2)
+    );
 
-    let plain = text.message("pln-ben", "m2", "in the open still");
-    assert_eq!(text.failed(plain).await["code"], "encrypted_only");
-    let both = MessageBody { text: "psst".to_owned(), ..secret(1, "x") };
-    let both = hers.send(to_user("pln-ben"), "s1", both).await;
-    assert_eq!(refusal(both), coded("encrypted_only", 0));
+    let plain = json_chat.message("pln-ben", "m2", "in the open still");
+    assert_eq!(json_chat.send_err(plain).await["code"], "encrypted_only");
+    let both = MessageBody { text: "psst".to_owned(), ..ciphertext_body(1, "x") };
+    let both = anna_conn.send(to_user("pln-ben"), "s1", both).await;
+    assert_eq!(refusal_code(both), expected_code("encrypted_only", 0));
     for (kind, field) in [("edit", "messageText"), ("react", "reaction")] {
-        let wish = json!({
+        let op = json!({
             "changeId": kind, "canonicalId": first["canonicalId"], "kind": kind, field: "open",
         });
-        assert_eq!(text.wish(wish).await["error"]["code"], "encrypted_only", "{kind}");
+        assert_eq!(json_chat.request_change(op).await["error"]["code"], "encrypted_only", "{kind}");
     }
 
-    assert_eq!(hers.send(to_user("pln-ben"), "s1", secret(1, "treasure")).await, Ok(3));
-    let got = his.messages(2).await;
-    assert_eq!((&got[0]["messageText"], &got[1]["messageText"]), (&json!(""), &json!("")));
-    assert_eq!(got[0]["sealed"]["handshake"]["welcome"], json!(base64("welcome of anna after 0")));
-    assert_eq!(got[1]["sealed"], json!({ "epoch": 1, "message": base64("treasure") }));
-    let page = ben.granted("GET", "/messages/pln-anna", None).await;
-    assert_eq!(items(&page)[2]["sealed"], got[1]["sealed"]);
-    assert_eq!(listed(&ben).await["encrypted"], json!(true));
-    let found = ben.granted("GET", "/v1/search?q=treasure", None).await;
+    assert_eq!(
+        anna_conn.send(to_user("pln-ben"), "s1", ciphertext_body(1, "treasure")).await,
+        Ok(3)
+    );
+    let received = ben_conn.next_messages(2).await;
+    assert_eq!(
+        (&received[0]["messageText"], &received[1]["messageText"]),
+        (&json!(""), &json!(""))
+    );
+    let welcome = mls_framing::handshake(cid, 0, 0, b"anna").welcome;
+    assert_eq!(received[0]["sealed"]["handshake"]["welcome"], json!(base64(welcome)));
+    assert_eq!(received[1]["sealed"], json!({ "epoch": 1, "message": base64("treasure") }));
+    let page = ben.request_ok("GET", "/messages/pln-anna", None).await;
+    assert_eq!(payload_items(&page)[2]["sealed"], received[1]["sealed"]);
+    assert_eq!(first_conversation(&ben).await["encrypted"], json!(true));
+    let found = ben.request_ok("GET", "/v1/search?q=treasure", None).await;
     assert_eq!((&found["messages"], &found["leftOut"]), (&json!([]), &json!([conversation])));
-    let keys_for_all = json!({
-        "changeId": "d1", "canonicalId": got[0]["canonicalId"], "kind": "delete",
+    let delete_handshake = json!({
+        "changeId": "d1", "canonicalId": received[0]["canonicalId"], "kind": "delete",
     });
-    assert_eq!(text.wish(keys_for_all).await["error"]["code"], "not_allowed");
-    let gone = json!({ "changeId": "d2", "canonicalId": got[1]["canonicalId"], "kind": "delete" });
-    assert_eq!(text.wish(gone).await["change"], json!(1), "what is said can be deleted");
+    assert_eq!(json_chat.request_change(delete_handshake).await["error"]["code"], "not_allowed");
+    let delete_message =
+        json!({ "changeId": "d2", "canonicalId": received[1]["canonicalId"], "kind": "delete" });
+    assert_eq!(
+        json_chat.request_change(delete_message).await["change"],
+        json!(1),
+        "an encrypted message can be deleted"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_largest_change_of_keys_reaches_everybody_in_every_form() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "big-anna").await;
-    let ben = cluster.user(2, "big-ben").await;
-    let mut his = ben.chat().await;
-    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("the cluster's authority");
-    let mut link = transport::dial::quic(&tls, cluster.client_address(1)).await.expect("a link");
+async fn largest_handshake_is_delivered_live_in_history_and_for_joining() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "big-anna").await;
+    let ben = cluster.create_user(2, "big-ben").await;
+    let cid = direct_id("big-anna", "big-ben");
+    let mut ben_conn = ben.open_chat().await;
+    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
+    let mut conn =
+        transport::dial::quic(&tls, cluster.client_address(1)).await.expect("the connection opens");
     let hello = frames::Hello { token: anna.token.clone(), version: 1, ..Default::default() };
-    let with = |bytes: usize| {
-        let group_info = Bytes::from(vec![7; bytes]);
-        let handshake = Handshake { group_info, ..Handshake::default() };
-        frames::Send {
-            tag: bytes as u64,
-            to: Some(to_user("big-ben")),
-            message_id: bytes.to_string(),
-            body: Some(body(0, sealed::What::Handshake(handshake))),
-            ..frames::Send::default()
-        }
+    let padded = |padding: usize| Handshake {
+        welcome: Vec::new(),
+        ..mls_framing::handshake(cid, 0, 0, &vec![7; padding])
     };
-    let most = chat::limits::HANDSHAKE_BYTES_MAX;
-    let say = async |link: &mut Link, frame| {
+    let overhead = padded(1 << 16).group_info.len() - (1 << 16);
+    let send_of_size = |bytes: usize| frames::Send {
+        tag: bytes as u64,
+        to: Some(to_user("big-ben")),
+        message_id: bytes.to_string(),
+        body: Some(handshake_body(0, padded(bytes - overhead))),
+        ..frames::Send::default()
+    };
+    let max_bytes = chat::limits::HANDSHAKE_BYTES_MAX;
+    let send_frame = async |conn: &mut FramedConnection, frame| {
         let frame = ClientFrame { frame: Some(frame) }.encode_to_vec();
-        link.writer.send(&mut [frame.into()].into()).await.expect("the link stands");
+        conn.writer.send(&mut [frame.into()].into()).await.expect("the connection is open");
     };
-    say(&mut link, client_frame::Frame::Hello(hello)).await;
+    send_frame(&mut conn, client_frame::Frame::Hello(hello)).await;
     let mut sent = async |bytes: usize| loop {
-        say(&mut link, client_frame::Frame::Send(with(bytes))).await;
+        send_frame(&mut conn, client_frame::Frame::Send(send_of_size(bytes))).await;
         loop {
-            let frame = in_time(link.reader.next()).await.expect("the link stands");
-            let frame = ServerFrame::decode(frame.expect("a frame")).expect("its own frames");
+            let frame = with_timeout(conn.reader.next()).await.expect("the connection is open");
+            let frame = ServerFrame::decode(frame.expect("a frame")).expect("a valid server frame");
             let Some(server_frame::Frame::Sent(sent)) = frame.frame else { continue };
             match sent.result.expect("a result") {
                 sent::Result::Stored(stored) => return Ok(stored.seq),
@@ -364,69 +491,95 @@ async fn the_largest_change_of_keys_reaches_everybody_in_every_form() {
             }
         }
     };
-    assert_eq!(refusal(sent(most + 1).await), coded("too_large", most as u64));
-    assert_eq!(sent(most).await, Ok(1));
-    let long = |value: &Value| value.as_str().map(str::len) == Some(most.div_ceil(3) * 4);
-    let got = his.messages(1).await.remove(0);
-    assert!(long(&got["sealed"]["handshake"]["groupInfo"]), "over a link");
-    let page = ben.at(cluster.plain_address(3)).granted("GET", "/messages/big-anna", None).await;
-    assert!(long(&items(&page)[0]["sealed"]["handshake"]["groupInfo"]), "in a page");
-    let conversation = got["conversationId"].as_str().expect("an id");
-    assert!(long(&standing(&ben, conversation).await["groupInfo"]), "to join with");
+    assert_eq!(
+        refusal_code(sent(max_bytes + 1).await),
+        expected_code("too_large", max_bytes as u64)
+    );
+    assert_eq!(sent(max_bytes).await, Ok(1));
+    let has_full_size =
+        |value: &Value| value.as_str().map(str::len) == Some(max_bytes.div_ceil(3) * 4);
+    let received = ben_conn.next_messages(1).await.remove(0);
+    assert!(has_full_size(&received["sealed"]["handshake"]["groupInfo"]), "delivered live");
+    let page =
+        ben.via(cluster.plain_address(3)).request_ok("GET", "/messages/big-anna", None).await;
+    assert!(
+        has_full_size(&payload_items(&page)[0]["sealed"]["handshake"]["groupInfo"]),
+        "in the history"
+    );
+    let conversation = received["conversationId"].as_str().expect("an id");
+    assert!(
+        has_full_size(&encryption_state(&ben, conversation).await["groupInfo"]),
+        "in the encryption state"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_package_is_found_by_others_until_its_session_ends() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "pkg-anna").await;
-    let ben = cluster.user(2, "pkg-ben").await;
-    let phone = ben.another("phone").await;
-    let of_ben = async || {
-        let found = anna.granted("GET", "/v1/users/pkg-ben/key-packages", None).await;
+async fn key_package_is_available_until_its_session_ends() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "pkg-anna").await;
+    let ben = cluster.create_user(2, "pkg-ben").await;
+    let phone = ben.new_device("phone").await;
+    let ben_packages = async || {
+        let found = anna.request_ok("GET", "/v1/users/pkg-ben/key-packages", None).await;
         found["keyPackages"].as_array().expect("a list").clone()
     };
-    assert!(of_ben().await.is_empty());
+    assert!(ben_packages().await.is_empty());
     let path = "/v1/sessions/current/key-package";
     for bytes in ["first", "second"] {
-        let answer = phone.exchange("PUT", path, &[], bytes.as_bytes()).await;
-        assert_eq!(answer.status, 204, "{}", answer.json());
+        let response = phone.request_raw("PUT", path, &[], bytes.as_bytes()).await;
+        assert_eq!(response.status, 204, "{}", response.json());
         let found = json!({ "deviceId": phone.device, "keyPackage": base64(bytes) });
-        assert_eq!(of_ben().await, [found], "the newest");
+        assert_eq!(ben_packages().await, [found], "only the newest package is stored");
     }
     for (bytes, code) in [(vec![7; 2049], "too_large"), (Vec::new(), "invalid_request")] {
-        let answer = phone.exchange("PUT", path, &[], &bytes).await;
-        assert_eq!(answer.json()["code"], code);
+        let response = phone.request_raw("PUT", path, &[], &bytes).await;
+        assert_eq!(response.json()["code"], code);
     }
-    phone.granted("DELETE", "/v1/sessions/current", None).await;
-    assert!(of_ben().await.is_empty(), "it ended with the session");
-    let (status, problem) = anna.refused("GET", "/v1/users/pkg-nobody/key-packages", None).await;
+    phone.request_ok("DELETE", "/v1/sessions/current", None).await;
+    assert!(ben_packages().await.is_empty(), "the package is deleted with the session");
+    let (status, problem) =
+        anna.request_err("GET", "/v1/users/pkg-nobody/key-packages", None).await;
     assert_eq!((status, &problem["code"]), (404, &json!("no_such_user")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_the_leader_is_killed_a_change_of_keys_is_asked_again_and_happened_once() {
-    let mut nodes = Processes::start().await;
-    let anna = Stranger::arrive(nodes.plain(1), "kill-anna").await;
-    let ben = Stranger::arrive(nodes.plain(1), "kill-ben").await;
-    let conversation = group(&anna, "kill", &["kill-ben"]).await;
-    let mut hers = Device::at(nodes.plain(1), &anna).await;
-    assert_eq!(hers.send(to_group("kill"), "h0", keys(0, 0, "anna")).await, Ok(1));
-    assert_eq!(hers.send(to_group("kill"), "h1", keys(1, 0, "anna")).await, Ok(2));
+async fn handshake_retry_is_deduplicated_after_the_leader_is_killed() {
+    let mut nodes = ProcessCluster::start().await;
+    let anna = ExternalClient::register(nodes.plain_address(1), "kill-anna").await;
+    let ben = ExternalClient::register(nodes.plain_address(1), "kill-ben").await;
+    let conversation = create_group(&anna, "kill", &["kill-ben"]).await;
+    let cid = group_id("kill");
+    let mut anna_conn = BinaryClient::connect(nodes.plain_address(1), &anna).await;
+    assert_eq!(
+        anna_conn.send(to_group("kill"), "h0", key_change_body(cid, 0, 0, "anna")).await,
+        Ok(1)
+    );
+    assert_eq!(
+        anna_conn.send(to_group("kill"), "h1", key_change_body(cid, 1, 0, "anna")).await,
+        Ok(2)
+    );
     let leader = nodes.leader_of("kill").await;
     nodes.kill(leader).await;
-    let left: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
-    let mut hers = Device::at(nodes.plain(left[0]), &anna).await;
-    let mut his = Device::at(nodes.plain(left[1]), &ben).await;
-    assert_eq!(hers.send(to_group("kill"), "h1", keys(1, 0, "anna")).await, Ok(2), "the same one");
-    let stale = his.send(to_group("kill"), "h1", keys(1, 0, "ben")).await;
-    assert_eq!(refusal(stale), coded("stale_epoch", 2));
-    assert_eq!(his.send(to_group("kill"), "h2", keys(2, 0, "ben")).await, Ok(3));
-    assert_eq!(hers.delivered(3).await.sender, "kill-ben");
-    let standing = standing(&anna.at(nodes.plain(left[0])), &conversation).await;
-    assert_eq!((&standing["epoch"], &standing["sequence"]), (&json!(3), &json!(3)));
+    let survivors: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    let mut anna_conn = BinaryClient::connect(nodes.plain_address(survivors[0]), &anna).await;
+    let mut ben_conn = BinaryClient::connect(nodes.plain_address(survivors[1]), &ben).await;
+    assert_eq!(
+        anna_conn.send(to_group("kill"), "h1", key_change_body(cid, 1, 0, "anna")).await,
+        Ok(2),
+        "the retry is deduplicated"
+    );
+    let stale = ben_conn.send(to_group("kill"), "h1", key_change_body(cid, 1, 0, "ben")).await;
+    assert_eq!(refusal_code(stale), expected_code("stale_epoch", 2));
+    assert_eq!(
+        ben_conn.send(to_group("kill"), "h2", key_change_body(cid, 2, 0, "ben")).await,
+        Ok(3)
+    );
+    assert_eq!(anna_conn.wait_for_message(3).await.sender, "kill-ben");
+    let state = encryption_state(&anna.via(nodes.plain_address(survivors[0])), &conversation).await;
+    assert_eq!((&state["epoch"], &state["sequence"]), (&json!(3), &json!(3)));
 }
 
-fn base64(text: &str) -> String {
+fn base64(text: impl AsRef<[u8]>) -> String {
     use ::base64::Engine as _;
     ::base64::engine::general_purpose::STANDARD.encode(text)
 }

@@ -1,4 +1,5 @@
-//! Contract section 5: groups, who belongs to them, and what those see who come and go.
+//! Tests of groups: creation, membership, invitations, and what members see when they join or
+//! leave.
 
 use std::time::Duration;
 
@@ -6,140 +7,165 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::limits::MEMBERS_MAX;
 use serde_json::{Value, json};
-use tests::{Chat, Shared, Stranger, http, in_time, items};
+use tests::{ChatConnection, ExternalClient, SharedCluster, http, payload_items, with_timeout};
 
-/// Between two looks at a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Makes a group and returns what the server said.
-async fn make(owner: &Stranger, group: &str, members: &[&str], history: Option<&str>) -> Value {
+async fn create_group(
+    owner: &ExternalClient,
+    group: &str,
+    members: &[&str],
+    history: Option<&str>,
+) -> Value {
     let mut body = json!({ "groupId": group, "name": "A group", "members": members });
     if let Some(history) = history {
         body["history"] = json!(history);
     }
-    let answer = owner.answer("POST", "/v1/groups", Some(&body)).await;
-    assert_eq!(answer.status, 201, "{}", answer.json());
-    answer.json()
+    let response = owner.request("POST", "/v1/groups", Some(&body)).await;
+    assert_eq!(response.status, 201, "{}", response.json());
+    response.json()
 }
 
-async fn say(chat: &mut Chat, group: &str, id: &str) -> Value {
-    let item = chat.to_group(group, id, id);
-    chat.accepted(item).await
+async fn send_to_group(chat: &mut ChatConnection, group: &str, id: &str) -> Value {
+    let item = chat.group_message(group, id, id);
+    chat.send_ok(item).await
 }
 
 fn texts(messages: &[Value]) -> Vec<&str> {
-    messages.iter().map(|one| one["messageText"].as_str().expect("a text")).collect()
+    messages.iter().map(|message| message["messageText"].as_str().expect("a text")).collect()
 }
 
-async fn add(by: &Stranger, group: &str, members: &[&str]) -> (u16, Value) {
-    by.ask("POST", &format!("/v1/groups/{group}/members"), Some(&json!({ "members": members })))
+async fn add_members(client: &ExternalClient, group: &str, members: &[&str]) -> (u16, Value) {
+    client
+        .request_json(
+            "POST",
+            &format!("/v1/groups/{group}/members"),
+            Some(&json!({ "members": members })),
+        )
         .await
 }
 
-async fn remove(by: &Stranger, group: &str, member: &str) -> (u16, Value) {
-    by.ask("DELETE", &format!("/v1/groups/{group}/members/{member}"), None).await
+async fn remove_member(client: &ExternalClient, group: &str, member: &str) -> (u16, Value) {
+    client.request_json("DELETE", &format!("/v1/groups/{group}/members/{member}"), None).await
 }
 
-/// An invitation to a group, as `by` makes it.
-async fn invite(by: &Stranger, group: &str, terms: Value) -> String {
+/// Creates an invitation and returns its token.
+async fn create_invitation(client: &ExternalClient, group: &str, options: Value) -> String {
     let path = format!("/v1/groups/{group}/invitations");
-    let made = by.granted("POST", &path, Some(&terms)).await;
-    assert!(made["expiresAt"].is_string(), "{made}");
-    made["token"].as_str().expect("a text").to_owned()
+    let created = client.request_ok("POST", &path, Some(&options)).await;
+    assert!(created["expiresAt"].is_string(), "{created}");
+    created["token"].as_str().expect("a token").to_owned()
 }
 
-async fn accept(who: &Stranger, invitation: &str) -> (u16, Value) {
-    who.ask("POST", "/v1/invitations", Some(&json!({ "token": invitation }))).await
+async fn accept_invitation(client: &ExternalClient, invitation: &str) -> (u16, Value) {
+    client.request_json("POST", "/v1/invitations", Some(&json!({ "token": invitation }))).await
 }
 
-/// The code with which an invitation lets somebody neither in nor see where it leads.
-async fn turned_away(who: &Stranger, invitation: &str) -> String {
-    let (_, shown) = who.refused("GET", &format!("/v1/invitations/{invitation}"), None).await;
-    let (_, accepted) = accept(who, invitation).await;
-    assert_eq!(shown["code"], accepted["code"], "{shown} {accepted}");
+/// Asserts that previewing and accepting an invitation are refused with the same code, and returns
+/// it.
+async fn invitation_refusal(client: &ExternalClient, invitation: &str) -> String {
+    let (_, preview) =
+        client.request_err("GET", &format!("/v1/invitations/{invitation}"), None).await;
+    let (_, accepted) = accept_invitation(client, invitation).await;
+    assert_eq!(preview["code"], accepted["code"], "{preview} {accepted}");
     accepted["code"].as_str().expect("a refusal").to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_has_the_id_it_was_given_or_one_of_its_own_and_the_caller_owns_it() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "own-anna").await;
-    cluster.user(2, "own-ben").await;
-    let made = make(&anna, "own/group+1=", &["own-ben", "own-ben"], None).await;
-    assert_eq!(made["groupId"], "own/group+1=");
-    assert_eq!(made["conversationId"].as_str().map(str::len), Some(32), "{made}");
-    let shown = anna.granted("GET", "/v1/groups/own%2Fgroup%2B1%3D", None).await;
-    assert_eq!(shown["conversationId"], made["conversationId"]);
+async fn group_has_the_given_or_a_generated_id_and_its_creator_is_owner() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "own-anna").await;
+    cluster.create_user(2, "own-ben").await;
+    let created = create_group(&anna, "own/group+1=", &["own-ben", "own-ben"], None).await;
+    assert_eq!(created["groupId"], "own/group+1=");
+    assert_eq!(created["conversationId"].as_str().map(str::len), Some(32), "{created}");
+    let details = anna.request_ok("GET", "/v1/groups/own%2Fgroup%2B1%3D", None).await;
+    assert_eq!(details["conversationId"], created["conversationId"]);
     let members = json!([{ "userId": "own-anna", "role": "owner" }, { "userId": "own-ben", "role": "member" }]);
-    assert_eq!(shown["members"], members);
-    assert_eq!(shown["history"], "since_join", "unless it is said otherwise");
+    assert_eq!(details["members"], members);
+    assert_eq!(details["history"], "since_join", "the default history setting");
 
-    let nameless = json!({ "name": "No id", "members": [] });
-    let one = anna.granted("POST", "/v1/groups", Some(&nameless)).await;
-    let other = anna.granted("POST", "/v1/groups", Some(&nameless)).await;
-    assert_ne!(one["groupId"], other["groupId"]);
+    let without_id = json!({ "name": "No id", "members": [] });
+    let first = anna.request_ok("POST", "/v1/groups", Some(&without_id)).await;
+    let second = anna.request_ok("POST", "/v1/groups", Some(&without_id)).await;
+    assert_ne!(first["groupId"], second["groupId"]);
     let missing = json!({ "name": "G", "members": ["own-ben", "own-nobody"] });
-    let (status, refused) = anna.refused("POST", "/v1/groups", Some(&missing)).await;
-    assert_eq!((status, &refused["field"]), (404, &json!("members")), "{refused}");
-    assert!(refused["detail"].as_str().expect("text").contains("own-nobody"), "{refused}");
+    let (status, error) = anna.request_err("POST", "/v1/groups", Some(&missing)).await;
+    assert_eq!((status, &error["field"]), (404, &json!("members")), "{error}");
+    assert!(error["detail"].as_str().expect("text").contains("own-nobody"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_told_that_a_conversation_began_finds_it_on_every_list() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "list-anna").await;
-    let mut hers = anna.chat().await;
+async fn new_conversation_is_on_every_members_list_once_acknowledged() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "list-anna").await;
+    let mut anna_chat = anna.open_chat().await;
     for n in 1..=6u64 {
         let (ben, cara) = (format!("list-ben-{n}"), format!("list-cara-{n}"));
         let node = cluster.plain_address(n % 3 + 1);
-        let his = cluster.user(1, &ben).await.at(node);
-        let caras = cluster.user(1, &cara).await.at(node);
-        let listed = async |who: &Stranger| -> Vec<Value> {
-            let list = who.granted("GET", "/v1/conversations", None).await;
+        let ben_client = cluster.create_user(1, &ben).await.via(node);
+        let cara_client = cluster.create_user(1, &cara).await.via(node);
+        let conversation_ids = async |client: &ExternalClient| -> Vec<Value> {
+            let list = client.request_ok("GET", "/v1/conversations", None).await;
             let all = list["conversations"].as_array().expect("a list");
-            all.iter().map(|one| one["conversationId"].clone()).collect()
+            all.iter().map(|entry| entry["conversationId"].clone()).collect()
         };
         let group = format!("list-group-{n}");
-        let made = make(&anna, &group, &[&ben], None).await;
-        assert_eq!(listed(&his).await, [made["conversationId"].clone()], "round {n}");
-        assert_eq!(his.ask("GET", "/v1/presence/list-anna", None).await.0, 200, "round {n}");
-        assert_eq!(add(&anna, &group, &[&cara]).await.0, 200);
-        assert_eq!(listed(&caras).await, [made["conversationId"].clone()], "round {n}");
+        let created = create_group(&anna, &group, &[&ben], None).await;
+        assert_eq!(
+            conversation_ids(&ben_client).await,
+            [created["conversationId"].clone()],
+            "round {n}"
+        );
+        assert_eq!(
+            ben_client.request_json("GET", "/v1/presence/list-anna", None).await.0,
+            200,
+            "round {n}"
+        );
+        assert_eq!(add_members(&anna, &group, &[&cara]).await.0, 200);
+        assert_eq!(
+            conversation_ids(&cara_client).await,
+            [created["conversationId"].clone()],
+            "round {n}"
+        );
 
-        let first = hers.stored(&ben, &group, "hello").await;
-        let mut chat = his.chat().await;
+        let first = anna_chat.send_text_ok(&ben, &group, "hello").await;
+        let mut chat = ben_client.open_chat().await;
         let missed = loop {
-            let frame = chat.next().await;
-            if !items(&frame).is_empty() {
+            let frame = chat.next_frame().await;
+            if !payload_items(&frame).is_empty() {
                 break frame;
             }
         };
-        assert!(missed["messages"].is_array(), "it was said before he came: {missed}");
-        assert!(listed(&his).await.contains(&first["conversationId"]), "round {n}");
+        assert!(missed["messages"].is_array(), "the message arrives as catch-up: {missed}");
+        assert!(
+            conversation_ids(&ben_client).await.contains(&first["conversationId"]),
+            "round {n}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_said_in_a_group_reaches_every_member_in_one_order() {
-    let cluster = Shared::cluster().await;
+async fn group_messages_reach_every_member_in_the_same_order() {
+    let cluster = SharedCluster::acquire().await;
     let names = ["all-anna", "all-ben", "all-cara", "all-dora"];
     let mut members = Vec::new();
     for (node, name) in [1, 2, 3, 1].into_iter().zip(names) {
-        members.push(cluster.user(node, name).await);
+        members.push(cluster.create_user(node, name).await);
     }
-    make(&members[0], "all-group", &names[1..], None).await;
+    create_group(&members[0], "all-group", &names[1..], None).await;
     let mut chats = Vec::new();
     for member in &members {
-        chats.push(member.chat().await);
+        chats.push(member.open_chat().await);
     }
-    // Each says five at once; who hears what first is for the group to decide.
+    // Each member sends five messages concurrently; the group's log decides their order.
     for chat in &mut chats {
-        let five: Vec<Value> = (0..5)
-            .map(|n| chat.to_group("all-group", &format!("m{n}"), &format!("text {n}")))
+        let batch: Vec<Value> = (0..5)
+            .map(|n| chat.group_message("all-group", &format!("m{n}"), &format!("text {n}")))
             .collect();
-        chat.say_all(&five).await;
+        chat.send_items(&batch).await;
     }
-    let history = in_time(async {
+    let history = with_timeout(async {
         loop {
             let history = members[0].history("all-group").await;
             if history.len() == 20 {
@@ -149,285 +175,309 @@ async fn what_is_said_in_a_group_reaches_every_member_in_one_order() {
     });
     let history = history.await;
     for (chat, name) in chats.iter_mut().zip(names) {
-        let others: Vec<&Value> = history.iter().filter(|one| one["senderId"] != name).collect();
-        let got = chat.messages(15).await;
-        for (one, other) in got.iter().zip(others) {
+        let others: Vec<&Value> =
+            history.iter().filter(|message| message["senderId"] != name).collect();
+        let received = chat.next_messages(15).await;
+        for (message, expected) in received.iter().zip(others) {
             assert_eq!(
-                (&one["canonicalId"], &one["messageText"]),
-                (&other["canonicalId"], &other["messageText"])
+                (&message["canonicalId"], &message["messageText"]),
+                (&expected["canonicalId"], &expected["messageText"])
             );
-            assert_eq!((&one["groupId"], one.get("receiverId")), (&json!("all-group"), None));
+            assert_eq!(
+                (&message["groupId"], message.get("receiverId")),
+                (&json!("all-group"), None)
+            );
         }
     }
     for (node, member) in [2, 3, 1].into_iter().zip(&members) {
-        assert_eq!(member.at(cluster.plain_address(node)).history("all-group").await, history);
+        assert_eq!(member.via(cluster.plain_address(node)).history("all-group").await, history);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_joins_sees_what_is_said_from_then_on_or_all_of_it_as_the_group_was_made() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "join-anna").await;
-    let ben = cluster.user(2, "join-ben").await;
-    let second = ben.another("second").await.at(cluster.plain_address(3));
-    let mut hers = anna.chat().await;
-    let mut live = second.chat().await;
-    for (group, history, seen) in [
+async fn history_setting_decides_what_a_new_member_sees() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "join-anna").await;
+    let ben = cluster.create_user(2, "join-ben").await;
+    let second = ben.new_device("second").await.via(cluster.plain_address(3));
+    let mut anna_chat = anna.open_chat().await;
+    let mut live = second.open_chat().await;
+    for (group, history, visible) in [
         ("join-since", None, vec!["after 1", "after 2"]),
         ("join-since-too", Some("since_join"), vec!["after 1", "after 2"]),
         ("join-all", Some("all"), vec!["before 1", "before 2", "after 1", "after 2"]),
     ] {
-        make(&anna, group, &[], history).await;
-        let first = say(&mut hers, group, "before 1").await;
-        say(&mut hers, group, "before 2").await;
-        assert_eq!(add(&anna, group, &["join-ben"]).await.0, 200);
-        say(&mut hers, group, "after 1").await;
-        say(&mut hers, group, "after 2").await;
+        create_group(&anna, group, &[], history).await;
+        let first = send_to_group(&mut anna_chat, group, "before 1").await;
+        send_to_group(&mut anna_chat, group, "before 2").await;
+        assert_eq!(add_members(&anna, group, &["join-ben"]).await.0, 200);
+        send_to_group(&mut anna_chat, group, "after 1").await;
+        send_to_group(&mut anna_chat, group, "after 2").await;
         for node in 1..=3 {
-            let here = ben.at(cluster.plain_address(node));
-            assert_eq!(texts(&here.history(group).await), seen, "{group}");
+            let via_node = ben.via(cluster.plain_address(node));
+            assert_eq!(texts(&via_node.history(group).await), visible, "{group}");
             let path = format!("/v1/messages/{}", first["canonicalId"].as_str().expect("an id"));
             assert_eq!(
-                here.ask("GET", &path, None).await.0,
-                if seen.len() == 4 { 200 } else { 404 }
+                via_node.request_json("GET", &path, None).await.0,
+                if visible.len() == 4 { 200 } else { 404 }
             );
-            let path = format!("/messages/{group}?before_id={}", escape_id(&here, group).await);
-            let back = here.granted("GET", &path, None).await;
-            assert_eq!(items(&back).len(), seen.len() - 1);
+            let path = format!(
+                "/messages/{group}?before_id={}",
+                last_canonical_id(&via_node, group).await
+            );
+            let earlier = via_node.request_ok("GET", &path, None).await;
+            assert_eq!(payload_items(&earlier).len(), visible.len() - 1);
             assert!(
-                back["next_before_id"].is_null(),
-                "nothing lies before what may be seen: {back}"
+                earlier["next_before_id"].is_null(),
+                "no page precedes the visible history: {earlier}"
             );
         }
-        assert_eq!(texts(&live.messages(seen.len()).await), seen, "{group}");
+        assert_eq!(texts(&live.next_messages(visible.len()).await), visible, "{group}");
     }
 }
 
-/// The canonical id of the last message that `who` sees in `group`.
-async fn escape_id(who: &Stranger, group: &str) -> String {
-    let history = who.history(group).await;
-    history.last().expect("there is one")["canonicalId"].as_str().expect("an id").to_owned()
+/// Returns the canonical id of the last message that `client` can see in `group`.
+async fn last_canonical_id(client: &ExternalClient, group: &str) -> String {
+    let history = client.history(group).await;
+    history.last().expect("the history is not empty")["canonicalId"]
+        .as_str()
+        .expect("an id")
+        .to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_is_refused_everything_and_hears_nothing_more() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "rem-anna").await;
-    let ben = cluster.user(2, "rem-ben").await;
-    let cara = cluster.user(3, "rem-cara").await;
+async fn removed_member_is_refused_and_receives_no_more_messages() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "rem-anna").await;
+    let ben = cluster.create_user(2, "rem-ben").await;
+    let cara = cluster.create_user(3, "rem-cara").await;
     for (group, history) in [("rem-since", None), ("rem-all", Some("all"))] {
-        make(&anna, group, &["rem-ben", "rem-cara"], history).await;
-        let (mut hers, mut his, mut caras) =
-            (anna.chat().await, ben.chat().await, cara.chat().await);
-        let stored = say(&mut hers, group, "with ben").await;
-        his.until(|item| item["canonicalId"] == stored["canonicalId"]).await;
-        assert_eq!(remove(&anna, group, "rem-ben").await.0, 204);
-        let without = say(&mut hers, group, "without ben").await;
-        let got = caras.until(|item| item["canonicalId"] == without["canonicalId"]).await;
-        assert_eq!(got["messageText"], "without ben");
+        create_group(&anna, group, &["rem-ben", "rem-cara"], history).await;
+        let (mut anna_chat, mut ben_chat, mut cara_chat) =
+            (anna.open_chat().await, ben.open_chat().await, cara.open_chat().await);
+        let stored = send_to_group(&mut anna_chat, group, "with ben").await;
+        ben_chat.wait_for_item(|item| item["canonicalId"] == stored["canonicalId"]).await;
+        assert_eq!(remove_member(&anna, group, "rem-ben").await.0, 204);
+        let without = send_to_group(&mut anna_chat, group, "without ben").await;
+        let received =
+            cara_chat.wait_for_item(|item| item["canonicalId"] == without["canonicalId"]).await;
+        assert_eq!(received["messageText"], "without ben");
 
         let id = stored["canonicalId"].as_str().expect("an id");
-        let more = json!({ "members": ["rem-ben"] });
+        let rejoin = json!({ "members": ["rem-ben"] });
         for node in 1..=3 {
-            let here = ben.at(cluster.plain_address(node));
+            let via_node = ben.via(cluster.plain_address(node));
             for (method, path, body) in [
                 ("GET", format!("/messages/{group}"), None),
                 ("GET", format!("/v1/messages/{id}"), None),
                 ("GET", format!("/v1/groups/{group}"), None),
-                ("POST", format!("/v1/groups/{group}/members"), Some(&more)),
+                ("POST", format!("/v1/groups/{group}/members"), Some(&rejoin)),
                 ("DELETE", format!("/v1/groups/{group}/members/rem-cara"), None),
             ] {
-                let (status, refused) = here.refused(method, &path, body).await;
+                let (status, error) = via_node.request_err(method, &path, body).await;
                 assert_eq!(
-                    (status, &refused["code"]),
+                    (status, &error["code"]),
                     (403, &json!("not_a_member")),
                     "{method} {path}"
                 );
             }
-            let mut chat = here.chat().await;
-            let item = chat.to_group(group, "from outside", "let me in");
-            assert_eq!(chat.failed(item).await["code"], "not_a_member");
+            let mut chat = via_node.open_chat().await;
+            let item = chat.group_message(group, "from outside", "let me in");
+            assert_eq!(chat.send_err(item).await["code"], "not_a_member");
             chat.confirm(&stored, "read").await;
-            let refused = chat.until(|item| item["error"].is_object()).await;
-            assert_eq!(refused["error"]["code"], "not_a_member");
+            let error = chat.wait_for_item(|item| item["error"].is_object()).await;
+            assert_eq!(error["error"]["code"], "not_a_member");
         }
-        // The next message that the removed member hears is one for them, not the group's.
-        let direct = hers.stored("rem-ben", &format!("d-{group}"), "sorry").await;
-        let next = his.messages(1).await.remove(0);
+        // The next message that the removed member receives is the direct one, not the group's.
+        let direct = anna_chat.send_text_ok("rem-ben", &format!("d-{group}"), "sorry").await;
+        let next = ben_chat.next_messages(1).await.remove(0);
         assert_eq!(next["canonicalId"], direct["canonicalId"], "{next}");
-        let now = anna.granted("GET", &format!("/v1/messages/{id}"), None).await;
-        assert_eq!(now["readBy"], json!([]), "{now}");
+        let details = anna.request_ok("GET", &format!("/v1/messages/{id}"), None).await;
+        assert_eq!(details["readBy"], json!([]), "{details}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_comes_back_sees_from_there_again() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "back-anna").await;
-    let ben = cluster.user(2, "back-ben").await;
-    make(&anna, "back-group", &["back-ben"], None).await;
-    let (mut hers, mut his) = (anna.chat().await, ben.chat().await);
-    say(&mut hers, "back-group", "one").await;
-    assert_eq!(texts(&his.messages(1).await), ["one"]);
-    assert_eq!(remove(&ben, "back-group", "back-ben").await.0, 204, "everybody may leave");
-    say(&mut hers, "back-group", "two").await;
-    assert_eq!(add(&anna, "back-group", &["back-ben"]).await.0, 200);
-    say(&mut hers, "back-group", "three").await;
-    assert_eq!(texts(&his.messages(1).await), ["three"], "what was said meanwhile is not theirs");
+async fn rejoined_member_sees_only_messages_since_rejoining() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "back-anna").await;
+    let ben = cluster.create_user(2, "back-ben").await;
+    create_group(&anna, "back-group", &["back-ben"], None).await;
+    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    send_to_group(&mut anna_chat, "back-group", "one").await;
+    assert_eq!(texts(&ben_chat.next_messages(1).await), ["one"]);
+    assert_eq!(remove_member(&ben, "back-group", "back-ben").await.0, 204, "any member may leave");
+    send_to_group(&mut anna_chat, "back-group", "two").await;
+    assert_eq!(add_members(&anna, "back-group", &["back-ben"]).await.0, 200);
+    send_to_group(&mut anna_chat, "back-group", "three").await;
+    assert_eq!(
+        texts(&ben_chat.next_messages(1).await),
+        ["three"],
+        "messages sent during the absence are not delivered"
+    );
     assert_eq!(texts(&ben.history("back-group").await), ["three"]);
-    say(&mut his, "back-group", "four").await;
-    assert_eq!(texts(&hers.messages(1).await), ["four"]);
+    send_to_group(&mut ben_chat, "back-group", "four").await;
+    assert_eq!(texts(&anna_chat.next_messages(1).await), ["four"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_added_and_removed_by_those_who_may() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "may-anna").await;
-    let ben = cluster.user(2, "may-ben").await;
-    let cara = cluster.user(3, "may-cara").await;
-    make(&anna, "may-group", &["may-ben"], None).await;
-    for (by, code) in [(&ben, "not_allowed"), (&cara, "not_a_member")] {
-        let (status, refused) = add(by, "may-group", &["may-cara"]).await;
-        assert_eq!((status, &refused["code"]), (403, &json!(code)), "{refused}");
-        let (status, refused) = remove(by, "may-group", "may-anna").await;
-        assert_eq!((status, &refused["code"]), (403, &json!(code)), "{refused}");
+async fn adding_and_removing_members_requires_permission() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "may-anna").await;
+    let ben = cluster.create_user(2, "may-ben").await;
+    let cara = cluster.create_user(3, "may-cara").await;
+    create_group(&anna, "may-group", &["may-ben"], None).await;
+    for (client, code) in [(&ben, "not_allowed"), (&cara, "not_a_member")] {
+        let (status, error) = add_members(client, "may-group", &["may-cara"]).await;
+        assert_eq!((status, &error["code"]), (403, &json!(code)), "{error}");
+        let (status, error) = remove_member(client, "may-group", "may-anna").await;
+        assert_eq!((status, &error["code"]), (403, &json!(code)), "{error}");
     }
-    let (status, refused) = add(&anna, "may-group", &["may-nobody"]).await;
-    assert_eq!((status, &refused["field"]), (404, &json!("members")), "{refused}");
-    let (status, refused) = add(&anna, "may-nowhere", &["may-ben"]).await;
-    assert_eq!((status, &refused["code"]), (404, &json!("no_such_conversation")), "{refused}");
-    // Doing it twice is doing it once.
+    let (status, error) = add_members(&anna, "may-group", &["may-nobody"]).await;
+    assert_eq!((status, &error["field"]), (404, &json!("members")), "{error}");
+    let (status, error) = add_members(&anna, "may-nowhere", &["may-ben"]).await;
+    assert_eq!((status, &error["code"]), (404, &json!("no_such_conversation")), "{error}");
+    // Adding and removing are idempotent.
     for _ in 0..2 {
-        assert_eq!(add(&anna, "may-group", &["may-cara", "may-ben"]).await.0, 200);
+        assert_eq!(add_members(&anna, "may-group", &["may-cara", "may-ben"]).await.0, 200);
     }
     for _ in 0..2 {
-        assert_eq!(remove(&anna, "may-group", "may-cara").await.0, 204);
+        assert_eq!(remove_member(&anna, "may-group", "may-cara").await.0, 204);
     }
-    // The last owner leaves: somebody owns the group after them.
-    assert_eq!(remove(&anna, "may-group", "may-anna").await.0, 204);
-    let shown = ben.granted("GET", "/v1/groups/may-group", None).await;
-    assert_eq!(shown["members"], json!([{ "userId": "may-ben", "role": "owner" }]));
-    assert_eq!(add(&ben, "may-group", &["may-anna"]).await.0, 200);
+    // When the last owner leaves, another member becomes the owner.
+    assert_eq!(remove_member(&anna, "may-group", "may-anna").await.0, 204);
+    let details = ben.request_ok("GET", "/v1/groups/may-group", None).await;
+    assert_eq!(details["members"], json!([{ "userId": "may-ben", "role": "owner" }]));
+    assert_eq!(add_members(&ben, "may-group", &["may-anna"]).await.0, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_members_than_a_group_may_have_are_refused_whoever_they_are() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "full-anna").await;
-    make(&anna, "full-group", &[], None).await;
-    // Nobody is called like this: they are counted before they are looked up.
+async fn member_limit_is_checked_before_the_users_are_looked_up() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "full-anna").await;
+    create_group(&anna, "full-group", &[], None).await;
+    // These users do not exist: members are counted before they are looked up.
     let names: Vec<String> = (0..=MEMBERS_MAX).map(|n| format!("full-{n}")).collect();
     let body = json!({ "groupId": "full-other", "members": names });
     for path in ["/v1/groups", "/v1/groups/full-group/members"] {
-        let (status, refused) = anna.refused("POST", path, Some(&body)).await;
-        let told = (status, &refused["code"], &refused["expected"]);
-        assert_eq!(told, (422, &json!("too_many_members"), &json!(MEMBERS_MAX)), "{path}");
+        let (status, error) = anna.request_err("POST", path, Some(&body)).await;
+        let actual = (status, &error["code"], &error["expected"]);
+        assert_eq!(actual, (422, &json!("too_many_members"), &json!(MEMBERS_MAX)), "{path}");
     }
-    let (status, refused) = anna.refused("GET", "/v1/groups/full-other", None).await;
-    assert_eq!((status, &refused["code"]), (404, &json!("no_such_conversation")), "{refused}");
+    let (status, error) = anna.request_err("GET", "/v1/groups/full-other", None).await;
+    assert_eq!((status, &error["code"]), (404, &json!("no_such_conversation")), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_shows_an_invitation_at_any_node_is_a_member_and_twice_is_once() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "inv-anna").await;
-    let ben = cluster.user(2, "inv-ben").await;
-    let made = make(&anna, "inv-group", &[], None).await;
-    let invitation = invite(&anna, "inv-group", json!({})).await;
+async fn accepting_an_invitation_works_on_any_node_and_is_idempotent() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "inv-anna").await;
+    let ben = cluster.create_user(2, "inv-ben").await;
+    let created = create_group(&anna, "inv-group", &[], None).await;
+    let invitation = create_invitation(&anna, "inv-group", json!({})).await;
     for node in [2, 3, 1] {
-        let here = ben.at(cluster.plain_address(node));
-        let shown = here.granted("GET", &format!("/v1/invitations/{invitation}"), None).await;
-        assert_eq!(shown, json!({ "name": "A group", "by": "inv-anna" }), "and nothing else");
-        assert_eq!(accept(&here, &invitation).await, (200, made.clone()), "at node {node}");
+        let via_node = ben.via(cluster.plain_address(node));
+        let details =
+            via_node.request_ok("GET", &format!("/v1/invitations/{invitation}"), None).await;
+        assert_eq!(
+            details,
+            json!({ "name": "A group", "by": "inv-anna" }),
+            "the preview has no other fields"
+        );
+        assert_eq!(
+            accept_invitation(&via_node, &invitation).await,
+            (200, created.clone()),
+            "at node {node}"
+        );
     }
-    let shown = ben.granted("GET", "/v1/groups/inv-group", None).await;
+    let details = ben.request_ok("GET", "/v1/groups/inv-group", None).await;
     let members = json!([{ "userId": "inv-anna", "role": "owner" }, { "userId": "inv-ben", "role": "member" }]);
-    assert_eq!(shown["members"], members);
-    let id = made["conversationId"].as_str().expect("an id");
+    assert_eq!(details["members"], members);
+    let id = created["conversationId"].as_str().expect("an id");
     let path = format!("/v1/conversations/{id}/changes");
-    let changes = anna.granted("GET", &path, None).await["changes"].clone();
-    assert_eq!(changes.as_array().map(Vec::len), Some(1), "he came once: {changes}");
+    let changes = anna.request_ok("GET", &path, None).await["changes"].clone();
+    assert_eq!(changes.as_array().map(Vec::len), Some(1), "ben was added once: {changes}");
     assert_eq!((&changes[0]["kind"], &changes[0]["by"]), (&json!("added"), &json!("inv-anna")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_invitation_that_expired_was_altered_or_is_another_token_lets_nobody_in() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "forge-anna").await;
-    let ben = cluster.user(2, "forge-ben").await;
+async fn expired_altered_and_forged_invitations_are_refused() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "forge-anna").await;
+    let ben = cluster.create_user(2, "forge-ben").await;
     for group in ["forge-open", "forge-shut"] {
-        make(&anna, group, &[], None).await;
+        create_group(&anna, group, &[], None).await;
     }
     let path = "/v1/groups/forge-open/invitations";
     for ttl in [json!(0), json!(30 * 24 * 3600 + 1), json!("long")] {
-        let (status, refused) = anna.refused("POST", path, Some(&json!({ "ttl": ttl }))).await;
-        assert_eq!((status, &refused["field"]), (400, &json!("ttl")), "{refused}");
+        let (status, error) = anna.request_err("POST", path, Some(&json!({ "ttl": ttl }))).await;
+        assert_eq!((status, &error["field"]), (400, &json!("ttl")), "{error}");
     }
-    let short = invite(&anna, "forge-open", json!({ "ttl": 1 })).await;
-    let good = invite(&anna, "forge-open", json!({ "ttl": 3600 })).await;
-    let (said, signature) = good.split_once('.').expect("what it says and its signature");
-    let said = URL_SAFE_NO_PAD.decode(said).expect("base64url");
-    let said = String::from_utf8(said).expect("text");
-    let altered = said.replace("forge-open", "forge-shut");
-    assert_ne!(said, altered);
+    let short_lived = create_invitation(&anna, "forge-open", json!({ "ttl": 1 })).await;
+    let valid = create_invitation(&anna, "forge-open", json!({ "ttl": 3600 })).await;
+    let (payload, signature) = valid.split_once('.').expect("a payload and a signature");
+    let payload = URL_SAFE_NO_PAD.decode(payload).expect("base64url");
+    let payload = String::from_utf8(payload).expect("text");
+    let altered = payload.replace("forge-open", "forge-shut");
+    assert_ne!(payload, altered);
     let altered = format!("{}.{signature}", URL_SAFE_NO_PAD.encode(altered));
     for forged in [signature, "x", &altered, &anna.token, &anna.refresh] {
-        assert_eq!(turned_away(&ben, forged).await, "no_such_invitation", "{forged}");
+        assert_eq!(invitation_refusal(&ben, forged).await, "no_such_invitation", "{forged}");
     }
-    // Nor does it say who somebody is.
+    // An invitation is not an access token.
     let node = cluster.plain_address(1);
-    let (status, refused) = http::json(node, "GET", "/v1/conversations", Some(&good), None).await;
-    assert_eq!((status, &refused["code"]), (401, &json!("unauthenticated")));
+    let (status, error) = http::json(node, "GET", "/v1/conversations", Some(&valid), None).await;
+    assert_eq!((status, &error["code"]), (401, &json!("unauthenticated")));
 
-    let path = format!("/v1/invitations/{short}");
+    let path = format!("/v1/invitations/{short_lived}");
     let expired = async {
-        while ben.ask("GET", &path, None).await.0 != 410 {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        while ben.request_json("GET", &path, None).await.0 != 410 {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    in_time(expired).await;
-    assert_eq!(turned_away(&ben, &short).await, "invitation_expired");
-    let (status, _) = ben.refused("GET", "/v1/groups/forge-open", None).await;
-    assert_eq!(status, 403, "he is no member");
+    with_timeout(expired).await;
+    assert_eq!(invitation_refusal(&ben, &short_lived).await, "invitation_expired");
+    let (status, _) = ben.request_err("GET", "/v1/groups/forge-open", None).await;
+    assert_eq!(status, 403, "ben is not a member");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_inviter_who_lost_the_role_or_left_invites_nobody_any_more() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "lost-anna").await;
-    let ben = cluster.user(2, "lost-ben").await;
-    let cara = cluster.user(3, "lost-cara").await;
-    make(&anna, "lost-group", &["lost-ben"], None).await;
+async fn invitation_is_invalid_once_its_creator_is_demoted_or_leaves() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "lost-anna").await;
+    let ben = cluster.create_user(2, "lost-ben").await;
+    let cara = cluster.create_user(3, "lost-cara").await;
+    create_group(&anna, "lost-group", &["lost-ben"], None).await;
     let role = async |role: &str| {
         let path = "/v1/groups/lost-group/members/lost-ben";
-        anna.granted("PUT", path, Some(&json!({ "role": role }))).await;
+        anna.request_ok("PUT", path, Some(&json!({ "role": role }))).await;
     };
     role("admin").await;
-    let invitation = invite(&ben, "lost-group", json!({})).await;
+    let invitation = create_invitation(&ben, "lost-group", json!({})).await;
     role("member").await;
-    assert_eq!(turned_away(&cara, &invitation).await, "inviter_not_allowed");
+    assert_eq!(invitation_refusal(&cara, &invitation).await, "inviter_not_allowed");
     role("admin").await;
-    assert_eq!(remove(&ben, "lost-group", "lost-ben").await.0, 204);
-    assert_eq!(turned_away(&cara, &invitation).await, "inviter_not_allowed");
-    let shown = anna.granted("GET", "/v1/groups/lost-group", None).await;
-    assert_eq!(shown["members"], json!([{ "userId": "lost-anna", "role": "owner" }]));
+    assert_eq!(remove_member(&ben, "lost-group", "lost-ben").await.0, 204);
+    assert_eq!(invitation_refusal(&cara, &invitation).await, "inviter_not_allowed");
+    let details = anna.request_ok("GET", "/v1/groups/lost-group", None).await;
+    assert_eq!(details["members"], json!([{ "userId": "lost-anna", "role": "owner" }]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_was_removed_does_not_come_back_by_an_invitation_from_before_and_who_left_does() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "door-anna").await;
-    let ben = cluster.user(2, "door-ben").await;
-    make(&anna, "door-group", &[], None).await;
-    let invitation = invite(&anna, "door-group", json!({})).await;
-    assert_eq!(accept(&ben, &invitation).await.0, 200);
-    assert_eq!(remove(&ben, "door-group", "door-ben").await.0, 204);
-    assert_eq!(accept(&ben, &invitation).await.0, 200, "he left by himself");
-    assert_eq!(remove(&anna, "door-group", "door-ben").await.0, 204);
+async fn old_invitation_readmits_a_member_who_left_but_not_a_removed_one() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "door-anna").await;
+    let ben = cluster.create_user(2, "door-ben").await;
+    create_group(&anna, "door-group", &[], None).await;
+    let invitation = create_invitation(&anna, "door-group", json!({})).await;
+    assert_eq!(accept_invitation(&ben, &invitation).await.0, 200);
+    assert_eq!(remove_member(&ben, "door-group", "door-ben").await.0, 204);
+    assert_eq!(accept_invitation(&ben, &invitation).await.0, 200, "ben left voluntarily");
+    assert_eq!(remove_member(&anna, "door-group", "door-ben").await.0, 204);
     for node in 1..=3 {
-        let here = ben.at(cluster.plain_address(node));
-        assert_eq!(turned_away(&here, &invitation).await, "not_allowed");
+        let via_node = ben.via(cluster.plain_address(node));
+        assert_eq!(invitation_refusal(&via_node, &invitation).await, "not_allowed");
     }
-    let another = invite(&anna, "door-group", json!({})).await;
-    assert_eq!(accept(&ben, &another).await.0, 200);
+    let new_invitation = create_invitation(&anna, "door-group", json!({})).await;
+    assert_eq!(accept_invitation(&ben, &new_invitation).await.0, 200);
 }

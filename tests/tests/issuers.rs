@@ -1,4 +1,5 @@
-//! Tokens of the operator's own application (`auth.issuers`), at three nodes that trust its keys.
+//! Tests of external token issuers (`auth.issuers`): users authenticate with JWTs signed by the
+//! operator's own application.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,60 +14,62 @@ use node::{Clock as _, SystemClock};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
-use tests::{Cluster, PASSWORD, Shape, Stranger, http, in_time, problem};
+use tests::{
+    Cluster, ClusterOptions, ExternalClient, PASSWORD, expect_problem, http, with_timeout,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-/// How long a session that ended may still be good somewhere.
-const ENDS_WITHIN: Duration = Duration::from_secs(5);
+/// How long a node may still accept a session after it has ended.
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
 const ISSUER: &str = "https://app.example";
 
-fn key(seed: u8) -> Ed25519KeyPair {
+fn key_pair(seed: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("32 bytes")
 }
 
 fn key_set(seed: u8) -> String {
-    let x = URL_SAFE_NO_PAD.encode(key(seed).public_key());
+    let x = URL_SAFE_NO_PAD.encode(key_pair(seed).public_key());
     json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "kid": "app", "x": x }] }).to_string()
 }
 
-fn now() -> u64 {
+fn now_seconds() -> u64 {
     SystemClock.now().0 / 1000
 }
 
-fn token(seed: u8, claims: &Value) -> String {
+fn sign_token(seed: u8, claims: &Value) -> String {
     let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
     let signed = format!("{}.{}", encode(&json!({ "alg": "EdDSA", "kid": "app" })), encode(claims));
-    let signature = key(seed).sign(signed.as_bytes());
+    let signature = key_pair(seed).sign(signed.as_bytes());
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
 fn claims(user: &str, device: &str) -> Value {
-    let now = now();
+    let now = now_seconds();
     json!({
         "iss": ISSUER, "aud": "synod", "sub": user, "device": device,
         "iat": now, "nbf": now - 5, "exp": now + 600,
     })
 }
 
-/// Somebody with a token of the application, talking to a node.
-fn bearer(cluster: &Cluster, node: u64, user: &str, token: &str) -> Stranger {
+/// Returns a client for `node` that authenticates with an externally issued token.
+fn client_with_token(cluster: &Cluster, node: u64, user: &str, token: &str) -> ExternalClient {
     let session = json!({
         "userId": user, "deviceId": "", "accessToken": token, "refreshToken": "",
     });
-    Stranger::with(cluster.plain_address(node), &session)
+    ExternalClient::from_session(cluster.plain_address(node), &session)
 }
 
-async fn trusting_cluster() -> Cluster {
-    let mut cluster = Cluster::prepare(Shape::default());
+async fn start_cluster_with_issuer() -> Cluster {
+    let mut cluster = Cluster::prepare(ClusterOptions::default());
     for node in 1..=3 {
-        let home = cluster.home(node);
-        std::fs::write(home.join("app.json"), key_set(1)).expect("a writable folder");
-        let more = format!(
+        let node_dir = cluster.node_dir(node);
+        std::fs::write(node_dir.join("app.json"), key_set(1)).expect("the directory is writable");
+        let extra_config = format!(
             "[[auth.issuers]]\nissuer = \"{ISSUER}\"\naudience = \"synod\"\nkeys = \"app.json\"\n"
         );
-        add(&home.join("node.toml"), &more);
+        append_config(&node_dir.join("node.toml"), &extra_config);
         cluster.start_node(node);
     }
     for node in 1..=3 {
@@ -76,21 +79,24 @@ async fn trusting_cluster() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_of_the_operators_application_needs_no_account_here() {
-    let cluster = trusting_cluster().await;
-    let alice = token(1, &claims("app-alice", "phone"));
-    let bob = token(1, &claims("app-bob", "phone"));
-    // Both come into being where and when they are first seen: on a link, and at a request.
-    let mut hers = bearer(&cluster, 1, "app-alice", &alice).chat().await;
-    bearer(&cluster, 2, "app-bob", &bob).granted("GET", "/v1/conversations", None).await;
-    hers.stored("app-bob", "m1", "welcome").await;
-    let mut his = bearer(&cluster, 3, "app-bob", &bob).chat().await;
-    assert_eq!(his.messages(1).await[0]["messageText"], "welcome");
-    // A later token for the same device is the same device, so nothing comes twice.
-    let later = token(1, &claims("app-bob", "phone"));
+async fn external_token_creates_the_user_on_first_use() {
+    let cluster = start_cluster_with_issuer().await;
+    let alice = sign_token(1, &claims("app-alice", "phone"));
+    let bob = sign_token(1, &claims("app-bob", "phone"));
+    // Each user is created on first use: alice by a chat connection, bob by a REST request.
+    let mut alice_chat = client_with_token(&cluster, 1, "app-alice", &alice).open_chat().await;
+    client_with_token(&cluster, 2, "app-bob", &bob)
+        .request_ok("GET", "/v1/conversations", None)
+        .await;
+    alice_chat.send_text_ok("app-bob", "m1", "welcome").await;
+    let mut bob_chat = client_with_token(&cluster, 3, "app-bob", &bob).open_chat().await;
+    assert_eq!(bob_chat.next_messages(1).await[0]["messageText"], "welcome");
+    // A later token with the same device name maps to the same device, so nothing is delivered
+    // twice.
+    let later = sign_token(1, &claims("app-bob", "phone"));
     for node in 1..=3 {
-        let here = bearer(&cluster, node, "app-bob", &later);
-        let sessions = here.granted("GET", "/v1/sessions", None).await;
+        let via_node = client_with_token(&cluster, node, "app-bob", &later);
+        let sessions = via_node.request_ok("GET", "/v1/sessions", None).await;
         let sessions = sessions["sessions"].as_array().expect("a list").clone();
         assert_eq!(sessions.len(), 1, "{sessions:?}");
         assert_eq!(
@@ -98,148 +104,153 @@ async fn a_user_of_the_operators_application_needs_no_account_here() {
             (&json!("phone"), &json!(true))
         );
     }
-    // There is no password to guess.
+    // The user has no password.
     let login = json!({ "userId": "app-bob", "password": "" }).to_string();
     let guess = json!({ "userId": "app-bob", "password": PASSWORD }).to_string();
     for (body, status) in [(login, 400), (guess, 401)] {
         let node = cluster.plain_address(1);
-        let answer = http::request(node, "POST", "/v1/sessions", None, &body).await;
-        assert_eq!(answer.expect("the node answers").status, status);
+        let response = http::request(node, "POST", "/v1/sessions", None, &body).await;
+        assert_eq!(response.expect("the node responds").status, status);
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_that_was_signed_out_does_not_come_back_with_a_token_from_before() {
-    let cluster = trusting_cluster().await;
-    let mut from_before = claims("app-carol", "phone");
-    from_before["iat"] = json!(now() - 30);
-    let phone = bearer(&cluster, 1, "app-carol", &token(1, &from_before));
-    let mut link = phone.chat().await;
-    let laptop = bearer(&cluster, 2, "app-carol", &token(1, &claims("app-carol", "laptop")));
-    let sessions = laptop.granted("GET", "/v1/sessions", None).await;
+async fn signed_out_device_cannot_reuse_an_older_token() {
+    let cluster = start_cluster_with_issuer().await;
+    let mut old_claims = claims("app-carol", "phone");
+    old_claims["iat"] = json!(now_seconds() - 30);
+    let phone = client_with_token(&cluster, 1, "app-carol", &sign_token(1, &old_claims));
+    let mut conn = phone.open_chat().await;
+    let laptop =
+        client_with_token(&cluster, 2, "app-carol", &sign_token(1, &claims("app-carol", "laptop")));
+    let sessions = laptop.request_ok("GET", "/v1/sessions", None).await;
     let sessions = sessions["sessions"].as_array().expect("a list").clone();
-    let lost = sessions.iter().find(|one| one["deviceName"] == "phone").expect("it is there");
+    let lost = sessions
+        .iter()
+        .find(|session| session["deviceName"] == "phone")
+        .expect("the phone has a session");
     let path = format!("/v1/sessions/{}", lost["deviceId"].as_str().expect("an id"));
-    assert_eq!(laptop.ask("DELETE", &path, None).await.0, 204);
-    let (error, _) = link.end_within(ENDS_WITHIN).await;
+    assert_eq!(laptop.request_json("DELETE", &path, None).await.0, 204);
+    let (error, _) = conn.wait_for_close(REVOCATION_TIMEOUT).await;
     assert_eq!(error["code"], "session_ended", "{error}");
-    in_time(async {
+    with_timeout(async {
         for node in 1..=3 {
-            let here = phone.at(cluster.plain_address(node));
-            while here.ask("GET", "/v1/conversations", None).await.0 != 401 {
+            let via_node = phone.via(cluster.plain_address(node));
+            while via_node.request_json("GET", "/v1/conversations", None).await.0 != 401 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
     })
     .await;
-    let (status, refused) = phone.refused("GET", "/v1/conversations", None).await;
-    assert_eq!((status, &refused["code"]), (401, &json!("session_ended")));
-    laptop.granted("GET", "/v1/conversations", None).await;
+    let (status, error) = phone.request_err("GET", "/v1/conversations", None).await;
+    assert_eq!((status, &error["code"]), (401, &json!("session_ended")));
+    laptop.request_ok("GET", "/v1/conversations", None).await;
     // The application signs the phone in again.
-    let mut again = claims("app-carol", "phone");
-    again["iat"] = json!(now() + 2);
-    bearer(&cluster, 3, "app-carol", &token(1, &again))
-        .granted("GET", "/v1/conversations", None)
+    let mut new_claims = claims("app-carol", "phone");
+    new_claims["iat"] = json!(now_seconds() + 2);
+    client_with_token(&cluster, 3, "app-carol", &sign_token(1, &new_claims))
+        .request_ok("GET", "/v1/conversations", None)
         .await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_device_ends_for_one_more_than_may_be() {
-    let cluster = trusting_cluster().await;
+async fn external_device_over_the_limit_is_refused_without_evicting_another() {
+    let cluster = start_cluster_with_issuer().await;
     let device = |node: u64, n: usize| {
-        let token = token(1, &claims("app-fay", &format!("device {n}")));
-        bearer(&cluster, node, "app-fay", &token)
+        let token = sign_token(1, &claims("app-fay", &format!("device {n}")));
+        client_with_token(&cluster, node, "app-fay", &token)
     };
     for n in 1..=DEVICES_MAX {
-        device(1, n).granted("GET", "/v1/conversations", None).await;
+        device(1, n).request_ok("GET", "/v1/conversations", None).await;
     }
-    let beyond = device(2, DEVICES_MAX + 1);
-    let (status, refused) = beyond.refused("GET", "/v1/conversations", None).await;
-    let told = (status, &refused["code"], &refused["expected"]);
-    assert_eq!(told, (422, &json!("too_many_devices"), &json!(DEVICES_MAX)), "{refused}");
-    device(3, 1).granted("GET", "/v1/conversations", None).await;
+    let over_limit = device(2, DEVICES_MAX + 1);
+    let (status, error) = over_limit.request_err("GET", "/v1/conversations", None).await;
+    let actual = (status, &error["code"], &error["expected"]);
+    assert_eq!(actual, (422, &json!("too_many_devices"), &json!(DEVICES_MAX)), "{error}");
+    device(3, 1).request_ok("GET", "/v1/conversations", None).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_keys_audiences_and_times_are_refused_and_keys_are_read_again() {
-    let cluster = trusting_cluster().await;
-    let good = claims("app-dora", "phone");
-    let but = |claim: &str, value: Value| {
-        let mut claims = good.clone();
+async fn invalid_tokens_are_refused_and_the_key_file_is_reloaded() {
+    let cluster = start_cluster_with_issuer().await;
+    let valid = claims("app-dora", "phone");
+    let with_claim = |claim: &str, value: Value| {
+        let mut claims = valid.clone();
         claims[claim] = value;
         claims
     };
-    let refused = [
-        token(2, &good),
-        token(1, &but("iss", json!("https://elsewhere.example"))),
-        token(1, &but("aud", json!("somebody else"))),
-        token(1, &but("exp", json!(now() - 100))),
-        token(1, &but("nbf", json!(now() + 100))),
-        token(1, &but("sub", json!(".."))),
+    let invalid_tokens = [
+        sign_token(2, &valid),
+        sign_token(1, &with_claim("iss", json!("https://elsewhere.example"))),
+        sign_token(1, &with_claim("aud", json!("somebody else"))),
+        sign_token(1, &with_claim("exp", json!(now_seconds() - 100))),
+        sign_token(1, &with_claim("nbf", json!(now_seconds() + 100))),
+        sign_token(1, &with_claim("sub", json!(".."))),
     ];
-    for (at, token) in refused.iter().enumerate() {
-        let node = cluster.plain_address(1 + at as u64 % 3);
-        let answer = http::request(node, "GET", "/v1/conversations", Some(token), "").await;
-        let answer = answer.expect("the node answers");
-        let told = problem(&answer);
-        assert_eq!((answer.status, &told["code"]), (401, &json!("unauthenticated")), "{at}");
+    for (index, token) in invalid_tokens.iter().enumerate() {
+        let node = cluster.plain_address(1 + index as u64 % 3);
+        let response = http::request(node, "GET", "/v1/conversations", Some(token), "").await;
+        let response = response.expect("the node responds");
+        let error = expect_problem(&response);
+        assert_eq!((response.status, &error["code"]), (401, &json!("unauthenticated")), "{index}");
     }
-    // None of them made a user.
-    let other = Stranger::arrive(cluster.plain_address(1), "app-watcher").await;
-    let (status, _) = other.refused("GET", "/v1/users/app-dora", None).await;
+    // None of these tokens created a user.
+    let other = ExternalClient::register(cluster.plain_address(1), "app-watcher").await;
+    let (status, _) = other.request_err("GET", "/v1/users/app-dora", None).await;
     assert_eq!(status, 404);
-    // The application changes its keys.
-    std::fs::write(cluster.home(2).join("app.json"), key_set(2)).expect("a writable folder");
-    let here = bearer(&cluster, 2, "app-dora", &token(2, &good));
-    in_time(async {
-        while here.ask("GET", "/v1/conversations", None).await.0 != 200 {
+    // The application rotates its keys.
+    std::fs::write(cluster.node_dir(2).join("app.json"), key_set(2))
+        .expect("the directory is writable");
+    let via_node = client_with_token(&cluster, 2, "app-dora", &sign_token(2, &valid));
+    with_timeout(async {
+        while via_node.request_json("GET", "/v1/conversations", None).await.0 != 200 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })
     .await;
-    let old = bearer(&cluster, 2, "app-dora", &token(1, &good));
-    assert_eq!(old.refused("GET", "/v1/conversations", None).await.0, 401);
+    let old = client_with_token(&cluster, 2, "app-dora", &sign_token(1, &valid));
+    assert_eq!(old.request_err("GET", "/v1/conversations", None).await.0, 401);
     cluster.stop().await;
 }
 
-/// Says more in a node's file.
-fn add(file: &Path, more: &str) {
-    let text = std::fs::read_to_string(file).expect("the harness wrote it");
-    std::fs::write(file, text + more).expect("a writable folder");
+fn append_config(file: &Path, extra_config: &str) {
+    let text = std::fs::read_to_string(file).expect("the config file exists");
+    std::fs::write(file, text + extra_config).expect("the directory is writable");
 }
 
-/// A server of keys over TLS: the key of which seed it tells (0: it is out of order), and how often it was asked.
+/// The state of a mock JWKS server: the seed of the key that it serves (0 makes it return 503), and
+/// a request counter.
 #[derive(Default)]
 struct KeyServer {
     seed: AtomicU8,
-    asked: AtomicUsize,
+    requests: AtomicUsize,
 }
 
-/// Starts it with the certificate of a node, which names this machine.
-async fn serve_keys(home: &Path) -> (Arc<KeyServer>, SocketAddr) {
-    let read = |name: &str| std::fs::read(home.join(name)).expect("the harness wrote it");
+/// Starts the JWKS server over TLS, using a node's certificate, which is valid for this host.
+async fn serve_keys(node_dir: &Path) -> (Arc<KeyServer>, SocketAddr) {
+    let read = |name: &str| std::fs::read(node_dir.join(name)).expect("the node's file exists");
     let chain = CertificateDer::pem_slice_iter(&read("client.pem")).collect::<Result<_, _>>();
     let key = PrivateKeyDer::from_pem_slice(&read("client.key")).expect("a key");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .expect("the provider knows them")
+        .expect("the provider supports the default versions")
         .with_no_client_auth()
         .with_single_cert(chain.expect("PEM"), key)
         .expect("key and certificate");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
-    let server = Arc::new(KeyServer { seed: AtomicU8::new(1), asked: AtomicUsize::new(0) });
-    let (acceptor, told) = (TlsAcceptor::from(Arc::new(config)), Arc::clone(&server));
+    let server = Arc::new(KeyServer { seed: AtomicU8::new(1), requests: AtomicUsize::new(0) });
+    let (acceptor, state) = (TlsAcceptor::from(Arc::new(config)), Arc::clone(&server));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let Ok(mut stream) = acceptor.accept(stream).await else { continue };
             let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await;
-            told.asked.fetch_add(1, Ordering::Relaxed);
-            let (status, body) = match told.seed.load(Ordering::Relaxed) {
+            state.requests.fetch_add(1, Ordering::Relaxed);
+            let (status, body) = match state.seed.load(Ordering::Relaxed) {
                 0 => (503, String::new()),
                 seed => (200, key_set(seed).replace("\"app\"", &format!("\"key{seed}\""))),
             };
@@ -251,78 +262,89 @@ async fn serve_keys(home: &Path) -> (Arc<KeyServer>, SocketAddr) {
     (server, address)
 }
 
-/// As [`token`], by a key of that name.
-fn named_token(seed: u8, claims: &Value) -> String {
+/// Like [`sign_token`], but with the key id that the JWKS server uses for `seed`.
+fn sign_token_with_key_id(seed: u8, claims: &Value) -> String {
     let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
     let header = json!({ "alg": "EdDSA", "kid": format!("key{seed}") });
     let signed = format!("{}.{}", encode(&header), encode(claims));
-    let signature = key(seed).sign(signed.as_bytes());
+    let signature = key_pair(seed).sign(signed.as_bytes());
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_at_a_url_are_fetched_followed_and_outlive_their_server() {
-    let mut cluster = Cluster::prepare(Shape { nodes: 1, shards: 2, ..Shape::default() });
-    let home = cluster.home(1);
-    let (server, address) = serve_keys(&home).await;
-    let more = format!(
-        "[auth]\nauthorities = \"../ca.pem\"\n[[auth.issuers]]\nissuer = \"{ISSUER}\"\n\
-         keys_url = \"https://{address}/keys.json\"\n"
+async fn jwks_url_is_refetched_on_rotation_and_cached_during_an_outage() {
+    let mut cluster =
+        Cluster::prepare(ClusterOptions { nodes: 1, shards: 2, ..ClusterOptions::default() });
+    let node_dir = cluster.node_dir(1);
+    let (server, address) = serve_keys(&node_dir).await;
+    let extra = format!(
+        "[auth]\nca_file = \"../ca.pem\"\n[[auth.issuers]]\nissuer = \"{ISSUER}\"\n\
+         audience = \"synod\"\nkeys_url = \"https://{address}/keys.json\"\n"
     );
-    add(&home.join("node.toml"), &more);
+    append_config(&node_dir.join("node.toml"), &extra);
     cluster.start_node(1);
     cluster.wait_ready(1).await;
     let status = async |seed: u8, user: &str| {
-        let token = named_token(seed, &claims(user, "phone"));
-        bearer(&cluster, 1, user, &token).ask("GET", "/v1/conversations", None).await.0
+        let token = sign_token_with_key_id(seed, &claims(user, "phone"));
+        client_with_token(&cluster, 1, user, &token)
+            .request_json("GET", "/v1/conversations", None)
+            .await
+            .0
     };
     assert_eq!(status(1, "url-anna").await, 200);
-    assert_eq!(status(2, "url-anna").await, 401, "a key that nobody announced");
-    // The application has another key, and the node finds it when somebody shows it.
+    assert_eq!(status(2, "url-anna").await, 401, "the key is not published yet");
+    // The application rotates its key. The node refetches the keys when it sees the unknown key id.
     server.seed.store(2, Ordering::Relaxed);
-    in_time(async {
+    with_timeout(async {
         while status(2, "url-anna").await != 200 {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     })
     .await;
-    assert_eq!(status(1, "url-anna").await, 401, "the old one is none any more");
+    assert_eq!(status(1, "url-anna").await, 401, "the old key is no longer valid");
     server.seed.store(0, Ordering::Relaxed);
-    let asked = server.asked.load(Ordering::Relaxed);
+    let requests = server.requests.load(Ordering::Relaxed);
     for _ in 0..50 {
         assert_eq!(status(3, "url-anna").await, 401);
     }
-    let more = server.asked.load(Ordering::Relaxed) - asked;
-    assert!(more <= 2, "made-up keys made the node ask {more} times");
-    assert_eq!(status(2, "url-ben").await, 200, "the last good keys hold");
+    let extra = server.requests.load(Ordering::Relaxed) - requests;
+    assert!(extra <= 2, "unknown key ids caused {extra} fetches");
+    assert_eq!(status(2, "url-ben").await, 200, "the last fetched keys remain valid");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_says_that_it_is_ready_no_sooner_than_it_takes_clients_in() {
-    let mut cluster = Cluster::prepare(Shape { nodes: 1, shards: 2, ..Shape::default() });
-    // A file of keys that lets the node wait: nobody writes into the pipe.
-    let keys = cluster.home(1).join("keys.json");
-    let made = std::process::Command::new("mkfifo").arg(&keys).status().expect("coreutils");
-    assert!(made.success(), "a pipe: {made}");
-    let more = format!("[[auth.issuers]]\nissuer = \"{ISSUER}\"\nkeys = \"keys.json\"\n");
-    add(&cluster.home(1).join("node.toml"), &more);
+async fn node_reports_ready_only_once_it_accepts_clients() {
+    let mut cluster =
+        Cluster::prepare(ClusterOptions { nodes: 1, shards: 2, ..ClusterOptions::default() });
+    // Make the key file a FIFO with no writer, so that the node blocks on it during startup.
+    let keys = cluster.node_dir(1).join("keys.json");
+    let status = std::process::Command::new("mkfifo").arg(&keys).status().expect("coreutils");
+    assert!(status.success(), "mkfifo failed: {status}");
+    let extra_config = format!(
+        "[[auth.issuers]]\nissuer = \"{ISSUER}\"\naudience = \"synod\"\nkeys = \"keys.json\"\n"
+    );
+    append_config(&cluster.node_dir(1).join("node.toml"), &extra_config);
     cluster.start_node(1);
-    let why = async || {
-        let answer = http::request(cluster.operations_address(1), "GET", "/readyz", None, "").await;
-        answer.map(|answer| (answer.status, answer.json()["missing"].clone()))
+    let readiness = async || {
+        let response =
+            http::request(cluster.operations_address(1), "GET", "/readyz", None, "").await;
+        response.map(|response| (response.status, response.json()["reasons"].clone()))
     };
-    in_time(async {
-        while why().await != Some((503, json!(["clients are not served yet"]))) {
+    with_timeout(async {
+        while readiness().await != Some((503, json!(["clients are not served yet"]))) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
     .await;
-    assert!(TcpStream::connect(cluster.plain_address(1)).await.is_err(), "nobody listens yet");
-    in_time(tokio::fs::write(&keys, key_set(1))).await.expect("the node reads it");
+    assert!(
+        TcpStream::connect(cluster.plain_address(1)).await.is_err(),
+        "the node does not listen yet"
+    );
+    with_timeout(tokio::fs::write(&keys, key_set(1))).await.expect("the node reads it");
     cluster.wait_ready(1).await;
     for address in [cluster.plain_address(1), cluster.client_address(1)] {
-        TcpStream::connect(address).await.expect("a node that is ready takes clients in");
+        TcpStream::connect(address).await.expect("a ready node accepts connections");
     }
     cluster.stop().await;
 }

@@ -1,8 +1,14 @@
-//! Every file of this folder as a module of one program: linked once, and their waiting overlaps. Claims that break nothing share
-//! one cluster, the others start one of their own. Who must be alone in a process is a program of its own
-//! (`Cargo.toml` says which and why); `cargo xtask verify` knows a file that nobody includes.
+//! The main integration test binary. The test files are modules of one binary, so that it is linked
+//! once and their waits overlap.
+//!
+//! Tests that inject no faults share one cluster; the others start their own. Tests that need a
+//! process to themselves are separate binaries, listed with reasons in `Cargo.toml`.
+//! `cargo xtask verify` reports test files that no binary includes.
+
+#![allow(clippy::too_many_lines, reason = "a test may be one long scenario")]
 
 mod accounts;
+mod admin_api;
 mod assets;
 #[path = "authorisation/main.rs"]
 mod authorisation;
@@ -11,7 +17,7 @@ mod bad_input;
 mod changes;
 mod conformance;
 mod devices;
-mod encrypted;
+mod e2ee_client;
 mod encryption;
 mod failover;
 mod groups;
@@ -20,16 +26,15 @@ mod issuers;
 mod limits;
 mod messages;
 mod offline;
-mod operators;
 mod presence;
-mod processes;
+mod process_cluster;
 #[path = "push/main.rs"]
 mod push;
 mod resume;
 mod retention;
 mod search;
 mod sessions;
+mod smoke;
 mod status;
-mod stranger;
 mod telemetry;
 mod web;

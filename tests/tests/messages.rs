@@ -1,4 +1,5 @@
-//! Contract section 5: what a client says on `/chat`, and what it is told about it.
+//! Tests of sending messages on `/chat`: authentication, acknowledgements, ordering, deduplication
+//! and validation.
 
 use std::time::Duration;
 
@@ -8,39 +9,48 @@ use proto::frames::{
     ClientFrame, MessageBody, Send, ServerFrame, client_frame, send, sent, server_frame,
 };
 use serde_json::{Value, json};
-use tests::{Shared, Stranger, in_time, items};
+use tests::{ExternalClient, SharedCluster, payload_items, with_timeout};
 use tokio::time::Instant;
 use transport::{ClientTls, Encoding};
 
-/// How long a client may take to say who it is.
-const GREETING: Duration = Duration::from_secs(5);
-/// Whoever says something wrong is sent away sooner than whoever says nothing.
-const SLACK: Duration = Duration::from_secs(3);
-/// What a machine that stands still for a moment may add to any of this.
-const STOOD_STILL: Duration = Duration::from_secs(10);
+/// How long the node waits for a client to authenticate.
+const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the node to close a connection with an invalid first frame; shorter than
+/// [`AUTH_TIMEOUT`].
+const REJECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Extra time in case the test machine stalls.
+const STALL_ALLOWANCE: Duration = Duration::from_secs(10);
 
-/// Everything that an answer about a stored message says.
-fn assert_stored(answer: &Value, sequence: u64) {
-    let conversation = answer["conversationId"].as_str().expect("an id");
-    assert_eq!(answer["receivedServer"], json!(true), "{answer}");
-    assert_eq!((&answer["delivered"], &answer["read"]), (&json!(false), &json!(false)), "{answer}");
-    assert_eq!(answer["sequence"], json!(sequence), "{answer}");
-    assert_eq!(answer["canonicalId"], format!("{conversation}-{sequence}"), "{answer}");
-    assert!(answer["orderNumber"].is_u64(), "{answer}");
-    let at = answer["timestamp"].as_str().expect("the server's time");
-    assert!(at.len() >= 20 && at.as_bytes()[10] == b'T' && at.ends_with('Z'), "RFC 3339: {at}");
-    assert!(answer["error"].is_null(), "{answer}");
+/// Asserts every field of the acknowledgement of a stored message.
+fn assert_stored(response: &Value, sequence: u64) {
+    let conversation = response["conversationId"].as_str().expect("an id");
+    assert_eq!(response["receivedServer"], json!(true), "{response}");
+    assert_eq!(
+        (&response["delivered"], &response["read"]),
+        (&json!(false), &json!(false)),
+        "{response}"
+    );
+    assert_eq!(response["sequence"], json!(sequence), "{response}");
+    assert_eq!(response["canonicalId"], format!("{conversation}-{sequence}"), "{response}");
+    assert!(response["orderNumber"].is_u64(), "{response}");
+    let timestamp = response["timestamp"].as_str().expect("a server timestamp");
+    assert!(
+        timestamp.len() >= 20 && timestamp.as_bytes()[10] == b'T' && timestamp.ends_with('Z'),
+        "RFC 3339: {timestamp}"
+    );
+    assert!(response["error"].is_null(), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_cannot_set_headers_names_the_token_in_the_first_message() {
-    let cluster = Shared::cluster().await;
-    let who = cluster.user(1, "headerless").await;
+async fn token_can_be_sent_in_the_first_frame_instead_of_a_header() {
+    let cluster = SharedCluster::acquire().await;
+    let client = cluster.create_user(1, "headerless").await;
     for (node, query) in [(1, ""), (2, "?encoding=text"), (3, "?encoding=text&v=1")] {
-        let mut chat = who.at(cluster.plain_address(node)).chat_unnamed(query).await;
-        chat.raw(&json!({ "token": who.token }).to_string()).await;
-        chat.welcomed().await;
-        chat.stored("headerless", &format!("m{node}"), "it works").await;
+        let mut chat =
+            client.via(cluster.plain_address(node)).open_chat_unauthenticated(query).await;
+        chat.send_raw(&json!({ "token": client.token }).to_string()).await;
+        chat.expect_welcome().await;
+        chat.send_text_ok("headerless", &format!("m{node}"), "it works").await;
     }
     for first in [
         json!({ "token": "no token" }),
@@ -48,69 +58,84 @@ async fn whoever_cannot_set_headers_names_the_token_in_the_first_message() {
         json!({ "connection_id": "x", "payload": [{ "receiverId": "headerless", "messageId": "m", "messageText": "x" }] }),
         json!("hello"),
     ] {
-        let mut chat = who.chat_unnamed("").await;
-        chat.raw(&first.to_string()).await;
-        let (error, _) = chat.end_within(SLACK).await;
+        let mut chat = client.open_chat_unauthenticated("").await;
+        chat.send_raw(&first.to_string()).await;
+        let (error, _) = chat.wait_for_close(REJECT_TIMEOUT).await;
         assert!(error["code"].is_string(), "{first}: {error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_that_says_nothing_for_five_seconds_is_closed_and_not_before() {
-    let cluster = Shared::cluster().await;
-    let who = cluster.user(2, "silent").await;
-    let (mut slow, mut never) = loop {
-        let begun = Instant::now();
-        let slow = who.chat_unnamed("?encoding=text").await;
-        let never = who.chat_unnamed("?encoding=text").await;
-        tokio::time::sleep(GREETING - Duration::from_secs(1)).await;
-        // Where this took longer it was too late, and says nothing.
-        if begun.elapsed() < GREETING - Duration::from_millis(500) {
-            break (slow, never);
+async fn unauthenticated_connection_is_closed_after_five_seconds() {
+    let cluster = SharedCluster::acquire().await;
+    let client = cluster.create_user(2, "silent").await;
+    let (mut slow, mut silent) = loop {
+        let start = Instant::now();
+        let slow = client.open_chat_unauthenticated("?encoding=text").await;
+        let silent = client.open_chat_unauthenticated("?encoding=text").await;
+        tokio::time::sleep(AUTH_TIMEOUT - Duration::from_secs(1)).await;
+        // If the machine stalled, the timeout may already have passed, so try again.
+        if start.elapsed() < AUTH_TIMEOUT - Duration::from_millis(500) {
+            break (slow, silent);
         }
     };
-    slow.raw(&json!({ "token": who.token }).to_string()).await;
-    slow.welcomed().await;
-    let (error, _) = never.end_within(Duration::from_secs(1) + STOOD_STILL).await;
+    slow.send_raw(&json!({ "token": client.token }).to_string()).await;
+    slow.expect_welcome().await;
+    let (error, _) = silent.wait_for_close(Duration::from_secs(1) + STALL_ALLOWANCE).await;
     assert_eq!(error["code"], "unauthenticated", "{error}");
-    slow.stored("silent", "m1", "in time").await;
+    slow.send_text_ok("silent", "m1", "in time").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_websocket_over_http_2_speaks_the_same() {
-    let cluster = Shared::cluster().await;
-    let who = cluster.user(1, "modern").await;
-    let peer = cluster.user(2, "modern-peer").await;
-    let mut his = peer.chat().await;
-    let mut chat = who.chat_http_2(cluster.client_address(3), &cluster.ca_pem()).await;
-    let answer = chat.stored("modern-peer", "m1", "over one stream").await;
-    assert_stored(&answer, 1);
-    let got = his.messages(1).await;
-    assert_eq!(got[0]["canonicalId"], answer["canonicalId"]);
-    his.stored("modern", "m2", "and back").await;
-    assert_eq!(chat.messages(1).await[0]["messageText"], "and back");
-    chat.leave().await;
+async fn chat_works_over_an_http_2_websocket() {
+    let cluster = SharedCluster::acquire().await;
+    let client = cluster.create_user(1, "modern").await;
+    let peer = cluster.create_user(2, "modern-peer").await;
+    let mut peer_chat = peer.open_chat().await;
+    let mut chat = client.open_chat_http_2(cluster.client_address(3), &cluster.ca_pem()).await;
+    let response = chat.send_text_ok("modern-peer", "m1", "over one stream").await;
+    assert_stored(&response, 1);
+    let received = peer_chat.next_messages(1).await;
+    assert_eq!(received[0]["canonicalId"], response["canonicalId"]);
+    peer_chat.send_text_ok("modern", "m2", "and back").await;
+    assert_eq!(chat.next_messages(1).await[0]["messageText"], "and back");
+    chat.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn binary_carries_native_frames_of_the_same_conversation() {
-    let cluster = Shared::cluster().await;
-    let native = cluster.user(1, "native").await;
-    let peer = cluster.user(2, "native-peer").await;
-    let mut his = peer.chat().await;
-    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("the cluster's own authority");
+async fn binary_and_json_clients_share_a_conversation() {
+    let cluster = SharedCluster::acquire().await;
+    let native = cluster.create_user(1, "native").await;
+    let peer = cluster.create_user(2, "native-peer").await;
+    let mut peer_chat = peer.open_chat().await;
+    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
     let address = cluster.client_address(1);
     let dialled = transport::dial::websocket(&tls, address, Encoding::Binary, Some(&native.token));
-    let mut link = dialled.await.expect("the link opens");
+    let mut conn = dialled.await.expect("the connection opens");
     let body = MessageBody { text: "in frames".to_owned(), ..MessageBody::default() };
     let to = Some(send::To::Receiver("native-peer".to_owned()));
-    let message = Send { tag: 7, to, order: 1, message_id: "m1".to_owned(), body: Some(body) };
+    let message = Send {
+        tag: 7,
+        to,
+        order: 1,
+        predecessor: None,
+        message_id: "m1".to_owned(),
+        body: Some(body),
+    };
     let frame = ClientFrame { frame: Some(client_frame::Frame::Send(message)) };
-    link.writer.send(&mut [frame.encode_to_vec().into()].into()).await.expect("the link takes it");
-    let stored = in_time(async {
+    conn.writer
+        .send(&mut [frame.encode_to_vec().into()].into())
+        .await
+        .expect("the connection is open");
+    let stored = with_timeout(async {
         loop {
-            let frame = link.reader.next().await.expect("the link stands").expect("and goes on");
-            let frame = ServerFrame::decode(frame).expect("the node speaks its own frames");
+            let frame = conn
+                .reader
+                .next()
+                .await
+                .expect("the read succeeds")
+                .expect("the connection is open");
+            let frame = ServerFrame::decode(frame).expect("a valid server frame");
             if let Some(server_frame::Frame::Sent(sent)) = frame.frame {
                 break sent;
             }
@@ -118,35 +143,32 @@ async fn binary_carries_native_frames_of_the_same_conversation() {
     });
     let stored = stored.await;
     assert_eq!(stored.tag, 7);
-    assert!(
-        matches!(stored.result, Some(sent::Result::Stored(place)) if place.seq == 1),
-        "{stored:?}"
-    );
-    let got = his.messages(1).await;
+    assert!(matches!(stored.result, Some(sent::Result::Stored(ack)) if ack.seq == 1), "{stored:?}");
+    let received = peer_chat.next_messages(1).await;
     assert_eq!(
-        (&got[0]["messageText"], &got[0]["senderId"]),
+        (&received[0]["messageText"], &received[0]["senderId"]),
         (&json!("in frames"), &json!("native"))
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_repeats_the_message_and_the_recipient_gets_the_full_entity() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "ent-anna").await;
-    let ben = cluster.user(2, "ent-ben").await;
-    let (mut hers, mut his) = (anna.chat().await, ben.chat().await);
-    assert_ne!(hers.connection(), his.connection());
+async fn ack_echoes_the_ids_and_the_recipient_gets_all_fields() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "ent-anna").await;
+    let ben = cluster.create_user(2, "ent-ben").await;
+    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    assert_ne!(anna_chat.connection_id(), ben_chat.connection_id());
     let item = json!({
         "senderId": "ent-anna", "receiverId": "ent-ben", "messageId": "8c1e/+=", "timestamp": "9:47PM 12-1-2023",
         "attachment": true, "attachmentURI": ["https://example.org/a", "https://example.org/b"],
         "messageText": "Grüße 🙂\u{0}\n\"", "unknown": { "ignored": true },
     });
-    let answer = hers.accepted(item.clone()).await;
-    assert_stored(&answer, 1);
+    let response = anna_chat.send_ok(item.clone()).await;
+    assert_stored(&response, 1);
     for field in ["senderId", "receiverId", "messageId"] {
-        assert_eq!(answer[field], item[field], "{field}");
+        assert_eq!(response[field], item[field], "{field}");
     }
-    let got = his.messages(1).await.remove(0);
+    let received = ben_chat.next_messages(1).await.remove(0);
     for field in [
         "senderId",
         "receiverId",
@@ -156,55 +178,64 @@ async fn an_answer_repeats_the_message_and_the_recipient_gets_the_full_entity() 
         "attachmentURI",
         "messageText",
     ] {
-        assert_eq!(got[field], item[field], "{field}");
+        assert_eq!(received[field], item[field], "{field}");
     }
     for field in ["conversationId", "sequence", "canonicalId"] {
-        assert_eq!(got[field], answer[field], "{field}");
+        assert_eq!(received[field], response[field], "{field}");
     }
     assert_eq!(
-        items(&anna.granted("GET", "/messages/ent-ben", None).await)[0]["messageText"],
+        payload_items(&anna.request_ok("GET", "/messages/ent-ben", None).await)[0]["messageText"],
         item["messageText"]
     );
 
-    let lone = json!({
+    let single_uri = json!({
         "senderId": "ent-anna", "receiverId": "ent-ben", "messageId": "m2",
         "attachment": true, "attachmentURI": "https://example.org/c", "messageText": "",
     });
-    hers.accepted(lone).await;
-    let got = his.messages(1).await.remove(0);
-    assert_eq!(got["attachmentURI"], json!(["https://example.org/c"]), "a string is a list of one");
-    let spare = json!({ "receiverId": "ent-ben", "messageId": "m3", "messageText": "who else" });
-    assert_eq!(hers.accepted(spare).await["senderId"], "ent-anna", "answers repeat the sender");
-    assert_eq!(his.messages(1).await[0]["senderId"], "ent-anna");
+    anna_chat.send_ok(single_uri).await;
+    let received = ben_chat.next_messages(1).await.remove(0);
+    assert_eq!(
+        received["attachmentURI"],
+        json!(["https://example.org/c"]),
+        "a single URI becomes a list"
+    );
+    let without_sender =
+        json!({ "receiverId": "ent-ben", "messageId": "m3", "messageText": "who else" });
+    assert_eq!(
+        anna_chat.send_ok(without_sender).await["senderId"],
+        "ent-anna",
+        "the acknowledgement fills in the sender"
+    );
+    assert_eq!(ben_chat.next_messages(1).await[0]["senderId"], "ent-anna");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn several_messages_in_one_frame_are_answered_one_by_one_in_one_frame() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(3, "many-anna").await;
-    let ben = cluster.user(2, "many-ben").await;
-    let (mut hers, mut his) = (anna.chat().await, ben.chat().await);
+async fn each_message_in_a_frame_gets_its_own_response() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(3, "many-anna").await;
+    let ben = cluster.create_user(2, "many-ben").await;
+    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
     let mut frame: Vec<Value> = (1..=20)
-        .map(|n| hers.message("many-ben", &format!("m{n}"), &format!("text {n}")))
+        .map(|n| anna_chat.message("many-ben", &format!("m{n}"), &format!("text {n}")))
         .collect();
     frame.insert(5, json!({ "senderId": "many-anna", "receiverId": "many-ben", "messageId": "bad", "messageText": 5 }));
     frame.insert(9, json!({ "senderId": "many-anna", "receiverId": "many-nobody", "messageId": "lost", "messageText": "x" }));
-    hers.say_all(&frame).await;
-    let mut answers = Vec::new();
-    while answers.len() < frame.len() {
-        // His client says at once what it has, and she hears of that, too.
-        let heard = items(&hers.next().await);
-        answers.extend(heard.into_iter().filter(|item| item["delivered"] == json!(false)));
+    anna_chat.send_items(&frame).await;
+    let mut responses = Vec::new();
+    while responses.len() < frame.len() {
+        // Status updates may arrive between the responses; skip them.
+        let payload = payload_items(&anna_chat.next_frame().await);
+        responses.extend(payload.into_iter().filter(|item| item["delivered"] == json!(false)));
     }
-    assert_eq!(answers.len(), frame.len(), "one item for each message");
-    for asked in &frame {
-        let of = |answer: &&Value| answer["messageId"] == asked["messageId"];
-        let answer = answers.iter().find(of).expect("each is answered");
-        let good = !["bad", "lost"].contains(&asked["messageId"].as_str().expect("an id"));
-        assert_eq!(answer["receivedServer"], json!(good), "{answer}");
+    assert_eq!(responses.len(), frame.len(), "one response per message");
+    for request in &frame {
+        let is_response = |response: &&Value| response["messageId"] == request["messageId"];
+        let response = responses.iter().find(is_response).expect("each message has a response");
+        let valid = !["bad", "lost"].contains(&request["messageId"].as_str().expect("an id"));
+        assert_eq!(response["receivedServer"], json!(valid), "{response}");
     }
-    let got = his.messages(20).await;
-    for (n, message) in (1u64..).zip(&got) {
+    let received = ben_chat.next_messages(20).await;
+    for (n, message) in (1u64..).zip(&received) {
         assert_eq!(
             (&message["messageId"], &message["sequence"]),
             (&json!(format!("m{n}")), &json!(n))
@@ -213,112 +244,123 @@ async fn several_messages_in_one_frame_are_answered_one_by_one_in_one_frame() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_texts_in_one_frame_and_json_that_comes_as_bytes_are_answered() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "long-anna").await;
-    cluster.user(2, "long-ben").await;
-    let mut hers = anna.chat().await;
+async fn large_frames_and_json_in_binary_frames_are_accepted() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "long-anna").await;
+    cluster.create_user(2, "long-ben").await;
+    let mut anna_chat = anna.open_chat().await;
     let long = "x".repeat(60 << 10);
     let frame: Vec<Value> =
-        (1..=5).map(|n| hers.message("long-ben", &format!("m{n}"), &long)).collect();
-    hers.say_all(&frame).await;
-    let last = hers.until(|item| item["messageId"] == "m5").await;
+        (1..=5).map(|n| anna_chat.message("long-ben", &format!("m{n}"), &long)).collect();
+    anna_chat.send_items(&frame).await;
+    let last = anna_chat.wait_for_item(|item| item["messageId"] == "m5").await;
     assert_stored(&last, 5);
-    let frame = json!({ "payload": [hers.message("long-ben", "m6", "as bytes")] });
-    hers.bytes(frame.to_string().as_bytes()).await;
-    assert_stored(&hers.until(|item| item["messageId"] == "m6").await, 6);
+    let frame = json!({ "payload": [anna_chat.message("long-ben", "m6", "as bytes")] });
+    anna_chat.send_binary(frame.to_string().as_bytes()).await;
+    assert_stored(&anna_chat.wait_for_item(|item| item["messageId"] == "m6").await, 6);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn orders_leave_no_gap_and_a_used_one_is_never_another_message() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "ord-anna").await;
-    cluster.user(2, "ord-ben").await;
-    let mut chat = anna.chat().await;
-    let with = |id: &str, order: u64, text: &str| json!({ "senderId": "ord-anna", "receiverId": "ord-ben", "messageId": id, "orderNumber": order, "messageText": text });
-    let error = chat.failed(with("early", 2, "x")).await;
+async fn order_numbers_cannot_be_skipped_or_reused() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "ord-anna").await;
+    cluster.create_user(2, "ord-ben").await;
+    let mut chat = anna.open_chat().await;
+    let ordered = |id: &str, order: u64, text: &str| json!({ "senderId": "ord-anna", "receiverId": "ord-ben", "messageId": id, "orderNumber": order, "messageText": text });
+    let error = chat.send_err(ordered("early", 2, "x")).await;
     assert_eq!(
         (&error["code"], &error["expected"]),
         (&json!("out_of_order"), &json!(1)),
         "{error}"
     );
-    let first = chat.accepted(with("m1", 1, "one")).await;
+    let first = chat.send_ok(ordered("m1", 1, "one")).await;
     assert_stored(&first, 1);
     assert_eq!(first["orderNumber"], json!(1));
-    let error = chat.failed(with("m3", 3, "three")).await;
+    let error = chat.send_err(ordered("m3", 3, "three")).await;
     assert_eq!(
         (&error["code"], &error["expected"]),
         (&json!("out_of_order"), &json!(2)),
         "{error}"
     );
-    assert_eq!(chat.accepted(with("m2", 2, "two")).await["sequence"], json!(2));
-    let third = chat.accepted(with("m3", 3, "three")).await;
-    assert_eq!(third["sequence"], json!(3), "a refused gap is not held: {third}");
-    // Without an order the server counts on.
-    let fourth = chat.stored("ord-ben", "m4", "four").await;
+    assert_eq!(chat.send_ok(ordered("m2", 2, "two")).await["sequence"], json!(2));
+    let third = chat.send_ok(ordered("m3", 3, "three")).await;
+    assert_eq!(third["sequence"], json!(3), "the refused message was not buffered: {third}");
+    // Without an order number, the server assigns the next one.
+    let fourth = chat.send_text_ok("ord-ben", "m4", "four").await;
     assert_eq!((&fourth["orderNumber"], &fourth["sequence"]), (&json!(4), &json!(4)));
-    assert_eq!(chat.accepted(with("m5", 5, "five")).await["sequence"], json!(5));
+    assert_eq!(chat.send_ok(ordered("m5", 5, "five")).await["sequence"], json!(5));
 
     for node in 1..=3 {
-        let mut chat = anna.at(cluster.plain_address(node)).chat().await;
-        assert_eq!(chat.accepted(with("m1", 1, "one")).await, first, "the original answer");
-        assert_eq!(chat.failed(with("m1", 1, "another text")).await["code"], "conflict");
-        assert_eq!(chat.failed(with("other", 1, "one")).await["code"], "conflict");
-        assert_eq!(chat.failed(with("other", 0, "one")).await["field"], "orderNumber");
+        let mut chat = anna.via(cluster.plain_address(node)).open_chat().await;
+        assert_eq!(
+            chat.send_ok(ordered("m1", 1, "one")).await,
+            first,
+            "a retry gets the original acknowledgement"
+        );
+        assert_eq!(chat.send_err(ordered("m1", 1, "another text")).await["code"], "conflict");
+        assert_eq!(chat.send_err(ordered("other", 1, "one")).await["code"], "conflict");
+        assert_eq!(chat.send_err(ordered("other", 0, "one")).await["field"], "orderNumber");
     }
     let history = anna.history("ord-ben").await;
     let ids: Vec<&str> =
-        history.iter().map(|one| one["messageId"].as_str().expect("an id")).collect();
+        history.iter().map(|message| message["messageId"].as_str().expect("an id")).collect();
     assert_eq!(ids, ["m1", "m2", "m3", "m4", "m5"]);
-    // Another device counts for itself.
-    let mut second = anna.another("second").await.chat().await;
-    assert_eq!(second.accepted(with("m1", 1, "one")).await["sequence"], json!(6));
+    // Each device has its own order numbers.
+    let mut second = anna.new_device("second").await.open_chat().await;
+    assert_eq!(second.send_ok(ordered("m1", 1, "one")).await["sequence"], json!(6));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_id_is_stored_once_however_often_and_wherever_it_is_retried() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "once-anna").await;
-    let ben = cluster.user(2, "once-ben").await;
-    let mut his = ben.chat().await;
-    let mut chat = anna.chat().await;
-    let first = chat.stored("once-ben", "m1", "just once").await;
-    chat.leave().await;
+async fn retries_are_deduplicated_by_message_id_on_every_node() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "once-anna").await;
+    let ben = cluster.create_user(2, "once-ben").await;
+    let mut ben_chat = ben.open_chat().await;
+    let mut chat = anna.open_chat().await;
+    let first = chat.send_text_ok("once-ben", "m1", "just once").await;
+    chat.close().await;
     for node in [1, 2, 3, 1] {
-        let mut chat = anna.at(cluster.plain_address(node)).chat().await;
-        assert_eq!(chat.stored("once-ben", "m1", "just once").await, first, "node {node}");
+        let mut chat = anna.via(cluster.plain_address(node)).open_chat().await;
+        assert_eq!(chat.send_text_ok("once-ben", "m1", "just once").await, first, "node {node}");
         let mut later = chat.message("once-ben", "m1", "just once");
         later["timestamp"] = json!("stamped anew");
-        assert_eq!(chat.accepted(later).await, first, "the text decides, not the client's clock");
         assert_eq!(
-            chat.failed(chat.message("once-ben", "m1", "not once")).await["code"],
+            chat.send_ok(later).await,
+            first,
+            "deduplication ignores the client's timestamp"
+        );
+        assert_eq!(
+            chat.send_err(chat.message("once-ben", "m1", "not once")).await["code"],
             "conflict"
         );
-        // Twice in one frame.
+        // Send the same message twice in one frame.
         let twice = chat.message("once-ben", &format!("t{node}"), "twice");
-        chat.say_all(&[twice.clone(), twice]).await;
-        let mut answers = Vec::new();
-        while answers.len() < 2 {
-            answers.extend(
-                items(&chat.next().await)
+        chat.send_items(&[twice.clone(), twice]).await;
+        let mut responses = Vec::new();
+        while responses.len() < 2 {
+            responses.extend(
+                payload_items(&chat.next_frame().await)
                     .into_iter()
                     .filter(|item| item.get("messageText").is_none()),
             );
         }
-        assert_eq!(answers[0]["sequence"], answers[1]["sequence"], "{answers:?}");
-        chat.leave().await;
+        assert_eq!(responses[0]["sequence"], responses[1]["sequence"], "{responses:?}");
+        chat.close().await;
     }
     assert_eq!(anna.history("once-ben").await.len(), 4, "m1, t1, t2 and t3");
-    let got = his.messages(4).await;
-    assert!(got.iter().map(|one| one["sequence"].as_u64()).eq((1..=4).map(Some)), "{got:?}");
+    let received = ben_chat.next_messages(4).await;
+    assert!(
+        received.iter().map(|message| message["sequence"].as_u64()).eq((1..=4).map(Some)),
+        "{received:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_types_and_contradictions_are_refused_with_the_fields_name() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(2, "wrong-anna").await;
-    cluster.user(2, "wrong-ben").await;
-    let mut chat = anna.chat().await;
+async fn invalid_and_conflicting_fields_are_refused_with_the_field_name() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(2, "wrong-anna").await;
+    cluster.create_user(2, "wrong-ben").await;
+    let mut chat = anna.open_chat().await;
     let cases = [
         ("senderId", json!(5)),
         ("senderId", json!("wrong-ben")),
@@ -341,22 +383,23 @@ async fn wrong_types_and_contradictions_are_refused_with_the_fields_name() {
     for (field, value) in cases {
         let mut item = chat.message("wrong-ben", "case", "text");
         item[field] = value.clone();
-        chat.say(item).await;
-        let answer = chat.until(|item| item["receivedServer"].is_boolean()).await;
-        assert_eq!(answer["receivedServer"], json!(false), "{field} {value}: {answer}");
-        let error = &answer["error"];
-        assert_eq!(error["field"], field, "{value}: {answer}");
-        assert!(error["detail"].as_str().expect("text").contains(field), "{answer}");
+        chat.send_item(item).await;
+        let response = chat.wait_for_item(|item| item["receivedServer"].is_boolean()).await;
+        assert_eq!(response["receivedServer"], json!(false), "{field} {value}: {response}");
+        let error = &response["error"];
+        assert_eq!(error["field"], field, "{value}: {response}");
+        assert!(error["detail"].as_str().expect("text").contains(field), "{response}");
         assert_eq!(error["retryable"], json!(false));
     }
-    let nowhere = json!({ "senderId": "wrong-anna", "messageId": "n", "messageText": "x" });
-    assert_eq!(chat.failed(nowhere).await["field"], "receiverId");
-    assert_eq!(chat.failed(chat.message("wrong-nobody", "n", "x")).await["code"], "no_such_user");
+    let without_recipient =
+        json!({ "senderId": "wrong-anna", "messageId": "n", "messageText": "x" });
+    assert_eq!(chat.send_err(without_recipient).await["field"], "receiverId");
+    assert_eq!(chat.send_err(chat.message("wrong-nobody", "n", "x")).await["code"], "no_such_user");
     assert_eq!(
-        chat.failed(chat.to_group("wrong-nobody", "n", "x")).await["code"],
+        chat.send_err(chat.group_message("wrong-nobody", "n", "x")).await["code"],
         "no_such_conversation"
     );
-    // A frame that is none is an error of its own, and the link stands.
+    // A malformed frame gets its own error frame, and the connection stays open.
     for (frame, field) in [
         ("{", None),
         ("[]", None),
@@ -364,90 +407,107 @@ async fn wrong_types_and_contradictions_are_refused_with_the_fields_name() {
         ("{\"payload\":{}}", Some("payload")),
         ("{\"connection_id\":1,\"payload\":[]}", Some("connection_id")),
     ] {
-        chat.raw(frame).await;
-        let told = chat.next().await;
-        assert_eq!(told["error"]["code"], "invalid_request", "{frame}: {told}");
-        assert_eq!(told["error"]["field"].as_str(), field, "{frame}: {told}");
+        chat.send_raw(frame).await;
+        let reply = chat.next_frame().await;
+        assert_eq!(reply["error"]["code"], "invalid_request", "{frame}: {reply}");
+        assert_eq!(reply["error"]["field"].as_str(), field, "{frame}: {reply}");
     }
-    chat.say(json!("no object")).await;
-    assert_eq!(chat.until(|item| item["error"].is_object()).await["error"]["field"], "payload[0]");
-    assert_stored(&chat.stored("wrong-ben", "good", "at last").await, 1);
+    chat.send_item(json!("no object")).await;
+    assert_eq!(
+        chat.wait_for_item(|item| item["error"].is_object()).await["error"]["field"],
+        "payload[0]"
+    );
+    assert_stored(&chat.send_text_ok("wrong-ben", "good", "at last").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_has_so_many_attachments_and_with_one_more_it_is_not_stored() {
-    let cluster = Shared::cluster().await;
-    let mut chat = cluster.user(1, "album").await.chat().await;
-    let with = |count: usize| {
+async fn attachments_per_message_are_limited() {
+    let cluster = SharedCluster::acquire().await;
+    let mut chat = cluster.create_user(1, "album").await.open_chat().await;
+    let with_attachments = |count: usize| {
         let uris: Vec<String> = (0..count).map(|n| format!("https://example.org/{n}")).collect();
         json!({ "receiverId": "album", "messageId": "m1", "attachmentURI": uris })
     };
-    let error = chat.failed(with(ATTACHMENTS_MAX + 1)).await;
-    let told = (&error["code"], &error["expected"]);
-    assert_eq!(told, (&json!("too_many_attachments"), &json!(ATTACHMENTS_MAX)), "{error}");
-    assert_eq!(chat.accepted(with(ATTACHMENTS_MAX)).await["sequence"], json!(1));
+    let error = chat.send_err(with_attachments(ATTACHMENTS_MAX + 1)).await;
+    let actual = (&error["code"], &error["expected"]);
+    assert_eq!(actual, (&json!("too_many_attachments"), &json!(ATTACHMENTS_MAX)), "{error}");
+    assert_eq!(chat.send_ok(with_attachments(ATTACHMENTS_MAX)).await["sequence"], json!(1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_order_for_everybody_whoever_sends_at_once() {
-    let cluster = Shared::cluster().await;
-    const EACH: usize = 25;
-    let anna = cluster.user(1, "same-anna").await;
-    let ben = cluster.user(2, "same-ben").await;
-    let devices: Vec<Stranger> =
-        vec![anna.clone(), ben.clone(), anna.another("two").await, ben.another("two").await];
-    // The conversation exists before it is watched, so that nobody is new to it.
-    anna.chat().await.stored("same-ben", "first", "first").await;
-    let mut watching = Vec::new();
-    for (node, who) in [(1, &ben), (2, &ben), (3, &ben)] {
-        watching.push(who.at(cluster.plain_address(node)).chat().await);
+async fn concurrent_senders_produce_one_order_on_every_node() {
+    let cluster = SharedCluster::acquire().await;
+    const MESSAGES_PER_DEVICE: usize = 25;
+    let anna = cluster.create_user(1, "same-anna").await;
+    let ben = cluster.create_user(2, "same-ben").await;
+    let devices: Vec<ExternalClient> =
+        vec![anna.clone(), ben.clone(), anna.new_device("two").await, ben.new_device("two").await];
+    // Create the conversation before the watchers connect, so that it is new to none of them.
+    anna.open_chat().await.send_text_ok("same-ben", "first", "first").await;
+    let mut watchers = Vec::new();
+    for (node, client) in [(1, &ben), (2, &ben), (3, &ben)] {
+        watchers.push(client.via(cluster.plain_address(node)).open_chat().await);
     }
-    let sending = devices.iter().enumerate().map(|(n, who)| {
-        let who = who.at(cluster.plain_address(n as u64 % 3 + 1));
+    let sending = devices.iter().enumerate().map(|(n, client)| {
+        let client = client.via(cluster.plain_address(n as u64 % 3 + 1));
         async move {
-            let mut chat = who.chat().await;
-            let to = if who.user == "same-anna" { "same-ben" } else { "same-anna" };
+            let mut chat = client.open_chat().await;
+            let to = if client.user == "same-anna" { "same-ben" } else { "same-anna" };
             let mut last = 0;
-            for m in 0..EACH {
-                let answer = chat.stored(to, &format!("d{n}-{m}"), "x").await;
-                let sequence = answer["sequence"].as_u64().expect("a number");
-                assert!(sequence > last, "a device's messages are in the order of their sending");
+            for m in 0..MESSAGES_PER_DEVICE {
+                let response = chat.send_text_ok(to, &format!("d{n}-{m}"), "x").await;
+                let sequence = response["sequence"].as_u64().expect("a number");
+                assert!(sequence > last, "a device's messages keep their send order");
                 last = sequence;
             }
         }
     });
     futures::future::join_all(sending).await;
-    let all = devices.len() * EACH + 1;
+    let total = devices.len() * MESSAGES_PER_DEVICE + 1;
     let history = anna.history("same-ben").await;
     let sequences = |items: &[Value]| {
-        items.iter().map(|one| one["sequence"].as_u64().expect("a number")).collect::<Vec<_>>()
+        items
+            .iter()
+            .map(|message| message["sequence"].as_u64().expect("a number"))
+            .collect::<Vec<_>>()
     };
-    assert_eq!(sequences(&history), (1..=all as u64).collect::<Vec<_>>(), "1..n without a gap");
+    assert_eq!(sequences(&history), (1..=total as u64).collect::<Vec<_>>(), "1..n without a gap");
     let ids = |items: &[Value]| {
         items
             .iter()
-            .map(|one| one["canonicalId"].clone())
-            .zip(items.iter().map(|one| one["messageId"].clone()))
+            .map(|message| message["canonicalId"].clone())
+            .zip(items.iter().map(|message| message["messageId"].clone()))
             .collect::<Vec<_>>()
     };
-    for chat in &mut watching {
-        assert_eq!(ids(&chat.messages(all).await), ids(&history), "the same order everywhere");
+    for chat in &mut watchers {
+        assert_eq!(
+            ids(&chat.next_messages(total).await),
+            ids(&history),
+            "the same order everywhere"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_writes_to_themselves_is_heard_on_their_other_devices() {
-    let cluster = Shared::cluster().await;
-    let me = cluster.user(1, "self").await;
-    let mut phone = me.another("phone").await.at(cluster.plain_address(2)).chat().await;
-    let mut chat = me.chat().await;
-    let note = chat.stored("self", "m1", "remember").await;
+async fn message_to_self_reaches_the_users_other_devices() {
+    let cluster = SharedCluster::acquire().await;
+    let me = cluster.create_user(1, "self").await;
+    let mut phone = me.new_device("phone").await.via(cluster.plain_address(2)).open_chat().await;
+    let mut chat = me.open_chat().await;
+    let note = chat.send_text_ok("self", "m1", "remember").await;
     assert_eq!(note["sequence"], json!(1));
-    assert_eq!((&note["delivered"], &note["read"]), (&json!(true), &json!(true)), "nobody else is");
-    let path = format!("/v1/messages/{}", note["canonicalId"].as_str().expect("a name"));
-    let shown = me.granted("GET", &path, None).await;
-    assert_eq!((&shown["delivered"], &shown["read"]), (&note["delivered"], &note["read"]));
-    let got = phone.messages(1).await;
-    assert_eq!((&got[0]["senderId"], &got[0]["receiverId"]), (&json!("self"), &json!("self")));
+    assert_eq!(
+        (&note["delivered"], &note["read"]),
+        (&json!(true), &json!(true)),
+        "there is no other recipient to wait for"
+    );
+    let path = format!("/v1/messages/{}", note["canonicalId"].as_str().expect("a canonical id"));
+    let details = me.request_ok("GET", &path, None).await;
+    assert_eq!((&details["delivered"], &details["read"]), (&note["delivered"], &note["read"]));
+    let received = phone.next_messages(1).await;
+    assert_eq!(
+        (&received[0]["senderId"], &received[0]["receiverId"]),
+        (&json!("self"), &json!("self"))
+    );
     assert_eq!(me.history("self").await.len(), 1);
 }

@@ -1,68 +1,72 @@
-//! What a cluster tells its operators after a busy start: every metric described, bounded in number, and nobody named.
+//! Tests of the metrics endpoint: every metric has a description, the number of series is bounded,
+//! and no label contains a user name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tests::{Cluster, Shape, Stranger, http};
+use tests::{Cluster, ClusterOptions, ExternalClient, http};
 
-/// More would make a scrape, and whoever keeps them, suffer.
+/// More series would burden scrapes and the monitoring system.
 const SERIES_MAX: usize = 5_000;
-/// Enough to see whether a name of any of them became a label.
+/// Enough users to notice if their names end up in labels.
 const USERS: usize = 8;
 const MESSAGES: usize = 20;
 
-/// Lines that are values: name with labels, and value.
-fn series(text: &str) -> impl Iterator<Item = (&str, &str)> {
+/// Returns each sample as its series (the name with labels) and its value.
+fn parse_samples(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let values = text.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
-    values.map(|line| line.rsplit_once(' ').expect("a value has a name"))
+    values.map(|line| line.rsplit_once(' ').expect("a sample has a name and a value"))
 }
 
-/// The metric of a series: without labels and the suffixes of histograms.
-fn metric<'a>(series: &'a str, kinds: &BTreeMap<&str, &str>) -> &'a str {
+/// Returns the metric name of a series, without labels or histogram suffixes.
+fn metric_name<'a>(series: &'a str, types: &BTreeMap<&str, &str>) -> &'a str {
     let name = series.split('{').next().unwrap_or(series);
-    let whole = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
-    whole.filter(|whole| kinds.get(whole) == Some(&"histogram")).unwrap_or(name)
+    let base = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| name.strip_suffix(suffix));
+    base.filter(|base| types.get(base) == Some(&"histogram")).unwrap_or(name)
 }
 
 async fn scrape(cluster: &Cluster, node: u64) -> String {
     let address = cluster.operations_address(node);
-    let answer = http::plain(address, "GET", "/metrics", None, "").await;
-    let (status, body) = answer.expect("the operations port answers");
+    let response = http::status_and_body(address, "GET", "/metrics", None, "").await;
+    let (status, body) = response.expect("the operations port responds");
     assert_eq!(status, 200);
     String::from_utf8(body).expect("text")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_node_describes_each_metric_names_nobody_and_stays_small() {
-    let cluster = Cluster::start(Shape::default()).await;
+async fn metrics_are_described_bounded_and_free_of_user_names() {
+    let cluster = Cluster::start(ClusterOptions::default()).await;
     let names: Vec<String> = (0..USERS).map(|n| format!("person-{n}-of-metrics")).collect();
-    let mut people = Vec::new();
+    let mut users = Vec::new();
     for (n, name) in names.iter().enumerate() {
         let node = n as u64 % 3 + 1;
-        people.push(Stranger::arrive(cluster.plain_address(node), name).await);
+        users.push(ExternalClient::register(cluster.plain_address(node), name).await);
     }
-    let (mut mouth, mut ear) = (people[0].chat().await, people[1].chat().await);
+    let (mut sender, mut receiver) = (users[0].open_chat().await, users[1].open_chat().await);
     for n in 0..MESSAGES {
-        mouth.stored(&names[1], &format!("m{n}"), "hello").await;
+        sender.send_text_ok(&names[1], &format!("m{n}"), "hello").await;
     }
-    ear.messages(MESSAGES).await;
+    receiver.next_messages(MESSAGES).await;
     let text = scrape(&cluster, 1).await;
 
-    let word = |line: &'_ str| line.split(' ').nth(2).map(str::to_owned);
-    let helped: BTreeSet<String> =
-        text.lines().filter(|line| line.starts_with("# HELP ")).filter_map(word).collect();
-    let kinds: BTreeMap<&str, &str> =
+    let help_name = |line: &'_ str| line.split(' ').nth(2).map(str::to_owned);
+    let described: BTreeSet<String> =
+        text.lines().filter(|line| line.starts_with("# HELP ")).filter_map(help_name).collect();
+    let types: BTreeMap<&str, &str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
     let mut count = 0;
-    for (series, value) in series(&text) {
+    for (series, value) in parse_samples(&text) {
         count += 1;
-        let metric = metric(series, &kinds);
-        assert!(kinds.contains_key(metric), "{series} has a kind");
-        assert!(helped.contains(metric), "{series} is described");
+        let metric = metric_name(series, &types);
+        assert!(types.contains_key(metric), "{series} has a TYPE line");
+        assert!(described.contains(metric), "{series} has a HELP line");
         value.parse::<f64>().expect("a number");
-        assert!(names.iter().all(|name| !series.contains(name.as_str())), "{series} names a user");
+        assert!(
+            names.iter().all(|name| !series.contains(name.as_str())),
+            "{series} contains a user name"
+        );
     }
     assert!(count <= SERIES_MAX, "{count} series");
-    for moved in [
+    for counter in [
         "synod_messages_sent_total",
         "synod_sends_total{outcome=\"accepted\"}",
         "synod_messages_delivered_total",
@@ -71,31 +75,31 @@ async fn a_busy_node_describes_each_metric_names_nobody_and_stays_small() {
         "synod_disk_sync_seconds_count",
         "synod_journal_bytes_total",
         "synod_fanout_events_total{kind=\"message\"}",
-        "synod_requests_total{call=\"POST /v1/users\",status=\"2xx\"}",
+        "synod_requests_total{route=\"POST /v1/users\",status=\"2xx\"}",
         "raft_leader_changes_total",
     ] {
-        let value = series_value(&text, moved);
-        assert!(value > 0.0, "{moved} is {value}");
+        let value = series_value(&text, counter);
+        assert!(value > 0.0, "{counter} is {value}");
     }
     assert!((series_value(&text, "synod_ready") - 1.0).abs() < f64::EPSILON);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_that_no_authority_signed_for_are_told_as_if_that_had_run_out() {
-    let nowhere =
+async fn missing_acme_certificate_is_reported_as_expired() {
+    let unreachable_acme =
         "[acme]\nnames = [\"chat.example.org\"]\ndirectory = \"https://127.0.0.1:1/dir\"\n";
-    let shape = Shape { nodes: 1, ..Shape::default() };
-    let mut cluster = Cluster::prepare_as("test", shape, nowhere);
+    let options = ClusterOptions { nodes: 1, ..ClusterOptions::default() };
+    let mut cluster = Cluster::prepare_named("test", options, unreachable_acme);
     cluster.start_node(1);
     cluster.wait_ready(1).await;
-    let ends = "synod_certificate_expires_timestamp_seconds{plane=\"public\"}";
-    assert!(series_value(&scrape(&cluster, 1).await, ends).abs() < f64::EPSILON);
+    let expiry = "synod_certificate_expires_timestamp_seconds{certificate=\"public\"}";
+    assert!(series_value(&scrape(&cluster, 1).await, expiry).abs() < f64::EPSILON);
     cluster.stop().await;
 }
 
 fn series_value(text: &str, name: &str) -> f64 {
-    let found = series(text).find(|(series, _)| *series == name);
-    let (_, value) = found.unwrap_or_else(|| panic!("{name} is told\n{text}"));
+    let found = parse_samples(text).find(|(series, _)| *series == name);
+    let (_, value) = found.unwrap_or_else(|| panic!("{name} is missing from:\n{text}"));
     value.parse().expect("a number")
 }

@@ -1,5 +1,7 @@
-//! A device with a store, as a real process that is killed at any moment, against three nodes: what it was told is pending
-//! is stored once and in order, and what it received can be read without any node.
+//! Crash test of a client with a persistent store, run as a process that is killed repeatedly.
+//!
+//! Every message that the client reported as pending must be stored exactly once and in order, and
+//! everything it received must be readable offline.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -7,190 +9,215 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use serde_json::{Value, json};
-use tests::{Shared, Stranger, in_time, items};
+use tests::{ExternalClient, SharedCluster, payload_items, with_timeout};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-/// How often the process is killed.
-const ROUNDS: u64 = 24;
-/// In every so-manieth round no node can be reached.
+const KILL_ROUNDS: u64 = 24;
+/// In every n-th round, no node is reachable.
 const OFFLINE_EVERY: u64 = 5;
 
-/// The device's process, and what it says.
-pub(crate) struct Device {
+/// A running `device` binary and its standard output.
+pub(crate) struct DeviceProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Device {
-    pub(crate) fn start(words: &[&str]) -> Device {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_device"));
-        command.args(words).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().expect("it was built");
+impl DeviceProcess {
+    pub(crate) fn start(args: &[&str]) -> DeviceProcess {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_crash_client"));
+        command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().expect("the binary was built with this test");
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        Device { child, lines }
+        DeviceProcess { child, lines }
     }
 
-    /// The next line; `None` when it has ended.
-    pub(crate) async fn line(&mut self) -> Option<String> {
-        in_time(self.lines.next_line()).await.expect("a pipe can be read")
+    /// Returns the next output line, or `None` once the process has exited.
+    pub(crate) async fn next_line(&mut self) -> Option<String> {
+        with_timeout(self.lines.next_line()).await.expect("the pipe is readable")
     }
 
-    /// SIGKILL. What it had said before can still be read.
+    /// Sends SIGKILL. Output printed before that can still be read.
     pub(crate) fn kill(&mut self) {
-        self.child.start_kill().expect("it lives");
+        self.child.start_kill().expect("the process is running");
     }
 
-    /// Everything it says until it ends, which it must do well.
-    pub(crate) async fn all(words: &[&str]) -> Vec<String> {
-        let mut device = Device::start(words);
+    /// Runs a command, asserts that it succeeds, and returns its output lines.
+    pub(crate) async fn run_to_completion(args: &[&str]) -> Vec<String> {
+        let mut device = DeviceProcess::start(args);
         let mut lines = Vec::new();
-        while let Some(line) = device.line().await {
+        while let Some(line) = device.next_line().await {
             lines.push(line);
         }
-        let ended = in_time(device.child.wait()).await.expect("it can be waited for");
-        assert!(ended.success(), "{words:?} after {lines:?}");
+        let status =
+            with_timeout(device.child.wait()).await.expect("the process can be waited for");
+        assert!(status.success(), "{args:?} after {lines:?}");
         lines
     }
 }
 
-struct Story {
-    folder: tempfile::TempDir,
-    anna: Stranger,
+/// The device's configuration and everything that it has reported so far.
+struct CrashScenario {
+    dir: tempfile::TempDir,
+    anna: ExternalClient,
     ca: String,
     nodes: Vec<SocketAddr>,
-    promised: Vec<String>,
+    enqueued: Vec<String>,
     sent: BTreeSet<String>,
-    /// Sequences that came in, by life.
-    got: Vec<Vec<u64>>,
+    /// The seqs received in each run of the process.
+    received: Vec<Vec<u64>>,
 }
 
-impl Story {
-    /// What the process is told: where the nodes are, or where nobody is.
-    fn file(&self, online: bool) -> PathBuf {
-        let path = self.folder.path().join(format!("{online}.json"));
-        // Nobody listens at the port that discards.
-        let nobody = vec![SocketAddr::from(([127, 0, 0, 1], 9))];
-        let nodes: Vec<String> =
-            if online { &self.nodes } else { &nobody }.iter().map(SocketAddr::to_string).collect();
-        let told = json!({
+impl CrashScenario {
+    /// Writes the device's config file, with the real node addresses or, if not `online`, an
+    /// unreachable one.
+    fn write_config(&self, online: bool) -> PathBuf {
+        let path = self.dir.path().join(format!("{online}.json"));
+        // Nothing listens on the discard port.
+        let unreachable = vec![SocketAddr::from(([127, 0, 0, 1], 9))];
+        let nodes: Vec<String> = if online { &self.nodes } else { &unreachable }
+            .iter()
+            .map(SocketAddr::to_string)
+            .collect();
+        let config = json!({
             "nodes": nodes, "ca": self.ca, "user": self.anna.user, "device": self.anna.device,
             "access": self.anna.token, "refresh": self.anna.refresh, "peer": "off-ben",
-            "store": self.folder.path().join("anna.db"),
+            "store": self.dir.path().join("anna.db"),
         });
-        std::fs::write(&path, told.to_string()).expect("writable folder");
+        std::fs::write(&path, config.to_string()).expect("the directory is writable");
         path
     }
 
-    /// One life of the process, which is killed after it has said so many lines of this kind.
-    async fn live(&mut self, round: u64, online: bool, kind: &str, count: u64) {
-        let file = self.file(online);
+    /// Runs the process and kills it after it has printed `count` lines that start with `kind`.
+    async fn run_until_killed(&mut self, round: u64, online: bool, kind: &str, count: u64) {
+        let file = self.write_config(online);
         let name = format!("r{round:02}");
-        let mut device = Device::start(&["say", text(&file), &name]);
-        self.got.push(Vec::new());
-        let mut left = count;
-        while left > 0 {
-            let line = device.line().await.expect("it goes on until it is killed");
-            left -= u64::from(line.starts_with(kind));
-            self.heard(&line);
+        let mut device = DeviceProcess::start(&["send", path_str(&file), &name]);
+        self.received.push(Vec::new());
+        let mut remaining = count;
+        while remaining > 0 {
+            let line = device.next_line().await.expect("the process runs until it is killed");
+            remaining -= u64::from(line.starts_with(kind));
+            self.record_line(&line);
         }
         device.kill();
-        // What it had said before it was killed counts as well.
-        while let Some(line) = device.line().await {
-            self.heard(&line);
+        // Lines printed before the kill took effect count too.
+        while let Some(line) = device.next_line().await {
+            self.record_line(&line);
         }
-        let ended = in_time(device.child.wait()).await.expect("it can be waited for");
-        assert!(!ended.success(), "killed");
+        let status =
+            with_timeout(device.child.wait()).await.expect("the process can be waited for");
+        assert!(!status.success(), "killed");
     }
 
-    fn heard(&mut self, line: &str) {
-        let words: Vec<&str> = line.split(' ').collect();
-        match words.as_slice() {
-            ["pending", id] => self.promised.push((*id).to_owned()),
+    fn record_line(&mut self, line: &str) {
+        let fields: Vec<&str> = line.split(' ').collect();
+        match fields.as_slice() {
+            ["pending", id] => self.enqueued.push((*id).to_owned()),
             ["sent", id, _] => drop(self.sent.insert((*id).to_owned())),
-            ["got", seq, _] => {
-                self.got.last_mut().expect("a life").push(seq.parse().expect("a number"));
+            ["received", seq, _] => {
+                self.received
+                    .last_mut()
+                    .expect("a run has started")
+                    .push(seq.parse().expect("a number"));
             }
             _ => panic!("{line}"),
         }
     }
 }
 
-fn text(path: &Path) -> &str {
-    path.to_str().expect("a temporary path is text")
+fn path_str(path: &Path) -> &str {
+    path.to_str().expect("the path is UTF-8")
 }
 
-async fn whole_history(who: &Stranger, peer: &str) -> Vec<Value> {
+async fn full_history(client: &ExternalClient, peer: &str) -> Vec<Value> {
     let mut all = Vec::new();
     let mut after = String::new();
     loop {
         let path = format!("/messages/{peer}?limit=100{after}");
-        let page = who.granted("GET", &path, None).await;
-        all.extend(items(&page));
+        let page = client.request_ok("GET", &path, None).await;
+        all.extend(payload_items(&page));
         match page["next_after_id"].as_str() {
-            Some(id) => after = format!("&after_id={}", tests::http::escape(id)),
+            Some(id) => after = format!("&after_id={}", tests::http::percent_encode(id)),
             None => return all,
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_device_loses_repeats_and_reorders_nothing_that_was_pending() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "off-anna").await;
-    let ben = cluster.user(2, "off-ben").await;
-    let mut chat = ben.chat().await;
-    let mut story = Story {
-        folder: tempfile::tempdir().expect("a temporary folder"),
+async fn killed_device_sends_pending_messages_exactly_once_in_order() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "off-anna").await;
+    let ben = cluster.create_user(2, "off-ben").await;
+    let mut chat = ben.open_chat().await;
+    let mut scenario = CrashScenario {
+        dir: tempfile::tempdir().expect("a temporary directory"),
         anna: anna.clone(),
         ca: String::from_utf8(cluster.ca_pem()).expect("PEM is text"),
         nodes: cluster.client_addresses(),
-        promised: Vec::new(),
+        enqueued: Vec::new(),
         sent: BTreeSet::new(),
-        got: Vec::new(),
+        received: Vec::new(),
     };
-    for round in 0..ROUNDS {
-        for at in 0..3 {
-            chat.stored("off-anna", &format!("b{round:02}-{at}"), "from ben").await;
+    for round in 0..KILL_ROUNDS {
+        for index in 0..3 {
+            chat.send_text_ok("off-anna", &format!("b{round:02}-{index}"), "from ben").await;
         }
         let online = round % OFFLINE_EVERY != OFFLINE_EVERY - 1;
-        // Killed while it writes, while it sends, or while it receives, sooner or later.
+        // Kill it at varying points while it enqueues, sends or receives.
         match (online, round % 3) {
-            (true, 1) => story.live(round, true, "sent", 1 + round % 7).await,
-            (true, 2) => story.live(round, true, "got", 1 + round % 3).await,
-            (online, _) => story.live(round, online, "pending", 1 + (round * 7) % 40).await,
+            (true, 1) => scenario.run_until_killed(round, true, "sent", 1 + round % 7).await,
+            (true, 2) => scenario.run_until_killed(round, true, "received", 1 + round % 3).await,
+            (online, _) => {
+                scenario.run_until_killed(round, online, "pending", 1 + (round * 7) % 40).await
+            }
         }
         if !online {
-            let waiting = Device::all(&["show", text(&story.file(false))]).await;
-            let last = story.promised.last().expect("something was promised");
-            assert!(waiting.contains(&format!("waiting {last}")), "{last} in {waiting:?}");
+            let output = DeviceProcess::run_to_completion(&[
+                "show",
+                path_str(&scenario.write_config(false)),
+            ])
+            .await;
+            let last = scenario.enqueued.last().expect("a message was enqueued");
+            assert!(output.contains(&format!("queued {last}")), "{last} in {output:?}");
         }
     }
-    let history = whole_history(&ben, "off-anna").await;
-    let last = history.iter().rfind(|one| one["senderId"] == "off-ben").expect("he spoke");
+    let history = full_history(&ben, "off-anna").await;
+    let last = history
+        .iter()
+        .rfind(|message| message["senderId"] == "off-ben")
+        .expect("ben sent a message");
     let last = last["sequence"].to_string();
-    story.got.push(Vec::new());
-    for line in Device::all(&["finish", text(&story.file(true)), &last]).await {
-        story.heard(&line);
+    scenario.received.push(Vec::new());
+    for line in
+        DeviceProcess::run_to_completion(&["finish", path_str(&scenario.write_config(true)), &last])
+            .await
+    {
+        scenario.record_line(&line);
     }
-    judge(&story, &whole_history(&ben, "off-anna").await);
-    let shown = Device::all(&["show", text(&story.file(false))]).await;
-    let history = whole_history(&ben, "off-anna").await;
-    let line = |one: &Value| {
-        format!("kept {} {}", one["sequence"], one["messageId"].as_str().expect("an id"))
+    check_history(&scenario, &full_history(&ben, "off-anna").await);
+    let offline_view =
+        DeviceProcess::run_to_completion(&["show", path_str(&scenario.write_config(false))]).await;
+    let history = full_history(&ben, "off-anna").await;
+    let line = |message: &Value| {
+        format!("stored {} {}", message["sequence"], message["messageId"].as_str().expect("an id"))
     };
     let mut expected: Vec<String> = history.iter().map(line).collect();
-    expected.push("whole".to_owned());
-    assert_eq!(shown, expected, "without a node it shows what the nodes show, and nothing waits");
+    expected.push("complete".to_owned());
+    assert_eq!(
+        offline_view, expected,
+        "the offline store matches the history and has no pending messages"
+    );
 }
 
-/// Everything that was promised is there once, in order; everything that was said came in, in order.
-fn judge(story: &Story, history: &[Value]) {
-    let own = history.iter().filter(|one| one["senderId"] == "off-anna");
+/// Asserts that every enqueued message is stored once and in order, and that the device received
+/// all of ben's messages in order.
+fn check_history(scenario: &CrashScenario, history: &[Value]) {
+    let own = history.iter().filter(|message| message["senderId"] == "off-anna");
     let own: Vec<(String, u64)> = own
-        .map(|one| {
-            let id = one["messageId"].as_str().expect("an id").to_owned();
-            (id, one["orderNumber"].as_u64().expect("a number"))
+        .map(|message| {
+            let id = message["messageId"].as_str().expect("an id").to_owned();
+            (id, message["orderNumber"].as_u64().expect("a number"))
         })
         .collect();
     let mut sorted: Vec<String> = own.iter().map(|(id, _)| id.clone()).collect();
@@ -198,24 +225,27 @@ fn judge(story: &Story, history: &[Value]) {
     sorted.dedup();
     assert_eq!(own.iter().map(|(id, _)| id.clone()).collect::<Vec<_>>(), sorted, "once, in order");
     let orders: Vec<u64> = own.iter().map(|(_, order)| *order).collect();
-    assert_eq!(orders, (1..=own.len() as u64).collect::<Vec<_>>(), "counted without a gap");
+    assert_eq!(orders, (1..=own.len() as u64).collect::<Vec<_>>(), "order numbers have no gaps");
     let stored: BTreeSet<&String> = own.iter().map(|(id, _)| id).collect();
-    for id in story.promised.iter().chain(&story.sent) {
-        assert!(stored.contains(id), "{id} was promised");
+    for id in scenario.enqueued.iter().chain(&scenario.sent) {
+        assert!(stored.contains(id), "{id} was enqueued but is not stored");
     }
-    let theirs = history.iter().filter(|one| one["senderId"] == "off-ben");
-    let theirs: Vec<u64> = theirs.map(|one| one["sequence"].as_u64().expect("a place")).collect();
+    let incoming = history.iter().filter(|message| message["senderId"] == "off-ben");
+    let incoming: Vec<u64> =
+        incoming.map(|message| message["sequence"].as_u64().expect("a seq")).collect();
     let mut next = 0;
-    for life in &story.got {
-        let place = |seq: &u64| theirs.iter().position(|at| at == seq).expect("was said");
-        let places: Vec<usize> = life.iter().map(place).collect();
-        assert!(places.windows(2).all(|pair| pair[0] + 1 == pair[1]), "in order, once: {life:?}");
-        if let (Some(first), Some(last)) = (places.first(), places.last()) {
-            assert!(*first <= next, "nothing is left out between two lives");
+    for run in &scenario.received {
+        let position = |seq: &u64| {
+            incoming.iter().position(|candidate| candidate == seq).expect("ben sent this message")
+        };
+        let positions: Vec<usize> = run.iter().map(position).collect();
+        assert!(positions.windows(2).all(|pair| pair[0] + 1 == pair[1]), "in order, once: {run:?}");
+        if let (Some(first), Some(last)) = (positions.first(), positions.last()) {
+            assert!(*first <= next, "no message is skipped between two runs");
             next = next.max(last + 1);
         }
     }
-    assert_eq!(next, theirs.len(), "everything came in");
-    let (count, lives) = (story.promised.len(), story.got.len());
-    println!("{count} promised in {lives} lives, {} stored, {} came in", own.len(), theirs.len());
+    assert_eq!(next, incoming.len(), "every message was received");
+    let (count, runs) = (scenario.enqueued.len(), scenario.received.len());
+    println!("{count} enqueued in {runs} runs, {} stored, {} received", own.len(), incoming.len());
 }

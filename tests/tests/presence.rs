@@ -1,109 +1,147 @@
-//! Watch lists: contacts are told of when they come and go, on whichever node, and nobody else is.
+//! Tests of presence watch lists: users get updates when their contacts go online or offline on any
+//! node, and cannot watch non-contacts.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tests::{Chat, Cluster, Shape, Shared, Stranger};
+use tests::{ChatConnection, Cluster, ClusterOptions, ExternalClient, SharedCluster};
 
-async fn acquaint(one: &Stranger, other: &str) {
-    let mut chat = one.chat().await;
-    chat.stored(other, "hello", "hello").await;
-    chat.leave().await;
+async fn make_contacts(client: &ExternalClient, other: &str) {
+    let mut chat = client.open_chat().await;
+    chat.send_text_ok(other, "hello", "hello").await;
+    chat.close().await;
 }
 
-/// The one user of whom there is news: whether they are online, and when they last were.
-async fn heard(chat: &mut Chat, user: &str) -> (bool, Value) {
-    let news = chat.heard_presence().await;
-    assert_eq!(news.len(), 1, "{news:?}");
-    assert_eq!(news[0]["userId"], user, "{news:?}");
-    (news[0]["online"].as_bool().expect("a flag"), news[0]["lastSeen"].clone())
+/// Waits for a presence update that is only about `user`. Returns its `online` and `lastSeen`
+/// fields.
+async fn expect_presence(chat: &mut ChatConnection, user: &str) -> (bool, Value) {
+    let updates = chat.next_presence().await;
+    assert_eq!(updates.len(), 1, "{updates:?}");
+    assert_eq!(updates[0]["userId"], user, "{updates:?}");
+    (updates[0]["online"].as_bool().expect("a flag"), updates[0]["lastSeen"].clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_watched_is_told_of_from_any_node_and_strangers_are_refused() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "wat-anna").await;
-    let ben = cluster.user(2, "wat-ben").await;
-    cluster.user(3, "wat-cara").await;
-    acquaint(&ben, "wat-anna").await;
-    let mut hers = anna.chat().await;
-    hers.watch(&["wat-ben", "wat-cara", "wat-nobody"]).await;
+async fn contacts_can_be_watched_on_any_node_and_others_are_refused() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "wat-anna").await;
+    let ben = cluster.create_user(2, "wat-ben").await;
+    cluster.create_user(3, "wat-cara").await;
+    make_contacts(&ben, "wat-anna").await;
+    let mut anna_chat = anna.open_chat().await;
+    anna_chat.watch(&["wat-ben", "wat-cara", "wat-nobody"]).await;
     let mut first = Vec::new();
     while first.len() < 3 {
-        first.extend(hers.heard_presence().await);
+        first.extend(anna_chat.next_presence().await);
     }
     first.sort_by_key(|item| item["userId"].to_string());
     assert_eq!(first[0]["userId"], "wat-ben");
     assert_eq!((&first[0]["online"], first[0]["lastSeen"].is_string()), (&json!(false), true));
     for (item, name) in first[1..].iter().zip(["wat-cara", "wat-nobody"]) {
-        let told = (&item["userId"], &item["error"]["code"], item.get("online"));
-        assert_eq!(told, (&json!(name), &json!("not_allowed"), None), "who exists is not told");
+        let actual = (&item["userId"], &item["error"]["code"], item.get("online"));
+        assert_eq!(
+            actual,
+            (&json!(name), &json!("not_allowed"), None),
+            "the error does not reveal whether the user exists"
+        );
     }
     for node in [2, 3, 1] {
-        let his = ben.at(cluster.plain_address(node)).chat().await;
-        assert!(heard(&mut hers, "wat-ben").await.0, "on node {node}");
-        his.leave().await;
-        let (online, last_seen) = heard(&mut hers, "wat-ben").await;
+        let ben_chat = ben.via(cluster.plain_address(node)).open_chat().await;
+        assert!(expect_presence(&mut anna_chat, "wat-ben").await.0, "on node {node}");
+        ben_chat.close().await;
+        let (online, last_seen) = expect_presence(&mut anna_chat, "wat-ben").await;
         assert!(!online && last_seen.is_string());
     }
-    let many: Vec<String> = (0..501).map(|number| format!("wat-{number}")).collect();
-    let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    hers.watch(&many).await;
-    let refused = hers.next().await;
+    let too_many: Vec<String> = (0..501).map(|number| format!("wat-{number}")).collect();
+    let too_many: Vec<&str> = too_many.iter().map(String::as_str).collect();
+    anna_chat.watch(&too_many).await;
+    let refusal = anna_chat.next_frame().await;
     assert_eq!(
-        (&refused["error"]["code"], &refused["error"]["field"]),
+        (&refusal["error"]["code"], &refusal["error"]["field"]),
         (&json!("invalid_request"), &json!("users")),
-        "{refused}"
+        "{refusal}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_ends_when_the_last_conversation_of_both_ends() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "end-anna").await;
-    let ben = cluster.user(2, "end-ben").await;
+async fn watch_ends_with_the_last_shared_conversation() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "end-anna").await;
+    let ben = cluster.create_user(2, "end-ben").await;
     let body = json!({ "groupId": "end-group", "members": ["end-ben"] });
-    anna.granted("POST", "/v1/groups", Some(&body)).await;
-    let mut his = ben.chat().await;
-    let mut hers = anna.chat().await;
-    his.watch(&["end-anna"]).await;
-    assert!(heard(&mut his, "end-anna").await.0);
-    anna.granted("DELETE", "/v1/groups/end-group/members/end-ben", None).await;
-    let refused = his.heard_presence().await;
-    assert_eq!(refused[0]["error"]["code"], "not_allowed", "{refused:?}");
-    hers.leave().await;
-    hers = anna.chat().await;
+    anna.request_ok("POST", "/v1/groups", Some(&body)).await;
+    let mut ben_chat = ben.open_chat().await;
+    let mut anna_chat = anna.open_chat().await;
+    ben_chat.watch(&["end-anna"]).await;
+    assert!(expect_presence(&mut ben_chat, "end-anna").await.0);
+    anna.request_ok("DELETE", "/v1/groups/end-group/members/end-ben", None).await;
+    let refusal = ben_chat.next_presence().await;
+    assert_eq!(refusal[0]["error"]["code"], "not_allowed", "{refusal:?}");
+    anna_chat.close().await;
+    anna_chat = anna.open_chat().await;
     let body = json!({ "members": ["end-ben"] });
-    anna.granted("POST", "/v1/groups/end-group/members", Some(&body)).await;
-    his.watch(&["end-anna"]).await;
-    assert!(heard(&mut his, "end-anna").await.0, "nothing of what was between");
-    drop(hers);
+    anna.request_ok("POST", "/v1/groups/end-group/members", Some(&body)).await;
+    ben_chat.watch(&["end-anna"]).await;
+    assert!(
+        expect_presence(&mut ben_chat, "end-anna").await.0,
+        "no updates from while they were not contacts"
+    );
+    drop(anna_chat);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_node_takes_its_own_users_and_nobody_else() {
-    let mut cluster = Cluster::start(Shape::default()).await;
-    let anna = Stranger::arrive(cluster.plain_address(1), "los-anna").await;
-    let ben = Stranger::arrive(cluster.plain_address(2), "los-ben").await;
-    let cara = Stranger::arrive(cluster.plain_address(3), "los-cara").await;
-    acquaint(&anna, "los-ben").await;
-    acquaint(&anna, "los-cara").await;
-    let mut hers = anna.chat().await;
-    let (his, caras) = (ben.chat().await, cara.chat().await);
-    hers.watch(&["los-ben", "los-cara"]).await;
+async fn stopping_a_node_takes_only_its_own_users_offline() {
+    let mut cluster = Cluster::start(ClusterOptions::default()).await;
+    let anna = ExternalClient::register(cluster.plain_address(1), "los-anna").await;
+    let ben = ExternalClient::register(cluster.plain_address(2), "los-ben").await;
+    let cara = ExternalClient::register(cluster.plain_address(3), "los-cara").await;
+    make_contacts(&anna, "los-ben").await;
+    make_contacts(&anna, "los-cara").await;
+    let mut anna_chat = anna.open_chat().await;
+    let (ben_chat, cara_chat) = (ben.open_chat().await, cara.open_chat().await);
+    anna_chat.watch(&["los-ben", "los-cara"]).await;
     let mut online = Vec::new();
     while online.len() < 2 {
-        online.extend(hers.heard_presence().await.into_iter().filter(|one| one["online"] == true));
+        online.extend(
+            anna_chat.next_presence().await.into_iter().filter(|update| update["online"] == true),
+        );
     }
-    // Whatever this node led has other leaders now.
+    // The shards that this node led get new leaders.
     cluster.stop_node(3).await;
-    let (is_online, _) = heard(&mut hers, "los-cara").await;
-    assert!(!is_online, "and not of ben, who stayed");
-    drop(caras);
-    his.leave().await;
-    let (is_online, _) = heard(&mut hers, "los-ben").await;
+    let (is_online, _) = expect_presence(&mut anna_chat, "los-cara").await;
+    assert!(!is_online, "only cara goes offline");
+    drop(cara_chat);
+    ben_chat.close().await;
+    let (is_online, _) = expect_presence(&mut anna_chat, "los-ben").await;
     assert!(!is_online);
-    let asked = anna.granted("GET", "/v1/presence/los-ben", None).await;
-    assert_eq!(asked["online"], json!(false));
-    tokio::time::timeout(Duration::from_secs(30), cluster.stop()).await.expect("it stops");
+    let presence = anna.request_ok("GET", "/v1/presence/los-ben", None).await;
+    assert_eq!(presence["online"], json!(false));
+    tokio::time::timeout(Duration::from_secs(30), cluster.stop())
+        .await
+        .expect("the cluster stops in time");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn user_stays_online_while_their_node_is_briefly_unreachable() {
+    let cluster = Cluster::start(ClusterOptions::default()).await;
+    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
+    let ben = ExternalClient::register(cluster.plain_address(2), "ben").await;
+    make_contacts(&ben, "anna").await;
+    let _ben_chat = ben.open_chat().await;
+    assert_eq!(anna.request_ok("GET", "/v1/presence/ben", None).await["online"], true);
+
+    let partitioned_at = tokio::time::Instant::now();
+    cluster.partition(1, &[2]).await;
+    let query = async {
+        let presence = anna.request_ok("GET", "/v1/presence/ben", None).await;
+        (presence, partitioned_at.elapsed())
+    };
+    let heal = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.partition(1, &[]).await;
+    };
+    let ((presence, elapsed), ()) = tokio::join!(query, heal);
+    // On a stalled machine the partition can outlast the grace period, and offline is then correct.
+    assert!(presence["online"] == true || elapsed > Duration::from_secs(3), "{presence}");
+    cluster.stop().await;
 }

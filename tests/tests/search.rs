@@ -1,112 +1,190 @@
-//! Search on the server: what is found is what the asker may read, as it reads now, on every node, and soon.
+//! Tests of server-side search: on every node, results are up to date, reflect edits and deletions,
+//! and include only messages that the caller may read.
 
 use serde_json::{Value, json};
-use tests::{Cluster, Shape, Shared, Stranger, in_time, items};
+use tests::{Cluster, ClusterOptions, ExternalClient, SharedCluster, payload_items, with_timeout};
 
-fn conversation(message: &Value) -> &str {
-    message["conversationId"].as_str().expect("a message is somewhere")
+fn conversation_id(message: &Value) -> &str {
+    message["conversationId"].as_str().expect("a conversation id")
 }
 
-/// The texts of what is found everywhere, the newest first.
-async fn found(who: &Stranger, question: &str) -> Vec<String> {
-    let page = who.granted("GET", &format!("/v1/search?q={question}"), None).await;
+/// Searches all of the user's conversations and returns the matching texts, newest first.
+async fn search_texts(client: &ExternalClient, query: &str) -> Vec<String> {
+    let page = client.request_ok("GET", &format!("/v1/search?q={query}"), None).await;
     texts(&page)
 }
 
-async fn refused(who: &Stranger, path: &str, status: u16, code: &str) {
-    let (found, problem) = who.refused("GET", path, None).await;
-    assert_eq!((found, &problem["code"]), (status, &json!(code)), "{path}: {problem}");
+async fn assert_refused(client: &ExternalClient, path: &str, status: u16, code: &str) {
+    let (actual_status, problem) = client.request_err("GET", path, None).await;
+    assert_eq!((actual_status, &problem["code"]), (status, &json!(code)), "{path}: {problem}");
 }
 
 fn texts(page: &Value) -> Vec<String> {
-    let texts = items(page).into_iter().map(|one| one["messageText"].as_str().map(str::to_owned));
+    let texts = payload_items(page)
+        .into_iter()
+        .map(|message| message["messageText"].as_str().map(str::to_owned));
     texts.collect::<Option<_>>().expect("messages have texts")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_is_found_at_once_on_every_node_as_it_reads_now() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "find-anna").await;
-    cluster.user(2, "find-ben").await;
-    let mut hers = anna.chat().await;
-    let first = hers.stored("find-ben", "m1", "The red fox").await;
-    let second = hers.stored("find-ben", "m2", "a RED hen").await;
+async fn search_reflects_sends_edits_and_deletes_immediately_on_every_node() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "find-anna").await;
+    cluster.create_user(2, "find-ben").await;
+    let mut anna_chat = anna.open_chat().await;
+    let first = anna_chat.send_text_ok("find-ben", "m1", "The red fox").await;
+    let second = anna_chat.send_text_ok("find-ben", "m2", "a RED hen").await;
     for node in 1..=3 {
-        let here = anna.at(cluster.plain_address(node));
-        assert_eq!(found(&here, "red").await, ["a RED hen", "The red fox"], "node {node}");
+        let via_node = anna.via(cluster.plain_address(node));
+        assert_eq!(
+            search_texts(&via_node, "red").await,
+            ["a RED hen", "The red fox"],
+            "node {node}"
+        );
     }
-    let path = format!("/v1/messages/{}", first["canonicalId"].as_str().expect("a name"));
-    anna.granted("PATCH", &path, Some(&json!({ "messageText": "The blue fox" }))).await;
-    let path = format!("/v1/messages/{}", second["canonicalId"].as_str().expect("a name"));
-    anna.granted("DELETE", &path, None).await;
+    let path = format!("/v1/messages/{}", first["canonicalId"].as_str().expect("a canonical id"));
+    anna.request_ok("PATCH", &path, Some(&json!({ "messageText": "The blue fox" }))).await;
+    let path = format!("/v1/messages/{}", second["canonicalId"].as_str().expect("a canonical id"));
+    anna.request_ok("DELETE", &path, None).await;
     for node in 1..=3 {
-        let here = anna.at(cluster.plain_address(node));
-        assert_eq!(found(&here, "red").await, Vec::<String>::new(), "node {node}");
-        assert_eq!(found(&here, "fox%20bl").await, ["The blue fox"], "the last word may be begun");
-        let within = format!("/v1/conversations/{}/search?q=blue", conversation(&first));
-        let page = here.granted("GET", &within, None).await;
+        let via_node = anna.via(cluster.plain_address(node));
+        assert_eq!(search_texts(&via_node, "red").await, Vec::<String>::new(), "node {node}");
+        assert_eq!(
+            search_texts(&via_node, "fox%20bl").await,
+            ["The blue fox"],
+            "the last word matches as a prefix"
+        );
+        let conversation_search =
+            format!("/v1/conversations/{}/search?q=blue", conversation_id(&first));
+        let page = via_node.request_ok("GET", &conversation_search, None).await;
         assert_eq!(texts(&page), ["The blue fox"]);
         assert_eq!((&page["leftOut"], &page["next_before"]), (&json!([]), &Value::Null));
         assert!(page["indexedThrough"].is_string(), "{page}");
-        let one = items(&page).remove(0);
-        assert_eq!((&one["sequence"], &one["edited"]), (&json!(1), &json!(true)));
+        let hit = payload_items(&page).remove(0);
+        assert_eq!((&hit["sequence"], &hit["edited"]), (&json!(1), &json!(true)));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_finds_what_they_may_not_read() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "see-anna").await;
-    let ben = cluster.user(2, "see-ben").await;
-    let cara = cluster.user(3, "see-cara").await;
+async fn search_returns_only_messages_that_the_user_may_read() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "see-anna").await;
+    let ben = cluster.create_user(2, "see-ben").await;
+    let cara = cluster.create_user(3, "see-cara").await;
     let body = json!({ "groupId": "see-group", "members": ["see-ben"], "history": "since_join" });
-    let made = anna.granted("POST", "/v1/groups", Some(&body)).await;
-    let mut hers = anna.chat().await;
-    let item = hers.to_group("see-group", "m1", "the walnut tree");
-    hers.accepted(item).await;
-    assert_eq!(found(&ben, "walnut").await, ["the walnut tree"]);
-    assert_eq!(found(&cara, "walnut").await, Vec::<String>::new());
-    let within = format!("/v1/conversations/{}/search?q=walnut", conversation(&made));
-    refused(&cara, &within, 403, "not_a_member").await;
+    let created = anna.request_ok("POST", "/v1/groups", Some(&body)).await;
+    let mut anna_chat = anna.open_chat().await;
+    let item = anna_chat.group_message("see-group", "m1", "the walnut tree");
+    anna_chat.send_ok(item).await;
+    assert_eq!(search_texts(&ben, "walnut").await, ["the walnut tree"]);
+    assert_eq!(search_texts(&cara, "walnut").await, Vec::<String>::new());
+    let conversation_search =
+        format!("/v1/conversations/{}/search?q=walnut", conversation_id(&created));
+    assert_refused(&cara, &conversation_search, 403, "not_a_member").await;
 
     let members = "/v1/groups/see-group/members";
-    anna.granted("POST", members, Some(&json!({ "members": ["see-cara"] }))).await;
-    let item = hers.to_group("see-group", "m2", "a walnut cake");
-    hers.accepted(item).await;
-    assert_eq!(found(&cara, "walnut").await, ["a walnut cake"], "what was said after she came");
-    anna.granted("DELETE", &format!("{members}/see-ben"), None).await;
-    assert_eq!(found(&ben, "walnut").await, Vec::<String>::new(), "he was removed");
-    refused(&ben, &within, 403, "not_a_member").await;
+    anna.request_ok("POST", members, Some(&json!({ "members": ["see-cara"] }))).await;
+    let item = anna_chat.group_message("see-group", "m2", "a walnut cake");
+    anna_chat.send_ok(item).await;
+    assert_eq!(
+        search_texts(&cara, "walnut").await,
+        ["a walnut cake"],
+        "only messages sent after she joined"
+    );
+    anna.request_ok("DELETE", &format!("{members}/see-ben"), None).await;
+    assert_eq!(search_texts(&ben, "walnut").await, Vec::<String>::new(), "he was removed");
+    assert_refused(&ben, &conversation_search, 403, "not_a_member").await;
+}
+
+/// Returns the texts and the cursor of the first one-message page, without waiting for the index to
+/// catch up.
+async fn first_page(client: &ExternalClient, route: &str, word: &str) -> (Vec<String>, Value) {
+    let path = format!("{route}?q={word}&limit=1&consistency=local");
+    let page = client.request_ok("GET", &path, None).await;
+    (texts(&page), page["next_before"].clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_of_what_is_found_neither_skip_nor_repeat() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "page-anna").await;
-    let mut hers = anna.chat().await;
+async fn the_cursor_reveals_nothing_about_hidden_deleted_edited_or_left_messages() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "leak-anna").await;
+    let eve = cluster.create_user(1, "leak-eve").await;
+    let body = json!({ "groupId": "leak-group", "members": [], "history": "since_join" });
+    let group = anna.request_ok("POST", "/v1/groups", Some(&body)).await;
+    let (mut anna_chat, mut eve_chat) = (anna.open_chat().await, eve.open_chat().await);
+    for number in 0..6 {
+        let item = anna_chat.group_message("leak-group", &format!("h{number}"), "hidden 4711");
+        anna_chat.send_ok(item).await;
+    }
+    let members = "/v1/groups/leak-group/members";
+    anna.request_ok("POST", members, Some(&json!({ "members": ["leak-eve"] }))).await;
+    let item = anna_chat.group_message("leak-group", "g", "left");
+    anna_chat.send_ok(item).await;
+    let deleted = anna_chat.send_text_ok("leak-eve", "d", "deleted").await;
+    let edited = anna_chat.send_text_ok("leak-eve", "e", "edited").await;
+    let probe = "4711 absent deleted edited left";
+    eve_chat.send_text_ok("leak-eve", "probe", probe).await;
+    with_timeout(async {
+        while search_texts(&eve, "left").await.len() + search_texts(&eve, "edited").await.len() < 4
+        {
+        }
+    })
+    .await;
+    let only_probe = (vec![probe.to_owned()], Value::Null);
+    assert!(first_page(&eve, "/v1/search", "left").await.1.is_string(), "two visible matches");
+    for word in ["absent", "4711", "47"] {
+        assert_eq!(first_page(&eve, "/v1/search", word).await, only_probe, "{word}");
+    }
+    let conversation_search = format!("/v1/conversations/{}/search", conversation_id(&group));
+    assert_eq!(first_page(&eve, &conversation_search, "4711").await, (vec![], Value::Null));
+
+    // A local search does not wait for the index, which still has the old words for a moment.
+    let path = |message: &Value| {
+        format!("/v1/messages/{}", message["canonicalId"].as_str().expect("an id"))
+    };
+    let replacement = json!({ "messageText": "replaced" });
+    for (word, method, path, body) in [
+        ("deleted", "DELETE", path(&deleted), None),
+        ("edited", "PATCH", path(&edited), Some(&replacement)),
+        ("left", "DELETE", format!("{members}/leak-eve"), None),
+    ] {
+        anna.request_ok(method, &path, body).await;
+        // These linearizable reads make the node apply the change, and do not wake the index.
+        for conversation in ["leak-eve", "leak-group"] {
+            anna.request_ok("GET", &format!("/messages/{conversation}"), None).await;
+        }
+        assert_eq!(first_page(&eve, "/v1/search", word).await, only_probe, "{word}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn search_pagination_has_no_gaps_or_duplicates() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "page-anna").await;
+    let mut anna_chat = anna.open_chat().await;
     for friend in ["page-ben", "page-cara"] {
-        cluster.user(2, friend).await;
+        cluster.create_user(2, friend).await;
     }
     for number in 0..15 {
         let to = if number % 2 == 0 { "page-ben" } else { "page-cara" };
-        hers.stored(to, &format!("m{number}"), &format!("quince {number}")).await;
+        anna_chat.send_text_ok(to, &format!("m{number}"), &format!("quince {number}")).await;
     }
-    let (mut seen, mut before) = (Vec::new(), String::new());
+    let (mut results, mut before) = (Vec::new(), String::new());
     loop {
         let path = format!("/v1/search?q=quince&limit=4{before}");
-        let page = anna.granted("GET", &path, None).await;
-        seen.extend(texts(&page));
+        let page = anna.request_ok("GET", &path, None).await;
+        results.extend(texts(&page));
         let Some(next) = page["next_before"].as_str() else { break };
         before = format!("&before={next}");
     }
-    let all: Vec<String> = (0..15).rev().map(|number| format!("quince {number}")).collect();
-    assert_eq!(seen, all);
+    let expected: Vec<String> = (0..15).rev().map(|number| format!("quince {number}")).collect();
+    assert_eq!(results, expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn questions_that_cannot_be_are_refused() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "bad-anna").await;
+async fn invalid_queries_are_refused() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "bad-anna").await;
     for (path, field) in [
         ("/v1/search", "q"),
         ("/v1/search?q=%21%3F", "q"),
@@ -116,50 +194,50 @@ async fn questions_that_cannot_be_are_refused() {
         ("/v1/search?q=a&limit=0", "limit"),
         ("/v1/conversations/no/search?q=a", "conversationId"),
     ] {
-        let (status, answer) = anna.ask("GET", path, None).await;
-        assert_eq!((status, &answer["field"]), (400, &json!(field)), "{path}: {answer}");
+        let (status, response) = anna.request_json("GET", path, None).await;
+        assert_eq!((status, &response["field"]), (400, &json!(field)), "{path}: {response}");
     }
-    let nowhere = "/v1/conversations/00000000000000000000000000000000/search?q=a";
-    refused(&anna, nowhere, 404, "no_such_conversation").await;
+    let unknown_conversation = "/v1/conversations/00000000000000000000000000000000/search?q=a";
+    assert_refused(&anna, unknown_conversation, 404, "no_such_conversation").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_index_survives_a_restart_holds_no_plain_text_and_may_be_lost() {
-    let shape = Shape { nodes: 1, shards: 2, ..Shape::default() };
-    let mut cluster = Cluster::start(shape).await;
-    let anna = Stranger::arrive(cluster.plain_address(1), "anna").await;
-    let mut hers = anna.chat().await;
-    hers.stored("anna", "m1", "persimmon and medlar").await;
-    assert_eq!(found(&anna, "medlar").await, ["persimmon and medlar"]);
+async fn index_is_encrypted_survives_a_restart_and_is_rebuilt_if_lost() {
+    let options = ClusterOptions { nodes: 1, shards: 2, ..ClusterOptions::default() };
+    let mut cluster = Cluster::start(options).await;
+    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
+    let mut anna_chat = anna.open_chat().await;
+    anna_chat.send_text_ok("anna", "m1", "persimmon and medlar").await;
+    assert_eq!(search_texts(&anna, "medlar").await, ["persimmon and medlar"]);
     cluster.stop_node(1).await;
 
-    let folder = cluster.home(1).join("data/search");
+    let dir = cluster.node_dir(1).join("data/search");
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(&folder).expect("the index was kept at the stop") {
-        let below = entry.expect("a readable folder").path();
-        let below = std::fs::read_dir(below).expect("a folder of blobs");
-        files.extend(below.map(|file| file.expect("a readable folder").path()));
+    for entry in std::fs::read_dir(&dir).expect("the index was persisted on shutdown") {
+        let subdir = entry.expect("a readable directory").path();
+        let subdir = std::fs::read_dir(subdir).expect("a directory of blobs");
+        files.extend(subdir.map(|file| file.expect("a readable directory").path()));
     }
     assert!(files.len() > 3, "{files:?}");
     for file in &files {
         let bytes = std::fs::read(file).expect("a readable file");
         for word in ["persimmon", "medlar"] {
             let plain = bytes.windows(word.len()).any(|part| part == word.as_bytes());
-            assert!(!plain, "{word} stands in {}", file.display());
+            assert!(!plain, "{word} is stored as plaintext in {}", file.display());
         }
     }
     cluster.start_node(1);
     cluster.wait_ready(1).await;
-    assert_eq!(found(&anna, "medlar").await, ["persimmon and medlar"]);
+    assert_eq!(search_texts(&anna, "medlar").await, ["persimmon and medlar"]);
     cluster.stop_node(1).await;
-    std::fs::remove_dir_all(&folder).expect("the index can be lost");
+    std::fs::remove_dir_all(&dir).expect("the index directory exists");
     cluster.start_node(1);
     cluster.wait_ready(1).await;
-    let again = async {
-        while found(&anna, "medlar").await != ["persimmon and medlar"] {
+    let rebuilt = async {
+        while search_texts(&anna, "medlar").await != ["persimmon and medlar"] {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
-    in_time(again).await;
+    with_timeout(rebuilt).await;
     cluster.stop().await;
 }

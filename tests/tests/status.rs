@@ -1,75 +1,79 @@
-//! Contract section 5: what became of a message, and who is there.
+//! Tests of delivery and read statuses, and of presence queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use tests::{Chat, Shared, Stranger, in_time, items};
+use tests::{ChatConnection, ExternalClient, SharedCluster, payload_items, with_timeout};
 
-/// Offline no later than this after the last sign of life.
-const OFFLINE_WITHIN: Duration = Duration::from_secs(6);
-/// Frames of messages that one confirmation covers, and messages of each.
-const MANY_FRAMES: u64 = 4;
-const FRAME_MESSAGES: u64 = 100;
-/// The pause between two looks.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// A user must be reported offline within this time of their last activity.
+const OFFLINE_TIMEOUT: Duration = Duration::from_secs(6);
+/// One confirmation covers this many frames of `MESSAGES_PER_FRAME` messages.
+const FRAMES: u64 = 4;
+const MESSAGES_PER_FRAME: u64 = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The message with what became of it, as a node tells it.
-async fn detail(who: &Stranger, message: &Value) -> Value {
-    let id = message["canonicalId"].as_str().expect("a message is named");
-    who.granted("GET", &format!("/v1/messages/{id}"), None).await
+/// Fetches a message with its delivery status.
+async fn fetch_message(client: &ExternalClient, message: &Value) -> Value {
+    let id = message["canonicalId"].as_str().expect("a canonical id");
+    client.request_ok("GET", &format!("/v1/messages/{id}"), None).await
 }
 
-/// Reads items until `last` accepts one; each item's status must never be behind what was told before.
-async fn watch(chat: &mut Chat, last: impl Fn(&Value) -> bool) -> Vec<Value> {
-    let mut all: Vec<Value> = Vec::new();
-    let mut seen: BTreeMap<u64, (bool, bool)> = BTreeMap::new();
-    in_time(async {
+/// Collects items until one satisfies `is_last`, asserting that no message's status moves
+/// backwards.
+async fn collect_statuses_until(
+    chat: &mut ChatConnection,
+    is_last: impl Fn(&Value) -> bool,
+) -> Vec<Value> {
+    let mut collected: Vec<Value> = Vec::new();
+    let mut latest: BTreeMap<u64, (bool, bool)> = BTreeMap::new();
+    with_timeout(async {
         loop {
-            for item in items(&chat.next().await) {
-                let flag = |name: &str| item[name].as_bool().expect("true or false");
-                let now = (flag("delivered"), flag("read"));
-                assert!(now.0 || !now.1, "read implies delivered: {item}");
-                let before = seen.entry(item["sequence"].as_u64().expect("a place")).or_default();
+            for item in payload_items(&chat.next_frame().await) {
+                let flag = |name: &str| item[name].as_bool().expect("a boolean");
+                let current = (flag("delivered"), flag("read"));
+                assert!(current.0 || !current.1, "read implies delivered: {item}");
+                let before = latest.entry(item["sequence"].as_u64().expect("a seq")).or_default();
                 assert!(
-                    now.0 >= before.0 && now.1 >= before.1,
-                    "never back: {item} after {before:?}"
+                    current.0 >= before.0 && current.1 >= before.1,
+                    "status moved backwards: {item} after {before:?}"
                 );
-                *before = now;
-                all.push(item);
+                *before = current;
+                collected.push(item);
             }
-            if all.iter().any(&last) {
+            if collected.iter().any(&is_last) {
                 return;
             }
         }
     })
     .await;
-    all
+    collected
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delivered_and_read_are_pushed_to_all_devices_of_the_sender_and_never_go_back() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "st-anna").await;
-    let ben = cluster.user(3, "st-ben").await;
-    let second = anna.another("second").await.at(cluster.plain_address(2));
-    let mut devices = [anna.chat().await, second.chat().await];
-    let mut his = ben.chat().await;
+async fn statuses_reach_all_devices_of_the_sender_and_never_regress() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "st-anna").await;
+    let ben = cluster.create_user(3, "st-ben").await;
+    let second = anna.new_device("second").await.via(cluster.plain_address(2));
+    let mut devices = [anna.open_chat().await, second.open_chat().await];
+    let mut ben_chat = ben.open_chat().await;
     for n in 1..=5 {
-        devices[0].stored("st-ben", &format!("m{n}"), "text").await;
+        devices[0].send_text_ok("st-ben", &format!("m{n}"), "text").await;
     }
-    let got = his.messages(5).await;
-    his.confirm(&got[2], "delivered").await;
+    let received = ben_chat.next_messages(5).await;
+    ben_chat.confirm(&received[2], "delivered").await;
     for chat in &mut devices {
-        let told =
-            watch(chat, |item| item["sequence"] == json!(3) && item["delivered"] == json!(true))
-                .await;
-        let delivered = told.iter().filter(|item| item["delivered"] == json!(true));
-        let mut named: Vec<&str> =
+        let updates = collect_statuses_until(chat, |item| {
+            item["sequence"] == json!(3) && item["delivered"] == json!(true)
+        })
+        .await;
+        let delivered = updates.iter().filter(|item| item["delivered"] == json!(true));
+        let mut ids: Vec<&str> =
             delivered.map(|item| item["messageId"].as_str().expect("an id")).collect();
-        named.sort_unstable();
-        assert_eq!(named, ["m1", "m2", "m3"], "one confirmation covers everything up to it");
-        let item = told.last().expect("there was one");
+        ids.sort_unstable();
+        assert_eq!(ids, ["m1", "m2", "m3"], "one confirmation covers everything up to it");
+        let item = updates.last().expect("at least one update");
         for (field, value) in [("senderId", "st-anna"), ("receiverId", "st-ben")] {
             assert_eq!(item[field], value, "{item}");
         }
@@ -78,52 +82,61 @@ async fn delivered_and_read_are_pushed_to_all_devices_of_the_sender_and_never_go
             (&json!(true), &json!(false)),
             "{item}"
         );
-        assert_eq!(item["canonicalId"], got[2]["canonicalId"], "{item}");
+        assert_eq!(item["canonicalId"], received[2]["canonicalId"], "{item}");
     }
-    // Reading implies delivery; what is confirmed again, or from before, changes nothing.
-    his.confirm(&got[4], "read").await;
-    his.confirm(&got[0], "delivered").await;
-    his.confirm(&got[1], "read").await;
+    // Reading implies delivery. Repeated and older confirmations change nothing.
+    ben_chat.confirm(&received[4], "read").await;
+    ben_chat.confirm(&received[0], "delivered").await;
+    ben_chat.confirm(&received[1], "read").await;
     for chat in &mut devices {
-        let told =
-            watch(chat, |item| item["sequence"] == json!(5) && item["read"] == json!(true)).await;
-        let read = told.iter().filter(|item| item["read"] == json!(true)).count();
-        assert_eq!(read, 5, "{told:?}");
+        let updates = collect_statuses_until(chat, |item| {
+            item["sequence"] == json!(5) && item["read"] == json!(true)
+        })
+        .await;
+        let read = updates.iter().filter(|item| item["read"] == json!(true)).count();
+        assert_eq!(read, 5, "{updates:?}");
     }
     for node in 1..=3 {
-        for message in &got {
-            let now = detail(&anna.at(cluster.plain_address(node)), message).await;
-            assert_eq!((&now["delivered"], &now["read"]), (&json!(true), &json!(true)), "{now}");
-            assert_eq!(now["messageText"], "text");
+        for message in &received {
+            let current = fetch_message(&anna.via(cluster.plain_address(node)), message).await;
+            assert_eq!(
+                (&current["delivered"], &current["read"]),
+                (&json!(true), &json!(true)),
+                "{current}"
+            );
+            assert_eq!(current["messageText"], "text");
         }
-        let history = ben.at(cluster.plain_address(node)).history("st-anna").await;
+        let history = ben.via(cluster.plain_address(node)).history("st-anna").await;
         assert!(history.iter().all(|one| one["read"] == json!(true)), "{history:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_confirmation_is_told_for_every_message_that_it_covers_and_for_each_once() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "cov-anna").await;
-    let ben = cluster.user(2, "cov-ben").await;
-    let (mut hers, mut his) = (anna.chat().await, ben.chat().await);
+async fn confirmation_yields_one_update_for_each_message_it_covers() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "cov-anna").await;
+    let ben = cluster.create_user(2, "cov-ben").await;
+    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
     let mut last = Value::Null;
-    for frame in 0..MANY_FRAMES {
-        let id = |n: u64| format!("m{}", frame * FRAME_MESSAGES + n);
-        let messages = (1..=FRAME_MESSAGES).map(|n| hers.message("cov-ben", &id(n), "text"));
+    for frame in 0..FRAMES {
+        let id = |n: u64| format!("m{}", frame * MESSAGES_PER_FRAME + n);
+        let messages =
+            (1..=MESSAGES_PER_FRAME).map(|n| anna_chat.message("cov-ben", &id(n), "text"));
         let messages: Vec<Value> = messages.collect();
-        hers.say_all(&messages).await;
-        last = hers.until(|item| item["messageId"] == id(FRAME_MESSAGES).as_str()).await;
+        anna_chat.send_items(&messages).await;
+        last = anna_chat
+            .wait_for_item(|item| item["messageId"] == id(MESSAGES_PER_FRAME).as_str())
+            .await;
     }
-    let many = MANY_FRAMES * FRAME_MESSAGES;
-    assert_eq!(last["sequence"], json!(many), "{last}");
-    his.confirm(&last, "read").await;
-    let mut told = BTreeSet::new();
-    in_time(async {
-        while (told.len() as u64) < many {
-            let items = items(&hers.next().await).into_iter();
+    let total = FRAMES * MESSAGES_PER_FRAME;
+    assert_eq!(last["sequence"], json!(total), "{last}");
+    ben_chat.confirm(&last, "read").await;
+    let mut updated_seqs = BTreeSet::new();
+    with_timeout(async {
+        while (updated_seqs.len() as u64) < total {
+            let items = payload_items(&anna_chat.next_frame().await).into_iter();
             for item in items.filter(|item| item["read"] == json!(true)) {
-                assert!(told.insert(item["sequence"].as_u64()), "a second time: {item}");
+                assert!(updated_seqs.insert(item["sequence"].as_u64()), "duplicate update: {item}");
             }
         }
     })
@@ -131,56 +144,65 @@ async fn one_confirmation_is_told_for_every_message_that_it_covers_and_for_each_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_status_that_was_told_anywhere_is_told_everywhere_from_then_on() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "mono-anna").await;
-    let ben = cluster.user(2, "mono-ben").await;
-    let (mut hers, mut his) = (anna.chat().await, ben.chat().await);
-    let mut elsewhere = [
-        anna.at(cluster.plain_address(2)).chat().await,
-        anna.at(cluster.plain_address(3)).chat().await,
+async fn status_reported_by_one_node_is_visible_on_every_node() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "mono-anna").await;
+    let ben = cluster.create_user(2, "mono-ben").await;
+    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut other_node_chats = [
+        anna.via(cluster.plain_address(2)).open_chat().await,
+        anna.via(cluster.plain_address(3)).open_chat().await,
     ];
     for n in 1..=25 {
         let id = format!("m{n}");
-        hers.stored("mono-ben", &id, "text").await;
-        let got = his.messages(1).await.remove(0);
-        his.confirm(&got, "read").await;
-        hers.until(|item| item["messageId"] == id.as_str() && item["read"] == json!(true)).await;
-        for (node, chat) in [2, 3].into_iter().zip(&mut elsewhere) {
-            let again = chat.stored("mono-ben", &id, "text").await;
-            assert_eq!(again["read"], json!(true), "a repetition at node {node} knows: {again}");
-            let now = detail(&ben.at(cluster.plain_address(node)), &got).await;
-            assert_eq!(now["read"], json!(true), "node {node}: {now}");
+        anna_chat.send_text_ok("mono-ben", &id, "text").await;
+        let received = ben_chat.next_messages(1).await.remove(0);
+        ben_chat.confirm(&received, "read").await;
+        anna_chat
+            .wait_for_item(|item| item["messageId"] == id.as_str() && item["read"] == json!(true))
+            .await;
+        for (node, chat) in [2, 3].into_iter().zip(&mut other_node_chats) {
+            let retry = chat.send_text_ok("mono-ben", &id, "text").await;
+            assert_eq!(
+                retry["read"],
+                json!(true),
+                "a retry at node {node} returns the current status: {retry}"
+            );
+            let current = fetch_message(&ben.via(cluster.plain_address(node)), &received).await;
+            assert_eq!(current["read"], json!(true), "node {node}: {current}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn confirmations_that_cannot_be_are_refused() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "conf-anna").await;
-    let ben = cluster.user(2, "conf-ben").await;
-    let eve = cluster.user(3, "conf-eve").await;
-    let stored = anna.chat().await.stored("conf-ben", "m1", "text").await;
-    let mut his = ben.chat().await;
-    let got = his.messages(1).await.remove(0);
-    let conversation = got["conversationId"].clone();
+async fn invalid_confirmations_are_refused() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "conf-anna").await;
+    let ben = cluster.create_user(2, "conf-ben").await;
+    let eve = cluster.create_user(3, "conf-eve").await;
+    let stored = anna.open_chat().await.send_text_ok("conf-ben", "m1", "text").await;
+    let mut ben_chat = ben.open_chat().await;
+    let received = ben_chat.next_messages(1).await.remove(0);
+    let conversation = received["conversationId"].clone();
     for sequence in [2, 99, u64::MAX] {
-        his.say(json!({ "conversationId": conversation, "sequence": sequence, "read": true }))
+        ben_chat
+            .send_item(
+                json!({ "conversationId": conversation, "sequence": sequence, "read": true }),
+            )
             .await;
-        let told = his.until(|item| item["error"].is_object()).await;
+        let refusal = ben_chat.wait_for_item(|item| item["error"].is_object()).await;
         assert_eq!(
-            (&told["conversationId"], &told["sequence"]),
+            (&refusal["conversationId"], &refusal["sequence"]),
             (&conversation, &json!(sequence)),
-            "{told}"
+            "{refusal}"
         );
         assert_eq!(
-            (&told["error"]["code"], &told["error"]["expected"]),
+            (&refusal["error"]["code"], &refusal["error"]["expected"]),
             (&json!("beyond_end"), &json!(1)),
-            "{told}"
+            "{refusal}"
         );
     }
-    let mut hers = eve.chat().await;
+    let mut eve_chat = eve.open_chat().await;
     for (item, code, field) in [
         (
             json!({ "conversationId": conversation, "sequence": 1, "read": true }),
@@ -219,103 +241,120 @@ async fn confirmations_that_cannot_be_are_refused() {
         ),
         (json!({ "sequence": 1, "read": true }), "invalid_request", json!("conversationId")),
     ] {
-        hers.say(item.clone()).await;
-        let told = hers.until(|item| item["error"].is_object()).await;
+        eve_chat.send_item(item.clone()).await;
+        let refusal = eve_chat.wait_for_item(|item| item["error"].is_object()).await;
         assert_eq!(
-            (&told["error"]["code"], &told["error"]["field"]),
+            (&refusal["error"]["code"], &refusal["error"]["field"]),
             (&json!(code), &field),
-            "{item}: {told}"
+            "{item}: {refusal}"
         );
     }
-    let now = detail(&anna, &stored).await;
+    let current = fetch_message(&anna, &stored).await;
     assert_eq!(
-        (&now["delivered"], &now["read"]),
+        (&current["delivered"], &current["read"]),
         (&json!(false), &json!(false)),
-        "nothing was confirmed: {now}"
+        "nothing was confirmed: {current}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_a_group_status_turns_when_every_other_member_has_it_and_counts_tell_of_some() {
-    let cluster = Shared::cluster().await;
+async fn group_status_needs_all_other_members_and_counts_show_progress() {
+    let cluster = SharedCluster::acquire().await;
     let mut members = Vec::new();
     for (node, name) in [(1, "gs-anna"), (2, "gs-ben"), (3, "gs-cara"), (1, "gs-dora")] {
-        members.push(cluster.user(node, name).await);
+        members.push(cluster.create_user(node, name).await);
     }
     let group = json!({ "groupId": "gs-crew", "name": "Crew", "members": ["gs-ben", "gs-cara", "gs-dora"] });
-    members[0].granted("POST", "/v1/groups", Some(&group)).await;
+    members[0].request_ok("POST", "/v1/groups", Some(&group)).await;
     let mut chats = Vec::new();
     for member in &members {
-        chats.push(member.chat().await);
+        chats.push(member.open_chat().await);
     }
-    let item = chats[0].to_group("gs-crew", "m1", "all of you");
-    let stored = chats[0].accepted(item).await;
+    let item = chats[0].group_message("gs-crew", "m1", "all of you");
+    let stored = chats[0].send_ok(item).await;
     assert_eq!(
         (&stored["deliveredCount"], &stored["readCount"]),
         (&json!(0), &json!(0)),
         "{stored}"
     );
-    let told = |step: usize| (["gs-ben", "gs-cara", "gs-dora"][..step].to_vec(), step as u64);
-    let (hers, others) = chats.split_first_mut().expect("four");
+    let confirmed_by =
+        |step: usize| (["gs-ben", "gs-cara", "gs-dora"][..step].to_vec(), step as u64);
+    let (anna_chat, others) = chats.split_first_mut().expect("four");
     for (n, chat) in others.iter_mut().enumerate() {
-        let got = chat.messages(1).await.remove(0);
-        assert_eq!((&got["groupId"], got.get("receiverId")), (&json!("gs-crew"), None), "{got}");
-        chat.confirm(&got, "delivered").await;
-        let (names, count) = told(n + 1);
-        let item = hers.until(|item| item["deliveredCount"] == json!(count)).await;
+        let received = chat.next_messages(1).await.remove(0);
+        assert_eq!(
+            (&received["groupId"], received.get("receiverId")),
+            (&json!("gs-crew"), None),
+            "{received}"
+        );
+        chat.confirm(&received, "delivered").await;
+        let (names, count) = confirmed_by(n + 1);
+        let item = anna_chat.wait_for_item(|item| item["deliveredCount"] == json!(count)).await;
         assert_eq!((&item["delivered"], &item["read"]), (&json!(n == 2), &json!(false)), "{item}");
         assert_eq!(item["groupId"], "gs-crew");
-        let now = detail(&members[0], &stored).await;
-        assert_eq!((&now["deliveredTo"], &now["readBy"]), (&json!(names), &json!([])), "{now}");
+        let current = fetch_message(&members[0], &stored).await;
         assert_eq!(
-            (&now["delivered"], &now["deliveredCount"]),
+            (&current["deliveredTo"], &current["readBy"]),
+            (&json!(names), &json!([])),
+            "{current}"
+        );
+        assert_eq!(
+            (&current["delivered"], &current["deliveredCount"]),
             (&json!(n == 2), &json!(count)),
-            "{now}"
+            "{current}"
         );
     }
     for (n, chat) in others.iter_mut().enumerate() {
         chat.confirm(&stored, "read").await;
-        let (names, count) = told(n + 1);
-        let item = hers.until(|item| item["readCount"] == json!(count)).await;
+        let (names, count) = confirmed_by(n + 1);
+        let item = anna_chat.wait_for_item(|item| item["readCount"] == json!(count)).await;
         assert_eq!((&item["delivered"], &item["read"]), (&json!(true), &json!(n == 2)), "{item}");
-        let now = detail(&members[2], &stored).await;
-        assert_eq!((&now["readBy"], &now["read"]), (&json!(names), &json!(n == 2)), "{now}");
+        let current = fetch_message(&members[2], &stored).await;
+        assert_eq!(
+            (&current["readBy"], &current["read"]),
+            (&json!(names), &json!(n == 2)),
+            "{current}"
+        );
     }
     let history = members[1].history("gs-crew").await;
     assert_eq!((&history[0]["readCount"], &history[0]["read"]), (&json!(3), &json!(true)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_a_member_lacked_who_leaves_is_told_as_delivered_to_all() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "lv-anna").await;
-    let ben = cluster.user(2, "lv-ben").await;
-    let cara = cluster.user(3, "lv-cara").await;
+async fn status_completes_when_the_last_unconfirmed_member_leaves() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "lv-anna").await;
+    let ben = cluster.create_user(2, "lv-ben").await;
+    let cara = cluster.create_user(3, "lv-cara").await;
     let group = json!({ "groupId": "lv-crew", "members": ["lv-ben", "lv-cara"] });
-    anna.granted("POST", "/v1/groups", Some(&group)).await;
-    let (mut hers, mut his) = (anna.chat().await, ben.chat().await);
-    let item = hers.to_group("lv-crew", "m1", "to both");
-    hers.accepted(item).await;
-    let got = his.messages(1).await.remove(0);
-    his.confirm(&got, "read").await;
-    let some = hers.until(|item| item["readCount"] == json!(1)).await;
-    assert_eq!(some["read"], json!(false), "{some}");
+    anna.request_ok("POST", "/v1/groups", Some(&group)).await;
+    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let item = anna_chat.group_message("lv-crew", "m1", "to both");
+    anna_chat.send_ok(item).await;
+    let received = ben_chat.next_messages(1).await.remove(0);
+    ben_chat.confirm(&received, "read").await;
+    let partial = anna_chat.wait_for_item(|item| item["readCount"] == json!(1)).await;
+    assert_eq!(partial["read"], json!(false), "{partial}");
     let path = "/v1/groups/lv-crew/members/lv-cara";
-    assert_eq!(cara.ask("DELETE", path, None).await.0, 204);
-    let all = hers.until(|item| item["read"] == json!(true)).await;
-    assert_eq!((&all["messageId"], &all["delivered"]), (&json!("m1"), &json!(true)), "{all}");
+    assert_eq!(cara.request_json("DELETE", path, None).await.0, 204);
+    let complete = anna_chat.wait_for_item(|item| item["read"] == json!(true)).await;
+    assert_eq!(
+        (&complete["messageId"], &complete["delivered"]),
+        (&json!("m1"), &json!(true)),
+        "{complete}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_is_told_by_its_canonical_id_to_those_who_may_read_it() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "one-anna").await;
-    let ben = cluster.user(2, "one-ben").await;
-    let eve = cluster.user(3, "one-eve").await;
-    let stored = anna.chat().await.stored("one-ben", "m1", "text").await;
+async fn only_members_can_fetch_a_message_by_canonical_id() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "one-anna").await;
+    let ben = cluster.create_user(2, "one-ben").await;
+    let eve = cluster.create_user(3, "one-eve").await;
+    let stored = anna.open_chat().await.send_text_ok("one-ben", "m1", "text").await;
     for node in 1..=3 {
-        for who in [&anna, &ben] {
-            let now = detail(&who.at(cluster.plain_address(node)), &stored).await;
+        for client in [&anna, &ben] {
+            let current = fetch_message(&client.via(cluster.plain_address(node)), &stored).await;
             for field in [
                 "senderId",
                 "receiverId",
@@ -325,115 +364,128 @@ async fn a_message_is_told_by_its_canonical_id_to_those_who_may_read_it() {
                 "canonicalId",
                 "orderNumber",
             ] {
-                assert_eq!(now[field], stored[field], "{field}");
+                assert_eq!(current[field], stored[field], "{field}");
             }
-            assert_eq!(now["messageText"], "text");
+            assert_eq!(current["messageText"], "text");
         }
     }
     let id = stored["canonicalId"].as_str().expect("an id");
-    let (status, refused) = eve.refused("GET", &format!("/v1/messages/{id}"), None).await;
-    assert!([403, 404].contains(&status), "{refused}");
-    let beyond = id.replace("-1", "-2");
-    let nowhere = format!("{}-1", "00".repeat(16));
-    for id in [beyond.as_str(), nowhere.as_str()] {
-        assert_eq!(anna.refused("GET", &format!("/v1/messages/{id}"), None).await.0, 404, "{id}");
+    let (status, error) = eve.request_err("GET", &format!("/v1/messages/{id}"), None).await;
+    assert!([403, 404].contains(&status), "{error}");
+    let past_end = id.replace("-1", "-2");
+    let unknown_conversation = format!("{}-1", "00".repeat(16));
+    for id in [past_end.as_str(), unknown_conversation.as_str()] {
+        assert_eq!(
+            anna.request_err("GET", &format!("/v1/messages/{id}"), None).await.0,
+            404,
+            "{id}"
+        );
     }
 }
 
-async fn presence(who: &Stranger, of: &str) -> Value {
-    who.granted("GET", &format!("/v1/presence/{of}"), None).await
+async fn fetch_presence(client: &ExternalClient, user: &str) -> Value {
+    client.request_ok("GET", &format!("/v1/presence/{user}"), None).await
 }
 
-/// Whoever shares a conversation sees when the other is there.
-async fn acquaint(who: &Stranger, with: &str) {
-    let mut chat = who.chat().await;
-    chat.stored(with, "acquaint", "now we know each other").await;
-    chat.leave().await;
+/// Starts a conversation between two users, which lets them see each other's presence.
+async fn make_contacts(client: &ExternalClient, other: &str) {
+    let mut chat = client.open_chat().await;
+    chat.send_text_ok(other, "acquaint", "now we know each other").await;
+    chat.close().await;
 }
 
-/// Waits until every node says so.
-async fn until_online_is(cluster: &Shared, who: &Stranger, of: &str, online: bool) {
+/// Polls until every node reports `online` as the presence of `user`.
+async fn wait_for_presence(
+    cluster: &SharedCluster,
+    client: &ExternalClient,
+    user: &str,
+    online: bool,
+) {
     for node in 1..=3 {
-        let here = who.at(cluster.plain_address(node));
-        while presence(&here, of).await["online"] != json!(online) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        let via_node = client.via(cluster.plain_address(node));
+        while fetch_presence(&via_node, user).await["online"] != json!(online) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Milliseconds since 1970 of a moment in RFC 3339, to the second.
-fn seconds_of(text: &Value) -> u64 {
-    let at = proto::spec_json::parse_rfc3339(text.as_str().expect("a moment"));
-    at.expect("RFC 3339").0 / 1000
+/// Converts an RFC 3339 timestamp to seconds since the Unix epoch.
+fn parse_unix_seconds(text: &Value) -> u64 {
+    let timestamp = proto::spec_json::parse_rfc3339(text.as_str().expect("a timestamp"));
+    timestamp.expect("RFC 3339").0 / 1000
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "what a server says of the wall clock is compared with it"
+    reason = "the test compares the server's timestamps with the wall clock"
 )]
-fn now_s() -> u64 {
+fn now_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn presence_follows_links_on_any_node_and_remembers_the_last() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "pres-anna").await;
-    let ben = cluster.user(2, "pres-ben").await;
-    let (status, refused) = anna.refused("GET", "/v1/presence/pres-ben", None).await;
-    assert_eq!((status, &refused["code"]), (403, &json!("not_allowed")), "a stranger");
-    acquaint(&anna, "pres-ben").await;
-    let never = presence(&anna, "pres-ben").await;
-    assert_eq!((&never["userId"], &never["online"]), (&json!("pres-ben"), &json!(false)));
-    assert!(never["lastSeen"].is_null(), "never seen: {never}");
-    let began = now_s();
-    let one = ben.chat().await;
-    let other = ben.at(cluster.plain_address(3)).chat().await;
-    in_time(until_online_is(&cluster, &anna, "pres-ben", true)).await;
-    one.leave().await;
-    assert_eq!(presence(&anna, "pres-ben").await["online"], json!(true), "one link is enough");
-    other.leave().await;
-    let offline = until_online_is(&cluster, &anna, "pres-ben", false);
-    tokio::time::timeout(OFFLINE_WITHIN, offline).await.expect("offline in time");
+async fn presence_tracks_connections_on_any_node_and_records_last_seen() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "pres-anna").await;
+    let ben = cluster.create_user(2, "pres-ben").await;
+    let (status, error) = anna.request_err("GET", "/v1/presence/pres-ben", None).await;
+    assert_eq!((status, &error["code"]), (403, &json!("not_allowed")), "ben is not a contact yet");
+    make_contacts(&anna, "pres-ben").await;
+    let initial = fetch_presence(&anna, "pres-ben").await;
+    assert_eq!((&initial["userId"], &initial["online"]), (&json!("pres-ben"), &json!(false)));
+    assert!(initial["lastSeen"].is_null(), "never seen: {initial}");
+    let start = now_seconds();
+    let first_conn = ben.open_chat().await;
+    let second_conn = ben.via(cluster.plain_address(3)).open_chat().await;
+    with_timeout(wait_for_presence(&cluster, &anna, "pres-ben", true)).await;
+    first_conn.close().await;
+    assert_eq!(
+        fetch_presence(&anna, "pres-ben").await["online"],
+        json!(true),
+        "one connection is enough to be online"
+    );
+    second_conn.close().await;
+    let offline = wait_for_presence(&cluster, &anna, "pres-ben", false);
+    tokio::time::timeout(OFFLINE_TIMEOUT, offline).await.expect("offline in time");
     for node in 1..=3 {
-        let now = presence(&anna.at(cluster.plain_address(node)), "pres-ben").await;
-        let seen = seconds_of(&now["lastSeen"]);
-        assert!((began..=now_s()).contains(&seen), "{now}");
+        let current = fetch_presence(&anna.via(cluster.plain_address(node)), "pres-ben").await;
+        let last_seen = parse_unix_seconds(&current["lastSeen"]);
+        assert!((start..=now_seconds()).contains(&last_seen), "{current}");
     }
-    let (status, refused) = anna.refused("GET", "/v1/presence/pres-nobody", None).await;
-    assert_eq!((status, &refused["code"]), (404, &json!("no_such_user")));
+    let (status, error) = anna.request_err("GET", "/v1/presence/pres-nobody", None).await;
+    assert_eq!((status, &error["code"]), (404, &json!("no_such_user")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_makes_contacts_and_its_end_makes_strangers() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "met-anna").await;
-    let ben = cluster.user(2, "met-ben").await;
+async fn presence_is_visible_only_while_users_share_a_group() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "met-anna").await;
+    let ben = cluster.create_user(2, "met-ben").await;
     let group = json!({ "groupId": "met-crew", "members": ["met-ben"] });
-    anna.granted("POST", "/v1/groups", Some(&group)).await;
-    for (who, of) in [(&anna, "met-ben"), (&ben, "met-anna")] {
+    anna.request_ok("POST", "/v1/groups", Some(&group)).await;
+    for (client, user) in [(&anna, "met-ben"), (&ben, "met-anna")] {
         for node in 1..=3 {
-            // The list of one's groups follows the group a moment later.
-            let path = format!("/v1/presence/{of}");
-            let here = who.at(cluster.plain_address(node));
-            in_time(async {
-                while here.ask("GET", &path, None).await.0 != 200 {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+            // A user's list of groups is updated shortly after the group itself.
+            let path = format!("/v1/presence/{user}");
+            let via_node = client.via(cluster.plain_address(node));
+            with_timeout(async {
+                while via_node.request_json("GET", &path, None).await.0 != 200 {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             })
             .await;
         }
-        presence(who, &who.user).await;
+        fetch_presence(client, &client.user).await;
     }
     let path = "/v1/groups/met-crew/members/met-ben";
-    assert_eq!(anna.ask("DELETE", path, None).await.0, 204);
-    for (who, of) in [(&anna, "met-ben"), (&ben, "met-anna")] {
+    assert_eq!(anna.request_json("DELETE", path, None).await.0, 204);
+    for (client, user) in [(&anna, "met-ben"), (&ben, "met-anna")] {
         for node in 1..=3 {
-            let path = format!("/v1/presence/{of}");
-            let here = who.at(cluster.plain_address(node));
-            in_time(async {
-                while here.ask("GET", &path, None).await.0 != 403 {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+            let path = format!("/v1/presence/{user}");
+            let via_node = client.via(cluster.plain_address(node));
+            with_timeout(async {
+                while via_node.request_json("GET", &path, None).await.0 != 403 {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             })
             .await;
@@ -442,19 +494,19 @@ async fn a_group_makes_contacts_and_its_end_makes_strangers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_hangs_is_offline_within_six_seconds_and_one_that_is_only_quiet_is_not() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "hang-anna").await;
-    let ben = cluster.user(2, "hang-ben").await;
-    let quiet = cluster.user(3, "hang-quiet").await;
-    acquaint(&anna, "hang-ben").await;
-    acquaint(&anna, "hang-quiet").await;
-    let (mut hanging, mut kept) = (ben.chat().await, quiet.chat().await);
-    in_time(until_online_is(&cluster, &anna, "hang-ben", true)).await;
-    hanging.freeze();
-    let offline = until_online_is(&cluster, &anna, "hang-ben", false);
-    tokio::time::timeout(OFFLINE_WITHIN, offline).await.expect("offline in time");
-    in_time(until_online_is(&cluster, &anna, "hang-quiet", true)).await;
-    kept.stored("hang-ben", "m1", "still here").await;
-    drop(hanging);
+async fn hung_client_goes_offline_in_six_seconds_but_idle_one_stays_online() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "hang-anna").await;
+    let ben = cluster.create_user(2, "hang-ben").await;
+    let quiet = cluster.create_user(3, "hang-quiet").await;
+    make_contacts(&anna, "hang-ben").await;
+    make_contacts(&anna, "hang-quiet").await;
+    let (mut hung_chat, mut quiet_chat) = (ben.open_chat().await, quiet.open_chat().await);
+    with_timeout(wait_for_presence(&cluster, &anna, "hang-ben", true)).await;
+    hung_chat.freeze();
+    let offline = wait_for_presence(&cluster, &anna, "hang-ben", false);
+    tokio::time::timeout(OFFLINE_TIMEOUT, offline).await.expect("offline in time");
+    with_timeout(wait_for_presence(&cluster, &anna, "hang-quiet", true)).await;
+    quiet_chat.send_text_ok("hang-ben", "m1", "still here").await;
+    drop(hung_chat);
 }

@@ -1,32 +1,33 @@
-//! Browsers: the page that every node serves, and the link that it opens by WebTransport, beside everybody else's.
+//! Tests of browser support: the web application that every node serves, and WebTransport
+//! connections alongside other transports.
 //!
-//! The browser's part is taken by the Rust client, which knows a node by the hash that it tells, as a page does.
+//! The Rust client stands in for the browser. Like a web page, it identifies a node by the
+//! certificate hash that the node advertises.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chat::UserId;
-use client::{Client, Config, Inbox, Incoming, To, Transport};
+use client::{Client, ClientEvent, Config, Inbox, Recipient, Transport};
 use prost::Message as _;
 use proto::frames::{ClientFrame, Hello, client_frame};
 use serde_json::{Value, json};
-use tests::{PASSWORD, Shared, Stranger, http, in_time};
+use tests::{ExternalClient, PASSWORD, SharedCluster, http, with_timeout};
 use tokio::runtime::Builder;
 use transport::ClientTls;
 use transport::http::Method;
 
-use crate::processes::Processes;
+use crate::process_cluster::ProcessCluster;
 
-/// Messages of each of two, half of them before a node is killed.
-const EACH: usize = 30;
-/// The rule of the specification (5 s and a little), and the time that others take on this machine.
-const OFFLINE_WITHIN: Duration = Duration::from_secs(6);
-/// The pause between two looks.
-const LOOK_AGAIN: Duration = Duration::from_millis(25);
+/// Half of them are sent before a node is killed, and half after.
+const MESSAGES_PER_USER: usize = 30;
+/// The specified limit of just over 5 s, plus a margin for other tests on this machine.
+const OFFLINE_TIMEOUT: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// A client of a user that exists, and begins at the first of these nodes.
-async fn arrive(
+/// Logs in an existing user and connects, trying the first of `nodes` first.
+async fn log_in_and_connect(
     nodes: Vec<SocketAddr>,
     ca_pem: &[u8],
     user: &str,
@@ -34,112 +35,136 @@ async fn arrive(
 ) -> (Client, Inbox) {
     let config = Config { transport, ..Config::new(nodes, ca_pem.to_vec()) };
     let user = UserId::parse(user).expect("a name");
-    let session = in_time(client::login(&config, &user, PASSWORD, "page")).await.expect("welcome");
-    Client::connect(config, session).expect("a good configuration")
+    let session =
+        with_timeout(client::login(&config, &user, PASSWORD, "page")).await.expect("welcome");
+    Client::connect(config, session).expect("a valid configuration")
 }
 
-/// All that came in of the other, by sequence.
-async fn heard(mut inbox: Inbox) -> Vec<u64> {
-    let mut heard = Vec::new();
-    while heard.len() < EACH {
-        if let Incoming::Message(message) = in_time(inbox.next()).await.expect("the client lives") {
-            heard.push(message.seq);
+/// Receives all of the other user's messages and returns their seqs.
+async fn receive_seqs(mut inbox: Inbox) -> Vec<u64> {
+    let mut seqs = Vec::new();
+    while seqs.len() < MESSAGES_PER_USER {
+        if let ClientEvent::Message(message) =
+            with_timeout(inbox.next()).await.expect("the client is running")
+        {
+            seqs.push(message.seq);
         }
     }
-    heard
+    seqs
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_and_a_websocket_see_one_order_through_the_kill_of_a_node() {
-    let mut nodes = Processes::start().await;
-    let anna = Stranger::arrive(nodes.plain(2), "anna").await;
-    let ben = Stranger::arrive(nodes.plain(3), "ben").await;
-    let (addresses, ca_pem) = (nodes.files().client_addresses(), nodes.files().ca_pem());
-    // Both begin at the node that is going to die.
-    let (hers, her_inbox) =
-        arrive(addresses.clone(), &ca_pem, "anna", Transport::WebTransport).await;
-    let (his, his_inbox) = arrive(addresses, &ca_pem, "ben", Transport::WebSocket).await;
-    let say = async |client: &Client, to: &str, from: usize| -> Vec<u64> {
-        let mut places = Vec::new();
-        for number in from..from + EACH / 2 {
-            let to = To::User(UserId::parse(to).expect("a name"));
-            places.push(client.send(to, format!("{number}")).await.expect("stored").seq.0);
+async fn webtransport_and_websocket_clients_see_one_order_across_a_node_kill() {
+    let mut nodes = ProcessCluster::start().await;
+    let anna = ExternalClient::register(nodes.plain_address(2), "anna").await;
+    let ben = ExternalClient::register(nodes.plain_address(3), "ben").await;
+    let (addresses, ca_pem) = (nodes.cluster().client_addresses(), nodes.cluster().ca_pem());
+    // Both connect to the node that will be killed.
+    let (anna_client, anna_inbox) =
+        log_in_and_connect(addresses.clone(), &ca_pem, "anna", Transport::WebTransport).await;
+    let (ben_client, ben_inbox) =
+        log_in_and_connect(addresses, &ca_pem, "ben", Transport::WebSocket).await;
+    let send_half = async |client: &Client, to: &str, from: usize| -> Vec<u64> {
+        let mut seqs = Vec::new();
+        for number in from..from + MESSAGES_PER_USER / 2 {
+            let to = Recipient::User(UserId::parse(to).expect("a name"));
+            seqs.push(client.send(to, format!("{number}")).await.expect("stored").seq.0);
         }
-        places
+        seqs
     };
-    let (mut she, mut he) = tokio::join!(say(&hers, "ben", 0), say(&his, "anna", 0));
+    let (mut anna_seqs, mut ben_seqs) =
+        tokio::join!(send_half(&anna_client, "ben", 0), send_half(&ben_client, "anna", 0));
     nodes.kill(1).await;
-    let (more, still) = tokio::join!(say(&hers, "ben", EACH / 2), say(&his, "anna", EACH / 2));
-    she.extend(more);
-    he.extend(still);
+    let (anna_rest, ben_rest) = tokio::join!(
+        send_half(&anna_client, "ben", MESSAGES_PER_USER / 2),
+        send_half(&ben_client, "anna", MESSAGES_PER_USER / 2)
+    );
+    anna_seqs.extend(anna_rest);
+    ben_seqs.extend(ben_rest);
 
-    let told = tokio::join!(heard(her_inbox), heard(his_inbox));
-    assert_eq!(told, (he.clone(), she.clone()), "each hears what the other said, once, in order");
-    let mut all = [she, he].concat();
+    let received = tokio::join!(receive_seqs(anna_inbox), receive_seqs(ben_inbox));
+    assert_eq!(
+        received,
+        (ben_seqs.clone(), anna_seqs.clone()),
+        "each receives the other's messages once and in order"
+    );
+    let mut all = [anna_seqs, ben_seqs].concat();
     all.sort_unstable();
-    assert_eq!(all, (1..=2 * EACH as u64).collect::<Vec<u64>>(), "one order without a gap");
+    assert_eq!(
+        all,
+        (1..=2 * MESSAGES_PER_USER as u64).collect::<Vec<u64>>(),
+        "one order without a gap"
+    );
     let ids = |messages: Vec<Value>| -> Vec<Value> {
         messages.iter().map(|message| message["canonicalId"].clone()).collect()
     };
-    let hers = ids(anna.history("ben").await);
-    assert_eq!((hers.len(), &hers), (2 * EACH, &ids(ben.history("anna").await)));
+    let anna_client = ids(anna.history("ben").await);
+    assert_eq!(
+        (anna_client.len(), &anna_client),
+        (2 * MESSAGES_PER_USER, &ids(ben.history("anna").await))
+    );
 }
 
-/// Says who it is as a page does, and then nothing moves on its side, as when the machine lost its power. Goes on when the
-/// answer is dropped.
-async fn frozen(cluster: &Shared, node: u64, who: &Stranger) -> std::sync::mpsc::Sender<()> {
-    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("the cluster's authority");
-    let (address, token) = (cluster.client_address(node), who.token.clone());
+/// Authenticates over WebTransport and then blocks the connection's runtime, as if the machine had
+/// lost power. Dropping the returned sender releases it.
+async fn connect_and_freeze(
+    cluster: &SharedCluster,
+    node: u64,
+    account: &ExternalClient,
+) -> std::sync::mpsc::Sender<()> {
+    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
+    let (address, token) = (cluster.client_address(node), account.token.clone());
     let (ready, is_ready) = tokio::sync::oneshot::channel();
     let (release, released) = std::sync::mpsc::channel();
     tokio::task::spawn_blocking(move || {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let link = runtime.block_on(async {
+        let conn = runtime.block_on(async {
             let http = transport::http::Client::new(tls);
-            let link = client::dial(&http, address, Transport::WebTransport).await;
-            let mut link = link.expect("a link");
+            let conn = client::dial(&http, address, Transport::WebTransport).await;
+            let mut conn = conn.expect("the connection opens");
             let hello = Hello { token, version: 1, ..Default::default() };
             let hello = ClientFrame { frame: Some(client_frame::Frame::Hello(hello)) };
             let mut hello = [Bytes::from(hello.encode_to_vec())].into();
-            link.writer.send(&mut hello).await.expect("sent");
-            link.reader.next().await.expect("a link").expect("a welcome");
-            link
+            conn.writer.send(&mut hello).await.expect("sent");
+            conn.reader.next().await.expect("the read succeeds").expect("a welcome frame");
+            conn
         });
         let _ = ready.send(());
         let _ = released.recv();
-        drop((link, runtime));
+        drop((conn, runtime));
     });
-    in_time(is_ready).await.expect("the link stands");
+    with_timeout(is_ready).await.expect("the connection is established");
     release
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_that_vanishes_is_offline_within_six_seconds() {
-    let cluster = Shared::cluster().await;
-    let anna = cluster.user(1, "web-anna").await;
-    let ben = cluster.user(2, "web-ben").await;
-    let mut chat = anna.chat().await;
-    chat.stored("web-ben", "m1", "now we know each other").await;
-    let until_online_is = async |online: bool| {
-        while anna.granted("GET", "/v1/presence/web-ben", None).await["online"] != json!(online) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+async fn frozen_webtransport_client_goes_offline_within_six_seconds() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "web-anna").await;
+    let ben = cluster.create_user(2, "web-ben").await;
+    let mut chat = anna.open_chat().await;
+    chat.send_text_ok("web-ben", "m1", "now we know each other").await;
+    let wait_for_presence = async |online: bool| {
+        while anna.request_ok("GET", "/v1/presence/web-ben", None).await["online"] != json!(online)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let release = frozen(&cluster, 3, &ben).await;
-    in_time(until_online_is(true)).await;
-    let offline = tokio::time::timeout(OFFLINE_WITHIN, until_online_is(false));
+    let release = connect_and_freeze(&cluster, 3, &ben).await;
+    with_timeout(wait_for_presence(true)).await;
+    let offline = tokio::time::timeout(OFFLINE_TIMEOUT, wait_for_presence(false));
     offline.await.expect("offline in time");
     drop(release);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_serves_the_page_on_both_ports() {
-    let cluster = Shared::cluster().await;
-    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("the cluster's authority");
+    let cluster = SharedCluster::acquire().await;
+    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
     let client = transport::http::Client::new(tls);
     for node in 1..=3 {
-        let answer = http::request(cluster.plain_address(node), "GET", "/", None, "").await;
-        let plain = answer.expect("the node answers");
+        let response = http::request(cluster.plain_address(node), "GET", "/", None, "").await;
+        let plain = response.expect("the node responds");
         assert_eq!(plain.status, 200);
         assert_eq!(plain.header("content-type"), Some("text/html; charset=utf-8"));
         assert_eq!(plain.header("cache-control"), Some("no-cache"));
@@ -150,11 +175,15 @@ async fn every_node_serves_the_page_on_both_ports() {
             assert!(policy.contains(&format!(" https://{address} wss://{address}")), "{policy}");
         }
         let address = cluster.client_address(node);
-        let sealed =
-            client.request(Method::GET, address, "/", None, None).await.expect("it answers");
-        assert_eq!((sealed.status, &sealed.body.to_vec()), (200, &plain.body));
-        assert_eq!(sealed.headers["etag"].to_str().ok(), plain.header("etag"));
+        let over_tls =
+            client.request(Method::GET, address, "/", None, None).await.expect("the node responds");
+        assert_eq!((over_tls.status, &over_tls.body.to_vec()), (200, &plain.body));
+        assert_eq!(over_tls.headers["etag"].to_str().ok(), plain.header("etag"));
         let other = client.request(Method::GET, address, "/chats/anna", None, None).await;
-        assert_eq!(other.expect("it answers").status, 404, "the application's places are its own");
+        assert_eq!(
+            other.expect("the node responds").status,
+            404,
+            "the application's client-side routes are not served"
+        );
     }
 }

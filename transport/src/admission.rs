@@ -1,81 +1,316 @@
-//! How many there may be at once, in total and of one address: connections of clients, and handshakes of nodes.
+//! Admission control: how many connections a listener holds, in total and per address, and which
+//! one it evicts when it is full (decision 0053).
 //!
-//! A connection is counted from its first packet, before any cryptography is spent on it, until its last
-//! task ends. Users are limited further up.
+//! A connection is counted from its first packet, before any cryptography is spent on it, until its
+//! last task ends. A full listener makes room by evicting an unauthenticated connection: the oldest
+//! of the address that has the most. Authentication protects a connection, but only a fixed number
+//! per account. An account's further connections are *surplus* and can still be evicted.
 
 use std::{
-    collections::BTreeMap,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv6Addr},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
-#[derive(Debug, Default)]
-struct Counts {
-    total: usize,
-    per_address: BTreeMap<IpAddr, usize>,
-}
+/// Evicted connections that may still hold their descriptor before the listener stops accepting.
+const CLOSING_MAX: usize = 16;
+/// Connections of one account that are protected from eviction: three for each of its devices.
+const PROTECTED_PER_ACCOUNT_MAX: usize = 32;
+/// New connections evict surplus ones until the unauthenticated exceed the cap divided by this.
+/// Otherwise new clients would evict each other while one account holds the rest.
+const UNAUTHENTICATED_FRACTION: usize = 8;
+
+/// The connections of one listener. Clones share them.
+#[derive(Debug, Clone)]
+pub(crate) struct Admission(Arc<Shared>);
 
 #[derive(Debug)]
-pub(crate) struct Admission {
+struct Shared {
     total_max: usize,
     per_address_max: usize,
-    counts: Arc<Mutex<Counts>>,
+    on_eviction: fn(),
+    table: Mutex<Table>,
+    /// Notified when an evicted connection has closed.
+    closed: Notify,
 }
 
-/// One counted connection.
+/// Connections by id. Ids grow, so the smallest is the oldest.
+#[derive(Debug, Default)]
+struct Table {
+    next_id: u64,
+    records: BTreeMap<u64, Record>,
+    per_address: BTreeMap<IpAddr, usize>,
+    per_account: BTreeMap<String, usize>,
+    unauthenticated: EvictionQueue,
+    surplus: EvictionQueue,
+    /// Evicted connections whose tasks have not ended yet.
+    closing: usize,
+}
+
 #[derive(Debug)]
-pub(crate) struct Permit {
+struct Record {
     address: IpAddr,
-    counts: Arc<Mutex<Counts>>,
+    status: Status,
+    outcome: Arc<EvictionOutcome>,
+}
+
+#[derive(Debug)]
+enum Status {
+    Unauthenticated,
+    Surplus,
+    Protected { account: String },
+}
+
+/// Whether a connection was evicted or protected. Either is final.
+#[derive(Debug, Default)]
+struct EvictionOutcome {
+    evicted: OnceLock<bool>,
+    decided: CancellationToken,
+}
+
+impl EvictionOutcome {
+    fn decide(&self, evicted: bool) {
+        self.evicted.get_or_init(|| evicted);
+        self.decided.cancel();
+    }
+}
+
+/// Candidates for eviction, grouped by address.
+#[derive(Debug, Default)]
+struct EvictionQueue {
+    len: usize,
+    by_address: BTreeMap<IpAddr, BTreeSet<u64>>,
+    /// Size and oldest member of each group.
+    ranking: BTreeSet<(usize, Reverse<u64>)>,
+}
+
+impl EvictionQueue {
+    fn set_membership(&mut self, address: IpAddr, id: u64, is_member: bool) {
+        let rank = |ids: &BTreeSet<u64>| ids.first().map(|oldest| (ids.len(), Reverse(*oldest)));
+        let mut ids = self.by_address.remove(&address).unwrap_or_default();
+        if let Some(before) = rank(&ids) {
+            self.ranking.remove(&before);
+        }
+        match is_member {
+            true => self.len += usize::from(ids.insert(id)),
+            false => self.len -= usize::from(ids.remove(&id)),
+        }
+        if let Some(after) = rank(&ids) {
+            self.ranking.insert(after);
+            self.by_address.insert(address, ids);
+        }
+    }
+
+    /// Returns the number of candidates and the next victim, for one address or for all.
+    fn next_victim(&self, address: Option<IpAddr>) -> (usize, Option<u64>) {
+        match address.map(|address| self.by_address.get(&address)) {
+            None => (self.len, self.ranking.last().map(|(_, Reverse(oldest))| *oldest)),
+            Some(None) => (0, None),
+            Some(Some(ids)) => (ids.len(), ids.first().copied()),
+        }
+    }
+}
+
+impl Table {
+    fn insert(&mut self, id: u64, record: Record) {
+        *self.per_address.entry(record.address).or_default() += 1;
+        match &record.status {
+            Status::Unauthenticated => {
+                self.unauthenticated.set_membership(record.address, id, true)
+            }
+            Status::Surplus => self.surplus.set_membership(record.address, id, true),
+            Status::Protected { account } => {
+                *self.per_account.entry(account.clone()).or_default() += 1;
+            }
+        }
+        self.records.insert(id, record);
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Record> {
+        let record = self.records.remove(&id)?;
+        decrement(&mut self.per_address, &record.address);
+        match &record.status {
+            Status::Unauthenticated => {
+                self.unauthenticated.set_membership(record.address, id, false)
+            }
+            Status::Surplus => self.surplus.set_membership(record.address, id, false),
+            Status::Protected { account } => decrement(&mut self.per_account, account),
+        }
+        Some(record)
+    }
+}
+
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
+    match counts.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => drop(counts.remove(key)),
+    }
+}
+
+impl Shared {
+    /// Ensures capacity for one more connection under the cap of `address`, or under the total cap
+    /// for `None`. Returns false if the cap is reached and every counted connection is protected.
+    fn evict_if_full(&self, table: &mut Table, address: Option<IpAddr>) -> bool {
+        let (count, cap) = match address {
+            Some(address) => {
+                (table.per_address.get(&address).copied().unwrap_or(0), self.per_address_max)
+            }
+            None => (table.records.len(), self.total_max),
+        };
+        if count < cap {
+            return true;
+        }
+        let (unauthenticated_count, unauthenticated) = table.unauthenticated.next_victim(address);
+        let (_, surplus) = table.surplus.next_victim(address);
+        let victim = match unauthenticated_count > cap / UNAUTHENTICATED_FRACTION {
+            true => unauthenticated,
+            false => surplus.or(unauthenticated),
+        };
+        let Some(victim) = victim.and_then(|id| table.remove(id)) else { return false };
+        table.closing += 1;
+        victim.outcome.decide(true);
+        (self.on_eviction)();
+        true
+    }
 }
 
 impl Admission {
-    pub(crate) fn new(total_max: usize, per_address_max: usize) -> Self {
-        Self { total_max, per_address_max, counts: Arc::default() }
+    /// Creates an empty table with these caps. `on_eviction` is called for each evicted connection.
+    pub(crate) fn new(total_max: usize, per_address_max: usize, on_eviction: fn()) -> Self {
+        let (table, closed) = Default::default();
+        Self(Arc::new(Shared { total_max, per_address_max, on_eviction, table, closed }))
     }
 
-    /// Counts a connection of this address.
+    /// Counts a connection of this address, evicting another one if a cap is reached.
     ///
     /// # Errors
-    /// Of what there are too many, in a word.
-    pub(crate) fn admit(&self, address: IpAddr) -> Result<Permit, &'static str> {
-        let address = counted_as(address);
-        let mut counts = self.counts.lock();
-        let of_address = counts.per_address.get(&address).copied().unwrap_or(0);
-        if counts.total >= self.total_max {
-            return Err("total");
-        }
-        if of_address >= self.per_address_max {
+    /// The name of the cap, `address` or `total`, if it is reached and no connection is evictable.
+    pub(crate) fn admit(&self, address: IpAddr) -> Result<ConnectionPermit, &'static str> {
+        let mut table = self.0.table.lock();
+        if !self.0.evict_if_full(&mut table, Some(address_bucket(address))) {
             return Err("address");
         }
-        counts.total += 1;
-        counts.per_address.insert(address, of_address + 1);
-        Ok(Permit { address, counts: Arc::clone(&self.counts) })
+        self.register(&mut table, address)
     }
 
-    /// More than half of all places are taken: time to ask new QUIC clients to prove their address.
-    pub(crate) fn crowded(&self) -> bool {
-        self.counts.lock().total > self.total_max / 2
+    /// As [`Admission::admit`] without the cap per address: a proxy connects for many clients.
+    pub(crate) fn admit_proxy(&self, address: IpAddr) -> Result<ConnectionPermit, &'static str> {
+        self.register(&mut self.0.table.lock(), address)
+    }
+
+    fn register(
+        &self,
+        table: &mut Table,
+        address: IpAddr,
+    ) -> Result<ConnectionPermit, &'static str> {
+        if !self.0.evict_if_full(table, None) {
+            return Err("total");
+        }
+        let (id, outcome) = (table.next_id, Arc::<EvictionOutcome>::default());
+        table.next_id += 1;
+        let (address, status) = (address_bucket(address), Status::Unauthenticated);
+        table.insert(id, Record { address, status, outcome: Arc::clone(&outcome) });
+        Ok(ConnectionPermit(Arc::new(PermitInner { id, outcome, shared: Arc::clone(&self.0) })))
+    }
+
+    /// Waits until few enough evicted connections are still open. An accept loop that did not wait
+    /// for this could open descriptors faster than the evicted tasks close theirs.
+    pub(crate) async fn ready(&self) {
+        loop {
+            let closed = self.0.closed.notified();
+            if self.0.table.lock().closing < CLOSING_MAX {
+                return;
+            }
+            closed.await;
+        }
+    }
+
+    /// Whether more than half of the total cap is used. New QUIC clients must then validate their
+    /// address.
+    pub(crate) fn is_over_half_full(&self) -> bool {
+        self.0.table.lock().records.len() > self.0.total_max / 2
     }
 }
 
-impl Drop for Permit {
-    fn drop(&mut self) {
-        let mut counts = self.counts.lock();
-        counts.total -= 1;
-        match counts.per_address.get_mut(&self.address) {
-            Some(1) => drop(counts.per_address.remove(&self.address)),
-            Some(count) => *count -= 1,
-            None => unreachable!("a permit is counted under its address until it is dropped"),
+/// One counted connection. It counts until the last clone is dropped.
+#[derive(Clone)]
+pub struct ConnectionPermit(Arc<PermitInner>);
+
+struct PermitInner {
+    id: u64,
+    outcome: Arc<EvictionOutcome>,
+    shared: Arc<Shared>,
+}
+
+impl std::fmt::Debug for ConnectionPermit {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_tuple("ConnectionPermit").field(&self.0.id).finish()
+    }
+}
+
+impl ConnectionPermit {
+    /// Records that the peer proved to be `account`, an opaque name. The connection is protected
+    /// from eviction from now on, unless 32 others of that account already are.
+    pub fn authenticate(&self, account: &str) {
+        let PermitInner { id, outcome, shared } = &*self.0;
+        if outcome.evicted.get().is_some() {
+            return;
+        }
+        let mut table = shared.table.lock();
+        let Some(mut record) = table.remove(*id) else { return };
+        if !matches!(record.status, Status::Protected { .. }) {
+            record.status = Status::Surplus;
+            if table.per_account.get(account).is_none_or(|n| *n < PROTECTED_PER_ACCOUNT_MAX) {
+                record.status = Status::Protected { account: account.to_owned() };
+                outcome.decide(false);
+            }
+        }
+        table.insert(*id, record);
+    }
+
+    /// Counts a proxy's connection under the address of the one client that it carries. False if
+    /// protected connections fill that address's cap.
+    pub(crate) fn reassign(&self, client: IpAddr) -> bool {
+        let (PermitInner { id, shared, .. }, client) = (&*self.0, address_bucket(client));
+        let mut table = shared.table.lock();
+        let Some(mut record) = table.remove(*id) else { return false };
+        let admitted = shared.evict_if_full(&mut table, Some(client));
+        if admitted {
+            record.address = client;
+        }
+        table.insert(*id, record);
+        admitted
+    }
+
+    /// Completes when the connection is evicted; every task that holds it must then end. Polling
+    /// costs nothing once the connection is protected.
+    pub(crate) async fn evicted(&self) {
+        self.0.outcome.decided.cancelled().await;
+        if self.0.outcome.evicted.get() != Some(&true) {
+            std::future::pending::<()>().await;
         }
     }
 }
 
-/// One customer's IPv6 network counts as one address; an IPv4 address in IPv6 clothes is what it is.
+impl Drop for PermitInner {
+    fn drop(&mut self) {
+        let mut table = self.shared.table.lock();
+        if table.remove(self.id).is_none() {
+            table.closing -= 1;
+            self.shared.closed.notify_waiters();
+        }
+    }
+}
+
+/// Returns the key under which per-address limits count `address`: the /64 prefix for IPv6, and the
+/// plain IPv4 address for IPv4 and IPv4-mapped addresses.
 #[must_use]
-pub fn counted_as(address: IpAddr) -> IpAddr {
+pub fn address_bucket(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();
@@ -87,36 +322,96 @@ pub fn counted_as(address: IpAddr) -> IpAddr {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     fn address(text: &str) -> IpAddr {
         text.parse().expect("an address")
     }
 
+    fn connect(admission: &Admission, from: &str) -> ConnectionPermit {
+        admission.admit(address(from)).expect("capacity is available")
+    }
+
+    fn sign_in(admission: &Admission, from: &str) -> ConnectionPermit {
+        let permit = connect(admission, from);
+        permit.authenticate("alice");
+        permit
+    }
+
+    fn is_evicted(permit: &ConnectionPermit) -> bool {
+        permit.evicted().now_or_never().is_some()
+    }
+
     #[test]
-    fn a_dropped_permit_makes_room() {
-        let admission = Admission::new(2, 1);
-        let first = admission.admit(address("10.0.0.1"));
-        assert!(first.is_ok());
+    fn protected_connections_count_against_caps_until_dropped() {
+        let admission = Admission::new(2, 1, || {});
+        let first = sign_in(&admission, "10.0.0.1");
         assert_eq!(admission.admit(address("10.0.0.1")).err(), Some("address"));
-        let second = admission.admit(address("10.0.0.2"));
-        assert!(second.is_ok());
+        let second = sign_in(&admission, "10.0.0.2");
         assert_eq!(admission.admit(address("10.0.0.3")).err(), Some("total"));
         drop(first);
         assert!(admission.admit(address("10.0.0.3")).is_ok());
         drop(second);
-        assert!(
-            admission.counts.lock().per_address.is_empty(),
-            "nothing is remembered of the gone"
-        );
+        let table = admission.0.table.lock();
+        assert!(table.per_address.is_empty() && table.per_account.is_empty());
+        assert!(table.unauthenticated.ranking.is_empty());
     }
 
     #[test]
-    fn one_ipv6_network_is_one_address() {
-        let admission = Admission::new(9, 1);
-        let _first = admission.admit(address("2001:db8:1:2::1"));
+    fn ipv6_prefix_counts_as_one_address() {
+        let admission = Admission::new(9, 1, || {});
+        let _first = sign_in(&admission, "2001:db8:1:2::1");
         assert!(admission.admit(address("2001:db8:1:2:ffff::9")).is_err());
-        let _mapped = admission.admit(address("::ffff:10.0.0.1"));
+        let _mapped = sign_in(&admission, "::ffff:10.0.0.1");
         assert!(admission.admit(address("10.0.0.1")).is_err());
+    }
+
+    #[test]
+    fn evicts_oldest_unauthenticated_connection_of_busiest_address() {
+        let admission = Admission::new(4, 4, || {});
+        let protected = sign_in(&admission, "10.0.0.2");
+        let bystander = connect(&admission, "10.0.0.1");
+        let (older, newer) = (connect(&admission, "10.0.0.2"), connect(&admission, "10.0.0.2"));
+        let _newcomer = connect(&admission, "10.0.0.3");
+        let evicted = [&protected, &bystander, &older, &newer].map(is_evicted);
+        assert_eq!(evicted, [false, false, true, false]);
+    }
+
+    #[test]
+    fn one_account_cannot_lock_others_out() {
+        let cap = 2 * PROTECTED_PER_ACCOUNT_MAX;
+        let admission = Admission::new(cap, cap, || {});
+        let permits: Vec<_> = (0..cap).map(|_| sign_in(&admission, "10.0.0.1")).collect();
+        let newcomers = [connect(&admission, "10.0.0.2"), connect(&admission, "10.0.0.3")];
+        assert!(!newcomers.iter().any(is_evicted));
+        let _flood: Vec<_> = (0..cap).map(|_| connect(&admission, "10.0.0.4")).collect();
+        let (protected, surplus) = permits.split_at(PROTECTED_PER_ACCOUNT_MAX);
+        assert!(!protected.iter().any(is_evicted));
+        let evicted = surplus.iter().filter(|permit| is_evicted(permit)).count();
+        assert_eq!(evicted, cap / UNAUTHENTICATED_FRACTION + 1, "then the flood evicts itself");
+    }
+
+    #[test]
+    fn listener_waits_for_evicted_connections_to_close() {
+        let admission = Admission::new(1, 1, || {});
+        let mut open: Vec<_> = (0..=CLOSING_MAX).map(|_| connect(&admission, "10.0.0.1")).collect();
+        assert!(admission.ready().now_or_never().is_none());
+        open.remove(0);
+        assert!(admission.ready().now_or_never().is_some());
+    }
+
+    #[test]
+    fn proxied_connections_count_against_the_client_address() {
+        let admission = Admission::new(9, 1, || {});
+        let [first, second] = [(); 2].map(|()| {
+            let permit = admission.admit_proxy(address("10.0.0.1")).expect("no cap per address");
+            permit.authenticate("alice");
+            permit
+        });
+        assert!(first.reassign(address("192.0.2.1")));
+        assert!(!second.reassign(address("192.0.2.1")));
+        assert!(second.reassign(address("192.0.2.2")));
     }
 }

@@ -1,9 +1,9 @@
-//! What browsers are shown that come by WebTransport: a certificate that nobody signed, known by its hash.
+//! Self-signed certificates for WebTransport, which browsers pin by hash.
 //!
-//! A page may name the hashes that it trusts, and needs no authority then, if the certificate is of P-256 and lives for
-//! less than two weeks (W3C WebTransport, "custom certificate requirements"). So the node draws such certificates itself:
-//! one is shown for [`REIGN`], and the next one is known before it is. Nothing is kept on disk, and the clock is the
-//! caller's.
+//! A page can trust a certificate by its hash, without a CA, if it uses P-256 and is valid for less
+//! than two weeks (W3C WebTransport, "custom certificate requirements"). The node generates such
+//! certificates itself. It presents each for [`ROTATION_PERIOD`] and publishes the hash of the next
+//! one in advance. Nothing is persisted, and the caller supplies the time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,92 +21,102 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::{authority::AuthorityError, tls::provider};
+use crate::{ca::CaError, tls::provider};
 
-/// For how long a certificate is shown. A page that knows the next one too can come back for at least as long.
-pub const REIGN: Duration = Duration::from_secs(10 * 24 * 60 * 60);
-/// How wrong the clock of a browser may be, in either direction.
-const SKEW: Duration = Duration::from_secs(24 * 60 * 60);
-/// Browsers accept no certificate by its hash that lives longer.
-const LIFE_MAX: Duration = Duration::from_secs(14 * 24 * 60 * 60);
-const _: () = assert!(REIGN.as_secs() + 2 * SKEW.as_secs() < LIFE_MAX.as_secs());
+/// How long each certificate is presented. A page that also knows the next hash can reconnect for
+/// at least this long.
+pub const ROTATION_PERIOD: Duration = Duration::from_secs(10 * 24 * 60 * 60);
+/// Tolerated error of a browser's clock, in either direction.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// The longest validity that browsers accept for a certificate pinned by hash.
+const VALIDITY_MAX: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+const _: () =
+    assert!(ROTATION_PERIOD.as_secs() + 2 * CLOCK_SKEW_MAX.as_secs() < VALIDITY_MAX.as_secs());
 
 /// SHA-256 of a certificate (DER).
 pub type CertificateHash = [u8; 32];
 
-/// The certificates of one node for browsers, present and next. Clones are one.
+/// A node's current and next WebTransport certificates. Clones share them.
 #[derive(Debug, Clone)]
 pub struct BrowserIdentity {
-    both: Arc<RwLock<[Drawn; 2]>>,
+    certificates: Arc<RwLock<[SelfSignedCertificate; 2]>>,
 }
 
 #[derive(Debug, Clone)]
-struct Drawn {
+struct SelfSignedCertificate {
     key: Arc<CertifiedKey>,
     hash: CertificateHash,
-    /// When it begins to be shown, milliseconds since 1970.
-    from_ms: u64,
+    /// When the node starts presenting this certificate, in milliseconds since the Unix epoch.
+    active_from_ms: u64,
 }
 
 impl BrowserIdentity {
-    /// Draws both; the first is shown from now on. `now_ms`: milliseconds since 1970.
+    /// Generates the current and the next certificate. `now_ms` is in milliseconds since the Unix
+    /// epoch.
     ///
     /// # Errors
-    /// When the system has no entropy.
-    pub fn draw(now_ms: u64) -> Result<Self, AuthorityError> {
-        let both = [Drawn::new(now_ms)?, Drawn::new(now_ms + millis(REIGN))?];
-        Ok(Self { both: Arc::new(RwLock::new(both)) })
+    /// If the system random number generator fails.
+    pub fn generate(now_ms: u64) -> Result<Self, CaError> {
+        let certificates = [
+            SelfSignedCertificate::new(now_ms)?,
+            SelfSignedCertificate::new(now_ms + millis(ROTATION_PERIOD))?,
+        ];
+        Ok(Self { certificates: Arc::new(RwLock::new(certificates)) })
     }
 
-    /// Goes over to the next one when it is time, and draws the one after it. Whether anything changed; to be asked often.
+    /// Switches to the next certificate if the current one's period is over, and generates a new
+    /// next one. Returns whether the certificates changed. Call it periodically.
     ///
     /// # Errors
-    /// When the system has no entropy; what was shown before goes on being shown.
-    pub fn renew(&self, now_ms: u64) -> Result<bool, AuthorityError> {
-        let [present, next] = self.both.read().clone();
-        if present.reigns(now_ms) {
+    /// If the system random number generator fails. The current certificate stays in use.
+    pub fn rotate_if_due(&self, now_ms: u64) -> Result<bool, CaError> {
+        let [current, next] = self.certificates.read().clone();
+        if current.is_active_at(now_ms) {
             return Ok(false);
         }
-        // A clock that jumped far is past both of them, or before.
-        let present = if next.reigns(now_ms) { next } else { Drawn::new(now_ms)? };
-        let next = Drawn::new(present.from_ms + millis(REIGN))?;
-        *self.both.write() = [present, next];
+        // After a large clock jump in either direction, neither certificate is usable.
+        let current =
+            if next.is_active_at(now_ms) { next } else { SelfSignedCertificate::new(now_ms)? };
+        let next = SelfSignedCertificate::new(current.active_from_ms + millis(ROTATION_PERIOD))?;
+        *self.certificates.write() = [current, next];
         Ok(true)
     }
 
-    /// The hashes of the present one and of the next.
+    /// Returns the hashes of the current and the next certificate.
     #[must_use]
     pub fn hashes(&self) -> [CertificateHash; 2] {
-        let both = self.both.read();
-        [both[0].hash, both[1].hash]
+        let certificates = self.certificates.read();
+        [certificates[0].hash, certificates[1].hash]
     }
 
-    pub(crate) fn shown(&self) -> Arc<CertifiedKey> {
-        Arc::clone(&self.both.read()[0].key)
+    pub(crate) fn current_key(&self) -> Arc<CertifiedKey> {
+        Arc::clone(&self.certificates.read()[0].key)
     }
 }
 
-impl Drawn {
-    fn new(from_ms: u64) -> Result<Self, AuthorityError> {
+impl SelfSignedCertificate {
+    fn new(active_from_ms: u64) -> Result<Self, CaError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(vec!["localhost".to_owned()])?;
         params.distinguished_name.push(DnType::CommonName, "synod web transport");
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let at = |ms| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(ms);
-        params.not_before = at(from_ms.saturating_sub(millis(SKEW)));
-        params.not_after = at(from_ms + millis(REIGN + SKEW));
+        params.not_before = at(active_from_ms.saturating_sub(millis(CLOCK_SKEW_MAX)));
+        params.not_after = at(active_from_ms + millis(ROTATION_PERIOD + CLOCK_SKEW_MAX));
         let certificate = params.self_signed(&key)?.der().clone();
-        let hash = hash_of(&certificate);
+        let hash = certificate_hash(&certificate);
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         let key = CertifiedKey::from_der(vec![certificate], key.into(), &provider());
         let key = key.map_err(crate::TlsError::from)?;
-        Ok(Self { key: Arc::new(key), hash, from_ms })
+        Ok(Self { key: Arc::new(key), hash, active_from_ms })
     }
 
-    /// A clock that is set back a little does not change who is shown.
-    fn reigns(&self, now_ms: u64) -> bool {
-        (self.from_ms.saturating_sub(millis(SKEW))..self.from_ms + millis(REIGN)).contains(&now_ms)
+    /// Allows for [`CLOCK_SKEW_MAX`], so that a small backward clock step causes no rotation.
+    fn is_active_at(&self, now_ms: u64) -> bool {
+        (self.active_from_ms.saturating_sub(millis(CLOCK_SKEW_MAX))
+            ..self.active_from_ms + millis(ROTATION_PERIOD))
+            .contains(&now_ms)
     }
 }
 
@@ -114,34 +124,35 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).expect("days")
 }
 
-fn hash_of(certificate: &CertificateDer<'_>) -> CertificateHash {
+fn certificate_hash(certificate: &CertificateDer<'_>) -> CertificateHash {
     digest(&SHA256, certificate).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// Trusts certificates by their hashes, as a browser does that was given them: names and authorities do not matter.
+/// Accepts server certificates by hash, like a browser's `serverCertificateHashes`. Names and
+/// issuers are ignored.
 #[derive(Debug)]
-pub(crate) struct ByHash {
+pub(crate) struct CertificateHashVerifier {
     hashes: Vec<CertificateHash>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ByHash {
+impl CertificateHashVerifier {
     pub(crate) fn new(hashes: &[CertificateHash]) -> Self {
         let algorithms = provider().signature_verification_algorithms;
         Self { hashes: hashes.to_vec(), algorithms }
     }
 }
 
-impl ServerCertVerifier for ByHash {
+impl ServerCertVerifier for CertificateHashVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.hashes.contains(&hash_of(shown)) {
+        if self.hashes.contains(&certificate_hash(certificate)) {
             return Ok(ServerCertVerified::assertion());
         }
         Err(rustls::CertificateError::UnknownIssuer.into())
@@ -150,19 +161,19 @@ impl ServerCertVerifier for ByHash {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, shown, signed, &self.algorithms)
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, shown, signed, &self.algorithms)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -180,39 +191,42 @@ mod tests {
     const NOW_MS: u64 = 1_790_000_000_000;
 
     #[test]
-    fn a_page_that_knows_both_hashes_can_come_back_for_ten_days() {
-        let identity = BrowserIdentity::draw(NOW_MS).expect("drawn");
+    fn published_hashes_stay_usable_for_ten_days() {
+        let identity = BrowserIdentity::generate(NOW_MS).expect("generated");
         let mut known = Vec::new();
         for day in 0..40 {
-            identity.renew(NOW_MS + day * DAY_MS).expect("renewed");
-            let shown = hash_of(&identity.shown().cert[0]);
+            identity.rotate_if_due(NOW_MS + day * DAY_MS).expect("renewed");
+            let current_hash = certificate_hash(&identity.current_key().cert[0]);
             known.push(identity.hashes());
-            assert!(known.iter().rev().take(11).all(|known| known.contains(&shown)), "day {day}");
+            assert!(
+                known.iter().rev().take(11).all(|known| known.contains(&current_hash)),
+                "day {day}"
+            );
         }
-        assert!(!known[0].contains(&known[39][0]), "they change");
+        assert!(!known[0].contains(&known[39][0]), "the certificates rotate");
     }
 
     #[test]
-    fn browsers_accept_what_is_shown_at_any_time() {
-        let identity = BrowserIdentity::draw(NOW_MS).expect("drawn");
+    fn current_certificate_always_meets_browser_validity_rules() {
+        let identity = BrowserIdentity::generate(NOW_MS).expect("generated");
         for hour in 0..24 * 30 {
             let now = NOW_MS + hour * DAY_MS / 24;
-            identity.renew(now).expect("renewed");
-            let from = identity.both.read()[0].from_ms;
-            let until = not_after(&identity.shown().cert[0]).expect("an end") * 1000;
+            identity.rotate_if_due(now).expect("renewed");
+            let from = identity.certificates.read()[0].active_from_ms;
+            let until = not_after(&identity.current_key().cert[0]).expect("an expiry time") * 1000;
             assert!(until >= now + DAY_MS, "hour {hour}");
-            assert!(until - (from - DAY_MS) < 14 * DAY_MS, "it lives for less than two weeks");
+            assert!(until - (from - DAY_MS) < 14 * DAY_MS, "valid for less than two weeks");
         }
     }
 
     #[test]
-    fn a_clock_that_jumps_far_finds_a_certificate_that_is_good() {
-        let identity = BrowserIdentity::draw(NOW_MS).expect("drawn");
+    fn large_clock_jump_generates_a_valid_certificate() {
+        let identity = BrowserIdentity::generate(NOW_MS).expect("generated");
         let first = identity.hashes();
-        assert!(!identity.renew(NOW_MS - DAY_MS / 2).expect("kept"), "half a day back");
+        assert!(!identity.rotate_if_due(NOW_MS - DAY_MS / 2).expect("stored"), "half a day back");
         for now in [NOW_MS + 400 * DAY_MS, NOW_MS - 400 * DAY_MS] {
-            assert!(identity.renew(now).expect("renewed"));
-            assert!(identity.both.read()[0].reigns(now));
+            assert!(identity.rotate_if_due(now).expect("renewed"));
+            assert!(identity.certificates.read()[0].is_active_at(now));
             assert!(!identity.hashes().contains(&first[0]));
         }
     }

@@ -1,7 +1,7 @@
-//! Dialling a client plane: how clients, bots and tests get a link.
+//! Client-side connection setup over QUIC, WebTransport or WebSocket.
 //!
-//! The same link as at the server, with the client's role in each protocol. Retrying, resuming and
-//! choosing another node are decided by the caller.
+//! Each function returns the same framed connection type that the server uses. Retrying, resuming
+//! and choosing another node are left to the caller.
 
 mod error;
 mod quic;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 pub use self::{error::DialError, quic::quic, web_transport::web_transport, websocket::websocket};
 
-pub(crate) use self::{quic::Endpoints, tcp::connect, websocket::bearer_value};
+pub(crate) use self::{quic::QuicEndpoints, tcp::connect, websocket::bearer_header};
 
-/// How long a connection may take to stand, all handshakes included.
-pub const DIAL_DEADLINE: Duration = Duration::from_secs(5);
+/// Timeout for establishing a connection, including all handshakes.
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,28 +1,28 @@
-//! What every operation error of this room can answer: is it certain, and does trying again help?
+//! Error classification shared by this crate: whether an operation may have taken effect, and
+//! whether to retry.
 //!
-//! These are opinions about one attempt at moving bytes. What an application does with them (hold a
-//! message back, ask another node) is decided above.
+//! Both describe a single attempt at the transport level. The retry policy belongs to the caller.
 
 use std::time::Duration;
 
-/// Whether a failed operation may have had an effect at the other side.
+/// Whether a failed operation may have taken effect on the remote side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Certainty {
-    /// Nothing reached the other side.
+    /// The operation definitely had no effect.
     Definite,
-    /// The other side may have received all, part or nothing.
+    /// The remote side may have received all, part or none of it.
     Unknown,
 }
 
-/// What a caller may try next.
+/// Whether and where to retry a failed operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
-    /// The same attempt fails again: something has to be corrected first.
+    /// Retrying will fail again until the cause is fixed.
     Never,
-    /// The same address may well answer the next time.
+    /// Retry at the same address.
     Same,
-    /// Another node is the better choice.
+    /// Retry on another node.
     Elsewhere,
-    /// Not before this much time has passed.
+    /// Retry after this delay.
     After(Duration),
 }

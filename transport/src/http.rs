@@ -1,7 +1,8 @@
-//! A small HTTPS/1.1 client for the REST side of the client plane: JSON in, bytes out, keep-alive.
+//! A small HTTPS/1.1 client with keep-alive for a node's REST API.
 //!
-//! It knows one kind of body beside files, and follows no redirect. It repeats a request by itself only if a kept
-//! connection turns out to have ended, and then only what was not sent or changes nothing.
+//! It sends JSON or streamed file bodies and does not follow redirects. It retries a request only
+//! if a pooled connection turns out to be closed, and then only if the request was not sent or uses
+//! a safe method.
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -21,22 +22,22 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     ClientTls, DialError,
-    dial::{DIAL_DEADLINE, bearer_value, connect},
+    dial::{DIAL_TIMEOUT, bearer_header, connect},
 };
 
 pub use hyper::{HeaderMap, Method};
 
-/// Largest body of an answer, bytes.
+/// Maximum size of a buffered response body.
 pub const BODY_BYTES_MAX: usize = 16 << 20;
-/// How long a request and its answer may take when the caller does not say otherwise.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
-/// Connections kept per address while nobody uses them.
-const IDLE_MAX: usize = 8;
-/// Kept no longer than this: a server closes idle connections after 5 s, and a request that meets the
-/// closing may or may not have been read.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(4);
+/// Default timeout for a request and its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum idle connections per address.
+const IDLE_CONNECTIONS_MAX: usize = 8;
+/// Idle connections are not reused after this time. It must be below the server's idle timeout: a
+/// request that races with the close may or may not have been read.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A client that keeps connections open between requests. Cheap to clone; clones share connections.
+/// An HTTP client with a connection pool. Cheap to clone; clones share the pool.
 #[derive(Debug, Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -45,17 +46,17 @@ pub struct Client {
 #[derive(Debug)]
 struct Inner {
     tls: ClientTls,
-    deadline: Duration,
-    idle: Mutex<BTreeMap<SocketAddr, Vec<Idle>>>,
+    timeout: Duration,
+    idle: Mutex<BTreeMap<SocketAddr, Vec<IdleConnection>>>,
 }
 
 #[derive(Debug)]
-struct Idle {
+struct IdleConnection {
     sender: SendRequest<Full<Bytes>>,
     since: Instant,
 }
 
-/// A complete answer.
+/// A response with its body fully read.
 #[derive(Debug, Clone)]
 pub struct Response {
     /// HTTP status code.
@@ -66,34 +67,34 @@ pub struct Response {
     pub body: Bytes,
 }
 
-/// An answer whose body comes piece by piece.
-pub type Coming = hyper::Response<BodyDataStream<Incoming>>;
+/// A response whose body is a stream of chunks.
+pub type StreamingResponse = hyper::Response<BodyDataStream<Incoming>>;
 
 impl Client {
-    /// A client that trusts `tls` and waits 10 s for an answer.
+    /// Creates a client that trusts `tls` and has a 10 s request timeout.
     #[must_use]
     pub fn new(tls: ClientTls) -> Self {
-        Self::with_deadline(tls, ANSWER_DEADLINE)
+        Self::with_timeout(tls, REQUEST_TIMEOUT)
     }
 
-    /// A client that waits so long for an answer.
+    /// Creates a client with the given request timeout.
     #[must_use]
-    pub fn with_deadline(tls: ClientTls, deadline: Duration) -> Self {
-        Self { inner: Arc::new(Inner { tls, deadline, idle: Mutex::default() }) }
+    pub fn with_timeout(tls: ClientTls, timeout: Duration) -> Self {
+        Self { inner: Arc::new(Inner { tls, timeout, idle: Mutex::default() }) }
     }
 
-    /// Whom it trusts.
+    /// Returns the client's TLS configuration.
     #[must_use]
     pub fn tls(&self) -> &ClientTls {
         &self.inner.tls
     }
 
-    /// Sends one request and reads the whole answer within the deadline. `path` begins with `/` and may
-    /// have a query; `json` is sent as `application/json`.
+    /// Sends one request and reads the whole response within the timeout. `path` starts with `/`
+    /// and may have a query. `json` is sent as `application/json`.
     ///
     /// # Errors
-    /// See [`DialError`]; `certainty()` tells whether the request may have had an effect. An answer of
-    /// any status is no error.
+    /// See [`DialError`]; `certainty()` says whether the request may have taken effect. HTTP error
+    /// statuses are returned as responses, not errors.
     pub async fn request(
         &self,
         method: Method,
@@ -102,65 +103,67 @@ impl Client {
         bearer: Option<&str>,
         json: Option<Bytes>,
     ) -> Result<Response, DialError> {
-        let mut request = head(method, address, path, bearer)?;
+        let mut request = request_builder(method, address, path, bearer)?;
         if json.is_some() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
         let request = request
             .body(Full::new(json.unwrap_or_default()))
             .map_err(|error| DialError::Protocol(error.to_string()))?;
-        self.exchange(address, request).await
+        self.send(address, request).await
     }
 
-    /// As [`Client::request`], for files: a body of `length` bytes is sent as `pieces` gives it, and the answer's is read as it
-    /// comes, so that neither is ever whole in memory. On a connection of its own; how long it may take, the caller says.
+    /// Like [`Client::request`], but streams both bodies so that a file is never fully in memory.
+    /// `chunks` must yield `length` bytes. Uses a dedicated connection, and the caller applies the
+    /// timeout for the transfer.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Client::request`].
     pub async fn transfer(
         &self,
         method: Method,
         address: SocketAddr,
         path: &str,
         bearer: Option<&str>,
-        (length, pieces): (u64, impl Stream<Item = Bytes> + Send + 'static),
-    ) -> Result<Coming, DialError> {
-        let body = StreamBody::new(pieces.map(|piece| Ok::<_, Infallible>(Frame::data(piece))));
-        let request = head(method, address, path, bearer)?
+        (length, chunks): (u64, impl Stream<Item = Bytes> + Send + 'static),
+    ) -> Result<StreamingResponse, DialError> {
+        let body = StreamBody::new(chunks.map(|chunk| Ok::<_, Infallible>(Frame::data(chunk))));
+        let request = request_builder(method, address, path, bearer)?
             .header(CONTENT_LENGTH, length)
             .body(body)
             .map_err(|error| DialError::Protocol(error.to_string()))?;
         let mut sender = self.dial(address).await?;
-        let answer = sender.send_request(request).await;
-        let answer = answer.map_err(|error| DialError::Interrupted(error.to_string()))?;
-        Ok(answer.map(BodyExt::into_data_stream))
+        let response = sender.send_request(request).await;
+        let response = response.map_err(|error| DialError::Interrupted(error.to_string()))?;
+        Ok(response.map(BodyExt::into_data_stream))
     }
 
-    /// Sends any request; the connection is taken from the idle ones or made.
-    async fn exchange(
+    /// Sends a request on a pooled connection, or on a new one if none is idle.
+    async fn send(
         &self,
         address: SocketAddr,
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response, DialError> {
-        let deadline = Instant::now() + self.inner.deadline;
+        let deadline = Instant::now() + self.inner.timeout;
         loop {
             let (mut sender, reused) = match self.take_idle(address) {
                 Some(sender) => (sender, true),
                 None => (self.dial(address).await?, false),
             };
-            // What only reads may be sent again if a kept connection breaks. Of a change the caller must know that it may have
-            // happened, and what becomes of a repetition would not say so.
-            let again = (reused && request.method().is_safe()).then(|| request.clone());
+            // Only safe methods are resent when a pooled connection breaks. For other methods the
+            // caller must learn that the request may have taken effect, which the result of a retry
+            // would hide.
+            let retry_copy = (reused && request.method().is_safe()).then(|| request.clone());
             let sent = timeout_at(deadline, sender.try_send_request(request))
                 .await
-                .map_err(|_| DialError::Interrupted("no answer in time".into()))?;
+                .map_err(|_| DialError::Interrupted("request timed out".into()))?;
             let response = match sent {
                 Ok(response) => response,
                 Err(mut error) => {
                     let unsent = error.take_message();
                     let definite = unsent.is_some();
                     let detail = error.into_error().to_string();
-                    match unsent.or(again) {
+                    match unsent.or(retry_copy) {
                         Some(next) if reused => {
                             request = next;
                             continue;
@@ -173,9 +176,9 @@ impl Client {
             let (head, body) = response.into_parts();
             let body = timeout_at(deadline, Limited::new(body, BODY_BYTES_MAX).collect())
                 .await
-                .map_err(|_| DialError::Interrupted("the answer did not end in time".into()))?
+                .map_err(|_| DialError::Interrupted("timed out reading the response body".into()))?
                 .map_err(|error| DialError::Interrupted(error.to_string()))?;
-            self.keep_idle(address, sender);
+            self.return_idle(address, sender);
             let body = body.to_bytes();
             return Ok(Response { status: head.status.as_u16(), headers: head.headers, body });
         }
@@ -185,7 +188,7 @@ impl Client {
     where
         B: Body<Data = Bytes, Error = Infallible> + Send + 'static,
     {
-        let dialling = async {
+        let dialing = async {
             let stream = connect(&self.inner.tls, address).await?;
             let (sender, connection) = http1::handshake(TokioIo::new(stream))
                 .await
@@ -194,36 +197,38 @@ impl Client {
             tokio::spawn(connection);
             Ok(sender)
         };
-        let within = DIAL_DEADLINE.min(self.inner.deadline);
-        timeout(within, Box::pin(dialling)).await.map_err(|_| DialError::TimedOut { address })?
+        let dial_timeout = DIAL_TIMEOUT.min(self.inner.timeout);
+        timeout(dial_timeout, Box::pin(dialing))
+            .await
+            .map_err(|_| DialError::TimedOut { address })?
     }
 
     fn take_idle(&self, address: SocketAddr) -> Option<SendRequest<Full<Bytes>>> {
         let mut idle = self.inner.idle.lock();
-        let of_address = idle.get_mut(&address)?;
-        of_address.retain(|idle| idle.since.elapsed() < IDLE_TIME_MAX && !idle.sender.is_closed());
-        of_address.pop().map(|idle| idle.sender)
+        let connections = idle.get_mut(&address)?;
+        connections.retain(|idle| idle.since.elapsed() < IDLE_TIMEOUT && !idle.sender.is_closed());
+        connections.pop().map(|idle| idle.sender)
     }
 
-    fn keep_idle(&self, address: SocketAddr, sender: SendRequest<Full<Bytes>>) {
+    fn return_idle(&self, address: SocketAddr, sender: SendRequest<Full<Bytes>>) {
         let mut idle = self.inner.idle.lock();
-        let of_address = idle.entry(address).or_default();
-        if of_address.len() < IDLE_MAX && !sender.is_closed() {
-            of_address.push(Idle { sender, since: Instant::now() });
+        let connections = idle.entry(address).or_default();
+        if connections.len() < IDLE_CONNECTIONS_MAX && !sender.is_closed() {
+            connections.push(IdleConnection { sender, since: Instant::now() });
         }
     }
 }
 
-/// What every request begins with.
-fn head(
+/// Starts a request with its `Host` and `Authorization` headers.
+fn request_builder(
     method: Method,
     address: SocketAddr,
     path: &str,
     bearer: Option<&str>,
 ) -> Result<Builder, DialError> {
-    let head = Request::builder().method(method).uri(path).header(HOST, address.to_string());
+    let builder = Request::builder().method(method).uri(path).header(HOST, address.to_string());
     match bearer {
-        Some(token) => Ok(head.header(AUTHORIZATION, bearer_value(token)?)),
-        None => Ok(head),
+        Some(token) => Ok(builder.header(AUTHORIZATION, bearer_header(token)?)),
+        None => Ok(builder),
     }
 }

@@ -1,39 +1,45 @@
-//! Bytes between processes: stations 1 (arrive) and 10 (deliver), and everything nodes say to each other.
+//! Networking for Synod: client connections, node-to-node RPC and outgoing HTTP.
 //!
-//! Two planes live here. The **client plane** ([`client_plane`], [`dial`], [`http`]) turns QUIC,
-//! WebTransport and WebSocket connections into one thing, a [`Link`]: whole frames in, whole frames out,
-//! every phase under a deadline, every size under a cap. The **peer plane** ([`peer`]) carries calls between the
-//! nodes of a cluster over mutual TLS. Beside both, [`outgoing`] asks servers that are not ours.
+//! - The client side ([`client_listener`], [`dial`], [`http`]) presents QUIC, WebTransport and
+//!   WebSocket connections as one type, [`FramedConnection`], which sends and receives whole
+//!   frames. Every phase has a timeout and every size a limit.
+//! - The peer transport ([`peer`]) carries calls between the nodes of a cluster over mutual TLS.
+//! - [`outgoing`] sends requests to third-party servers.
 //!
-//! This room does not know what a frame means: it never decodes one, never authenticates a user and
-//! never decides anything. Bytes from outside end a link with a typed reason; they never panic.
-//! It is the only room that names a TLS stack, a QUIC stack or an HTTP server.
+//! This crate treats frames as opaque bytes and does not authenticate users. Malformed input closes
+//! the connection with a typed error and never panics. No other product crate depends directly on a
+//! TLS stack, a QUIC stack or an HTTP server.
 
 mod admission;
-pub mod authority;
+mod bounded_listener;
 pub mod browsers;
-pub mod client_plane;
+pub mod ca;
+pub mod client_listener;
+pub mod connection;
 pub mod dial;
-#[doc(hidden)]
-pub mod doors;
 pub mod error;
 mod expiry;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
+mod happy_eyeballs;
 pub mod http;
-pub mod link;
+mod memory_budget;
 pub mod outgoing;
 pub mod peer;
-mod public_names;
-mod reach;
-mod room;
+mod public_certificates;
 pub mod tls;
 
+pub use admission::ConnectionPermit;
+pub use bounded_listener::{BoundedListener, EvictableStream};
 pub use browsers::BrowserIdentity;
-pub use client_plane::OnLink;
+pub use client_listener::ConnectionHandler;
+pub use connection::{
+    CloseReason, Encoding, FrameReader, FrameWriter, FramedConnection, TransportError,
+    TransportKind, memory_connection,
+};
 pub use dial::DialError;
 pub use error::{Certainty, Retry};
 pub use expiry::expires_at_ms;
-pub use link::{
-    CloseReason, Encoding, Link, LinkError, LinkKind, LinkReader, LinkWriter, memory_link,
-};
-pub use public_names::PublicNames;
+pub use public_certificates::PublicCertificates;
 pub use tls::{ClientTls, ServerIdentity, TlsError};

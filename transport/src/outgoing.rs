@@ -1,12 +1,13 @@
-//! Requests to servers that are not ours: push services and the webhooks of users.
+//! An HTTP client for third-party servers, such as push services and user webhooks.
 //!
-//! Whoever names the URL may be hostile. So only what the world can reach is reached: every address that a name resolves
-//! to is judged, and the connection goes to the address that was judged. No redirect is followed, no credential is sent
-//! that the request does not hold, and an answer is bounded in time and size. Nothing is sent twice.
+//! URLs may come from an attacker, so the client guards against server-side request forgery (SSRF).
+//! By default it connects only to public addresses: it checks the addresses that a name resolves to
+//! and connects to exactly those. It follows no redirects, adds no credentials and never retries.
+//! Responses are bounded in time and size.
 
-mod guard;
-mod place;
+mod parsed_url;
 mod pool;
+mod ssrf;
 mod trust;
 
 use std::collections::BTreeMap;
@@ -27,90 +28,89 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::{TlsError, reach};
-use place::Place;
+use crate::{TlsError, happy_eyeballs};
+use parsed_url::ParsedUrl;
 
-pub use pool::Pool;
+pub use pool::PooledClient;
 
-/// A request and its whole answer take no longer.
-const DEADLINE: Duration = Duration::from_secs(10);
-/// Name, TCP and TLS take no longer.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
-/// Bytes of an answer that are read: reasons are short, and nothing else is of interest.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// HTTP/2 connections that are kept for the next request; the few push services that there are, several times over.
-const KEPT_MAX: usize = 32;
-/// Addresses of one name that are tried.
+/// Timeout for a request, including its whole response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for DNS resolution, TCP connect and the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Response bytes that are read for a POST. Only short error messages are of interest.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// Maximum pooled HTTP/2 connections, several times the number of push services.
+const POOLED_CONNECTIONS_MAX: usize = 32;
+/// Maximum addresses tried per host name.
 const ADDRESSES_MAX: usize = 4;
 
-/// What an outgoing client may do.
+/// Configuration of an outgoing [`Client`].
 #[derive(Debug, Clone, Default)]
 pub struct Config {
-    /// Authorities to trust, PEM; `None`: those of the system.
-    pub authorities: Option<Vec<u8>>,
-    /// Plain HTTP is allowed.
+    /// The CA certificates to trust, as PEM. `None` uses the system's.
+    pub ca_pem: Option<Vec<u8>>,
+    /// Whether plain HTTP is allowed.
     pub allow_plain: bool,
-    /// Addresses of private networks and of this machine are allowed.
+    /// Whether private and loopback addresses are allowed.
     pub allow_private: bool,
 }
 
-/// A POST.
+/// A POST request.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// Where to: `https://…`.
+    /// The absolute URL.
     pub url: String,
-    /// Header lines beside `host` and `content-length`.
+    /// Headers other than `host` and `content-length`.
     pub headers: Vec<(&'static str, String)>,
     /// The body.
     pub body: Bytes,
 }
 
-/// What is sent, whoever asks.
-struct Asked {
+/// A request of any method, with its response size limit.
+struct PreparedRequest {
     method: hyper::Method,
     url: String,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
-    /// Bytes of the answer's body that are read.
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
 }
 
-impl From<Request> for Asked {
+impl From<Request> for PreparedRequest {
     fn from(Request { url, headers, body }: Request) -> Self {
-        let (method, answer_bytes_max) = (hyper::Method::POST, ANSWER_BYTES_MAX);
-        Self { method, url, headers, body, answer_bytes_max }
+        let (method, response_bytes_max) = (hyper::Method::POST, RESPONSE_BYTES_MAX);
+        Self { method, url, headers, body, response_bytes_max }
     }
 }
 
-/// What the other server said.
+/// A response from a third-party server.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct Response {
     /// HTTP status code.
     pub status: u16,
-    /// How long it asks to be left alone, if it says that in seconds.
+    /// The `Retry-After` header, if it is given in seconds.
     pub retry_after: Option<Duration>,
-    /// The first bytes of the body.
+    /// The body, truncated to the size limit.
     pub body: Bytes,
 }
 
-/// Why there is no answer.
+/// An error that prevented a response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The URL cannot be used here, today or later: it is none, or plain where that is not allowed.
+    /// The URL is malformed, or uses plain HTTP where that is not allowed. Retrying does not help.
     #[error("the URL {0}")]
-    Url(&'static str),
-    /// The name stands for addresses that are not reached from here.
-    #[error("the address is of a private network")]
-    Private,
-    /// Nobody answers there.
+    InvalidUrl(&'static str),
+    /// The host is, or resolves to, a non-public address.
+    #[error("the address is in a private network")]
+    PrivateAddress,
+    /// No connection could be established, so the request was not sent.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// The answer did not come or did not end; the request may have arrived.
-    #[error("no answer: {0}")]
+    /// The response did not arrive or was unusable. The server may have received the request.
+    #[error("no response: {0}")]
     Interrupted(String),
 }
 
-/// A client. Cheap to clone; clones share connections.
+/// An HTTP client with SSRF protection. Cheap to clone; clones share connections.
 #[derive(Debug, Clone)]
 pub struct Client(Arc<Inner>);
 
@@ -119,157 +119,161 @@ struct Inner {
     tls: Arc<rustls::ClientConfig>,
     allow_plain: bool,
     allow_private: bool,
-    kept: Mutex<BTreeMap<String, http2::SendRequest<Full<Bytes>>>>,
+    pool: Mutex<BTreeMap<String, http2::SendRequest<Full<Bytes>>>>,
 }
 
-/// A fresh connection.
-enum Fresh {
-    One(http1::SendRequest<Full<Bytes>>),
-    Two(http2::SendRequest<Full<Bytes>>),
+enum NewConnection {
+    Http1(http1::SendRequest<Full<Bytes>>),
+    Http2(http2::SendRequest<Full<Bytes>>),
 }
 
-/// Whether a URL may be asked at all, as far as that can be said without resolving its name.
+/// Checks that a URL is allowed, as far as possible without resolving its host.
 ///
 /// # Errors
-/// [`Error::Url`] or [`Error::Private`].
-pub fn check(url: &str, allow_plain: bool, allow_private: bool) -> Result<(), Error> {
-    let place = Place::parse(url)?;
-    if !place.tls && !allow_plain {
-        return Err(Error::Url("must begin with https://"));
+/// [`Error::InvalidUrl`] or [`Error::PrivateAddress`].
+pub fn check_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<(), Error> {
+    let target = ParsedUrl::parse(url)?;
+    if !target.tls && !allow_plain {
+        return Err(Error::InvalidUrl("must begin with https://"));
     }
-    match place.address() {
-        Some(address) if !allow_private && !guard::is_public(address) => Err(Error::Private),
-        _ if !allow_private && place.is_local_name() => Err(Error::Private),
+    match target.ip_address() {
+        Some(address) if !allow_private && !ssrf::is_public(address) => Err(Error::PrivateAddress),
+        _ if !allow_private && target.is_local_name() => Err(Error::PrivateAddress),
         _ => Ok(()),
     }
 }
 
-/// Scheme, host and port of a URL, as browsers write an origin.
+/// Returns the origin of a URL (scheme, host and port) as browsers serialize it.
 ///
 /// # Errors
-/// [`Error::Url`] when it is none.
+/// [`Error::InvalidUrl`] if the URL is malformed.
 pub fn origin(url: &str) -> Result<String, Error> {
-    let place = Place::parse(url)?;
-    Ok(format!("{}://{}", if place.tls { "https" } else { "http" }, place.authority()))
+    let target = ParsedUrl::parse(url)?;
+    Ok(format!("{}://{}", if target.tls { "https" } else { "http" }, target.authority()))
 }
 
 impl Client {
-    /// A client by these rules.
+    /// Creates a client.
     ///
     /// # Errors
-    /// When the authorities cannot be used.
+    /// If the CA certificates are invalid.
     pub fn new(config: &Config) -> Result<Self, TlsError> {
-        let tls = trust::client_config(config.authorities.as_deref())?;
+        let tls = trust::client_config(config.ca_pem.as_deref())?;
         let Config { allow_plain, allow_private, .. } = *config;
-        let kept = Mutex::default();
-        Ok(Self(Arc::new(Inner { tls, allow_plain, allow_private, kept })))
+        let pool = Mutex::default();
+        Ok(Self(Arc::new(Inner { tls, allow_plain, allow_private, pool })))
     }
 
-    /// Sends one request and reads its answer, within the deadline.
+    /// Sends a POST request and reads the response, within 10 s.
     ///
     /// # Errors
-    /// See [`Error`]. An answer of any status is none.
-    pub async fn send(&self, request: Request) -> Result<Answer, Error> {
-        self.ask(request.into()).await
+    /// See [`Error`]. HTTP error statuses are returned as responses, not errors.
+    pub async fn send(&self, request: Request) -> Result<Response, Error> {
+        self.execute(request.into()).await
     }
 
-    /// Reads what is at a URL, within the deadline.
+    /// Sends a GET request and reads the response, within 10 s.
     ///
     /// # Errors
-    /// See [`Error`]; also when it has more than `bytes_max` bytes. An answer of any status is none.
-    pub async fn fetch(&self, url: &str, bytes_max: usize) -> Result<Answer, Error> {
-        let asked = Asked {
+    /// See [`Error`]. Also fails if the body exceeds `bytes_max`. HTTP error statuses are returned
+    /// as responses, not errors.
+    pub async fn fetch(&self, url: &str, bytes_max: usize) -> Result<Response, Error> {
+        let prepared = PreparedRequest {
             method: hyper::Method::GET,
             url: url.to_owned(),
             headers: Vec::new(),
             body: Bytes::new(),
-            answer_bytes_max: bytes_max.saturating_add(1),
+            response_bytes_max: bytes_max.saturating_add(1),
         };
-        let answer = self.ask(asked).await?;
-        match answer.body.len() > bytes_max {
+        let response = self.execute(prepared).await?;
+        match response.body.len() > bytes_max {
             true => Err(Error::Interrupted(format!("more than {bytes_max} bytes"))),
-            false => Ok(answer),
+            false => Ok(response),
         }
     }
 
-    async fn ask(&self, asked: Asked) -> Result<Answer, Error> {
-        check(&asked.url, self.0.allow_plain, self.0.allow_private)?;
-        let place = Place::parse(&asked.url)?;
-        // Boxed: a connection in the making is large, and most callers hold many futures.
-        timeout(DEADLINE, Box::pin(self.exchange(&place, asked)))
+    async fn execute(&self, prepared: PreparedRequest) -> Result<Response, Error> {
+        check_url(&prepared.url, self.0.allow_plain, self.0.allow_private)?;
+        let target = ParsedUrl::parse(&prepared.url)?;
+        // Boxed: the connect future is large, and most callers hold many requests at once.
+        timeout(REQUEST_TIMEOUT, Box::pin(self.exchange(&target, prepared)))
             .await
-            .map_err(|_| Error::Interrupted("not in time".to_owned()))?
+            .map_err(|_| Error::Interrupted("request timed out".to_owned()))?
     }
 
-    async fn exchange(&self, place: &Place, asked: Asked) -> Result<Answer, Error> {
-        let most = asked.answer_bytes_max;
-        if let Some(mut kept) = self.kept(place)
-            && kept.ready().await.is_ok()
+    async fn exchange(
+        &self,
+        target: &ParsedUrl,
+        prepared: PreparedRequest,
+    ) -> Result<Response, Error> {
+        let bytes_max = prepared.response_bytes_max;
+        if let Some(mut pooled) = self.pooled_connection(target)
+            && pooled.ready().await.is_ok()
         {
-            let request = compose(place, asked, true)?;
-            return answer(kept.send_request(request).await, most).await;
+            let request = build_request(target, prepared, true)?;
+            return read_response(pooled.send_request(request).await, bytes_max).await;
         }
-        match self.connect(place).await? {
-            Fresh::One(mut sender) => {
-                let request = compose(place, asked, false)?;
-                answer(sender.send_request(request).await, most).await
+        match self.connect(target).await? {
+            NewConnection::Http1(mut sender) => {
+                let request = build_request(target, prepared, false)?;
+                read_response(sender.send_request(request).await, bytes_max).await
             }
-            Fresh::Two(mut sender) => {
-                self.keep(place, &sender);
-                let request = compose(place, asked, true)?;
-                answer(sender.send_request(request).await, most).await
+            NewConnection::Http2(mut sender) => {
+                self.add_to_pool(target, &sender);
+                let request = build_request(target, prepared, true)?;
+                read_response(sender.send_request(request).await, bytes_max).await
             }
         }
     }
 
-    fn kept(&self, place: &Place) -> Option<http2::SendRequest<Full<Bytes>>> {
-        let mut kept = self.0.kept.lock();
-        kept.retain(|_, sender| !sender.is_closed());
-        kept.get(&place.origin()).cloned()
+    fn pooled_connection(&self, target: &ParsedUrl) -> Option<http2::SendRequest<Full<Bytes>>> {
+        let mut pool = self.0.pool.lock();
+        pool.retain(|_, sender| !sender.is_closed());
+        pool.get(&target.pool_key()).cloned()
     }
 
-    fn keep(&self, place: &Place, sender: &http2::SendRequest<Full<Bytes>>) {
-        let mut kept = self.0.kept.lock();
-        if kept.len() < KEPT_MAX {
-            kept.insert(place.origin(), sender.clone());
+    fn add_to_pool(&self, target: &ParsedUrl, sender: &http2::SendRequest<Full<Bytes>>) {
+        let mut pool = self.0.pool.lock();
+        if pool.len() < POOLED_CONNECTIONS_MAX {
+            pool.insert(target.pool_key(), sender.clone());
         }
     }
 
-    async fn connect(&self, place: &Place) -> Result<Fresh, Error> {
-        timeout(CONNECT_DEADLINE, self.connect_to(place))
+    async fn connect(&self, target: &ParsedUrl) -> Result<NewConnection, Error> {
+        timeout(CONNECT_TIMEOUT, self.connect_to(target))
             .await
-            .map_err(|_| Error::Unreachable("not in time".to_owned()))?
+            .map_err(|_| Error::Unreachable("connection timed out".to_owned()))?
     }
 
-    async fn connect_to(&self, place: &Place) -> Result<Fresh, Error> {
-        let stream = self.dial(place).await?;
-        if !place.tls {
-            return first(stream).await;
+    async fn connect_to(&self, target: &ParsedUrl) -> Result<NewConnection, Error> {
+        let stream = self.dial(target).await?;
+        if !target.tls {
+            return http1_handshake(stream).await;
         }
-        let name = ServerName::try_from(place.bare_host().to_owned())
-            .map_err(|_| Error::Url("has a host that cannot be in a certificate"))?;
+        let name = ServerName::try_from(target.bare_host().to_owned())
+            .map_err(|_| Error::InvalidUrl("has a host that is not a valid TLS server name"))?;
         let connector = TlsConnector::from(Arc::clone(&self.0.tls));
         let stream = connector.connect(name, stream).await.map_err(unreachable)?;
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-            return first(stream).await;
+            return http1_handshake(stream).await;
         }
         let io = TokioIo::new(stream);
         let (sender, connection) =
             http2::handshake(TokioExecutor::new(), io).await.map_err(unreachable)?;
         // Ends when the last sender is dropped or the other side closes.
         tokio::spawn(connection);
-        Ok(Fresh::Two(sender))
+        Ok(NewConnection::Http2(sender))
     }
 
-    /// Resolves the name, judges what it stands for, and connects to what was judged.
-    async fn dial(&self, place: &Place) -> Result<TcpStream, Error> {
-        let found = tokio::net::lookup_host((place.bare_host(), place.port));
-        let found: Vec<SocketAddr> =
-            found.await.map_err(unreachable)?.take(ADDRESSES_MAX).collect();
-        if !self.0.allow_private && !found.iter().all(|address| guard::is_public(address.ip())) {
-            return Err(Error::Private);
+    /// Resolves the host, checks the addresses, and connects only to those that were checked.
+    async fn dial(&self, target: &ParsedUrl) -> Result<TcpStream, Error> {
+        let addresses = tokio::net::lookup_host((target.bare_host(), target.port));
+        let addresses: Vec<SocketAddr> =
+            addresses.await.map_err(unreachable)?.take(ADDRESSES_MAX).collect();
+        if !self.0.allow_private && !addresses.iter().all(|address| ssrf::is_public(address.ip())) {
+            return Err(Error::PrivateAddress);
         }
-        let stream = reach::first(found).await.map_err(unreachable)?;
+        let stream = happy_eyeballs::connect_any(addresses).await.map_err(unreachable)?;
         stream.set_nodelay(true).map_err(unreachable)?;
         Ok(stream)
     }
@@ -279,44 +283,49 @@ fn unreachable(error: impl std::fmt::Display) -> Error {
     Error::Unreachable(error.to_string())
 }
 
-/// HTTP/1.1 over an open stream.
-async fn first<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+async fn http1_handshake<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
-) -> Result<Fresh, Error> {
+) -> Result<NewConnection, Error> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unreachable)?;
     // Ends when the sender is dropped or the other side closes.
     tokio::spawn(connection);
-    Ok(Fresh::One(sender))
+    Ok(NewConnection::Http1(sender))
 }
 
-fn compose(place: &Place, asked: Asked, whole: bool) -> Result<hyper::Request<Full<Bytes>>, Error> {
-    let built = hyper::Request::builder().method(asked.method);
+fn build_request(
+    target: &ParsedUrl,
+    prepared: PreparedRequest,
+    is_http2: bool,
+) -> Result<hyper::Request<Full<Bytes>>, Error> {
+    let builder = hyper::Request::builder().method(prepared.method);
     // HTTP/2 takes the authority from the URL, HTTP/1.1 from a header.
-    let mut built = match whole {
-        true => built.uri(asked.url),
-        false => built.uri(&place.path).header(HOST, place.authority()),
+    let mut builder = match is_http2 {
+        true => builder.uri(prepared.url),
+        false => builder.uri(&target.path).header(HOST, target.authority()),
     };
-    for (name, value) in asked.headers {
-        built = built.header(name, value);
+    for (name, value) in prepared.headers {
+        builder = builder.header(name, value);
     }
-    built.body(Full::new(asked.body)).map_err(|_| Error::Url("or a header is not valid"))
+    builder
+        .body(Full::new(prepared.body))
+        .map_err(|_| Error::InvalidUrl("or a header is not valid"))
 }
 
-async fn answer(
+async fn read_response(
     sent: Result<hyper::Response<Incoming>, hyper::Error>,
     bytes_max: usize,
-) -> Result<Answer, Error> {
+) -> Result<Response, Error> {
     let interrupted = |error: &dyn std::fmt::Display| Error::Interrupted(error.to_string());
     let (head, body) = sent.map_err(|error| interrupted(&error))?.into_parts();
     let seconds = |value: &hyper::header::HeaderValue| value.to_str().ok()?.parse().ok();
     let retry_after = head.headers.get(RETRY_AFTER).and_then(seconds).map(Duration::from_secs);
-    // An answer that is too long is still an answer: its status was said.
-    let body = first_bytes(body, bytes_max).await;
-    Ok(Answer { status: head.status.as_u16(), retry_after, body })
+    // An oversized body is truncated rather than rejected, because the status is still valid.
+    let body = read_body_prefix(body, bytes_max).await;
+    Ok(Response { status: head.status.as_u16(), retry_after, body })
 }
 
-/// The first bytes of a body; what had come when it broke off.
-async fn first_bytes(mut body: Incoming, bytes_max: usize) -> Bytes {
+/// Reads up to `bytes_max` bytes of the body. On an error, returns what has arrived so far.
+async fn read_body_prefix(mut body: Incoming, bytes_max: usize) -> Bytes {
     let mut read = BytesMut::new();
     while read.len() < bytes_max
         && let Some(Ok(frame)) = body.frame().await

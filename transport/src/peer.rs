@@ -1,58 +1,62 @@
-//! The peer plane: what nodes say to each other, over tonic and mutual TLS with the cluster's own authority.
+//! The peer transport: node-to-node RPC over tonic, with mutual TLS under the cluster's CA.
 //!
-//! Three lanes on separate connections (raft, forward, bulk), so that none waits behind another.
-//! For each direction of calling there is one long-lived stream of batches per peer and lane:
-//! calls that wait together travel together, and nothing is spawned for a single call.
-//! A node is who its certificate says (`node-<id>.<cluster>.synod`), checked at both ends; what a
-//! message claims about its sender does not exist. Node-level liveness lives here too: one
-//! heartbeat per pair and direction instead of one per raft group.
+//! Calls travel on three lanes (raft, forward, bulk), each with its own connection to avoid
+//! head-of-line blocking. Each peer, lane and direction has one long-lived stream. Queued calls are
+//! batched, and no task is spawned per call.
 //!
-//! It does not know what the bytes mean, does not retry calls, and does not resolve leaders.
+//! A node is identified only by its certificate (`node-<id>.<cluster>.synod`), which both ends
+//! verify; messages carry no sender. Failure detection is also done here, with one heartbeat per
+//! pair of nodes and direction rather than one per Raft group.
+//!
+//! Payloads are opaque. The transport does not retry calls or resolve leaders.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream::BoxStream};
 
+mod address_gossip;
 mod bulk;
 mod calls;
-mod condition;
 mod detector;
+mod dialer;
 mod error;
-mod gate;
+mod handle;
+mod health;
 mod identity;
+mod idle_timer;
 mod inbound;
 mod incarnation;
 mod limits;
-mod link;
-mod pace;
-mod peers;
-mod plane;
+mod partition;
+mod registry;
 mod service;
-mod whereabouts;
 
-pub use condition::Condition;
-pub use error::{Certainty, Dismissal, Error, LinkFailure, PeerError, RefusedLinks, Retry, code};
-pub use identity::Identity;
-pub use incarnation::{Doubt, Incarnation};
-pub use plane::{PeerPlane, PeerStatus};
+pub use error::{
+    Certainty, Error, NodeRejection, PeerConnectionError, PeerError, RefusedConnections, Retry,
+    code,
+};
+pub use handle::{PeerStatus, PeerTransport};
+pub use health::NodeHealth;
+pub use identity::PeerIdentity;
+pub use incarnation::{Incarnation, IncarnationError};
 
-/// Which connection a call travels on; each has its own flow control.
+/// A class of peer traffic. Each lane has its own connection and flow control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Consensus: small, urgent, carries the heartbeats.
+    /// Raft messages, which are small and latency-sensitive, and heartbeats.
     Raft,
-    /// Requests passed on to the node that leads.
+    /// Requests forwarded to a leader.
     Forward,
     /// Snapshots and blobs.
     Bulk,
 }
 
 impl Lane {
-    /// Every lane, in the order of urgency.
+    /// All lanes, most latency-sensitive first.
     pub const ALL: [Lane; 3] = [Lane::Raft, Lane::Forward, Lane::Bulk];
 
-    /// The lane's name in logs and metrics.
+    /// Returns the name used in logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Lane::Raft => "raft",
@@ -62,44 +66,45 @@ impl Lane {
     }
 }
 
-/// What a node needs to take part in the peer plane.
+/// Configuration of the peer transport.
 #[derive(Debug)]
 pub struct Config {
     /// This node's id, as in its certificate.
     pub node: u64,
     /// The cluster's name, as in every certificate.
     pub cluster: String,
-    /// Where peers reach this node. Port 0 takes a free one, see [`PeerPlane::local_addr`].
+    /// The address to listen on. Port 0 picks a free port; see [`PeerTransport::local_addr`].
     pub listen: SocketAddr,
-    /// Certificate, key and the authority that vouches for peers.
-    pub identity: Identity,
-    /// Which run of the node this is. `None` for whoever has nothing to remember and votes on nothing.
+    /// This node's certificate and key, and the CA that peer certificates must chain to.
+    pub identity: PeerIdentity,
+    /// This node's incarnation. `None` for a process that has no persistent state and does not
+    /// vote.
     pub incarnation: Option<Incarnation>,
-    /// The other nodes: id to where each may be, `host:port`, the likeliest first. More may come with
-    /// [`PeerPlane::add_peer`].
+    /// Candidate addresses (`host:port`) of the other nodes by id, most likely first.
+    /// [`PeerTransport::add_peer`] adds more later.
     pub peers: BTreeMap<u64, Vec<String>>,
-    /// A sign of life is sent when a raft stream has been silent this long.
-    pub heartbeat: Duration,
-    /// A peer not heard for this long is held for dead.
-    pub dead_after: Duration,
+    /// A heartbeat is sent when a raft lane stream has been idle for this long.
+    pub heartbeat_interval: Duration,
+    /// A peer is considered dead after nothing was received from it for this long.
+    pub failure_timeout: Duration,
 }
 
 impl Config {
-    /// The usual distance of heartbeats.
-    pub const HEARTBEAT: Duration = Duration::from_millis(100);
-    /// The usual patience: three heartbeats may be lost or late, the fourth may not.
-    pub const DEAD_AFTER: Duration = Duration::from_millis(400);
+    /// The default heartbeat interval.
+    pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+    /// The default failure timeout. It tolerates three lost or late heartbeats.
+    pub const FAILURE_TIMEOUT: Duration = Duration::from_millis(400);
 }
 
-/// What a node does with calls of its peers.
+/// Handles incoming calls and bulk transfers from peers.
 ///
-/// Both methods are invoked synchronously in the order in which calls arrived on their lane, on
-/// the stream's own task: take what needs an order before returning the future. The future is
-/// polled on that task too (no hop, no spawn), so it must wait, not compute. It is dropped when
-/// the caller's link ends.
+/// Both methods are invoked synchronously on the stream's task, in the order in which calls arrived
+/// on their lane. Do any order-dependent work before returning the future. The future is polled on
+/// the same task, so it must not block or compute for long. It is dropped when the caller's
+/// connection ends.
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Answers one call of node `from`. `Err` is a stable failure code that the caller sees as
-    /// [`PeerError::Refused`].
+    /// Handles one call from node `from`. `Err` holds a stable error code, which the caller
+    /// receives as [`PeerError::Refused`].
     fn call(
         &self,
         from: u64,
@@ -107,9 +112,11 @@ pub trait PeerHandler: Send + Sync + 'static {
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, String>>;
 
-    /// Takes one bulk transfer of node `from`. A chunk stream that ends with `None` is complete;
-    /// one whose sender gave up yields an error first. Not reading it is backpressure. When the
-    /// sender goes away or its link ends, the future is dropped where it stands.
+    /// Handles one bulk transfer from node `from`.
+    ///
+    /// The transfer is complete if `chunks` ends without an error; an aborted transfer yields an
+    /// error first. Not reading `chunks` applies backpressure. The future is dropped if the sender
+    /// cancels or its connection ends.
     fn bulk(
         &self,
         from: u64,
@@ -118,11 +125,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, String>>;
 }
 
-/// A change in what this node believes about a peer.
+/// A change in a peer's liveness, as reported by the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Liveness {
+pub struct LivenessEvent {
     /// The peer.
     pub node: u64,
-    /// Heard within the last `dead_after`, and its connection stands.
+    /// Whether the peer is connected and has sent something within the failure timeout.
     pub alive: bool,
 }

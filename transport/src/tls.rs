@@ -1,7 +1,7 @@
-//! TLS for the client plane and for those who dial it: one provider (ring), TLS 1.3 only.
+//! TLS configuration for the client listener and its clients: TLS 1.3 only, with the ring provider.
 //!
-//! The provider is always given explicitly: a default that depends on which crates happen to be in the
-//! build is no choice at all. The peer plane has its own rules (both sides show certificates).
+//! The provider is always passed explicitly, because the rustls default depends on which crates are
+//! in the build. The peer transport has its own configuration for mutual TLS.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -15,9 +15,9 @@ use rustls::{
 };
 
 use crate::{
-    browsers::{BrowserIdentity, ByHash, CertificateHash},
-    dial::Endpoints,
-    public_names::{ALPN_ACME, PublicNames},
+    browsers::{BrowserIdentity, CertificateHash, CertificateHashVerifier},
+    dial::QuicEndpoints,
+    public_certificates::{ALPN_ACME, PublicCertificates},
 };
 
 /// ALPN of the native protocol over QUIC.
@@ -27,120 +27,131 @@ pub const ALPN_H3: &[u8] = b"h3";
 pub(crate) const ALPN_H2: &[u8] = b"h2";
 const ALPN_HTTP11: &[u8] = b"http/1.1";
 
-/// Why certificates or keys could not be used. Nothing was sent; correct the files first.
+/// An invalid certificate or key. Nothing was sent; correct the files before retrying.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A PEM file holds no usable certificate or key.
     #[error("cannot read {what} from PEM: {detail}")]
     Pem {
-        /// What was looked for.
+        /// What the file should contain.
         what: &'static str,
-        /// What the parser said.
+        /// The parser's error message.
         detail: String,
     },
-    /// The certificate and key do not make a usable identity.
-    #[error("TLS refuses this identity: {0}")]
+    /// rustls rejected the certificate or key.
+    #[error("invalid TLS certificate or key: {0}")]
     Rustls(#[from] rustls::Error),
 }
 
-/// The certificate chain and key that a listener shows. Clones are one: what [`ServerIdentity::replace`] gives to one of them,
-/// all show from the next handshake on; connections that stand are not touched.
+/// The certificate chain and key that a listener presents.
+///
+/// Clones share state: [`ServerIdentity::replace`] applies to new handshakes on all of them.
+/// Established connections are not affected.
 #[derive(Debug, Clone)]
 pub struct ServerIdentity {
-    shown: Arc<Shown>,
+    resolver: Arc<CertificateResolver>,
 }
 
+/// Selects a public certificate by server name, falling back to the node's own.
 #[derive(Debug)]
-struct Shown {
+struct CertificateResolver {
     own: RwLock<Arc<CertifiedKey>>,
-    names: RwLock<PublicNames>,
+    public: RwLock<PublicCertificates>,
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let named = self.names.read().resolve(&hello);
-        named.unwrap_or_else(|| Some(self.own.read().clone()))
+        let public_certificate = self.public.read().resolve(&hello);
+        public_certificate.unwrap_or_else(|| Some(self.own.read().clone()))
     }
 }
 
 impl ServerIdentity {
-    /// Reads a chain (own certificate first) and its private key (PKCS#8, SEC1 or PKCS#1) from PEM.
+    /// Parses a certificate chain (leaf first) and its private key (PKCS#8, SEC1 or PKCS#1) from
+    /// PEM.
     ///
     /// # Errors
-    /// [`TlsError::Pem`] when either holds nothing usable, [`TlsError::Rustls`] when they do not belong together.
+    /// [`TlsError::Pem`] if either cannot be parsed, and [`TlsError::Rustls`] if they do not match.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        let shown = Shown { own: RwLock::new(certified(chain, key)?), names: RwLock::default() };
-        Ok(Self { shown: Arc::new(shown) })
+        let resolver = CertificateResolver {
+            own: RwLock::new(load_certified_key(chain, key)?),
+            public: RwLock::default(),
+        };
+        Ok(Self { resolver: Arc::new(resolver) })
     }
 
-    /// Shows another chain and key from now on.
+    /// Replaces the chain and key for new handshakes.
     ///
     /// # Errors
-    /// As [`ServerIdentity::from_pem`]; what was shown before goes on being shown.
+    /// As for [`ServerIdentity::from_pem`]. The current certificate stays in use.
     pub fn replace(&self, chain: &[u8], key: &[u8]) -> Result<(), TlsError> {
-        *self.shown.own.write() = certified(chain, key)?;
+        *self.resolver.own.write() = load_certified_key(chain, key)?;
         Ok(())
     }
 
-    /// Shows these to clients that come by one of their names, and no others that were there before.
-    pub fn name(&self, names: PublicNames) {
-        *self.shown.names.write() = names;
+    /// Replaces the certificates served to clients that connect by a public name.
+    pub fn set_public_certificates(&self, certificates: PublicCertificates) {
+        *self.resolver.public.write() = certificates;
     }
 
-    /// What the TCP listener shows: HTTP/2 and HTTP/1.1, and proofs to authorities that look.
+    /// Returns the configuration for TCP: HTTP/2, HTTP/1.1 and ACME validation.
     pub(crate) fn tcp_config(&self) -> Result<Arc<rustls::ServerConfig>, TlsError> {
-        Ok(Arc::new(config(self.shown.clone(), &[ALPN_H2, ALPN_HTTP11, ALPN_ACME])?))
+        Ok(Arc::new(server_config(self.resolver.clone(), &[ALPN_H2, ALPN_HTTP11, ALPN_ACME])?))
     }
 
-    /// What the UDP listener shows: this to the native protocol, and to HTTP/3 what browsers know by its hash. No early
-    /// data: it can be replayed.
+    /// Returns the configuration for QUIC. The native protocol uses this identity, and HTTP/3 uses
+    /// `browser_identity`. 0-RTT data is disabled because it can be replayed.
     pub(crate) fn quic_config(
         &self,
-        browsers: &BrowserIdentity,
+        browser_identity: &BrowserIdentity,
     ) -> Result<rustls::ServerConfig, TlsError> {
-        let shown = ByProtocol { others: self.shown.clone(), browsers: browsers.clone() };
-        config(Arc::new(shown), &[ALPN_SYNOD, ALPN_H3])
+        let resolver = AlpnResolver {
+            fallback: self.resolver.clone(),
+            browser_identity: browser_identity.clone(),
+        };
+        server_config(Arc::new(resolver), &[ALPN_SYNOD, ALPN_H3])
     }
 }
 
-fn config(
-    shown: Arc<dyn ResolvesServerCert>,
+fn server_config(
+    resolver: Arc<dyn ResolvesServerCert>,
     protocols: &[&[u8]],
 ) -> Result<rustls::ServerConfig, TlsError> {
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
-        .with_cert_resolver(shown);
+        .with_cert_resolver(resolver);
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(config)
 }
 
-/// Tells by what a client offers who it is. Who offers both protocols gets the native one, and its certificate.
+/// Selects the certificate by ALPN. A client that offers both protocols gets the native one and its
+/// certificate.
 #[derive(Debug)]
-struct ByProtocol {
-    others: Arc<Shown>,
-    browsers: BrowserIdentity,
+struct AlpnResolver {
+    fallback: Arc<CertificateResolver>,
+    browser_identity: BrowserIdentity,
 }
 
-impl ResolvesServerCert for ByProtocol {
+impl ResolvesServerCert for AlpnResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let offers = |protocol| hello.alpn().is_some_and(|mut all| all.any(|one| one == protocol));
         if offers(ALPN_H3) && !offers(ALPN_SYNOD) {
-            return Some(self.browsers.shown());
+            return Some(self.browser_identity.current_key());
         }
-        self.others.resolve(hello)
+        self.fallback.resolve(hello)
     }
 }
 
-pub(crate) fn certified(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
-    let chain = certificates(chain, "a certificate chain")?;
+pub(crate) fn load_certified_key(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
+    let chain = parse_certificates(chain, "a certificate chain")?;
     let key = PrivateKeyDer::from_pem_slice(key)
         .map_err(|error| TlsError::Pem { what: "a private key", detail: error.to_string() })?;
     Ok(Arc::new(CertifiedKey::from_der(chain, key, &provider())?))
 }
 
-/// What a client trusts: exactly one set of certificate authorities. Cheap to clone; all clones share
-/// their UDP sockets and resumption tickets.
+/// A client's TLS configuration, which trusts exactly one set of CAs. Cheap to clone; clones share
+/// their UDP sockets and session tickets.
 #[derive(Debug, Clone)]
 pub struct ClientTls {
     pub(crate) inner: Arc<ClientTlsInner>,
@@ -152,53 +163,56 @@ pub(crate) struct ClientTlsInner {
     pub(crate) tcp: Arc<rustls::ClientConfig>,
     /// For QUIC: the native protocol.
     pub(crate) quic: Arc<rustls::ClientConfig>,
-    /// The QUIC endpoints of these clones, made when first dialled.
-    pub(crate) endpoints: Endpoints,
-    /// Who was found by a host name.
+    /// The shared QUIC endpoints, created on first use.
+    pub(crate) endpoints: QuicEndpoints,
+    /// The host name that each address was resolved from, fixed at construction.
     hosts: BTreeMap<SocketAddr, String>,
-    /// Who was found by one since.
-    found: RwLock<BTreeMap<SocketAddr, String>>,
+    /// Host names from later DNS resolutions.
+    resolved_hosts: RwLock<BTreeMap<SocketAddr, String>>,
 }
 
 impl ClientTls {
-    /// Trusts the authorities of this PEM file and nobody else.
+    /// Creates a configuration that trusts only the CA certificates in `pem`.
     ///
     /// # Errors
-    /// [`TlsError::Pem`] when the file holds no usable certificate.
+    /// [`TlsError::Pem`] if it contains no valid certificate.
     pub fn from_ca_pem(pem: &[u8]) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
-        for certificate in certificates(pem, "a certificate authority")? {
+        for certificate in parse_certificates(pem, "a certificate authority")? {
             roots.add(certificate)?;
         }
         let roots = Arc::new(roots);
         let inner = ClientTlsInner {
             tcp: client_config(&roots, ALPN_HTTP11)?,
             quic: client_config(&roots, ALPN_SYNOD)?,
-            endpoints: Endpoints::default(),
+            endpoints: QuicEndpoints::default(),
             hosts: BTreeMap::new(),
-            found: RwLock::default(),
+            resolved_hosts: RwLock::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// The same trust, for servers that were found by a host name: whoever answers at one of these addresses has to show a
-    /// certificate for the name, everybody else one for the address.
+    /// Returns a configuration with the same CAs for servers that were resolved from host names. A
+    /// server at an address in `hosts` must present a certificate for that name, and any other
+    /// server one for its IP address.
     #[must_use]
     pub fn with_hosts(&self, hosts: BTreeMap<SocketAddr, String>) -> Self {
         let (tcp, quic) = (Arc::clone(&self.inner.tcp), Arc::clone(&self.inner.quic));
-        let (endpoints, found) = (Endpoints::default(), RwLock::default());
-        Self { inner: Arc::new(ClientTlsInner { tcp, quic, endpoints, hosts, found }) }
+        let (endpoints, resolved_hosts) = (QuicEndpoints::default(), RwLock::default());
+        Self { inner: Arc::new(ClientTlsInner { tcp, quic, endpoints, hosts, resolved_hosts }) }
     }
 
-    /// These servers were found by a host name since, in place of those that were found before. All clones know it.
-    pub fn found(&self, hosts: BTreeMap<SocketAddr, String>) {
-        *self.inner.found.write() = hosts;
+    /// Records the host names from a later DNS resolution, replacing those of the previous call.
+    /// Applies to all clones.
+    pub fn set_resolved_hosts(&self, hosts: BTreeMap<SocketAddr, String>) {
+        *self.inner.resolved_hosts.write() = hosts;
     }
 
-    /// What the certificate of whoever answers at this address has to name.
-    pub(crate) fn host(&self, address: SocketAddr) -> String {
-        let ClientTlsInner { hosts, found, .. } = &*self.inner;
-        let host = hosts.get(&address).cloned().or_else(|| found.read().get(&address).cloned());
+    /// Returns the name that the certificate of the server at `address` must be valid for.
+    pub(crate) fn server_name(&self, address: SocketAddr) -> String {
+        let ClientTlsInner { hosts, resolved_hosts, .. } = &*self.inner;
+        let host =
+            hosts.get(&address).cloned().or_else(|| resolved_hosts.read().get(&address).cloned());
         host.unwrap_or_else(|| address.ip().to_string())
     }
 }
@@ -215,26 +229,26 @@ fn client_config(
     Ok(Arc::new(config))
 }
 
-/// For HTTP/3, with a server that is known by the hash of its certificate alone.
+/// Returns an HTTP/3 client configuration that trusts certificates only by hash.
 pub(crate) fn browser_config(
     hashes: &[CertificateHash],
 ) -> Result<Arc<rustls::ClientConfig>, TlsError> {
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ByHash::new(hashes)))
+        .with_custom_certificate_verifier(Arc::new(CertificateHashVerifier::new(hashes)))
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN_H3.to_vec()];
     Ok(Arc::new(config))
 }
 
-/// The one provider of cryptography in this process.
+/// Returns the crypto provider used throughout the process.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// All certificates of a PEM file; at least one.
-pub(crate) fn certificates(
+/// Parses all certificates in a PEM file, and fails if there is none.
+pub(crate) fn parse_certificates(
     pem: &[u8],
     what: &'static str,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -242,7 +256,7 @@ pub(crate) fn certificates(
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| TlsError::Pem { what, detail: error.to_string() })?;
     if all.is_empty() {
-        return Err(TlsError::Pem { what, detail: "no certificate in it".into() });
+        return Err(TlsError::Pem { what, detail: "no certificate found".into() });
     }
     Ok(all)
 }

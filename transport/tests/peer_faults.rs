@@ -1,41 +1,43 @@
-//! Dead, silent and cut peers: what is noticed, by which evidence, and what calls say meanwhile.
+//! Failure detection for killed, unresponsive and partitioned peers, and the errors that calls
+//! return meanwhile.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::broadcast;
-use transport::peer::{Lane, LinkFailure, Liveness, PeerError};
+use transport::peer::{Lane, LivenessEvent, PeerConnectionError, PeerError};
 
-#[path = "peer_support/planes.rs"]
-mod planes;
-use planes::{
-    CLUSTER, Options, PATIENCE, TestNode, authority, eventually, introduce, joined, pair, start,
+#[path = "peer_support/nodes.rs"]
+mod nodes;
+use nodes::{
+    CLUSTER, Options, TEST_TIMEOUT, TestNode, add_as_peers, connected_pair, eventually, new_ca,
+    start, wait_connected,
 };
 
 fn hi() -> Bytes {
     Bytes::from_static(b"hi")
 }
 
-async fn event(events: &mut broadcast::Receiver<Liveness>) -> Liveness {
-    let event = tokio::time::timeout(PATIENCE, events.recv()).await;
-    event.expect("an event came in time").expect("the plane lives")
+async fn next_event(events: &mut broadcast::Receiver<LivenessEvent>) -> LivenessEvent {
+    let event = tokio::time::timeout(TEST_TIMEOUT, events.recv()).await;
+    event.expect("an event arrives in time").expect("the transport is running")
 }
 
-/// A node on a runtime of its own, which can be killed as a process is: all at once.
+/// A node on its own runtime, so that all its tasks can be killed at once like a process.
 struct Process {
     runtime: Option<tokio::runtime::Runtime>,
     node: TestNode,
 }
 
 impl Process {
-    async fn start(authority: &transport::authority::Authority, id: u64, options: Options) -> Self {
+    async fn start(ca: &transport::ca::CertificateAuthority, id: u64, options: Options) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .expect("a runtime");
         let _guard = runtime.enter();
-        let started = start(authority, id, options);
+        let started = start(ca, id, options);
         // Polled here, but its tasks and sockets belong to the entered runtime.
         let node = started.await;
         drop(_guard);
@@ -48,116 +50,132 @@ impl Process {
     }
 }
 
-/// Silence can never be the evidence in these tests.
-fn patient() -> Options {
-    Options { cluster: CLUSTER, dead_after: Duration::from_secs(3600), ..Options::default() }
+/// Options with a failure timeout so long that only connection loss can mark a peer dead.
+fn without_failure_timeout() -> Options {
+    Options { cluster: CLUSTER, failure_timeout: Duration::from_secs(3600), ..Options::default() }
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_killed_peer_is_noticed_without_waiting_for_silence() {
-    let authority = authority();
-    let a = start(&authority, 1, patient()).await;
-    let b = Process::start(&authority, 2, patient()).await;
-    introduce((1, &a.plane), (2, &b.node.plane));
-    joined(&a.plane, 2).await;
-    let mut events = a.plane.liveness();
-    let lost = a.plane.call(2, Lane::Forward, Bytes::from_static(b"hold"), PATIENCE);
-    eventually("the call arrived", async || b.node.recorder.held() == 1).await;
+async fn killed_peer_is_detected_before_the_failure_timeout() {
+    let ca = new_ca();
+    let a = start(&ca, 1, without_failure_timeout()).await;
+    let b = Process::start(&ca, 2, without_failure_timeout()).await;
+    add_as_peers((1, &a.transport), (2, &b.node.transport));
+    wait_connected(&a.transport, 2).await;
+    let mut events = a.transport.subscribe_liveness();
+    let lost = a.transport.call(2, Lane::Forward, Bytes::from_static(b"hold"), TEST_TIMEOUT);
+    eventually("the call arrived", async || b.node.recorder.held_call_count() == 1).await;
     b.kill();
-    assert_eq!(event(&mut events).await, Liveness { node: 2, alive: false });
-    assert_eq!(lost.await, Err(PeerError::Lost), "it may have been acted on");
-    let unsent = a.plane.call(2, Lane::Forward, hi(), PATIENCE).await;
+    assert_eq!(next_event(&mut events).await, LivenessEvent { node: 2, alive: false });
+    assert_eq!(lost.await, Err(PeerError::Lost), "the peer may have processed the call");
+    let unsent = a.transport.call(2, Lane::Forward, hi(), TEST_TIMEOUT).await;
     assert_eq!(unsent, Err(PeerError::Unreachable), "it was definitely not sent");
-    assert!(!a.plane.alive(2));
+    assert!(!a.transport.is_alive(2));
 }
 
 #[tokio::test]
-async fn a_silent_peer_is_held_for_dead_and_its_calls_are_lost() {
-    let (a, b) = pair(Options::default).await;
-    let mut events = a.plane.liveness();
-    let held = a.plane.call(2, Lane::Forward, Bytes::from_static(b"hold"), PATIENCE);
-    eventually("the call arrived", async || b.recorder.held() == 1).await;
-    // As a frozen process: every connection stands, nothing comes.
-    b.plane.cut(BTreeSet::from([1]));
-    assert_eq!(event(&mut events).await, Liveness { node: 2, alive: false });
-    assert_eq!(held.await, Err(PeerError::Lost));
-    eventually("the lane says why", async || {
-        let failures = a.plane.status(2).expect("known").failures;
-        failures.iter().all(|f| matches!(f, Some(LinkFailure::Silent | LinkFailure::Hung)))
+async fn unresponsive_peer_is_declared_dead_and_its_calls_are_lost() {
+    let (a, b) = connected_pair(Options::default).await;
+    let mut events = a.transport.subscribe_liveness();
+    let pending = a.transport.call(2, Lane::Forward, Bytes::from_static(b"hold"), TEST_TIMEOUT);
+    eventually("the call arrived", async || b.recorder.held_call_count() == 1).await;
+    // Like a frozen process: connections stay open but nothing arrives.
+    b.transport.partition_from(BTreeSet::from([1]));
+    assert_eq!(next_event(&mut events).await, LivenessEvent { node: 2, alive: false });
+    assert_eq!(pending.await, Err(PeerError::Lost));
+    eventually("every lane reports a timeout", async || {
+        let failures = a.transport.status(2).expect("known").failures;
+        failures.iter().all(|f| {
+            matches!(f, Some(PeerConnectionError::Unresponsive | PeerConnectionError::TimedOut))
+        })
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_is_silence_both_ways_and_healing_restores_every_lane() {
-    let authority = authority();
-    let a = start(&authority, 1, Options::default()).await;
-    let b = start(&authority, 2, Options::default()).await;
-    let c = start(&authority, 3, Options::default()).await;
-    introduce((1, &a.plane), (2, &b.plane));
-    introduce((1, &a.plane), (3, &c.plane));
-    introduce((2, &b.plane), (3, &c.plane));
-    for (plane, peers) in [(&a.plane, [2, 3]), (&b.plane, [1, 3]), (&c.plane, [1, 2])] {
+async fn partition_blocks_both_directions_and_healing_restores_all_lanes() {
+    let ca = new_ca();
+    let a = start(&ca, 1, Options::default()).await;
+    let b = start(&ca, 2, Options::default()).await;
+    let c = start(&ca, 3, Options::default()).await;
+    add_as_peers((1, &a.transport), (2, &b.transport));
+    add_as_peers((1, &a.transport), (3, &c.transport));
+    add_as_peers((2, &b.transport), (3, &c.transport));
+    for (transport, peers) in
+        [(&a.transport, [2, 3]), (&b.transport, [1, 3]), (&c.transport, [1, 2])]
+    {
         for peer in peers {
-            joined(plane, peer).await;
+            wait_connected(transport, peer).await;
         }
     }
     for _ in 0..3 {
-        let (mut at_a, mut at_b) = (a.plane.liveness(), b.plane.liveness());
-        a.plane.cut(BTreeSet::from([2]));
-        assert_eq!(event(&mut at_a).await, Liveness { node: 2, alive: false });
-        assert_eq!(event(&mut at_b).await, Liveness { node: 1, alive: false });
+        let (mut at_a, mut at_b) =
+            (a.transport.subscribe_liveness(), b.transport.subscribe_liveness());
+        a.transport.partition_from(BTreeSet::from([2]));
+        assert_eq!(next_event(&mut at_a).await, LivenessEvent { node: 2, alive: false });
+        assert_eq!(next_event(&mut at_b).await, LivenessEvent { node: 1, alive: false });
         for lane in Lane::ALL {
-            assert_eq!(a.plane.call(2, lane, hi(), PATIENCE).await, Err(PeerError::Unreachable));
-            assert_eq!(b.plane.call(1, lane, hi(), PATIENCE).await, Err(PeerError::Unreachable));
-            assert_eq!(a.plane.call(3, lane, hi(), PATIENCE).await, Ok(hi()), "others are there");
-            assert_eq!(c.plane.call(2, lane, hi(), PATIENCE).await, Ok(hi()));
+            assert_eq!(
+                a.transport.call(2, lane, hi(), TEST_TIMEOUT).await,
+                Err(PeerError::Unreachable)
+            );
+            assert_eq!(
+                b.transport.call(1, lane, hi(), TEST_TIMEOUT).await,
+                Err(PeerError::Unreachable)
+            );
+            assert_eq!(
+                a.transport.call(3, lane, hi(), TEST_TIMEOUT).await,
+                Ok(hi()),
+                "other peers stay reachable"
+            );
+            assert_eq!(c.transport.call(2, lane, hi(), TEST_TIMEOUT).await, Ok(hi()));
         }
-        a.plane.cut(BTreeSet::new());
-        assert_eq!(event(&mut at_a).await, Liveness { node: 2, alive: true });
-        assert_eq!(event(&mut at_b).await, Liveness { node: 1, alive: true });
-        joined(&a.plane, 2).await;
-        joined(&b.plane, 1).await;
+        a.transport.partition_from(BTreeSet::new());
+        assert_eq!(next_event(&mut at_a).await, LivenessEvent { node: 2, alive: true });
+        assert_eq!(next_event(&mut at_b).await, LivenessEvent { node: 1, alive: true });
+        wait_connected(&a.transport, 2).await;
+        wait_connected(&b.transport, 1).await;
     }
 }
 
 #[tokio::test]
-async fn nothing_crosses_a_cut() {
-    let (a, b) = pair(Options::default).await;
-    a.plane.cut(BTreeSet::from([2]));
-    // Made before either end has noticed: these wait in the line or in the stalled connection.
-    let calls: Vec<_> = (0..100).map(|_| a.plane.call(2, Lane::Forward, hi(), PATIENCE)).collect();
-    let back = b.plane.call(1, Lane::Forward, hi(), PATIENCE);
+async fn no_call_crosses_a_partition() {
+    let (a, b) = connected_pair(Options::default).await;
+    a.transport.partition_from(BTreeSet::from([2]));
+    // Made before either end has noticed, so these wait in the queue or in the stalled connection.
+    let calls: Vec<_> =
+        (0..100).map(|_| a.transport.call(2, Lane::Forward, hi(), TEST_TIMEOUT)).collect();
+    let reverse_call = b.transport.call(1, Lane::Forward, hi(), TEST_TIMEOUT);
     for call in calls {
-        let answer = call.await;
-        assert!(matches!(answer, Err(PeerError::Lost | PeerError::Unreachable)), "{answer:?}");
+        let result = call.await;
+        assert!(matches!(result, Err(PeerError::Lost | PeerError::Unreachable)), "{result:?}");
     }
-    assert!(back.await.is_err());
-    assert!(b.recorder.calls.lock().is_empty(), "a call crossed the cut");
-    assert!(a.recorder.calls.lock().is_empty(), "a call crossed the cut backwards");
+    assert!(reverse_call.await.is_err());
+    assert!(b.recorder.calls.lock().is_empty(), "a call crossed the partition");
+    assert!(a.recorder.calls.lock().is_empty(), "a call crossed the partition in reverse");
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_peer_that_restarts_is_found_again() {
-    let authority = authority();
-    let a = start(&authority, 1, Options::default()).await;
-    let b = Process::start(&authority, 2, Options::default()).await;
-    introduce((1, &a.plane), (2, &b.node.plane));
-    joined(&a.plane, 2).await;
-    let mut events = a.plane.liveness();
+async fn restarted_peer_is_reconnected() {
+    let ca = new_ca();
+    let a = start(&ca, 1, Options::default()).await;
+    let b = Process::start(&ca, 2, Options::default()).await;
+    add_as_peers((1, &a.transport), (2, &b.node.transport));
+    wait_connected(&a.transport, 2).await;
+    let mut events = a.transport.subscribe_liveness();
     b.kill();
-    assert_eq!(event(&mut events).await, Liveness { node: 2, alive: false });
-    let b = Process::start(&authority, 2, Options::default()).await;
-    introduce((1, &a.plane), (2, &b.node.plane));
-    assert_eq!(event(&mut events).await, Liveness { node: 2, alive: true });
-    joined(&a.plane, 2).await;
+    assert_eq!(next_event(&mut events).await, LivenessEvent { node: 2, alive: false });
+    let b = Process::start(&ca, 2, Options::default()).await;
+    add_as_peers((1, &a.transport), (2, &b.node.transport));
+    assert_eq!(next_event(&mut events).await, LivenessEvent { node: 2, alive: true });
+    wait_connected(&a.transport, 2).await;
     b.kill();
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_peer_that_stops_in_order_is_noticed_too() {
-    let (a, b) = pair(patient).await;
-    let mut events = a.plane.liveness();
+async fn graceful_shutdown_of_a_peer_is_detected() {
+    let (a, b) = connected_pair(without_failure_timeout).await;
+    let mut events = a.transport.subscribe_liveness();
     b.stop.cancel();
-    assert_eq!(event(&mut events).await, Liveness { node: 2, alive: false });
+    assert_eq!(next_event(&mut events).await, LivenessEvent { node: 2, alive: false });
 }

@@ -1,90 +1,115 @@
-//! A node has one voice and remembers what it said: copies of its disk and earlier states of it are not spoken with.
+//! Incarnation checks: peers reject cloned nodes and nodes whose disk was rolled back.
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use tokio::time::timeout;
-use transport::authority::Authority;
-use transport::peer::{Condition, Dismissal, Incarnation, Lane, LinkFailure, PeerError};
+use transport::ca::CertificateAuthority;
+use transport::peer::{
+    Incarnation, Lane, NodeHealth, NodeRejection, PeerConnectionError, PeerError,
+};
 
-#[path = "peer_support/planes.rs"]
-mod planes;
-use planes::{Options, PATIENCE, TestNode, authority, eventually, introduce, joined, start};
+#[path = "peer_support/nodes.rs"]
+mod nodes;
+use nodes::{
+    Options, TEST_TIMEOUT, TestNode, add_as_peers, eventually, new_ca, start, wait_connected,
+};
 
-async fn run(authority: &Authority, node: u64, number: u64, reach: u64) -> TestNode {
-    let incarnation = Some(Incarnation { number, reach });
-    start(authority, node, Options { incarnation, ..Options::default() }).await
+async fn start_incarnation(
+    ca: &CertificateAuthority,
+    node: u64,
+    id: u64,
+    journal_position: u64,
+) -> TestNode {
+    let incarnation = Some(Incarnation { id, journal_position, is_suspect: false });
+    start(ca, node, Options { incarnation, ..Options::default() }).await
 }
 
 async fn call(node: &TestNode, to: u64) -> Result<Bytes, PeerError> {
-    node.plane.call(to, Lane::Raft, Bytes::from_static(b"hi"), PATIENCE).await
+    node.transport.call(to, Lane::Raft, Bytes::from_static(b"hi"), TEST_TIMEOUT).await
 }
 
-/// Node 1, and a first run of node 2 that has said how far it is.
-async fn witnessed(authority: &Authority, reach: u64) -> (TestNode, TestNode) {
-    let witness = run(authority, 1, 1, 1).await;
-    let first = run(authority, 2, 7, 10).await;
-    introduce((1, &witness.plane), (2, &first.plane));
-    joined(&witness.plane, 2).await;
-    joined(&first.plane, 1).await;
-    first.plane.say(Condition { reach, ..Condition::default() });
-    eventually("it is heard", async || witness.plane.condition(2).reach == reach).await;
-    (witness, first)
-}
-
-#[tokio::test]
-async fn whoever_is_behind_what_it_said_before_is_told_so_and_nothing_else() {
-    let authority = authority();
-    let (witness, first) = witnessed(&authority, 500).await;
-    drop(first);
-    eventually("it is gone", async || !witness.plane.alive(2)).await;
-    witness.recorder.calls.lock().clear();
-
-    let put_back = run(&authority, 2, 8, 499).await;
-    introduce((1, &witness.plane), (2, &put_back.plane));
-    assert_eq!(put_back.plane.introduced().await, Some(Dismissal::Behind));
-    let told = timeout(PATIENCE, put_back.plane.dismissed()).await;
-    assert_eq!(told, Ok(Dismissal::Behind));
-    eventually("nor is it asked for anything", async || {
-        let failures = witness.plane.status(2).expect("known").failures;
-        failures.iter().all(|failure| matches!(failure, Some(LinkFailure::Doubted(_))))
+/// Starts node 1 and a first incarnation of node 2, which has reported `journal_position` to it.
+async fn pair_with_reported_position(
+    ca: &CertificateAuthority,
+    journal_position: u64,
+) -> (TestNode, TestNode) {
+    let verifier = start_incarnation(ca, 1, 1, 1).await;
+    let first = start_incarnation(ca, 2, 7, 10).await;
+    add_as_peers((1, &verifier.transport), (2, &first.transport));
+    wait_connected(&verifier.transport, 2).await;
+    wait_connected(&first.transport, 1).await;
+    first.transport.set_health(NodeHealth { journal_position, ..NodeHealth::default() });
+    eventually("the journal position is reported", async || {
+        verifier.transport.peer_health(2).journal_position == journal_position
     })
     .await;
-    assert_eq!(call(&put_back, 1).await, Err(PeerError::Unreachable));
-    assert!(witness.recorder.calls.lock().is_empty() && put_back.recorder.calls.lock().is_empty());
-    drop(put_back);
-
-    let whole = run(&authority, 2, 9, 500).await;
-    introduce((1, &witness.plane), (2, &whole.plane));
-    assert_eq!(whole.plane.introduced().await, None);
-    joined(&witness.plane, 2).await;
-    joined(&whole.plane, 1).await;
+    (verifier, first)
 }
 
 #[tokio::test]
-async fn a_copy_is_not_spoken_with_while_the_first_one_is_there() {
-    let authority = authority();
-    let (witness, first) = witnessed(&authority, 500).await;
-    let copy = run(&authority, 2, 8, 500).await;
-    copy.plane.add_peer(1, witness.plane.local_addr().to_string());
-    assert_eq!(copy.plane.introduced().await, Some(Dismissal::Double));
-    assert_eq!(call(&copy, 1).await, Err(PeerError::Unreachable));
-    assert!(first.plane.dismissed().now_or_never().is_none());
-    assert!(call(&first, 1).await.is_ok() && call(&witness, 2).await.is_ok());
+async fn node_with_rolled_back_journal_is_rejected() {
+    let ca = new_ca();
+    let (verifier, first) = pair_with_reported_position(&ca, 500).await;
+    drop(first);
+    eventually("the first incarnation is declared dead", async || !verifier.transport.is_alive(2))
+        .await;
+    verifier.recorder.calls.lock().clear();
+
+    let rolled_back = start_incarnation(&ca, 2, 8, 499).await;
+    add_as_peers((1, &verifier.transport), (2, &rolled_back.transport));
+    assert_eq!(
+        rolled_back.transport.wait_for_admission().await,
+        Some(NodeRejection::JournalBehind)
+    );
+    let rejection = timeout(TEST_TIMEOUT, rolled_back.transport.wait_for_rejection()).await;
+    assert_eq!(rejection, Ok(NodeRejection::JournalBehind));
+    eventually("outgoing connections to it are rejected too", async || {
+        let failures = verifier.transport.status(2).expect("known").failures;
+        failures
+            .iter()
+            .all(|failure| matches!(failure, Some(PeerConnectionError::InvalidIncarnation(_))))
+    })
+    .await;
+    assert_eq!(call(&rolled_back, 1).await, Err(PeerError::Unreachable));
+    assert!(
+        verifier.recorder.calls.lock().is_empty() && rolled_back.recorder.calls.lock().is_empty()
+    );
+    drop(rolled_back);
+
+    let intact = start_incarnation(&ca, 2, 9, 500).await;
+    add_as_peers((1, &verifier.transport), (2, &intact.transport));
+    assert_eq!(intact.transport.wait_for_admission().await, None);
+    wait_connected(&verifier.transport, 2).await;
+    wait_connected(&intact.transport, 1).await;
 }
 
 #[tokio::test]
-async fn a_copy_that_answers_where_a_node_is_looked_for_hides_nobody() {
-    const NOWHERE: &str = "127.0.0.1:1";
-    let authority = authority();
-    let witness = run(&authority, 1, 1, 1).await;
-    let [first, copy] = [run(&authority, 2, 7, 10).await, run(&authority, 2, 8, 10).await];
-    witness.plane.add_peer(2, NOWHERE.to_owned());
-    copy.plane.add_peer(1, NOWHERE.to_owned());
-    first.plane.add_peer(1, witness.plane.local_addr().to_string());
-    eventually("it is heard who speaks for it", async || witness.plane.alive(2)).await;
-    for node in [&copy, &first] {
-        witness.plane.add_peer(2, node.plane.local_addr().to_string());
+async fn duplicate_is_rejected_while_the_original_is_running() {
+    let ca = new_ca();
+    let (verifier, first) = pair_with_reported_position(&ca, 500).await;
+    let duplicate = start_incarnation(&ca, 2, 8, 500).await;
+    duplicate.transport.add_peer(1, verifier.transport.local_addr().to_string());
+    assert_eq!(duplicate.transport.wait_for_admission().await, Some(NodeRejection::Duplicate));
+    assert_eq!(call(&duplicate, 1).await, Err(PeerError::Unreachable));
+    assert!(first.transport.wait_for_rejection().now_or_never().is_none());
+    assert!(call(&first, 1).await.is_ok() && call(&verifier, 2).await.is_ok());
+}
+
+#[tokio::test]
+async fn duplicate_at_a_candidate_address_does_not_hide_the_original() {
+    const DEAD_ADDRESS: &str = "127.0.0.1:1";
+    let ca = new_ca();
+    let verifier = start_incarnation(&ca, 1, 1, 1).await;
+    let [first, duplicate] =
+        [start_incarnation(&ca, 2, 7, 10).await, start_incarnation(&ca, 2, 8, 10).await];
+    verifier.transport.add_peer(2, DEAD_ADDRESS.to_owned());
+    duplicate.transport.add_peer(1, DEAD_ADDRESS.to_owned());
+    first.transport.add_peer(1, verifier.transport.local_addr().to_string());
+    eventually("the original incarnation is admitted", async || verifier.transport.is_alive(2))
+        .await;
+    for node in [&duplicate, &first] {
+        verifier.transport.add_peer(2, node.transport.local_addr().to_string());
     }
-    joined(&witness.plane, 2).await;
-    assert!(copy.recorder.calls.lock().is_empty());
+    wait_connected(&verifier.transport, 2).await;
+    assert!(duplicate.recorder.calls.lock().is_empty());
 }

@@ -1,34 +1,35 @@
-// Keeps the page's own few files, so that it opens without a network. It never touches what belongs to the cluster's interface.
+// Service worker that caches the app's static files, so that it opens offline. It never handles API
+// requests.
 
-const SHELL = 'synod-shell-1'
-/** A network that takes longer to bring the page is not waited for. */
-const PATIENCE_MS = 1500
+const CACHE_NAME = 'synod-shell-1'
+/** After this long, the cached page is served instead. */
+const NETWORK_TIMEOUT_MS = 1500
 
-/** Keeps the page and what it names; what an earlier page named goes. */
-async function keep(response) {
-  const cache = await caches.open(SHELL)
+/** Caches the page and the files it references, and evicts those of earlier versions. */
+async function cacheShell(response) {
+  const cache = await caches.open(CACHE_NAME)
   const page = await response.clone().text()
   const names = [...page.matchAll(/(?:src|href)="(\/[^"]+)"/g)].map((match) => match[1])
-  const here = new Set((await cache.keys()).map((request) => new URL(request.url).pathname))
-  await cache.addAll(names.filter((name) => !here.has(name)))
+  const cachedPaths = new Set((await cache.keys()).map((request) => new URL(request.url).pathname))
+  await cache.addAll(names.filter((name) => !cachedPaths.has(name)))
   await cache.put('/', response)
-  await Promise.all([...here].filter((name) => name !== '/' && !names.includes(name)).map((name) => cache.delete(name)))
+  await Promise.all([...cachedPaths].filter((name) => name !== '/' && !names.includes(name)).map((name) => cache.delete(name)))
 }
 
 async function page() {
-  const kept = await caches.match('/')
+  const cached = await caches.match('/')
   const fresh = fetch('/', { cache: 'no-cache' }).then(async (response) => {
     if (!response.ok) throw new Error(String(response.status))
-    await keep(response.clone())
+    await cacheShell(response.clone())
     return response
   })
-  if (!kept) return fresh
-  const late = new Promise((resolve) => setTimeout(() => resolve(kept), PATIENCE_MS))
-  return Promise.race([fresh.catch(() => kept), late])
+  if (!cached) return fresh
+  const timeout = new Promise((resolve) => setTimeout(() => resolve(cached), NETWORK_TIMEOUT_MS))
+  return Promise.race([fresh.catch(() => cached), timeout])
 }
 
 self.addEventListener('install', (event) => {
-  event.waitUntil(fetch('/', { cache: 'no-cache' }).then(keep).then(() => self.skipWaiting()))
+  event.waitUntil(fetch('/', { cache: 'no-cache' }).then(cacheShell).then(() => self.skipWaiting()))
 })
 self.addEventListener('activate', (event) => event.waitUntil(self.clients.claim()))
 self.addEventListener('fetch', (event) => {
@@ -36,6 +37,6 @@ self.addEventListener('fetch', (event) => {
   if (event.request.method !== 'GET' || url.origin !== self.location.origin) return
   if (event.request.mode === 'navigate' && url.pathname === '/') event.respondWith(page())
   else if (url.pathname.startsWith('/assets/') || url.pathname === '/icon.svg' || url.pathname === '/manifest.webmanifest') {
-    event.respondWith(caches.match(event.request).then((kept) => kept ?? fetch(event.request)))
+    event.respondWith(caches.match(event.request).then((cached) => cached ?? fetch(event.request)))
   }
 })

@@ -1,21 +1,28 @@
-//! Edges between rooms: they point down only, siblings do not know each other, each foreign engine
-//! is named in its own room alone, and the pure rooms stay pure in their manifests too.
+//! Checks the crate dependency graph: crates depend only on lower layers, each major third-party
+//! library is used only by the crates that wrap it, and the pure crates have only pure
+//! dependencies. Also checks the layers inside `node`.
+
+mod layers;
+mod module_paths;
 
 use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
 use crate::finding::Finding;
+use crate::tree::SourceTree;
 
-/// The rooms and their floors. An edge may lead to a lower floor only. A room within a room goes by its
-/// own name. `planted` lies below all: every room may carry planted bugs behind its test-only feature.
-const FLOORS: [(&str, i8); 16] = [
+/// The layer of each crate. A crate may depend only on lower layers. A nested crate is listed by
+/// its last path component. `planted` is lowest, because any crate may have planted bugs behind a
+/// test-only feature.
+const LAYERS: [(&str, i8); 17] = [
     ("planted", -1),
     ("checkers", 0),
     ("chat", 0),
     ("cluster-config", 0),
     ("store", 0),
     ("proto", 1),
+    ("api-types", 2),
     ("raft", 2),
     ("transport", 2),
     ("node", 3),
@@ -28,12 +35,12 @@ const FLOORS: [(&str, i8); 16] = [
     ("xtask", 4),
 ];
 
-/// Rooms on the top floor that name no room at all: the toolbox must build when nothing else does.
-const APART: [&str; 1] = ["xtask"];
+/// Crates that may not depend on any workspace crate: `xtask` must build when nothing else does.
+const STANDALONE: [&str; 1] = ["xtask"];
 
-/// A foreign engine (the package, or anything that begins with `package-`) and the rooms that may
-/// name it. The engine can then be replaced by changing one room.
-const ENGINES: [(&str, &[&str]); 15] = [
+/// Third-party libraries (the package, or any package that starts with `package-`) and the crates
+/// that may depend on them. Replacing a library then affects only those crates.
+const RESTRICTED_LIBRARIES: [(&str, &[&str]); 15] = [
     ("openraft", &["raft"]),
     ("fjall", &["store"]),
     ("lsm-tree", &["store"]),
@@ -43,18 +50,18 @@ const ENGINES: [(&str, &[&str]); 15] = [
     ("quinn", &["transport"]),
     ("web-transport", &["transport"]),
     ("tonic", &["transport"]),
-    // Tests and the black box also speak to the product as strangers, with a client that is none of ours.
+    // Integration and black-box tests also connect as third-party clients.
     ("rustls", &["transport", "tests", "jepsen"]),
     ("tokio-rustls", &["transport", "tests", "jepsen"]),
     ("tungstenite", &["transport", "tests", "jepsen"]),
     ("tokio-tungstenite", &["transport", "tests", "jepsen"]),
     ("hyper", &["transport"]),
-    // The node names axum's router; its server stays in transport.
+    // `node` uses axum's router; the HTTP server stays in `transport`.
     ("axum", &["transport", "node"]),
 ];
 
-/// Rooms that decide and do nothing else, and all that they may name outside tests.
-const PURE: [(&str, &[&str]); 3] = [
+/// The deterministic, IO-free crates, and the only dependencies that they may have outside tests.
+const PURE_CRATES: [(&str, &[&str]); 3] = [
     ("chat", &["sha2", "thiserror", "planted"]),
     ("cluster-config", &["sha2", "thiserror", "serde", "planted"]),
     ("jepsen/checkers", &["serde", "serde_json", "thiserror"]),
@@ -62,97 +69,108 @@ const PURE: [(&str, &[&str]); 3] = [
 
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
 
-/// Checks the manifests, by room.
-pub(crate) fn check(manifests: &BTreeMap<String, String>) -> Vec<Finding> {
-    manifests.iter().flat_map(|(room, text)| check_room(room, text)).collect()
+/// Checks the dependencies between crates and between the parts of `node`.
+pub(crate) fn check(tree: &SourceTree) -> Vec<Finding> {
+    [check_manifests(&tree.manifests), layers::check(&tree.sources)].concat()
 }
 
-fn check_room(room: &str, text: &str) -> Vec<Finding> {
-    let path = format!("{room}/Cargo.toml");
+/// Checks all manifests, which are keyed by crate directory.
+fn check_manifests(manifests: &BTreeMap<String, String>) -> Vec<Finding> {
+    manifests.iter().flat_map(|(crate_dir, text)| check_manifest(crate_dir, text)).collect()
+}
+
+fn check_manifest(crate_dir: &str, text: &str) -> Vec<Finding> {
+    let path = format!("{crate_dir}/Cargo.toml");
     let Ok(manifest) = text.parse::<Table>() else {
-        return vec![Finding::new(&path, 0, "is no TOML")];
+        return vec![Finding::new(&path, 0, "is not valid TOML")];
     };
-    let Some(floor) = floor(room) else {
-        let what = "is a room without a floor: give it one in xtask/src/edges.rs and in the design";
-        return vec![Finding::new(&path, 0, what)];
+    let Some(layer) = layer_of(crate_dir) else {
+        let message = "this crate has no layer: add it to xtask/src/edges.rs and ARCHITECTURE.md";
+        return vec![Finding::new(&path, 0, message)];
     };
     let mut findings = Vec::new();
-    for edge in edges(&manifest) {
-        let line = line_of(text, edge.name);
-        for what in broken(room, floor, &edge) {
-            findings.push(Finding::new(&path, line, what));
+    for dependency in dependencies(&manifest) {
+        let line = line_of(text, dependency.name);
+        for message in check_dependency(crate_dir, layer, &dependency) {
+            findings.push(Finding::new(&path, line, message));
         }
     }
     findings
 }
 
-/// A dependency as the manifest names it.
-struct Edge<'a> {
-    /// The name of the package, whatever it is called here.
+/// One dependency in a manifest.
+struct Dependency<'a> {
+    /// The package name, even if the dependency is renamed.
     name: &'a str,
     section: &'a str,
-    of_workspace: bool,
+    inherits_workspace: bool,
 }
 
-/// All dependencies, those for one target only included.
-fn edges(manifest: &Table) -> Vec<Edge<'_>> {
+/// Returns all dependencies, including target-specific ones.
+fn dependencies(manifest: &Table) -> Vec<Dependency<'_>> {
     let targets = manifest.get("target").and_then(Value::as_table);
     let tables = targets.into_iter().flat_map(|targets| targets.values());
     let tables = tables.filter_map(Value::as_table).chain([manifest]);
     let sections = tables.flat_map(|table| {
         SECTIONS.map(|section| (section, table.get(section).and_then(Value::as_table)))
     });
-    let named = sections.filter_map(|(section, named)| Some((section, named?)));
-    named
-        .flat_map(|(section, named)| {
-            named.iter().map(move |(name, value)| Edge {
+    let entries = sections.filter_map(|(section, entries)| Some((section, entries?)));
+    entries
+        .flat_map(|(section, entries)| {
+            entries.iter().map(move |(name, value)| Dependency {
                 name: value.get("package").and_then(Value::as_str).unwrap_or(name),
                 section,
-                of_workspace: value.get("workspace").and_then(Value::as_bool) == Some(true),
+                inherits_workspace: value.get("workspace").and_then(Value::as_bool) == Some(true),
             })
         })
         .collect()
 }
 
-/// Every rule that the edge breaks.
-fn broken(room: &str, floor: i8, edge: &Edge<'_>) -> Vec<String> {
-    let name = edge.name;
-    let mut broken = Vec::new();
-    if !edge.of_workspace {
-        broken.push(format!("{name}: versions are declared once, say `{name}.workspace = true`"));
+/// Returns a message for each rule that the dependency violates.
+fn check_dependency(crate_dir: &str, layer: i8, dependency: &Dependency<'_>) -> Vec<String> {
+    let name = dependency.name;
+    let mut violations = Vec::new();
+    if !dependency.inherits_workspace {
+        violations.push(format!(
+            "{name}: declare the version in the workspace and use `{name}.workspace = true`"
+        ));
     }
-    match self::floor(name) {
-        Some(_) if APART.contains(&room) => {
-            broken.push(format!("{room} names no room, not {name}"))
-        }
-        Some(below) if below >= floor => broken.push(format!(
-            "{room} (floor {floor}) must not know {name} (floor {below}): edges point down only"
+    match self::layer_of(name) {
+        Some(_) if STANDALONE.contains(&crate_dir) => violations.push(format!(
+            "{crate_dir} must not depend on any workspace crate, but depends on {name}"
+        )),
+        Some(dependency_layer) if dependency_layer >= layer => violations.push(format!(
+            "{crate_dir} (layer {layer}) must not depend on {name} (layer \
+             {dependency_layer}): only lower layers are allowed"
         )),
         _ => {}
     }
-    let engine = ENGINES.iter().find(|(engine, _)| {
-        name == *engine || name.strip_prefix(engine).is_some_and(|rest| rest.starts_with('-'))
+    let library = RESTRICTED_LIBRARIES.iter().find(|(library, _)| {
+        name == *library || name.strip_prefix(library).is_some_and(|rest| rest.starts_with('-'))
     });
-    if let Some((engine, rooms)) = engine
-        && !rooms.contains(&room)
+    if let Some((library, allowed_crates)) = library
+        && !allowed_crates.contains(&crate_dir)
     {
-        broken.push(format!("{engine} may be named by {} alone", rooms.join(" and ")));
+        violations.push(format!("only {} may depend on {library}", allowed_crates.join(" and ")));
     }
-    let pure = PURE.iter().find(|(pure, _)| *pure == room);
+    let pure = PURE_CRATES.iter().find(|(pure, _)| *pure == crate_dir);
     if let Some((_, allowed)) = pure
-        && edge.section != "dev-dependencies"
+        && dependency.section != "dev-dependencies"
         && !allowed.contains(&name)
     {
-        broken.push(format!("{room} is pure and may name {} only", allowed.join(", ")));
+        violations.push(format!(
+            "{crate_dir} is a pure crate and may depend only on {}",
+            allowed.join(", ")
+        ));
     }
-    broken
+    violations
 }
 
-fn floor(room: &str) -> Option<i8> {
-    // The package of the room `cli` has the name of the binary.
-    let room = room.rsplit_once('/').map_or(room, |(_, own)| own);
-    let room = if room == "synod" { "cli" } else { room };
-    FLOORS.iter().find(|(name, _)| *name == room).map(|(_, floor)| *floor)
+fn layer_of(crate_dir: &str) -> Option<i8> {
+    // The package in `cli` is named after the binary.
+    let crate_dir = crate_dir.rsplit_once('/').map_or(crate_dir, |(_, own)| own);
+    let crate_dir = if crate_dir == "synod" { "cli" } else { crate_dir };
+    LAYERS.iter().find(|(name, _)| *name == crate_dir).map(|(_, layer)| *layer)
 }
 
 fn line_of(text: &str, name: &str) -> usize {
@@ -163,13 +181,13 @@ fn line_of(text: &str, name: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn findings(room: &str, dependencies: &str) -> Vec<Finding> {
-        let text = format!("[package]\nname = \"{room}\"\n{dependencies}");
-        check(&BTreeMap::from([(room.to_owned(), text)]))
+    fn findings(crate_dir: &str, dependencies: &str) -> Vec<Finding> {
+        let text = format!("[package]\nname = \"{crate_dir}\"\n{dependencies}");
+        check_manifests(&BTreeMap::from([(crate_dir.to_owned(), text)]))
     }
 
     #[test]
-    fn an_edge_down_is_fine() {
+    fn dependency_on_a_lower_layer_passes() {
         assert_eq!(findings("node", "[dependencies]\nraft.workspace = true\n"), []);
         assert_eq!(findings("cli", "[dependencies]\nnode = { workspace = true }\n"), []);
         assert_eq!(findings("jepsen", "[dependencies]\ncheckers.workspace = true\n"), []);
@@ -177,13 +195,14 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_up_or_sideways_is_caught_in_every_section() {
+    fn upward_or_sideways_dependency_is_reported_in_every_section() {
         for section in SECTIONS.into_iter().chain(["target.'cfg(unix)'.dependencies"]) {
-            for (room, other) in
+            for (crate_dir, other) in
                 [("chat", "proto"), ("raft", "transport"), ("node", "client"), ("raft", "synod")]
             {
-                let found = findings(room, &format!("[{section}]\n{other}.workspace = true\n"));
-                assert!(!found.is_empty(), "{room} to {other} in {section}");
+                let found =
+                    findings(crate_dir, &format!("[{section}]\n{other}.workspace = true\n"));
+                assert!(!found.is_empty(), "{crate_dir} to {other} in {section}");
                 assert_eq!(found[0].line, 4, "{found:?}");
             }
         }
@@ -191,8 +210,9 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_engine_outside_its_room_is_caught_under_any_name() {
-        let found = |room, line: &str| findings(room, &format!("[dependencies]\n{line}\n")).len();
+    fn restricted_library_is_reported_even_if_renamed() {
+        let found =
+            |crate_dir, line: &str| findings(crate_dir, &format!("[dependencies]\n{line}\n")).len();
         assert_eq!(found("raft", "openraft.workspace = true"), 0);
         assert_eq!(found("node", "openraft.workspace = true"), 1);
         assert_eq!(found("node", "openraft-multi.workspace = true"), 1);
@@ -203,13 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn an_impure_dependency_of_a_pure_room_is_caught() {
+    fn impure_dependency_of_a_pure_crate_is_reported() {
         assert_eq!(findings("chat", "[dependencies]\ntokio.workspace = true\n").len(), 1);
         assert_eq!(findings("chat", "[dev-dependencies]\nproptest.workspace = true\n"), []);
     }
 
     #[test]
-    fn a_version_of_its_own_and_a_room_without_a_floor_are_caught() {
+    fn local_version_and_crate_without_a_layer_are_reported() {
         assert_eq!(findings("node", "[dependencies]\nbytes = \"1\"\n").len(), 1);
         assert_eq!(findings("attic", "").len(), 1);
         assert_eq!(findings("node", "[dependencies").len(), 1);

@@ -1,27 +1,27 @@
-//! A broken rule: where, and what to do.
+//! A rule violation, with its location and a message.
 
 use std::fmt;
 
-/// Printed as `path:line: what`, which editors follow.
+/// Printed as `path:line: message`, so that editors can jump to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) path: String,
-    /// From 1; 0 when the rule is about the whole file.
+    /// Counted from 1. 0 means the whole file.
     pub(crate) line: usize,
-    pub(crate) what: String,
+    pub(crate) message: String,
 }
 
 impl Finding {
-    pub(crate) fn new(path: &str, line: usize, what: impl Into<String>) -> Self {
-        Self { path: path.to_owned(), line, what: what.into() }
+    pub(crate) fn new(path: &str, line: usize, message: impl Into<String>) -> Self {
+        Self { path: path.to_owned(), line, message: message.into() }
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
-            0 => write!(f, "{}: {}", self.path, self.what),
-            line => write!(f, "{}:{line}: {}", self.path, self.what),
+            0 => write!(f, "{}: {}", self.path, self.message),
+            line => write!(f, "{}:{line}: {}", self.path, self.message),
         }
     }
 }

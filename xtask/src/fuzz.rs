@@ -1,20 +1,21 @@
-//! `cargo xtask fuzz`: searches for bytes that break a decoder, guided by coverage, on the stable compiler.
+//! `cargo xtask fuzz`: coverage-guided fuzzing of the decoders with libFuzzer, on the stable
+//! compiler.
 //!
-//! The rooms are compiled with the instrumentation that libFuzzer reads: this program stands in for the compiler while
-//! cargo builds the workspace's own crates (`RUSTC_WORKSPACE_WRAPPER`) and adds the flags. What is found lies in
-//! `tests/fuzz/corpus/<target>/` at once, where a plain `cargo test` throws it again.
+//! This program acts as `RUSTC_WORKSPACE_WRAPPER` and adds coverage instrumentation to the
+//! workspace's own crates. Failing inputs are written to `tests/fuzz/corpus/<target>/`, where a
+//! plain `cargo test` replays them.
 
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 
-use crate::{outside, place};
+use crate::{paths, subprocess};
 
-/// Set while this program stands in for the compiler.
-const INSTRUMENT: &str = "XTASK_INSTRUMENT";
-/// Edges with counters, where they are, and what is compared with what.
-const FLAGS: [&str; 6] = [
+/// Environment variable that is set while this program acts as the rustc wrapper.
+const WRAPPER_ENV: &str = "XTASK_INSTRUMENT";
+/// SanitizerCoverage flags: edge counters, the PC table and comparison tracing.
+const COVERAGE_FLAGS: [&str; 6] = [
     "-Cpasses=sancov-module",
     "-Cllvm-args=-sanitizer-coverage-level=4",
     "-Cllvm-args=-sanitizer-coverage-inline-8bit-counters",
@@ -22,46 +23,46 @@ const FLAGS: [&str; 6] = [
     "-Cllvm-args=-sanitizer-coverage-trace-compares",
     "-Copt-level=2",
 ];
-/// The most a decoder may need, MiB: engine, corpus and everything.
+/// Memory limit of a fuzzer process in MiB, including libFuzzer and the corpus.
 const MEMORY_MIB_MAX: u32 = 256;
-/// Seconds after which an input hangs; one that is only slow is caught by the target.
-const HANGS_AFTER: u32 = 5;
-/// Longest input that is tried.
+/// After this many seconds an input counts as a hang. The target itself detects inputs that are
+/// merely slow.
+const INPUT_TIMEOUT_SECONDS: u32 = 5;
 const INPUT_BYTES_MAX: u32 = 4096;
 
-/// What is asked for.
-pub(crate) struct Search {
-    /// Seconds for each target.
+pub(crate) struct FuzzOptions {
+    /// Seconds per target.
     pub(crate) seconds: u32,
-    /// One target, or all.
+    /// The only target to run, or `None` for all.
     pub(crate) target: Option<String>,
-    /// Of all targets so many, beginning with the `from`th and going round.
+    /// Number of targets to run, starting at index `from` and wrapping around.
     pub(crate) rotate: usize,
     pub(crate) from: usize,
-    /// How many at once.
+    /// Number of targets to run in parallel.
     pub(crate) jobs: usize,
-    /// Keep what widens the coverage in the corpus.
+    /// Whether to add inputs that increase coverage to the corpus.
     pub(crate) keep: bool,
-    /// The same seed tries the same inputs in the same order; without one, others each time.
+    /// Makes the sequence of inputs reproducible. Random if `None`.
     pub(crate) seed: Option<u32>,
 }
 
-/// Stands in for the compiler, when cargo calls this program as that.
-pub(crate) fn instead_of_rustc() -> Option<ExitCode> {
-    std::env::var_os(INSTRUMENT)?;
+/// If cargo invoked this program as the rustc wrapper, runs rustc and returns its exit code.
+pub(crate) fn run_as_rustc_wrapper() -> Option<ExitCode> {
+    std::env::var_os(WRAPPER_ENV)?;
     let mut arguments = std::env::args_os().skip(1);
     let rustc = arguments.next()?;
     let arguments: Vec<OsString> = arguments.collect();
     let mut command = Command::new(rustc);
     command.args(&arguments);
     if is_instrumented(&arguments) {
-        command.args(FLAGS);
+        command.args(COVERAGE_FLAGS);
     }
     let passed = command.status().is_ok_and(|status| status.success());
     Some(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Rooms are, and the fuzzer itself; what runs while building is not: nothing there collects coverage.
+/// Libraries and the fuzzer binary are instrumented. Build scripts and proc macros are not, since
+/// nothing collects coverage during the build.
 fn is_instrumented(arguments: &[OsString]) -> bool {
     let after = |flag: &str| {
         let at = arguments.iter().position(|argument| argument == flag)?;
@@ -74,128 +75,136 @@ fn is_instrumented(arguments: &[OsString]) -> bool {
     }
 }
 
-/// Builds, searches and reports. Whether nothing was found.
-pub(crate) fn search(search: &Search) -> bool {
-    let (root, target_folder) = (place::root(), place::target());
+/// Builds the fuzzer and runs the selected targets. Returns true if none of them failed.
+pub(crate) fn run(options: &FuzzOptions) -> bool {
+    let (root, target_dir) = (paths::workspace_root(), paths::target_dir());
     if !build() {
-        eprintln!("failed: building the fuzzer (it needs a C++ compiler)");
+        eprintln!("failed: cannot build the fuzzer (it needs a C++ compiler)");
         return false;
     }
-    let all = names(root);
-    let names: Vec<String> = match &search.target {
+    let all = target_names(root);
+    let names: Vec<String> = match &options.target {
         Some(name) if all.contains(name) => vec![name.clone()],
         Some(name) => {
-            eprintln!("there is no target {name}; there are {}", all.join(", "));
+            eprintln!("unknown fuzz target {name}; available targets: {}", all.join(", "));
             return false;
         }
-        None => turn(&all, search.rotate, search.from),
+        None => select_targets(&all, options.rotate, options.from),
     };
-    let engine = target_folder.join("debug/fuzz");
-    let work = target_folder.join("fuzzing");
+    let fuzzer = target_dir.join("debug/fuzz");
+    let work = target_dir.join("fuzzing");
     let mut passed = true;
-    for batch in names.chunks(search.jobs.max(1)) {
-        let runs: Vec<Run> =
-            batch.iter().map(|name| Run::begin(root, &engine, &work, name, search)).collect();
+    for batch in names.chunks(options.jobs.max(1)) {
+        let runs: Vec<FuzzRun> =
+            batch.iter().map(|name| FuzzRun::start(root, &fuzzer, &work, name, options)).collect();
         for run in runs {
-            passed &= run.end(search);
+            passed &= run.finish(options);
         }
     }
     passed
 }
 
-/// Whose turn it is: `count` of them, beginning with the `from`th and going round.
-fn turn(all: &[String], count: usize, from: usize) -> Vec<String> {
+/// Selects `count` targets, starting at index `from` and wrapping around.
+fn select_targets(all: &[String], count: usize, from: usize) -> Vec<String> {
     all.iter().cycle().skip(from % all.len().max(1)).take(count.min(all.len())).cloned().collect()
 }
 
-/// The names of the targets, as the fuzz room lists them.
-fn names(root: &Path) -> Vec<String> {
+/// Reads the target names from the source of the `fuzz` crate.
+fn target_names(root: &Path) -> Vec<String> {
     let text = fs::read_to_string(root.join("tests/fuzz/src/targets.rs")).unwrap_or_default();
     let named = text.lines().filter_map(|line| line.trim().strip_prefix("target_of(\""));
     named.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())).collect()
 }
 
 fn build() -> bool {
-    let Ok(itself) = std::env::current_exe() else { return false };
-    let status = outside::cargo()
+    let Ok(wrapper) = std::env::current_exe() else { return false };
+    let status = subprocess::cargo()
         .args(["build", "--quiet"])
-        // Of the whole workspace: what others wrote has the features then that the tests were built with, and is there already.
+        // `--workspace` resolves the same dependency features as the tests, so their build is
+        // reused.
         .args(["--workspace", "--features", "fuzz/engine", "--bin", "fuzz"])
-        .env("RUSTC_WORKSPACE_WRAPPER", itself)
-        .env(INSTRUMENT, "1")
+        .env("RUSTC_WORKSPACE_WRAPPER", wrapper)
+        .env(WRAPPER_ENV, "1")
         .status();
     status.is_ok_and(|status| status.success())
 }
 
-/// The search of one target.
-struct Run {
+/// A running fuzzer process for one target.
+struct FuzzRun {
     name: String,
-    engine: PathBuf,
+    fuzzer: PathBuf,
     log: PathBuf,
-    found: PathBuf,
-    kept: PathBuf,
+    new_inputs: PathBuf,
+    corpus: PathBuf,
     child: Option<Child>,
 }
 
-impl Run {
-    fn begin(root: &Path, engine: &Path, work: &Path, name: &str, search: &Search) -> Self {
-        let kept = root.join("tests/fuzz/corpus").join(name);
-        let (found, seeds) = (work.join(name).join("grown"), work.join(name).join("seeds"));
-        for folder in [&kept, &found, &seeds] {
-            let _ = fs::create_dir_all(folder);
+impl FuzzRun {
+    fn start(root: &Path, fuzzer: &Path, work: &Path, name: &str, options: &FuzzOptions) -> Self {
+        let corpus = root.join("tests/fuzz/corpus").join(name);
+        let (new_inputs, seeds) = (work.join(name).join("grown"), work.join(name).join("seeds"));
+        for dir in [&corpus, &new_inputs, &seeds] {
+            let _ = fs::create_dir_all(dir);
         }
         let log = work.join(name).join("log");
         let output = || fs::File::create(&log).map_or_else(|_| Stdio::null(), Stdio::from);
-        let child = Command::new(engine)
+        let child = Command::new(fuzzer)
             .env("FUZZ_TARGET", name)
             .env("FUZZ_SEEDS", &seeds)
-            .args([&found, &kept, &seeds])
-            .arg(format!("-max_total_time={}", search.seconds))
-            .args(search.seed.map(|seed| format!("-seed={seed}")))
+            .args([&new_inputs, &corpus, &seeds])
+            .arg(format!("-max_total_time={}", options.seconds))
+            .args(options.seed.map(|seed| format!("-seed={seed}")))
             .arg(format!("-rss_limit_mb={MEMORY_MIB_MAX}"))
-            .arg(format!("-timeout={HANGS_AFTER}"))
+            .arg(format!("-timeout={INPUT_TIMEOUT_SECONDS}"))
             .arg(format!("-max_len={INPUT_BYTES_MAX}"))
-            .arg(format!("-artifact_prefix={}/", kept.display()))
+            .arg(format!("-artifact_prefix={}/", corpus.display()))
             .args(["-print_final_stats=1", "-use_value_profile=1"])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(output())
             .spawn();
         if let Err(error) = &child {
-            eprintln!("{name}: the fuzzer cannot be started: {error}");
+            eprintln!("{name}: cannot start the fuzzer: {error}");
         }
         Self {
             name: name.to_owned(),
-            engine: engine.to_owned(),
+            fuzzer: fuzzer.to_owned(),
             log,
-            found,
-            kept,
+            new_inputs,
+            corpus,
             child: child.ok(),
         }
     }
 
-    fn end(self, search: &Search) -> bool {
+    fn finish(self, options: &FuzzOptions) -> bool {
         let Some(mut child) = self.child else { return false };
         let passed = child.wait().is_ok_and(|status| status.success());
         let log = fs::read_to_string(&self.log).unwrap_or_default();
-        let number = |name: &str| {
+        let stat = |name: &str| {
             let line = log.lines().rev().find_map(|line| line.strip_prefix(name));
             line.map_or_else(|| "?".to_owned(), |line| line.trim_matches([':', ' ']).to_owned())
         };
-        let executed = number("stat::number_of_executed_units");
-        let (grown, memory) = (number("stat::new_units_added"), number("stat::peak_rss_mb"));
+        let executed = stat("stat::number_of_executed_units");
+        let (added, memory) = (stat("stat::new_units_added"), stat("stat::peak_rss_mb"));
         if passed {
-            println!("ok: {}: {executed} inputs, {grown} new ways, {memory} MiB", self.name);
+            println!(
+                "ok: {}: {executed} inputs, {added} with new coverage, {memory} MiB",
+                self.name
+            );
         } else {
             let log = self.log.display();
-            eprintln!("found: {}: after {executed} inputs; see {log} and the corpus", self.name);
+            eprintln!(
+                "failed: {}: found a failing input after {executed} inputs; see {log} and the \
+                 corpus",
+                self.name
+            );
         }
-        if passed && search.keep {
-            // Only what reaches further than what is kept already.
-            let merged = Command::new(&self.engine)
+        if passed && options.keep {
+            // Merge only the inputs that add coverage to the corpus.
+            let merged = Command::new(&self.fuzzer)
                 .env("FUZZ_TARGET", &self.name)
                 .arg("-merge=1")
-                .args([&self.kept, &self.found])
+                .args([&self.corpus, &self.new_inputs])
                 .stderr(Stdio::null())
                 .status();
             return merged.is_ok_and(|status| status.success());
@@ -208,27 +217,29 @@ impl Run {
 mod tests {
     use super::*;
 
-    fn call(arguments: &[&str]) -> bool {
+    fn instruments(arguments: &[&str]) -> bool {
         is_instrumented(&arguments.iter().map(OsString::from).collect::<Vec<_>>())
     }
 
     #[test]
-    fn rooms_are_instrumented_and_what_runs_while_building_is_not() {
-        assert!(call(&["--crate-name", "proto", "--crate-type", "lib"]));
-        assert!(call(&["--crate-name", "fuzz", "--crate-type", "bin"]));
-        assert!(!call(&["--crate-name", "build_script_build", "--crate-type", "bin"]));
-        assert!(!call(&["--crate-name", "derive", "--crate-type", "proc-macro"]));
-        assert!(!call(&["-vV"]));
+    fn build_scripts_and_proc_macros_are_not_instrumented() {
+        assert!(instruments(&["--crate-name", "proto", "--crate-type", "lib"]));
+        assert!(instruments(&["--crate-name", "fuzz", "--crate-type", "bin"]));
+        assert!(!instruments(&["--crate-name", "build_script_build", "--crate-type", "bin"]));
+        assert!(!instruments(&["--crate-name", "derive", "--crate-type", "proc-macro"]));
+        assert!(!instruments(&["-vV"]));
     }
 
     #[test]
-    fn in_two_turns_of_more_than_half_everyone_has_had_one() {
+    fn two_rotations_of_more_than_half_cover_all_targets() {
         let all: Vec<String> = (0..23).map(|number: u32| number.to_string()).collect();
         for day in 20_000..20_050 {
-            let two = [turn(&all, 12, day * 12), turn(&all, 12, (day + 1) * 12)].concat();
+            let two =
+                [select_targets(&all, 12, day * 12), select_targets(&all, 12, (day + 1) * 12)]
+                    .concat();
             assert!(all.iter().all(|name| two.contains(name)), "{two:?}");
         }
-        assert_eq!(turn(&all, usize::MAX, 0), all);
-        assert!(turn(&[], 5, 3).is_empty());
+        assert_eq!(select_targets(&all, usize::MAX, 0), all);
+        assert!(select_targets(&[], 5, 3).is_empty());
     }
 }

@@ -1,21 +1,26 @@
-//! The way into the black box: `cargo xtask jepsen …` builds the product and the harness, and hands over. Its exit code is
-//! the harness' own: 0 valid, 1 violated, 2 unknown, 3 the harness failed.
+//! `cargo xtask jepsen …`: builds the product and the black-box test harness in release mode, then
+//! runs the harness.
+//!
+//! The exit code is that of the harness: 0 valid, 1 violated, 2 unknown, 3 harness failure, 77
+//! skipped.
 
 use std::process::ExitCode;
 
-use crate::{outside, place};
+use crate::{paths, subprocess};
 
-/// What the harness ends with when there is no verdict.
-const FAILED: u8 = 3;
-/// Both in one call: features of what both depend on are the same then, and nothing is built twice.
+/// The exit code when there is no verdict.
+const EXIT_HARNESS_FAILURE: u8 = 3;
+/// One cargo invocation builds both packages, so shared dependencies get the same features and are
+/// built once.
 const BUILD: [&str; 6] = ["build", "--release", "--package", "synod", "--package", "jepsen"];
 
-/// Hands `arguments` over.
-pub(crate) fn jepsen(arguments: &[String]) -> ExitCode {
-    if !outside::cargo().args(BUILD).status().is_ok_and(|status| status.success()) {
-        return ExitCode::from(FAILED);
+/// Builds the harness and runs it with `arguments`.
+pub(crate) fn run(arguments: &[String]) -> ExitCode {
+    if !subprocess::cargo().args(BUILD).status().is_ok_and(|status| status.success()) {
+        return ExitCode::from(EXIT_HARNESS_FAILURE);
     }
-    let status = outside::program(place::target().join("release/jepsen")).args(arguments).status();
+    let status =
+        subprocess::program(paths::target_dir().join("release/jepsen")).args(arguments).status();
     let code = status.ok().and_then(|status| status.code());
-    ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(FAILED))
+    ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(EXIT_HARNESS_FAILURE))
 }

@@ -1,12 +1,12 @@
-//! Just enough of Rust's lexical grammar to know code from comments and literals.
+//! A minimal Rust lexer that separates code from comments and literals.
 
-/// The text with comments and the insides of string and character literals replaced by blanks.
-/// Line breaks stay, so line numbers hold.
-pub(crate) fn blank(text: &str) -> String {
+/// Replaces comments and string and character literals with spaces. Line breaks remain, so line
+/// numbers do not change.
+pub(crate) fn blank_non_code(text: &str) -> String {
     let mut rest = text;
     let mut code = String::with_capacity(text.len());
     while let Some(next) = rest.chars().next() {
-        let length = literal_or_comment(rest, code.chars().next_back());
+        let length = non_code_len(rest, code.chars().next_back());
         if length == 0 {
             code.push(next);
             rest = &rest[next.len_utf8()..];
@@ -19,25 +19,25 @@ pub(crate) fn blank(text: &str) -> String {
     code
 }
 
-/// Bytes of the comment or literal at the start of `rest`, or 0.
-fn literal_or_comment(rest: &str, before: Option<char>) -> usize {
+/// Returns the length in bytes of the comment or literal at the start of `rest`, or 0.
+fn non_code_len(rest: &str, before: Option<char>) -> usize {
     if rest.starts_with("//") {
         return rest.find('\n').unwrap_or(rest.len());
     }
     if rest.starts_with("/*") {
-        return block_comment(rest);
+        return block_comment_len(rest);
     }
     if rest.starts_with('"') {
-        return quoted(rest);
+        return string_len(rest);
     }
     if rest.starts_with('\'') {
-        return character(rest);
+        return char_literal_len(rest);
     }
     let in_word = before.is_some_and(|c| c.is_alphanumeric() || c == '_');
-    if in_word { 0 } else { raw_string(rest) }
+    if in_word { 0 } else { raw_string_len(rest) }
 }
 
-fn block_comment(rest: &str) -> usize {
+fn block_comment_len(rest: &str) -> usize {
     let bytes = rest.as_bytes();
     let (mut depth, mut at) = (0, 0);
     while at < bytes.len() {
@@ -53,7 +53,7 @@ fn block_comment(rest: &str) -> usize {
     at
 }
 
-fn quoted(rest: &str) -> usize {
+fn string_len(rest: &str) -> usize {
     let bytes = rest.as_bytes();
     let mut at = 1;
     while at < bytes.len() {
@@ -66,8 +66,8 @@ fn quoted(rest: &str) -> usize {
     bytes.len()
 }
 
-/// A character literal; 0 for a lifetime.
-fn character(rest: &str) -> usize {
+/// Returns 0 for a lifetime.
+fn char_literal_len(rest: &str) -> usize {
     let inside = &rest[1..];
     match inside.chars().next() {
         Some('\\') => {
@@ -79,8 +79,8 @@ fn character(rest: &str) -> usize {
     }
 }
 
-/// `r"…"`, `r#"…"#`, `br"…"` and the like; 0 for anything else.
-fn raw_string(rest: &str) -> usize {
+/// Matches `r"…"`, `r#"…"#`, `br"…"` and similar. Returns 0 for anything else.
+fn raw_string_len(rest: &str) -> usize {
     let prefix = ["r", "br", "cr"].into_iter().find(|prefix| {
         rest.strip_prefix(prefix).is_some_and(|after| after.starts_with(['"', '#']))
     });
@@ -98,18 +98,18 @@ mod tests {
     use super::*;
 
     fn words(text: &str) -> Vec<String> {
-        blank(text).split_whitespace().map(str::to_owned).collect()
+        blank_non_code(text).split_whitespace().map(str::to_owned).collect()
     }
 
     #[test]
-    fn comments_and_literals_are_blank_and_lines_hold() {
+    fn comments_and_literals_are_blanked_and_lines_preserved() {
         let text = "a // no\nb /* no /* no */\n no */ c \"no \\\" no\" d\n'x' e '\\'' f";
         assert_eq!(words(text), ["a", "b", "c", "d", "e", "f"]);
-        assert_eq!(blank(text).lines().count(), text.lines().count());
+        assert_eq!(blank_non_code(text).lines().count(), text.lines().count());
     }
 
     #[test]
-    fn raw_strings_end_at_their_own_mark() {
+    fn raw_strings_end_at_their_matching_delimiter() {
         assert_eq!(words("a r#\"no \" no\"# b br\"no\\\" c r\"\" d"), ["a", "b", "c", "d"]);
         assert_eq!(words("var\"no\" for r#type"), ["var", "for", "r#type"]);
     }

@@ -1,25 +1,26 @@
-//! The toolbox of the house: what the compiler does not check about this workspace.
+//! Development tasks and workspace checks that the compiler does not cover.
 //!
-//! `cargo xtask verify` writes nothing and is what CI runs; `cargo xtask fix` may write. Each rule is
-//! a function from the tree to findings, with a test that plants a violation and sees it caught. No
-//! rule is about what the program does: that is for tests.
+//! `cargo xtask verify` is what CI runs and modifies no source file; `cargo xtask fix` may. Each
+//! check is a function from the workspace's files to findings, with a test that plants a violation.
+//! The checks cover structure and documentation; behaviour is left to the tests.
 
 mod deploy;
 mod edges;
+mod external_clients;
 mod finding;
 mod fuzz;
-mod gathered;
+mod invariants;
 mod jepsen;
-mod laws;
 mod lexer;
-mod outside;
-mod place;
+mod lint;
+mod paths;
 mod refusals;
+mod release_check;
 mod s3;
 mod sim;
 mod specification;
-mod steps;
-mod strangers;
+mod subprocess;
+mod test_targets;
 mod tidy;
 mod tree;
 mod web;
@@ -29,9 +30,9 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use finding::Finding;
-use tree::Tree;
+use tree::SourceTree;
 
-/// The workspace's own checks.
+/// Run development tasks and workspace checks.
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -40,113 +41,139 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Everything that CI checks; writes nothing but build output.
+    /// Run the static checks that CI runs, without modifying any source file.
     Verify {
-        /// Leave out formatting and clippy: the checks of this program alone, in a second.
+        /// Run only the built-in checks, which take about a second; skip rustfmt, clippy and other
+        /// external tools.
         #[arg(long)]
         quick: bool,
-        /// Leave out clippy alone: for whoever has it compile the tests.
+        /// Skip only clippy, for example if it already runs as part of the test build.
         #[arg(long)]
-        unlinted: bool,
+        no_clippy: bool,
     },
-    /// Formats the code and lets clippy repair what it safely can.
+    /// Apply clippy's automatic fixes and format the code.
     Fix,
-    /// Only what is deployed: dashboards, alerts, their pages, units, charts.
+    /// Check only the deployment files: dashboards, alerts, runbooks, systemd units and Helm
+    /// charts.
     Deploy,
-    /// Only the edges between rooms and the foreign engines.
+    /// Check only the dependencies between crates and on restricted third-party libraries.
     Edges,
-    /// Searches for bytes that break a decoder.
+    /// Fuzz the decoders.
     Fuzz {
-        /// Seconds for each target.
+        /// Fuzz each target for this many seconds.
         #[arg(long, default_value_t = 60)]
         seconds: u32,
-        /// One target instead of all.
+        /// Fuzz only this target.
         #[arg(long)]
         target: Option<String>,
-        /// So many of the targets instead of all, going round from the one that `--from` names.
+        /// Fuzz only this many targets, starting at `--from` and wrapping around.
         #[arg(long, default_value_t = usize::MAX, hide_default_value = true)]
         rotate: usize,
-        /// Where to begin with `--rotate`.
+        /// Start `--rotate` at the target with this index.
         #[arg(long, default_value_t = 0)]
         from: usize,
-        /// How many targets at once.
+        /// Run this many targets in parallel.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Adds what widened the coverage to the kept corpus.
+        /// Add inputs that increase coverage to the committed corpus.
         #[arg(long)]
         keep: bool,
-        /// Tries the same inputs in the same order each time; without it, others.
+        /// Use a fixed seed, so that each run tries the same inputs in the same order.
         #[arg(long)]
         seed: Option<u32>,
     },
-    /// Real processes, broken from outside: `run SCENARIO`, `matrix --tier ci`, `check`, `replay`, `export`, `report`,
-    /// `canary`, `doctor`. Exit 0 valid, 1 violated, 2 unknown, 3 the harness failed.
+    /// Run black-box fault injection tests on real processes.
+    ///
+    /// Subcommands: `run SCENARIO`, `matrix --tier ci`, `check`, `replay`, `export`, `report`,
+    /// `canary`, `doctor`.
+    ///
+    /// Exit codes: 0 valid, 1 violated, 2 unknown, 3 harness failure, 77 skipped (needs root or
+    /// namespaces).
     #[command(disable_help_flag = true)]
     Jepsen {
-        /// What the harness is told.
+        /// Arguments for the harness.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Assets on a real server of S3, which is installed below `target` (Python with venv and pip).
+    /// Run the long checks that precede a release, with fixed seeds and scenarios (about an hour).
+    ReleaseCheck {
+        /// Run only these steps.
+        steps: Vec<String>,
+        /// List the steps and their commands instead of running them.
+        #[arg(long)]
+        list: bool,
+    },
+    /// Test asset storage against a real S3 server.
+    ///
+    /// The server is installed under `target`, which needs Python with venv and pip.
     S3,
-    /// Whole nodes on a virtual clock, network and disk: `--seed N`, `sweep`, `shrink SEED`, `canaries --rotate N`.
+    /// Run whole nodes in the deterministic simulator, with a virtual clock, network and disk.
+    ///
+    /// Common arguments: `--seed N`, `sweep`, `shrink SEED`, `canaries --rotate N`.
     #[command(disable_help_flag = true)]
     Sim {
-        /// What the simulator is told.
+        /// Arguments for the simulator.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Public clients that nobody here wrote, on a real cluster (Python and Node.js; who is not installed is skipped).
-    Strangers {
-        /// The folder where `synod` is built already, instead of building it.
+    /// Test third-party clients against a real cluster.
+    ///
+    /// Needs Python and Node.js. Clients that are not installed are skipped.
+    ExternalClients {
+        /// Use the `synod` binary in this directory instead of building it.
         #[arg(long)]
         built: Option<PathBuf>,
     },
-    /// The browser application: its types, its tests, what was built from it, and people who chat in real browsers (Node.js and
-    /// Chromium).
+    /// Check the web application: types, unit tests, committed build output and browser tests.
+    ///
+    /// Needs Node.js and Chromium.
     Web {
-        /// The folder where `synod` and `talker` are built already, instead of building them.
+        /// Use the `synod` and `e2ee_peer` binaries in this directory instead of building them.
         #[arg(long)]
         built: Option<PathBuf>,
     },
 }
 
 fn main() -> ExitCode {
-    if let Some(code) = fuzz::instead_of_rustc() {
+    if let Some(code) = fuzz::run_as_rustc_wrapper() {
         return code;
     }
     let passed = match Arguments::parse().task {
-        Task::Verify { quick, unlinted } => verify(quick, unlinted),
-        Task::Fix => steps::fix(),
+        Task::Verify { quick, no_clippy } => verify(quick, no_clippy),
+        Task::Fix => lint::fix(),
         Task::Fuzz { seconds, target, rotate, from, jobs, keep, seed } => {
-            fuzz::search(&fuzz::Search { seconds, target, rotate, from, jobs, keep, seed })
+            fuzz::run(&fuzz::FuzzOptions { seconds, target, rotate, from, jobs, keep, seed })
         }
-        Task::Deploy => report("deploy", &deploy::check(&Tree::read())) & deploy::judged(),
-        Task::Edges => report("edges", &edges::check(&Tree::read().manifests)),
-        Task::Jepsen { arguments } => return jepsen::jepsen(&arguments),
-        Task::S3 => s3::s3(),
-        Task::Sim { arguments } => sim::sim(&arguments),
-        Task::Strangers { built } => strangers::strangers(built),
-        Task::Web { built } => web::web(built),
+        Task::Deploy => {
+            report("deploy", &deploy::check(&SourceTree::read())) & deploy::run_external_checks()
+        }
+        Task::Edges => report("edges", &edges::check(&SourceTree::read())),
+        Task::Jepsen { arguments } => return jepsen::run(&arguments),
+        Task::ReleaseCheck { list: true, .. } => release_check::list(),
+        Task::ReleaseCheck { steps, .. } => release_check::run(&steps),
+        Task::S3 => s3::run(),
+        Task::Sim { arguments } => sim::run(&arguments),
+        Task::ExternalClients { built } => external_clients::run(built),
+        Task::Web { built } => web::run(built),
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs every check, also after one failed: a change is corrected once, not once for each rule.
-fn verify(quick: bool, unlinted: bool) -> bool {
-    let tree = Tree::read();
-    let mut passed = report("edges", &edges::check(&tree.manifests));
+/// Runs all checks even after one fails, so that one run reports every finding.
+fn verify(quick: bool, no_clippy: bool) -> bool {
+    let tree = SourceTree::read();
+    let mut passed = report("edges", &edges::check(&tree));
     passed &= report("tidy", &tidy::check(&tree.sources));
-    passed &= report("gathered", &gathered::check(&tree));
-    passed &= report("laws", &laws::check(&tree));
+    passed &= report("test-targets", &test_targets::check(&tree));
+    passed &= report("invariants", &invariants::check(&tree));
     passed &= report("specification", &specification::check(&tree));
     passed &= report("refusals", &refusals::check(&tree));
     passed &= report("deploy", &deploy::check(&tree));
     if !quick {
-        passed &= deploy::judged();
-        passed &= steps::formatted();
-        passed &= unlinted || steps::linted();
-        passed &= steps::admitted();
+        passed &= deploy::run_external_checks();
+        passed &= lint::check_formatting();
+        passed &= no_clippy || lint::check_clippy();
+        passed &= lint::check_dependencies();
     }
     passed
 }

@@ -1,41 +1,39 @@
-//! The way into the simulator: its own build flags and optimisation. Decides nothing else; what is
-//! said after `cargo xtask sim` goes to the program `sim` as it is, but for `canaries`, which runs planted bugs.
+//! `cargo xtask sim`: builds the simulator with its own optimization settings and runs it.
+//!
+//! Arguments are passed to the `sim` binary unchanged, except for `--planted`, which enables a
+//! planted bug, and `canaries`, which checks that the planted bugs are caught.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::{outside, place};
+use crate::{paths, subprocess};
 
 /// Seeds within which a planted bug must be caught.
 const SEEDS_MAX: u64 = 200;
 
-/// Said instead of a planted bug's name: none.
-const NOTHING: &str = "none";
+/// The value of `--planted` that enables no bug.
+const NO_PLANTED_BUG: &str = "none";
 
-/// Builds the simulator and gives it `arguments`. Whether everything that was run is as it should be.
-pub(crate) fn sim(arguments: &[String]) -> bool {
-    let root = place::root();
+/// Builds the simulator and runs it with `arguments`. Returns whether it passed.
+pub(crate) fn run(arguments: &[String]) -> bool {
     if arguments.first().is_some_and(|first| first == "canaries") {
-        return canaries(&arguments[1..]);
+        return run_canaries(&arguments[1..]);
     }
     let mut arguments = arguments.to_vec();
-    if arguments.first().is_some_and(|first| first == "sweep") {
-        let kept = root.join("tests/sim/regressions").display().to_string();
-        arguments.extend(["--kept".to_owned(), kept]);
-    }
     let mut features = Vec::new();
     let mut planted = None;
     if let Some(at) = arguments.iter().position(|argument| argument == "--planted") {
         features = vec!["--features", "sim/planted"];
-        // With the feature and nothing planted it decides as the product does: one build serves seeds and planted bugs.
-        planted = arguments.get(at + 1).filter(|name| *name != NOTHING).cloned();
+        // With the feature on but no bug enabled, the code behaves like the product, so one build
+        // serves both seed sweeps and planted bugs.
+        planted = arguments.get(at + 1).filter(|name| *name != NO_PLANTED_BUG).cloned();
         arguments.drain(at..(at + 2).min(arguments.len()));
     }
-    build(&features) && run(&arguments, planted.as_deref())
+    build(&features) && run_simulator(&arguments, planted.as_deref())
 }
 
-/// Runs `--rotate N` planted bugs, beginning with the `--from`th: each must be caught.
-fn canaries(arguments: &[String]) -> bool {
+/// Runs `--rotate N` planted bugs, starting at index `--from`. Returns whether all were caught.
+fn run_canaries(arguments: &[String]) -> bool {
     let value = |name: &str| {
         let at = arguments.iter().position(|argument| argument == name)?;
         arguments.get(at + 1)?.parse::<usize>().ok()
@@ -44,57 +42,56 @@ fn canaries(arguments: &[String]) -> bool {
     if !build(&["--features", "sim/planted"]) {
         return false;
     }
-    let listed = Command::new(program()).arg("planted").output();
+    let listed = Command::new(simulator_path()).arg("planted").output();
     let Ok(listed) = listed else { return false };
     let listed = String::from_utf8_lossy(&listed.stdout);
-    // A name and the signs by which it is caught.
+    // Each line holds a bug's name and the failure signatures that count as catching it.
     let bugs: Vec<Vec<&str>> = listed.lines().map(|line| line.split('\t').collect()).collect();
-    let mut good = true;
+    let mut all_caught = true;
     for at in 0..count.min(bugs.len()) {
-        let Some((name, signs)) = bugs[(from + at) % bugs.len()].split_first() else { continue };
+        let Some((name, signatures)) = bugs[(from + at) % bugs.len()].split_first() else {
+            continue;
+        };
         let seeds = SEEDS_MAX.to_string();
         let mut sweep = ["sweep", "--count", &seeds, "--fail-fast"].map(str::to_owned).to_vec();
-        sweep.extend(signs.iter().flat_map(|sign| ["--sign".to_owned(), (*sign).to_owned()]));
-        let caught = run(&sweep, Some(name));
+        sweep.extend(
+            signatures
+                .iter()
+                .flat_map(|signature| ["--signature".to_owned(), (*signature).to_owned()]),
+        );
+        let caught = run_simulator(&sweep, Some(name));
         println!("{}: {name}", if caught { "caught" } else { "NOT CAUGHT" });
-        good &= caught;
+        all_caught &= caught;
     }
-    good
+    all_caught
 }
 
-fn program() -> PathBuf {
-    place::target().join("debug/sim")
+fn simulator_path() -> PathBuf {
+    paths::target_dir().join("debug/sim")
 }
 
-/// Our rooms fast enough for hundreds of seeds, with every assertion on; what others wrote as tests have it.
+/// Optimizes the workspace crates enough for hundreds of seeds, with all assertions on.
+/// Dependencies use the same settings as in tests.
 const PROFILE: [&str; 3] = [
     "profile.dev.opt-level=2",
     "profile.dev.package.'*'.opt-level=0",
     "profile.dev.package.validit.debug-assertions=true",
 ];
-/// Same seed, same choices of the runtime: see the crate `sim`.
-const SEEDED: &str = "--cfg tokio_unstable";
 
 fn build(features: &[&str]) -> bool {
-    let mut flags = std::env::var("RUSTFLAGS").unwrap_or_default();
-    if !flags.contains(SEEDED) {
-        flags = format!("{flags} {SEEDED}");
-    }
-    let built = outside::cargo()
-        // Of the whole workspace: what others wrote has the features then that the tests were built with. If those were built
-        // with these flags, as CI does, it is there already.
+    let built = subprocess::cargo()
+        // `--workspace` resolves the same dependency features as the tests, so they are built once.
         .args(["build", "--quiet", "--workspace", "--bin", "sim"])
         .args(PROFILE.iter().flat_map(|value| ["--config", value]))
         .args(features)
-        .current_dir(place::root())
-        .env("RUSTFLAGS", flags.trim())
+        .current_dir(paths::workspace_root())
         .stdin(Stdio::null())
         .status();
     built.is_ok_and(|status| status.success())
 }
 
-fn run(arguments: &[String], planted: Option<&str>) -> bool {
-    let mut command = Command::new(program());
+fn run_simulator(arguments: &[String], planted: Option<&str>) -> bool {
+    let mut command = Command::new(simulator_path());
     command.args(arguments).stdin(Stdio::null());
     if let Some(name) = planted {
         command.env("SYNOD_PLANTED", name);

@@ -1,39 +1,40 @@
-//! The tree as values: sources, manifests and pages, read once. Checks do no reading of their own.
+//! The workspace's sources, manifests, documentation and deployment files, read into memory once.
+//! The checks themselves read no files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::{lexer, place};
+use crate::{lexer, paths};
 
-/// Folders that hold nothing of ours.
-const SKIPPED: [&str; 3] = ["target", "node_modules", "vendor"];
+/// Directories of build output and third-party code.
+const SKIPPED_DIRS: [&str; 3] = ["target", "node_modules", "vendor"];
 
-/// Everything the checks look at. Paths are relative to the workspace, with `/`.
+/// All files that the checks inspect. Paths are relative to the workspace root and use `/`.
 #[derive(Default)]
-pub(crate) struct Tree {
-    pub(crate) sources: Vec<Source>,
-    /// Room (folder name) to the text of its manifest.
+pub(crate) struct SourceTree {
+    pub(crate) sources: Vec<SourceFile>,
+    /// The text of each `Cargo.toml`, by crate directory.
     pub(crate) manifests: BTreeMap<String, String>,
-    /// Path to text of every page in Markdown.
+    /// The text of each Markdown file, by path.
     pub(crate) pages: BTreeMap<String, String>,
-    /// Path to text of everything under `deploy/`.
+    /// The text of the remaining files under `deploy/`, by path.
     pub(crate) deploy: BTreeMap<String, String>,
 }
 
 /// A Rust file.
-pub(crate) struct Source {
+pub(crate) struct SourceFile {
     pub(crate) path: String,
     pub(crate) text: String,
-    /// The text with comments and the insides of literals blanked, line for line.
+    /// The text with comments and literals replaced by spaces. Line numbers are unchanged.
     pub(crate) code: String,
 }
 
-impl Source {
+impl SourceFile {
     pub(crate) fn new(path: &str, text: &str) -> Self {
-        Self { path: path.to_owned(), text: text.to_owned(), code: lexer::blank(text) }
+        Self { path: path.to_owned(), text: text.to_owned(), code: lexer::blank_non_code(text) }
     }
 
-    /// Whether the whole file is test or bench code.
+    /// Returns whether the whole file is test or benchmark code.
     pub(crate) fn is_test(&self) -> bool {
         self.path.starts_with("tests/")
             || self.path.contains("/tests/")
@@ -41,7 +42,7 @@ impl Source {
             || self.path.ends_with("/tests.rs")
     }
 
-    /// The code before the inline test module, all of it when there is none.
+    /// Returns the code before the inline test module, or all of it if there is none.
     pub(crate) fn code_before_tests(&self) -> &str {
         let mut from = 0;
         while let Some(at) = self.code[from..].find("#[cfg(test)]").map(|at| from + at) {
@@ -56,41 +57,41 @@ impl Source {
     }
 }
 
-impl Tree {
+impl SourceTree {
     /// Reads the workspace that this program belongs to.
     pub(crate) fn read() -> Self {
-        let root = place::root();
+        let root = paths::workspace_root();
         let mut tree = Self::default();
         tree.walk(root, root);
         tree.sources.sort_by(|a, b| a.path.cmp(&b.path));
         tree
     }
 
-    fn walk(&mut self, root: &Path, folder: &Path) {
-        let entries = std::fs::read_dir(folder).expect("a folder of the workspace is readable");
+    fn walk(&mut self, root: &Path, dir: &Path) {
+        let entries = std::fs::read_dir(dir).expect("workspace directories are readable");
         for entry in entries {
-            let path = entry.expect("a folder of the workspace is readable").path();
+            let path = entry.expect("workspace directories are readable").path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if path.is_dir() {
-                if !name.starts_with('.') && !SKIPPED.contains(&name) {
+                if !name.starts_with('.') && !SKIPPED_DIRS.contains(&name) {
                     self.walk(root, &path);
                 }
             } else {
-                self.add(root, &path);
+                self.add_file(root, &path);
             }
         }
     }
 
-    fn add(&mut self, root: &Path, path: &PathBuf) {
-        let relative = path.strip_prefix(root).expect("found below the root");
+    fn add_file(&mut self, root: &Path, path: &PathBuf) {
+        let relative = path.strip_prefix(root).expect("the path is under the workspace root");
         let relative = relative.display().to_string();
-        let text = || std::fs::read_to_string(path).expect("a text file of the workspace");
+        let text = || std::fs::read_to_string(path).expect("workspace files are readable UTF-8");
         if relative.ends_with(".rs") {
-            self.sources.push(Source::new(&relative, &text()));
+            self.sources.push(SourceFile::new(&relative, &text()));
         } else if relative.ends_with(".md") {
             self.pages.insert(relative, text());
-        } else if let Some((room, "Cargo.toml")) = relative.rsplit_once('/') {
-            self.manifests.insert(room.to_owned(), text());
+        } else if let Some((crate_dir, "Cargo.toml")) = relative.rsplit_once('/') {
+            self.manifests.insert(crate_dir.to_owned(), text());
         } else if relative.starts_with("deploy/") {
             self.deploy.insert(relative, text());
         }
@@ -102,18 +103,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn code_before_tests_ends_at_an_inline_module_only() {
-        let inline = Source::new("a/src/b.rs", "fn a() {}\n#[cfg(test)]\nmod tests {\n}\n");
+    fn code_before_tests_ends_only_at_an_inline_test_module() {
+        let inline = SourceFile::new("a/src/b.rs", "fn a() {}\n#[cfg(test)]\nmod tests {\n}\n");
         assert_eq!(inline.code_before_tests(), "fn a() {}\n");
         let outside = "fn a() {}\n#[cfg(test)]\nmod tests;\nfn b() {}\n";
-        assert_eq!(Source::new("a/src/b.rs", outside).code_before_tests(), outside);
+        assert_eq!(SourceFile::new("a/src/b.rs", outside).code_before_tests(), outside);
         let one = "#[cfg(test)]\nuse x;\nfn b() {}\n";
-        assert_eq!(Source::new("a/src/b.rs", one).code_before_tests(), one);
+        assert_eq!(SourceFile::new("a/src/b.rs", one).code_before_tests(), one);
     }
 
     #[test]
-    fn the_workspace_is_found() {
-        let tree = Tree::read();
+    fn workspace_is_found() {
+        let tree = SourceTree::read();
         assert!(tree.manifests.contains_key("xtask"));
         assert!(tree.sources.iter().any(|source| source.path == "xtask/src/tree.rs"));
     }

@@ -1,88 +1,101 @@
-//! `cargo xtask web`: the browser application, from its packages to people who chat in real browsers on a real cluster. What
-//! was built from it and from the schema is committed, so that building a node needs no Node.js; here both are compared with
-//! what comes out now. Needs Node.js and Chromium, which `cargo test` does not; CI runs both.
+//! `cargo xtask web`: installs, checks, builds and tests the web application, ending with browser
+//! tests against a real cluster.
+//!
+//! The build output and the code generated from the schema are committed, so that building a node
+//! needs no Node.js. This task checks that both are up to date. Unlike `cargo test`, it needs
+//! Node.js and Chromium; CI runs both.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{outside, place};
+use crate::{paths, subprocess};
 
-/// Where Debian and others put the browser; `CHROMIUM` names another one.
+/// The default browser path, as on Debian. The `CHROMIUM` environment variable overrides it.
 const CHROMIUM: &str = "/usr/bin/chromium";
 
-/// What is written by programs and committed, below `web/`.
-const MADE: [&str; 2] = ["dist", "src/client/generated"];
+/// Directories under `web/` whose contents are generated and committed.
+const GENERATED_DIRS: [&str; 2] = ["dist", "src/client/generated"];
 
-/// Runs everything; what fails first ends it.
-pub(crate) fn web(built: Option<PathBuf>) -> bool {
+/// Runs all steps, stopping at the first failure.
+pub(crate) fn run(built: Option<PathBuf>) -> bool {
     let browser = std::env::var_os("CHROMIUM").map_or_else(|| CHROMIUM.into(), PathBuf::from);
     if !browser.exists() {
-        eprintln!("web: there is no {}: apt-get install chromium", browser.display());
+        eprintln!(
+            "web: {} does not exist; install it with `apt-get install chromium`",
+            browser.display()
+        );
         return false;
     }
-    let room = place::root().join("web");
-    let committed = made(&room);
-    npm(&room, &["ci"])
-        && npm(&room, &["run", "generate"])
-        && npm(&room, &["run", "check"])
-        && npm(&room, &["test"])
-        && npm(&room, &["run", "build"])
-        && same(&committed, &made(&room))
-        && built.or_else(build).is_some_and(|made| in_browsers(&room, &browser, &made))
+    let web_dir = paths::workspace_root().join("web");
+    let committed = read_generated(&web_dir);
+    npm(&web_dir, &["ci"])
+        && npm(&web_dir, &["run", "generate"])
+        && npm(&web_dir, &["run", "check"])
+        && npm(&web_dir, &["test"])
+        && npm(&web_dir, &["run", "build"])
+        && check_up_to_date(&committed, &read_generated(&web_dir))
+        && built
+            .or_else(build)
+            .is_some_and(|bin_dir| run_browser_tests(&web_dir, &browser, &bin_dir))
 }
 
-/// Builds the product and a Rust device to talk with, in one call as `cargo test` does. The folder where they are.
+/// Builds `synod` and the Rust test client in one cargo invocation, as `cargo test` does. Returns
+/// their directory.
 fn build() -> Option<PathBuf> {
-    let both = ["build", "--workspace", "--bin", "synod", "--bin", "talker"];
-    ran(outside::cargo().args(both)).then(|| place::target().join("debug"))
+    let arguments = ["build", "--workspace", "--bin", "synod", "--bin", "e2ee_peer"];
+    succeeds(subprocess::cargo().args(arguments)).then(|| paths::target_dir().join("debug"))
 }
 
-fn in_browsers(room: &Path, browser: &Path, made: &Path) -> bool {
-    let mut tests = outside::program("npm");
+fn run_browser_tests(web_dir: &Path, browser: &Path, bin_dir: &Path) -> bool {
+    let mut tests = subprocess::program("npm");
     tests.args(["run", "browser"]).env("CHROMIUM", browser);
-    for (variable, program) in [("SYNOD_BINARY", "synod"), ("SYNOD_TALKER", "talker")] {
-        tests.env(variable, place::root().join(made).join(program));
+    for (variable, program) in [("SYNOD_BINARY", "synod"), ("SYNOD_E2EE_PEER", "e2ee_peer")] {
+        tests.env(variable, paths::workspace_root().join(bin_dir).join(program));
     }
-    ran(tests.current_dir(room))
+    succeeds(tests.current_dir(web_dir))
 }
 
-fn npm(room: &Path, arguments: &[&str]) -> bool {
-    ran(outside::program("npm").args(arguments).current_dir(room))
+fn npm(web_dir: &Path, arguments: &[&str]) -> bool {
+    succeeds(subprocess::program("npm").args(arguments).current_dir(web_dir))
 }
 
-/// Says which files differ, and that the new ones are to be committed.
-fn same(committed: &BTreeMap<PathBuf, Vec<u8>>, now: &BTreeMap<PathBuf, Vec<u8>>) -> bool {
-    let names: std::collections::BTreeSet<&PathBuf> = committed.keys().chain(now.keys()).collect();
-    let differ: Vec<&PathBuf> =
-        names.into_iter().filter(|name| committed.get(*name) != now.get(*name)).collect();
-    for name in &differ {
-        eprintln!("web/{} was not what its sources make: it is now, commit it", name.display());
+/// Prints each generated file that differs from its committed version. Returns true if none does.
+fn check_up_to_date(
+    committed: &BTreeMap<PathBuf, Vec<u8>>,
+    generated: &BTreeMap<PathBuf, Vec<u8>>,
+) -> bool {
+    let names: std::collections::BTreeSet<&PathBuf> =
+        committed.keys().chain(generated.keys()).collect();
+    let changed: Vec<&PathBuf> =
+        names.into_iter().filter(|name| committed.get(*name) != generated.get(*name)).collect();
+    for name in &changed {
+        eprintln!("web/{} was out of date and has been regenerated; commit it", name.display());
     }
-    differ.is_empty()
+    changed.is_empty()
 }
 
-/// The files that programs write, by their paths below the room.
-fn made(room: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// Reads all generated files, keyed by their path under `web_dir`.
+fn read_generated(web_dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
-    for folder in MADE {
-        gather(room, &room.join(folder), &mut files);
+    for dir in GENERATED_DIRS {
+        collect_files(web_dir, &web_dir.join(dir), &mut files);
     }
     files
 }
 
-fn gather(room: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) {
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+fn collect_files(web_dir: &Path, dir: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
-            gather(room, &path, files);
-        } else if let (Ok(name), Ok(bytes)) = (path.strip_prefix(room), std::fs::read(&path)) {
+            collect_files(web_dir, &path, files);
+        } else if let (Ok(name), Ok(bytes)) = (path.strip_prefix(web_dir), std::fs::read(&path)) {
             files.insert(name.to_owned(), bytes);
         }
     }
 }
 
-fn ran(command: &mut Command) -> bool {
+fn succeeds(command: &mut Command) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
@@ -91,15 +104,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_built_is_committed_and_a_difference_is_found() {
-        let committed = made(&place::root().join("web"));
+    fn generated_files_are_committed_and_differences_are_detected() {
+        let committed = read_generated(&paths::workspace_root().join("web"));
         assert!(committed.contains_key(Path::new("dist/index.html")));
         assert!(committed.contains_key(Path::new("src/client/generated/frames_pb.ts")));
-        assert!(same(&committed, &committed));
+        assert!(check_up_to_date(&committed, &committed));
         let mut changed = committed.clone();
         changed.insert("dist/index.html".into(), Vec::new());
-        assert!(!same(&committed, &changed), "another content");
+        assert!(!check_up_to_date(&committed, &changed), "changed content is detected");
         changed.remove(Path::new("dist/index.html"));
-        assert!(!same(&committed, &changed), "a file less");
+        assert!(!check_up_to_date(&committed, &changed), "a missing file is detected");
     }
 }

@@ -1,77 +1,85 @@
-//! A conversation's fence: how old the grants may be that its messages rely on.
+//! Fencing tokens that make it safe to revoke an asset grant.
 //!
-//! A grant stands in the log of the asset, the message that names the asset in the log of the conversation, and
-//! between the two a message may be on its way for as long as it likes. So that a grant can be revoked for good, the
-//! conversation is fenced first: from that entry of its log on it takes no message that relies on an older grant.
+//! A grant is recorded in the asset's log and the message that refers to the asset in the
+//! conversation's log, and the message can be delayed arbitrarily between the two. Before a grant
+//! is revoked, the conversation's fence is therefore raised: from that log entry on, the
+//! conversation refuses messages that rely on an older grant.
 //!
-//! The fence lies apart from the conversation's state, because assets are granted to conversations that do not exist
-//! yet.
+//! The fence is stored separately from the conversation's state, because assets can be granted to
+//! conversations that do not exist yet.
 
 use crate::number::{Fence, Timestamp};
-use crate::outcome::{Outcome, Place};
+use crate::outcome::{CommitInfo, Outcome};
 
-/// Raises the fence of a conversation. It never falls, so the same command twice is one command.
-pub fn raise_fence(this: &mut Fence, at: Timestamp, to: Fence) -> Outcome {
-    *this = to.max(*this);
-    Outcome::Accepted(Place { at, ..Place::default() })
+/// Raises a conversation's fence to `to`. The fence never decreases, so the command is idempotent.
+pub fn raise_fence(fence: &mut Fence, at: Timestamp, to: Fence) -> Outcome {
+    *fence = to.max(*fence);
+    Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        Body, Command, Conversation, ConversationId, DeviceId, Earlier, Known, MessageId, Order,
-        Refusal, SendMessage, Seq, UserId, apply,
+        Body, Command, Conversation, ConversationId, DeviceId, MessageId, Order, PrefetchedRows,
+        Refusal, SendDedupRecord, SendMessage, Seq, UserId, apply,
     };
 
-    /// What becomes of alice's message to bob that relies on a grant of `relied`, behind a fence of 2.
-    fn say(this: &mut Option<Conversation>, id: &str, uri: &str, relied: u64) -> Outcome {
-        let user = |name: &str| UserId::parse(name).expect("legal");
+    /// Sends a message from alice to bob that relies on a grant with fence `grant_fence`, while the
+    /// conversation's fence is 2.
+    fn send(state: &mut Option<Conversation>, id: &str, uri: &str, grant_fence: u64) -> Outcome {
+        let user = |name: &str| UserId::parse(name).expect("valid");
         let conversation = ConversationId::direct(&user("alice"), &user("bob"));
-        let message_id = MessageId::parse(id).expect("legal");
+        let message_id = MessageId::parse(id).expect("valid");
         let body = Body { attachment_uris: vec![uri.to_owned()], ..Body::default() };
-        let earlier = this.as_ref().filter(|_| id == "m1").map(|_| Earlier {
+        let prior_send = state.as_ref().filter(|_| id == "m1").map(|_| SendDedupRecord {
             seq: Seq(1),
             at: Timestamp(1),
             order: Order(1),
-            digest: body.digest(),
+            digest: Some(body.digest()),
         });
         let command = Command::Send(SendMessage {
             sender: user("alice"),
             device: DeviceId(1),
             receiver: Some(user("bob")),
             order: None,
+            predecessor: None,
             message_id,
             body,
-            fence: Fence(relied),
+            fence: Fence(grant_fence),
         });
-        let known = Known { earlier, fence: Fence(2), ..Known::default() };
-        apply(this, conversation, Timestamp(1), command, &known).outcome
+        let prefetched =
+            PrefetchedRows { prior_send, fence: Fence(2), ..PrefetchedRows::default() };
+        apply(state, conversation, Timestamp(1), command, &prefetched).outcome
     }
 
     #[test]
-    fn no_message_relies_on_a_grant_from_before_the_fence() {
+    fn message_with_grant_older_than_fence_is_refused() {
         const ASSET: &str = "/asset/30313233343536373839616263646566";
         let stale = Outcome::Refused(Refusal::StaleGrant);
-        let mut this = None;
-        assert_eq!(say(&mut this, "m1", ASSET, 1), stale, "nor does the first one");
-        assert!(this.is_none());
-        assert!(matches!(say(&mut this, "m1", ASSET, 2), Outcome::Accepted(_)));
-        assert_eq!(say(&mut this, "m2", ASSET, 1), stale);
-        assert_eq!(say(&mut this, "m2", "/asset/7?small", 0), stale, "whatever claims to be one");
-        let elsewhere = "https://example.com/cat.png";
-        assert!(matches!(say(&mut this, "m2", elsewhere, 0), Outcome::Accepted(_)));
-        let again = say(&mut this, "m1", ASSET, 0);
-        assert!(matches!(again, Outcome::Duplicate(_)), "what was said is said: {again:?}");
+        let mut state = None;
+        assert_eq!(send(&mut state, "m1", ASSET, 1), stale, "the first message is checked too");
+        assert!(state.is_none());
+        assert!(matches!(send(&mut state, "m1", ASSET, 2), Outcome::Accepted(_)));
+        assert_eq!(send(&mut state, "m2", ASSET, 1), stale);
+        assert_eq!(
+            send(&mut state, "m2", "/asset/7?small", 0),
+            stale,
+            "a malformed asset path is checked too"
+        );
+        let external_uri = "https://example.com/cat.png";
+        assert!(matches!(send(&mut state, "m2", external_uri, 0), Outcome::Accepted(_)));
+        let retry = send(&mut state, "m1", ASSET, 0);
+        assert!(matches!(retry, Outcome::Duplicate(_)), "a retry is still a duplicate: {retry:?}");
     }
 
     #[test]
-    fn a_fence_never_falls() {
+    fn fence_never_decreases() {
         let mut fence = Fence::default();
-        for (to, stands) in [(2, 2), (1, 2), (2, 2), (5, 5)] {
-            let raised = raise_fence(&mut fence, Timestamp(3), Fence(to));
-            assert!(matches!(raised, Outcome::Accepted(_)));
-            assert_eq!(fence, Fence(stands));
+        for (to, expected) in [(2, 2), (1, 2), (2, 2), (5, 5)] {
+            let outcome = raise_fence(&mut fence, Timestamp(3), Fence(to));
+            assert!(matches!(outcome, Outcome::Accepted(_)));
+            assert_eq!(fence, Fence(expected));
         }
     }
 }

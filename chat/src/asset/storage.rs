@@ -1,79 +1,81 @@
-//! How much a user keeps: a total, and a line for each asset that counts. The lines make it repeatable: reserving twice
-//! counts once, and what was never reserved is not released.
+//! Per-user storage quota: a running total plus one charge record per asset. The charge records
+//! make the commands idempotent: reserving twice counts once, and releasing an asset that was never
+//! reserved does nothing.
 
 use crate::limits::CHARGE_BYTES_MIN;
 use crate::number::Timestamp;
-use crate::outcome::{Conflict, Outcome, Place, Refusal};
+use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 
-/// What a user keeps in all.
+/// A user's total storage usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Storage {
-    /// Bytes that count.
+pub struct StorageUsage {
+    /// Bytes charged against the quota.
     pub bytes: u64,
-    /// How many assets.
+    /// Number of assets.
     pub assets: u64,
 }
 
-/// One asset that counts.
+/// The quota charge for one asset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
-    /// Bytes that count for it: at least [`CHARGE_BYTES_MIN`].
+pub struct AssetCharge {
+    /// Bytes charged, at least [`CHARGE_BYTES_MIN`].
     pub bytes: u64,
-    /// Since when.
+    /// When the quota was reserved.
     pub at: Timestamp,
 }
 
-/// One request about what a user keeps, for one asset.
+/// A command that changes a user's storage usage for one asset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageCommand {
-    /// An asset of this size is about to be made.
+    /// Reserves quota for an asset that is about to be created.
     Reserve {
-        /// Its bytes.
+        /// The asset's size in bytes.
         size: u64,
-        /// What the user may keep in all, as the proposer is configured.
+        /// The user's quota in bytes, from the proposer's configuration.
         limit: u64,
     },
-    /// It is gone, or was never made.
+    /// Releases the charge of an asset that was deleted or never created.
     Release,
 }
 
-/// Decides one command. `kept` is the line of the asset that it is about. Both are as they should be afterwards.
+/// Applies one quota command. `charge` is the record of the asset concerned. Both it and `usage`
+/// are updated in place.
 pub fn apply_storage(
-    this: &mut Storage,
-    kept: &mut Option<Kept>,
+    usage: &mut StorageUsage,
+    charge: &mut Option<AssetCharge>,
     at: Timestamp,
     command: &StorageCommand,
 ) -> Outcome {
-    let place = Place { at, ..Place::default() };
-    match (*command, *kept) {
+    let info = CommitInfo { at, ..CommitInfo::default() };
+    match (*command, *charge) {
         (StorageCommand::Reserve { size, .. }, Some(before)) => {
-            match charge(size) == before.bytes {
-                true => Outcome::Duplicate(Place { at: before.at, ..Place::default() }),
+            match charged_bytes(size) == before.bytes {
+                true => Outcome::Duplicate(CommitInfo { at: before.at, ..CommitInfo::default() }),
                 false => Outcome::Conflict(Conflict::MessageIdUsed),
             }
         }
         (StorageCommand::Reserve { size, limit }, None) => {
-            let bytes = charge(size);
-            if this.bytes.saturating_add(bytes) > limit {
+            let bytes = charged_bytes(size);
+            if usage.bytes.saturating_add(bytes) > limit {
                 return Outcome::Refused(Refusal::QuotaExceeded { limit });
             }
-            this.bytes += bytes;
-            this.assets += 1;
-            *kept = Some(Kept { bytes, at });
-            Outcome::Accepted(place)
+            usage.bytes += bytes;
+            usage.assets += 1;
+            *charge = Some(AssetCharge { bytes, at });
+            Outcome::Accepted(info)
         }
         (StorageCommand::Release, Some(before)) => {
-            assert!(this.bytes >= before.bytes && this.assets > 0, "what is kept was counted");
-            this.bytes -= before.bytes;
-            this.assets -= 1;
-            *kept = None;
-            assert!(this.assets > 0 || this.bytes == 0, "nothing kept is nothing counted");
-            Outcome::Accepted(place)
+            assert!(usage.bytes >= before.bytes && usage.assets > 0, "usage includes every charge");
+            usage.bytes -= before.bytes;
+            usage.assets -= 1;
+            *charge = None;
+            assert!(usage.assets > 0 || usage.bytes == 0, "usage is zero without assets");
+            Outcome::Accepted(info)
         }
-        (StorageCommand::Release, None) => Outcome::Accepted(place),
+        (StorageCommand::Release, None) => Outcome::Accepted(info),
     }
 }
 
-fn charge(size: u64) -> u64 {
+fn charged_bytes(size: u64) -> u64 {
     size.max(CHARGE_BYTES_MIN)
 }

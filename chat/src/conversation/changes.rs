@@ -1,131 +1,164 @@
-//! Changes of what was said: edits, deletions for all, reactions.
+//! Applies edits, deletions and reactions to messages.
 //!
-//! The order of judgement is part of the contract, as with sends:
+//! As for sends, the order of the checks is part of the replicated behaviour and must not change:
 //!
-//! 1. A repetition is answered with its original number, even to somebody who has been removed since.
-//! 2. Who is not a member is refused; of a direct conversation nobody else learns that it exists.
-//! 3. A message that is not there, or not theirs to see, or expired, cannot be changed.
-//! 4. A message that was deleted stays deleted: another deletion is answered with the first one.
-//! 5. Who may: its sender edits; its sender, and admins and owners of a group, delete; whoever sees
-//!    it reacts.
-//! 6. What is too large or too much is refused.
-//! 7. In an encrypted conversation texts and reactions are said inside, and a change of its keys stays.
+//! 1. A retry gets its original change number, even if the user has since been removed.
+//! 2. A non-member is refused, without learning whether a direct conversation exists.
+//! 3. A message that does not exist, is not visible to the user or has expired cannot be changed.
+//! 4. A deleted message stays deleted. A second deletion is a duplicate of the first.
+//! 5. Only the sender may edit. The sender and a group's admins and owners may delete. Any member
+//!    who can see the message may react.
+//! 6. Size and count limits are enforced.
+//! 7. In an encrypted conversation, plaintext edits and reactions are refused and handshakes cannot
+//!    be deleted.
 
 use std::sync::Arc;
 
-use super::{Conversation, Kind, Role, answered, refused};
+use super::{Conversation, ConversationKind, Role, outcome_only, refused};
 use crate::chain::Digest;
 use crate::change::{
-    Change, ChangeMessage, EarlierChange, Overlay, Reaction, Recorded, Subject, What, Wish,
+    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp,
+    MessageWithOverlay, Overlay, Reaction,
 };
-use crate::command::Known;
-use crate::event::{Applied, Changed, Event};
+use crate::command::PrefetchedRows;
+use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::UserId;
 use crate::limits::{EDITS_MAX, REACTION_BYTES_MAX, REACTIONS_MAX, TEXT_BYTES_MAX};
 use crate::message::{Body, Message};
 use crate::number::Timestamp;
-use crate::outcome::{Conflict, Outcome, Place, Refusal};
+use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
 
-/// Gives a change the next number.
-pub(super) fn record(
-    this: &mut Conversation,
+/// Creates a change with the next change number and advances the head.
+pub(super) fn append_change(
+    conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    what: What,
+    kind: ChangeKind,
 ) -> Arc<Change> {
-    let head = &mut this.head;
+    let head = &mut conversation.head;
     let change = Change {
         conversation: id,
         number: head.last_change.next(),
         by: by.clone(),
         at: at.max(head.last_at).max(head.last_change_at),
         after: head.last_seq,
-        what,
+        kind,
     };
     head.last_change = change.number;
     head.last_change_at = change.at;
     Arc::new(change)
 }
 
-/// The place of a change.
-pub(super) fn place_of(change: &Change) -> Place {
-    let seq = change.what.seq().unwrap_or(change.after);
-    Place { seq, at: change.at, change: change.number, ..Place::default() }
+pub(super) fn change_info(change: &Change) -> CommitInfo {
+    let seq = change.kind.seq().unwrap_or(change.after);
+    CommitInfo { seq, at: change.at, change: change.number, ..CommitInfo::default() }
 }
 
-pub(super) fn change(
-    this: &mut Option<Conversation>,
+pub(super) fn apply_op(
+    conversation: &mut Option<Conversation>,
     id: ConversationId,
     at: Timestamp,
     command: &ChangeMessage,
-    known: &Known,
-) -> Applied {
-    let digest = Digest::of_wish(command.seq, &command.wish);
-    if let Some(earlier) = &known.change {
-        return answered(repeated(command, earlier, digest));
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    let digest = Digest::from_op(command.seq, &command.op);
+    if let Some(prior) = &prefetched.prior_change {
+        return outcome_only(duplicate_or_conflict(
+            command,
+            prior,
+            digest,
+            prefetched.target.as_ref(),
+        ));
     }
-    let Some(this) = this else {
+    let Some(conversation) = conversation else {
         return refused(Refusal::NoSuchConversation);
     };
-    let target = match find(this, command, known) {
+    let target = match find_target(conversation, command, prefetched) {
         Ok(target) => target,
         Err(refusal) => return refused(refusal),
     };
-    if let (Some(number), Wish::Delete) = (target.overlay.deleted, &command.wish) {
-        let (seq, at) = (command.seq, this.head.last_at);
-        return answered(Outcome::Duplicate(Place { seq, at, change: number, ..Place::default() }));
+    if let (Some(number), MessageOp::Delete) = (target.overlay.deleted, &command.op) {
+        let (seq, at) = (command.seq, conversation.head.last_at);
+        return outcome_only(Outcome::Duplicate(CommitInfo {
+            seq,
+            at,
+            change: number,
+            ..CommitInfo::default()
+        }));
     }
-    match judge(this, command, target).and_then(|()| judge_encrypted(this, command, target)) {
-        Ok(()) => accept(this, id, at, command, target, digest),
+    match check_op(conversation, command, target)
+        .and_then(|()| check_encrypted_op(conversation, command, target))
+    {
+        Ok(()) => accept(conversation, id, at, command, target, digest),
         Err(refusal) => refused(refusal),
     }
 }
 
-fn repeated(command: &ChangeMessage, earlier: &EarlierChange, digest: Digest) -> Outcome {
-    if earlier.digest != digest {
-        return Outcome::Conflict(Conflict::ChangeIdUsed);
+/// The digest of an edit's text. `None` for other changes, and once the message's salt is erased.
+fn text_digest(op: &MessageOp, message: &Message) -> Option<Digest> {
+    match op {
+        MessageOp::Edit(text) if message.erased.is_none() => {
+            Some(Digest::from_edit(text, &message.body.salt))
+        }
+        MessageOp::Edit(_) | MessageOp::Delete | MessageOp::React(_) => None,
     }
-    let (seq, at, change) = (command.seq, earlier.at, earlier.number);
-    Outcome::Duplicate(Place { seq, at, change, ..Place::default() })
 }
 
-fn find<'a>(
-    this: &Conversation,
+fn duplicate_or_conflict(
     command: &ChangeMessage,
-    known: &'a Known,
-) -> Result<&'a Subject, Refusal> {
-    this.unless_member(&command.by)?;
-    this.unless_visible(&command.by, command.seq)?;
-    let target = known.target.as_ref().expect("every message up to the last is stored");
-    assert_eq!(target.message.seq, command.seq, "the target is what was looked up");
+    prior: &ChangeDedupRecord,
+    digest: Digest,
+    target: Option<&MessageWithOverlay>,
+) -> Outcome {
+    let text = target.and_then(|target| text_digest(&command.op, &target.message));
+    if prior.digest != digest || (text.is_some() && text != prior.text_digest) {
+        return Outcome::Conflict(Conflict::ChangeIdUsed);
+    }
+    let (seq, at, change) = (command.seq, prior.at, prior.number);
+    Outcome::Duplicate(CommitInfo { seq, at, change, ..CommitInfo::default() })
+}
+
+fn find_target<'a>(
+    conversation: &Conversation,
+    command: &ChangeMessage,
+    prefetched: &'a PrefetchedRows,
+) -> Result<&'a MessageWithOverlay, Refusal> {
+    conversation.check_member(&command.by)?;
+    conversation.check_visible(&command.by, command.seq)?;
+    let target = prefetched.target.as_ref().expect("every message up to last_seq is stored");
+    assert_eq!(target.message.seq, command.seq, "the caller prefetched the right message");
     Ok(target)
 }
 
-fn judge(this: &Conversation, command: &ChangeMessage, target: &Subject) -> Result<(), Refusal> {
+fn check_op(
+    conversation: &Conversation,
+    command: &ChangeMessage,
+    target: &MessageWithOverlay,
+) -> Result<(), Refusal> {
     let overlay = &target.overlay;
     if overlay.deleted.is_some() {
         return Err(Refusal::MessageDeleted);
     }
     let own = target.message.sender == command.by;
-    match &command.wish {
-        Wish::Edit(_) if !own => Err(Refusal::NotAllowed),
-        Wish::Edit(text) if text.len() > TEXT_BYTES_MAX => {
+    match &command.op {
+        MessageOp::Edit(_) if !own => Err(Refusal::NotAllowed),
+        MessageOp::Edit(text) if text.len() > TEXT_BYTES_MAX => {
             Err(Refusal::TooLarge { limit: TEXT_BYTES_MAX as u64 })
         }
-        Wish::Edit(_) if overlay.edits.len() >= EDITS_MAX => {
+        MessageOp::Edit(_) if overlay.edits.len() >= EDITS_MAX => {
             Err(Refusal::TooManyEdits { limit: EDITS_MAX as u64 })
         }
-        Wish::Edit(_) => Ok(()),
-        Wish::Delete if own || may_delete(this, &command.by) => Ok(()),
-        Wish::Delete => Err(Refusal::NotAllowed),
-        Wish::React(reaction) if reaction.len() > REACTION_BYTES_MAX => {
+        MessageOp::Edit(_) => Ok(()),
+        MessageOp::Delete if own || may_delete(conversation, &command.by) => Ok(()),
+        MessageOp::Delete => Err(Refusal::NotAllowed),
+        MessageOp::React(reaction) if reaction.len() > REACTION_BYTES_MAX => {
             Err(Refusal::TooLarge { limit: REACTION_BYTES_MAX as u64 })
         }
-        Wish::React(reaction) => {
-            let one_more = !reaction.is_empty() && !overlay.reactions.contains_key(&command.by);
-            match one_more && overlay.reactions.len() >= REACTIONS_MAX {
+        MessageOp::React(reaction) => {
+            let is_new = !reaction.is_empty() && !overlay.reactions.contains_key(&command.by);
+            match is_new && overlay.reactions.len() >= REACTIONS_MAX {
                 true => Err(Refusal::TooManyReactions { limit: REACTIONS_MAX as u64 }),
                 false => Ok(()),
             }
@@ -133,97 +166,99 @@ fn judge(this: &Conversation, command: &ChangeMessage, target: &Subject) -> Resu
     }
 }
 
-/// What the cluster could read is not said of what it cannot. Whoever was away needs each change of the keys.
-fn judge_encrypted(
-    this: &Conversation,
+/// Refuses plaintext edits and reactions in an encrypted conversation. Also refuses to delete a
+/// handshake, because devices that were offline need every handshake to catch up.
+fn check_encrypted_op(
+    conversation: &Conversation,
     command: &ChangeMessage,
-    target: &Subject,
+    target: &MessageWithOverlay,
 ) -> Result<(), Refusal> {
-    match &command.wish {
-        _ if this.head.encryption.is_none() => Ok(()),
-        Wish::Delete if target.message.body.handshake().is_some() => Err(Refusal::NotAllowed),
-        Wish::Delete => Ok(()),
-        Wish::React(reaction) if reaction.is_empty() => Ok(()),
-        Wish::Edit(_) | Wish::React(_) => Err(Refusal::EncryptedOnly),
+    match &command.op {
+        _ if conversation.head.encryption.is_none() => Ok(()),
+        MessageOp::Delete if target.message.body.handshake().is_some() => Err(Refusal::NotAllowed),
+        MessageOp::Delete => Ok(()),
+        MessageOp::React(reaction) if reaction.is_empty() => Ok(()),
+        MessageOp::Edit(_) | MessageOp::React(_) => Err(Refusal::EncryptedOnly),
     }
 }
 
-fn may_delete(this: &Conversation, by: &UserId) -> bool {
-    let role = this.members.get(by).map(|member| member.role);
-    matches!(this.head.kind, Kind::Group { .. }) && role >= Some(Role::Admin)
+fn may_delete(conversation: &Conversation, by: &UserId) -> bool {
+    let role = conversation.members.get(by).map(|member| member.role);
+    matches!(conversation.head.kind, ConversationKind::Group { .. }) && role >= Some(Role::Admin)
 }
 
-/// Everything was judged; nothing can be refused any more.
+/// Records a change that has passed all checks.
 fn accept(
-    this: &mut Conversation,
+    conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     command: &ChangeMessage,
-    target: &Subject,
+    target: &MessageWithOverlay,
     digest: Digest,
-) -> Applied {
+) -> ApplyResult {
     let seq = command.seq;
-    let what = match &command.wish {
-        Wish::Edit(text) => What::Edited { seq, text: Some(text.clone()) },
-        Wish::Delete => What::Deleted { seq },
-        Wish::React(reaction) => What::Reacted { seq, reaction: reaction.clone() },
+    let kind = match &command.op {
+        MessageOp::Edit(text) => ChangeKind::Edited { seq, text: Some(text.clone()) },
+        MessageOp::Delete => ChangeKind::Deleted { seq },
+        MessageOp::React(reaction) => ChangeKind::Reacted { seq, reaction: reaction.clone() },
     };
-    let change = record(this, id, at, &command.by, what);
+    let change = append_change(conversation, id, at, &command.by, kind);
     let mut overlay = target.overlay.clone();
-    let emptied = match &command.wish {
-        Wish::Delete => overlay.edits.clone(),
-        Wish::Edit(_) | Wish::React(_) => Vec::new(),
+    let erased_edits = match &command.op {
+        MessageOp::Delete => overlay.edits.clone(),
+        MessageOp::Edit(_) | MessageOp::React(_) => Vec::new(),
     };
-    lay(&mut overlay, &change);
-    let place = EarlierChange { number: change.number, at: change.at, digest };
-    let recorded = Recorded {
+    update_overlay(&mut overlay, &change);
+    let text = text_digest(&command.op, &target.message);
+    let dedup =
+        ChangeDedupRecord { number: change.number, at: change.at, digest, text_digest: text };
+    let writes = ChangeWriteSet {
         change: Arc::clone(&change),
-        place: Some(place),
-        erased: overlay.deleted.map(|_| Arc::new(erase(&target.message))),
+        dedup: Some(dedup),
+        erased_message: overlay.deleted.map(|_| Arc::new(erase(&target.message))),
         overlay: Some(overlay),
-        emptied,
+        erased_edits,
     };
-    Applied {
-        outcome: Outcome::Accepted(place_of(&change)),
+    ApplyResult {
+        outcome: Outcome::Accepted(change_info(&change)),
         event: Some(Event::Changed(change)),
-        changed: Changed { head: true, change: Some(Box::new(recorded)), ..Changed::default() },
-        owed: Vec::new(),
+        writes: WriteSet { head: true, change: Some(Box::new(writes)), ..WriteSet::default() },
+        outbox: Vec::new(),
     }
 }
 
-/// Lays a change over what lies there.
-fn lay(overlay: &mut Overlay, change: &Change) {
-    match &change.what {
-        What::Edited { text, .. } => {
+fn update_overlay(overlay: &mut Overlay, change: &Change) {
+    match &change.kind {
+        ChangeKind::Edited { text, .. } => {
             overlay.text.clone_from(text);
             overlay.edits.push(change.number);
             overlay.edited_at = change.at;
         }
-        What::Deleted { .. } => {
+        ChangeKind::Deleted { .. } => {
             overlay.text = None;
             overlay.reactions.clear();
             overlay.deleted = Some(change.number);
         }
-        What::Reacted { reaction, .. } if reaction.is_empty() => {
+        ChangeKind::Reacted { reaction, .. } if reaction.is_empty() => {
             overlay.reactions.remove(&change.by);
         }
-        What::Reacted { reaction, .. } => {
+        ChangeKind::Reacted { reaction, .. } => {
             let reaction = Reaction { text: reaction.clone(), change: change.number };
             overlay.reactions.insert(change.by.clone(), reaction);
         }
-        What::Renamed { .. }
-        | What::RoleSet { .. }
-        | What::Added { .. }
-        | What::Removed { .. }
-        | What::RetentionSet { .. } => {
-            unreachable!("only changes of messages are laid over messages")
+        ChangeKind::Renamed { .. }
+        | ChangeKind::RoleSet { .. }
+        | ChangeKind::Added { .. }
+        | ChangeKind::Removed { .. }
+        | ChangeKind::RetentionSet { .. } => {
+            unreachable!("only message changes update an overlay")
         }
     }
     assert!(overlay.edits.len() <= EDITS_MAX && overlay.reactions.len() <= REACTIONS_MAX);
 }
 
-/// The message without what was said. What the chain covers beside it stays, its digest included, so
-/// that the chain can be checked for ever.
+/// The message without its content and salt. The other fields that the hash chain covers stay,
+/// including the digest, so that the chain can still be verified.
 pub(super) fn erase(message: &Message) -> Message {
     let client_timestamp = message.body.client_timestamp.clone();
     Message {

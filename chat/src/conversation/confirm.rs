@@ -1,136 +1,140 @@
-//! Confirmations: one device tells how far it has got. A cursor covers everything up to its
-//! sequence, only moves forwards, and costs one small row however many messages it covers. Messages
-//! and changes have each their own mark in it.
+//! Applies delivery and read confirmations to a device's cursor.
 //!
-//! What a user reads in secret (`hidden`) moves the mark of their own devices and not the one that
-//! is shown to others: to them such a message is delivered and no more.
+//! A cursor is cumulative and only moves forward, so it takes one small row however many messages
+//! it covers. It tracks messages and changes separately.
+//!
+//! A hidden read advances the read position that the user's own devices see, but not the public
+//! one. Other members see such messages as delivered only.
 
-use super::{Conversation, Cursor, answered, refused};
-use crate::event::{Applied, Changed, Event};
+use super::{Conversation, Cursor, outcome_only, refused};
+use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::{DeviceId, UserId};
 use crate::number::{ChangeNumber, Seq};
-use crate::outcome::{Outcome, Place, Refusal};
+use crate::outcome::{CommitInfo, Outcome, Refusal};
 
-/// Whether a message was read, and whether others may know.
+/// Whether a confirmation marks messages as read, and whether other members see that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reading {
-    /// It was not.
-    No,
-    /// It was, and others are told.
-    Open,
-    /// It was, in secret.
+pub(super) enum ReadMode {
+    /// Delivered only.
+    Unread,
+    /// Read, with a read receipt.
+    Public,
+    /// Read, without a read receipt.
     Hidden,
 }
 
-impl Reading {
-    pub(super) fn of(read: bool, hidden: bool) -> Self {
+impl ReadMode {
+    pub(super) fn from_flags(read: bool, hidden: bool) -> Self {
         match (read, hidden) {
-            (false, _) => Self::No,
-            (true, false) => Self::Open,
+            (false, _) => Self::Unread,
+            (true, false) => Self::Public,
             (true, true) => Self::Hidden,
         }
     }
 }
 
-/// Where the device stands; `None` when it is somebody else's.
-fn cursor_of(this: &Conversation, user: &UserId, device: DeviceId) -> Option<Cursor> {
-    match this.cursors.get(&device) {
+/// Returns the device's cursor, or a new one. Returns `None` if the device belongs to another user.
+fn device_cursor(conversation: &Conversation, user: &UserId, device: DeviceId) -> Option<Cursor> {
+    match conversation.cursors.get(&device) {
         Some(cursor) if cursor.user != *user => None,
         Some(cursor) => Some(cursor.clone()),
-        None => Some(Cursor::of(user.clone())),
+        None => Some(Cursor::new(user.clone())),
     }
 }
 
-/// A device has all changes up to `change`.
+/// Records that the device has received all changes up to `change`.
 pub(super) fn confirm_changes(
-    this: &mut Conversation,
+    conversation: &mut Conversation,
     user: &UserId,
     device: DeviceId,
     change: ChangeNumber,
-) -> Applied {
-    if let Err(refusal) = this.unless_member(user) {
+) -> ApplyResult {
+    if let Err(refusal) = conversation.check_member(user) {
         return refused(refusal);
     }
-    if change > this.head.last_change {
-        return refused(Refusal::BeyondEnd { last: Seq(this.head.last_change.0) });
+    if change > conversation.head.last_change {
+        return refused(Refusal::BeyondEnd { last: Seq(conversation.head.last_change.0) });
     }
-    let Some(mut cursor) = cursor_of(this, user, device) else {
+    let Some(mut cursor) = device_cursor(conversation, user, device) else {
         return refused(Refusal::NoSuchDevice);
     };
-    let outcome = Outcome::Accepted(Place {
-        at: this.head.last_at,
+    let outcome = Outcome::Accepted(CommitInfo {
+        at: conversation.head.last_at,
         delivered: cursor.delivered,
         read: cursor.read,
         change: cursor.changes.max(change),
-        ..Place::default()
+        ..CommitInfo::default()
     });
     if change <= cursor.changes {
-        return answered(outcome);
+        return outcome_only(outcome);
     }
     cursor.changes = change;
-    this.progress.cursor_moved(&this.members, &cursor);
-    this.cursors.insert(device, cursor);
-    let changed = Changed { cursor: Some(device), ..Changed::default() };
-    Applied { outcome, event: None, changed, owed: Vec::new() }
+    conversation.progress.cursor_moved(&conversation.members, &cursor);
+    conversation.cursors.insert(device, cursor);
+    let writes = WriteSet { cursor: Some(device), ..WriteSet::default() };
+    ApplyResult { outcome, event: None, writes, outbox: Vec::new() }
 }
 
 pub(super) fn confirm(
-    this: &mut Conversation,
+    conversation: &mut Conversation,
     user: &UserId,
     device: DeviceId,
     seq: Seq,
-    read: Reading,
-) -> Applied {
-    if let Err(refusal) = this.unless_member(user) {
+    read: ReadMode,
+) -> ApplyResult {
+    if let Err(refusal) = conversation.check_member(user) {
         return refused(refusal);
     }
-    if seq > this.head.last_seq {
-        return refused(Refusal::BeyondEnd { last: this.head.last_seq });
+    if seq > conversation.head.last_seq {
+        return refused(Refusal::BeyondEnd { last: conversation.head.last_seq });
     }
-    let Some(before) = cursor_of(this, user, device) else {
+    let Some(before) = device_cursor(conversation, user, device) else {
         return refused(Refusal::NoSuchDevice);
     };
     let overwritten = planted::bug(planted::Bug::CursorOverwritten);
     let delivered = if overwritten { seq } else { before.delivered.max(seq) };
-    let raised = |mark: Seq, to: bool| if to { mark.max(seq) } else { mark }.min(delivered);
+    let advance = |position: Seq, applies: bool| {
+        if applies { position.max(seq) } else { position }.min(delivered)
+    };
     let after = Cursor {
         user: user.clone(),
         delivered,
-        read: raised(before.read, read != Reading::No),
-        shown: raised(before.shown, read == Reading::Open),
+        read: advance(before.read, read != ReadMode::Unread),
+        public_read: advance(before.public_read, read == ReadMode::Public),
         changes: before.changes,
     };
-    let outcome = Outcome::Accepted(Place {
+    let outcome = Outcome::Accepted(CommitInfo {
         seq,
-        at: this.head.last_at,
+        at: conversation.head.last_at,
         delivered: after.delivered,
         read: after.read,
-        ..Place::default()
+        ..CommitInfo::default()
     });
     if after == before {
-        return answered(outcome);
+        return outcome_only(outcome);
     }
-    assert!(after.shown <= after.read && after.read <= after.delivered);
-    assert!(after.delivered <= this.head.last_seq);
-    let rises = before.read <= after.read && before.delivered <= after.delivered;
-    let rises = rises && before.shown <= after.shown;
-    assert!(rises || overwritten, "a cursor only moves forwards");
-    this.cursors.insert(device, after.clone());
-    let (best_before, best_after) = this.progress.cursor_moved(&this.members, &after);
-    let floors = this.floors();
+    assert!(after.public_read <= after.read && after.read <= after.delivered);
+    assert!(after.delivered <= conversation.head.last_seq);
+    let monotonic = before.read <= after.read && before.delivered <= after.delivered;
+    let monotonic = monotonic && before.public_read <= after.public_read;
+    assert!(monotonic || overwritten, "a cursor only moves forward");
+    conversation.cursors.insert(device, after.clone());
+    let (progress_before, progress_after) =
+        conversation.progress.cursor_moved(&conversation.members, &after);
+    let floors = conversation.floors();
     let user = user.clone();
-    Applied {
+    ApplyResult {
         outcome,
         event: Some(Event::CursorMoved {
             user,
             device,
             before,
             after,
-            best_before,
-            best_after,
+            progress_before,
+            progress_after,
             floors,
         }),
-        changed: Changed { cursor: Some(device), ..Changed::default() },
-        owed: Vec::new(),
+        writes: WriteSet { cursor: Some(device), ..WriteSet::default() },
+        outbox: Vec::new(),
     }
 }

@@ -1,81 +1,93 @@
-//! End-to-end encryption, as far as the machine knows of it. It reads no key and no message; it orders and counts.
+//! Epoch bookkeeping for end-to-end encrypted conversations. The state machine never sees keys or
+//! plaintext; it only orders handshakes and checks epochs.
 //!
-//! A conversation is open until its first handshake and encrypted from then on, for ever. A handshake is a compare-and-set:
-//! it is taken if it was made in the epoch that is, so that of two members who change the keys at once one wins, and
-//! everybody agrees who. Whoever was removed still has the keys of the epochs before; hence nothing of these is stored any
-//! more, and nothing at all until a handshake came whose maker knew of the removal.
+//! A conversation is unencrypted until its first handshake and encrypted permanently afterwards. A
+//! handshake is a compare-and-set on the epoch: it is accepted only if it was created in the
+//! current epoch, so exactly one of two concurrent handshakes wins.
+//!
+//! A removed member still has the keys of earlier epochs. After a removal, messages of those epochs
+//! are therefore refused, and no message is accepted until a handshake arrives whose author knew of
+//! the removal.
 
-use super::{Conversation, Head, Kind, Role};
+use super::{Conversation, ConversationHead, ConversationKind, Role};
 use crate::asset::AssetId;
 use crate::id::UserId;
-use crate::limits::{ENCRYPTED_MEMBERS_MAX, EPOCHS_TAKEN, MEMBERS_MAX};
+use crate::limits::{ENCRYPTED_MEMBERS_MAX, EPOCHS_ACCEPTED, MEMBERS_MAX};
 use crate::message::Body;
+use crate::mls::{Handshake, MlsContent};
 use crate::number::{ChangeNumber, Epoch};
 use crate::outcome::Refusal;
-use crate::sealed::{Handshake, Secret};
 
-/// How far the keys of an encrypted conversation have got.
+/// The epoch state of an encrypted conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Encryption {
-    /// How often they were changed; at least once.
+pub struct EncryptionState {
+    /// The current epoch, which is the number of handshakes so far; at least 1.
     pub epoch: Epoch,
-    /// The first epoch whose messages are still taken. The one to come, when a removal waits for new keys.
+    /// The oldest epoch whose messages are still accepted. It is `epoch + 1` while a removal awaits
+    /// a rekey.
     pub oldest: Epoch,
-    /// The last change that removed a member. Whoever changes the keys must know of it.
+    /// The last change that removed a member. The author of a handshake must have seen it.
     pub removal: ChangeNumber,
 }
 
-impl Encryption {
-    /// Whether a member was removed and the keys were not changed since.
+impl EncryptionState {
+    /// Returns whether a member was removed since the last handshake.
     pub fn rekey_due(&self) -> bool {
         self.oldest > self.epoch
     }
 
-    /// What the state alone can break.
-    pub(super) fn assert_lawful(&self, head: &Head) {
-        assert!(self.epoch > Epoch(0) && self.oldest > Epoch(0), "epoch 0 is before the keys");
+    pub(super) fn assert_invariants(&self, head: &ConversationHead) {
+        assert!(self.epoch > Epoch(0) && self.oldest > Epoch(0), "epoch 0 means unencrypted");
         assert!(self.oldest <= self.epoch.next(), "at most one handshake is due");
-        assert!(self.epoch.0 < self.oldest.0 + EPOCHS_TAKEN, "old epochs end");
-        assert!(self.removal <= head.last_change, "removals are changes");
+        assert!(self.epoch.0 < self.oldest.0 + EPOCHS_ACCEPTED, "only recent epochs are accepted");
+        assert!(self.removal <= head.last_change, "the removal is an existing change");
     }
 }
 
-/// How many members a conversation may have as it is.
-pub(super) fn members_max(head: &Head) -> usize {
+/// Returns the member limit, which is lower for encrypted conversations.
+pub(super) fn members_max(head: &ConversationHead) -> usize {
     if head.encryption.is_some() { ENCRYPTED_MEMBERS_MAX } else { MEMBERS_MAX }
 }
 
-/// Whether this may be said here as to its encryption.
-pub(super) fn judge(this: &Conversation, sender: &UserId, body: &Body) -> Result<(), Refusal> {
-    let Some(sealed) = &body.sealed else {
-        return match this.head.encryption {
+/// Checks that `body` is allowed in the conversation's current encryption state.
+pub(super) fn check_body(
+    conversation: &Conversation,
+    sender: &UserId,
+    body: &Body,
+) -> Result<(), Refusal> {
+    let Some(payload) = &body.encrypted else {
+        return match conversation.head.encryption {
             None => Ok(()),
             Some(_) => Err(Refusal::EncryptedOnly),
         };
     };
-    if says_anything(body) {
+    if has_plaintext(body) {
         return Err(Refusal::EncryptedOnly);
     }
-    match (&sealed.what, &this.head.encryption) {
-        (Secret::Handshake(handshake), _) => judge_handshake(this, sender, sealed.epoch, handshake),
-        (Secret::Message(_), None) => Err(Refusal::NotEncrypted),
-        (Secret::Message(_), Some(encryption)) => judge_message(encryption, sealed.epoch),
+    match (&payload.content, &conversation.head.encryption) {
+        (MlsContent::Handshake(handshake), _) => {
+            check_handshake(conversation, sender, payload.epoch, handshake)
+        }
+        (MlsContent::Message(_), None) => Err(Refusal::NotEncrypted),
+        (MlsContent::Message(_), Some(encryption)) => {
+            check_message_epoch(encryption, payload.epoch)
+        }
     }
 }
 
-/// Whether a body says something beside what is sealed. That it hands on assets of ours it must say: their bytes are the
-/// members' secret, and who may fetch them is the cluster's business.
-fn says_anything(body: &Body) -> bool {
+/// Returns whether a body has plaintext content. URIs of the cluster's own assets are allowed:
+/// clients encrypt the bytes, but the cluster needs the ids for access control.
+fn has_plaintext(body: &Body) -> bool {
     let Body { text, client_timestamp: _, attachment, attachment_uris, .. } = body;
-    let Body { reply_to, thread, mentions, sealed: _, .. } = body;
+    let Body { reply_to, thread, mentions, encrypted: _, .. } = body;
     !text.is_empty()
         || (*attachment && attachment_uris.is_empty())
-        || !attachment_uris.iter().all(|uri| matches!(AssetId::in_path(uri), Some(Ok(_))))
+        || !attachment_uris.iter().all(|uri| matches!(AssetId::from_path(uri), Some(Ok(_))))
         || reply_to.or(*thread).is_some()
         || !mentions.is_empty()
 }
 
-fn judge_message(encryption: &Encryption, epoch: Epoch) -> Result<(), Refusal> {
+fn check_message_epoch(encryption: &EncryptionState, epoch: Epoch) -> Result<(), Refusal> {
     if encryption.rekey_due() {
         return Err(Refusal::RekeyDue);
     }
@@ -85,92 +97,103 @@ fn judge_message(encryption: &Encryption, epoch: Epoch) -> Result<(), Refusal> {
     }
 }
 
-fn judge_handshake(
-    this: &Conversation,
+fn check_handshake(
+    conversation: &Conversation,
     sender: &UserId,
     epoch: Epoch,
     handshake: &Handshake,
 ) -> Result<(), Refusal> {
-    let head = &this.head;
+    let head = &conversation.head;
     let (current, removal) = match &head.encryption {
         Some(encryption) => (encryption.epoch, encryption.removal),
-        None => (Epoch(0), removed_before(head)),
+        None => (Epoch(0), last_possible_removal(head)),
     };
-    if epoch != current && !planted::bug(planted::Bug::EndedEpochTaken) {
+    if epoch != current && !planted::bug(planted::Bug::StaleEpochAccepted) {
         return Err(Refusal::StaleEpoch { epoch: current });
     }
     if head.encryption.is_none() {
-        judge_founder(this, sender)?;
+        check_first_handshake(conversation, sender)?;
     }
-    let knows = (removal..=head.last_change).contains(&handshake.change);
-    match knows || planted::bug(planted::Bug::RemovalUnknownTaken) {
+    let knows_removal = (removal..=head.last_change).contains(&handshake.change);
+    match knows_removal || planted::bug(planted::Bug::StaleMembersAccepted) {
         true => Ok(()),
         false => Err(Refusal::StaleMembers { change: head.last_change }),
     }
 }
 
-/// In a group an owner or an admin begins, of a direct conversation either of the two.
-fn judge_founder(this: &Conversation, sender: &UserId) -> Result<(), Refusal> {
-    let role = this.members.get(sender).map(|member| member.role);
-    if matches!(this.head.kind, Kind::Group { .. }) && role < Some(Role::Admin) {
+/// Checks the first handshake. In a group it must come from an owner or admin, and the group must
+/// be within the encrypted member limit. Either user of a direct conversation may send it.
+fn check_first_handshake(conversation: &Conversation, sender: &UserId) -> Result<(), Refusal> {
+    let role = conversation.members.get(sender).map(|member| member.role);
+    if matches!(conversation.head.kind, ConversationKind::Group { .. }) && role < Some(Role::Admin)
+    {
         return Err(Refusal::NotAllowed);
     }
-    match this.members.len() > ENCRYPTED_MEMBERS_MAX {
+    match conversation.members.len() > ENCRYPTED_MEMBERS_MAX {
         true => Err(Refusal::TooManyMembers { limit: ENCRYPTED_MEMBERS_MAX as u64 }),
         false => Ok(()),
     }
 }
 
-/// Open conversations do not count their removals: any change of a group may have been one.
-fn removed_before(head: &Head) -> ChangeNumber {
+/// Returns the last change that may have been a removal. Unencrypted conversations do not track
+/// removals, so in a group this is the last change of any kind.
+fn last_possible_removal(head: &ConversationHead) -> ChangeNumber {
     match head.kind {
-        Kind::Group { .. } => head.last_change,
-        Kind::Direct { .. } => ChangeNumber(0),
+        ConversationKind::Group { .. } => head.last_change,
+        ConversationKind::Direct { .. } => ChangeNumber(0),
     }
 }
 
-/// A handshake was stored.
-pub(super) fn advance(head: &mut Head) {
+/// Starts the next epoch after a handshake was accepted.
+pub(super) fn advance_epoch(head: &mut ConversationHead) {
     let epoch = head.encryption.map_or(Epoch(0), |encryption| encryption.epoch).next();
-    let still_taken = Epoch((epoch.0 + 1).saturating_sub(EPOCHS_TAKEN));
+    let window_start = Epoch((epoch.0 + 1).saturating_sub(EPOCHS_ACCEPTED));
     head.encryption = Some(match head.encryption {
-        None => Encryption { epoch, oldest: epoch, removal: removed_before(head) },
-        Some(before) => Encryption { epoch, oldest: before.oldest.max(still_taken), ..before },
+        None => EncryptionState { epoch, oldest: epoch, removal: last_possible_removal(head) },
+        Some(before) => {
+            EncryptionState { epoch, oldest: before.oldest.max(window_start), ..before }
+        }
     });
 }
 
-/// A member was removed, by the head's last change.
-pub(super) fn removed(head: &mut Head) {
+/// Requires a rekey because the head's last change removed a member.
+pub(super) fn require_rekey(head: &mut ConversationHead) {
     let removal = head.last_change;
     if let Some(encryption) = &mut head.encryption {
-        if !planted::bug(planted::Bug::RemovedKeysTaken) {
+        if !planted::bug(planted::Bug::PreRemovalKeysAccepted) {
             encryption.oldest = encryption.epoch.next();
         }
         encryption.removal = removal;
     }
 }
 
-/// The laws of one step: each epoch is made by one handshake, and what is stored is of an epoch that is taken.
-pub(super) fn assert_step(
-    before: Option<Encryption>,
-    after: Option<Encryption>,
-    said: Option<&Body>,
+/// Asserts that each epoch is started by exactly one handshake and that a stored message belongs to
+/// an accepted epoch.
+pub(super) fn assert_transition(
+    before: Option<EncryptionState>,
+    after: Option<EncryptionState>,
+    sent: Option<&Body>,
 ) {
-    let epoch = |encryption: Option<Encryption>| encryption.map_or(Epoch(0), |it| it.epoch);
-    let sealed = said.and_then(|body| body.sealed.as_deref());
-    let handshake = sealed.is_some_and(|sealed| sealed.handshake().is_some());
-    let expected = if handshake { epoch(before).next() } else { epoch(before) };
-    assert_eq!(epoch(after), expected, "a handshake makes an epoch, and nothing else does");
-    assert!(before.is_none() || after.is_some(), "what is encrypted stays so");
-    match (sealed, before) {
-        (Some(sealed), _) if handshake => {
-            let made_in_it = sealed.epoch == epoch(before);
-            assert!(made_in_it || planted::bug(planted::Bug::EndedEpochTaken), "it ends its epoch");
+    let epoch = |encryption: Option<EncryptionState>| encryption.map_or(Epoch(0), |it| it.epoch);
+    let payload = sent.and_then(|body| body.encrypted.as_deref());
+    let is_handshake = payload.is_some_and(|payload| payload.handshake().is_some());
+    let expected = if is_handshake { epoch(before).next() } else { epoch(before) };
+    assert_eq!(epoch(after), expected, "exactly the handshakes advance the epoch");
+    assert!(before.is_none() || after.is_some(), "encryption is never turned off");
+    match (payload, before) {
+        (Some(payload), _) if is_handshake => {
+            let is_current = payload.epoch == epoch(before);
+            assert!(
+                is_current || planted::bug(planted::Bug::StaleEpochAccepted),
+                "a handshake is from the current epoch"
+            );
         }
-        (Some(sealed), Some(before)) => {
-            assert!(before.oldest <= sealed.epoch && sealed.epoch <= before.epoch);
+        (Some(payload), Some(before)) => {
+            assert!(before.oldest <= payload.epoch && payload.epoch <= before.epoch);
         }
-        (Some(_), None) => unreachable!("an open conversation holds no secrets"),
-        (None, before) => assert!(said.is_none() || before.is_none(), "no plain text again"),
+        (Some(_), None) => unreachable!("an unencrypted conversation refuses encrypted messages"),
+        (None, before) => {
+            assert!(sent.is_none() || before.is_none(), "no plaintext once encrypted")
+        }
     }
 }

@@ -1,45 +1,47 @@
-//! Who takes part in a group, what they may do, and what it is called. None of it takes a sequence:
-//! it stands among the conversation's changes, and where it stands in the log decides who may say
-//! and see what. Whatever holds already is accepted and is no change, so that a repetition is
-//! harmless.
+//! Applies group commands: creation, membership, roles and renaming.
+//!
+//! These commands use no seq. Changes to a group go into the change log, and their position in the
+//! Raft log determines who may send and see which messages. A change that is already in effect is
+//! accepted without being recorded, so retries are harmless.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::changes::{self, record};
+use super::changes::{self, append_change};
 use super::{
-    Conversation, Head, History, Kind, Member, Role, answered, encryption, place_of, refused,
+    Conversation, ConversationHead, ConversationKind, HistoryVisibility, Member, Role, encryption,
+    head_info, outcome_only, refused,
 };
 use crate::chain::Chain;
-use crate::change::{Change, Recorded, What};
-use crate::command::Known;
-use crate::event::{Applied, Changed, Event, Left, LinkTo, Owed};
+use crate::change::{Change, ChangeKind, ChangeWriteSet};
+use crate::command::PrefetchedRows;
+use crate::event::{ApplyResult, Event, LinkTarget, MemberDeparture, OutboxOp, WriteSet};
 use crate::id::{GroupId, UserId};
 use crate::limits::{MEMBERS_MAX, NAME_BYTES_MAX};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
 
-/// A group as it is asked for.
+/// The arguments of a group creation.
 pub(super) struct NewGroup<'a> {
     pub(super) group: &'a GroupId,
     pub(super) name: &'a str,
     pub(super) owner: &'a UserId,
     pub(super) members: &'a BTreeSet<UserId>,
-    pub(super) history: History,
+    pub(super) history: HistoryVisibility,
 }
 
 pub(super) fn create_group(
-    this: &mut Option<Conversation>,
+    state: &mut Option<Conversation>,
     id: ConversationId,
     at: Timestamp,
     new: &NewGroup<'_>,
-    known: &Known,
-) -> Applied {
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
     if id != ConversationId::group(new.group) {
         return refused(Refusal::WrongConversation);
     }
-    if this.is_some() || known.name_taken {
+    if state.is_some() || prefetched.name_taken {
         return refused(Refusal::NameTaken);
     }
     if new.name.len() > NAME_BYTES_MAX {
@@ -52,8 +54,8 @@ pub(super) fn create_group(
     if members.len() > MEMBERS_MAX {
         return refused(Refusal::TooManyMembers { limit: MEMBERS_MAX as u64 });
     }
-    let head = Head {
-        kind: Kind::Group {
+    let head = ConversationHead {
+        kind: ConversationKind::Group {
             group: new.group.clone(),
             name: new.name.to_owned(),
             history: new.history,
@@ -68,170 +70,182 @@ pub(super) fn create_group(
         expired: Seq(0),
         encryption: None,
     };
-    let changed: BTreeSet<_> = members.keys().cloned().collect();
-    let owed = links(id, new.group, &changed);
-    let outcome = Outcome::Accepted(place_of(&head));
-    *this = Some(Conversation::from_parts(head, members, BTreeMap::new(), BTreeMap::new()));
-    Applied {
+    let member_ids: BTreeSet<_> = members.keys().cloned().collect();
+    let outbox = link_ops(id, new.group, &member_ids);
+    let outcome = Outcome::Accepted(head_info(&head));
+    *state = Some(Conversation::from_parts(head, members, BTreeMap::new(), BTreeMap::new()));
+    ApplyResult {
         outcome,
         event: Some(Event::GroupCreated),
-        changed: Changed { head: true, members: changed, ..Changed::default() },
-        owed,
+        writes: WriteSet { head: true, members: member_ids, ..WriteSet::default() },
+        outbox,
     }
 }
 
 pub(super) fn add_members(
-    this: &mut Conversation,
+    conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
     members: &BTreeSet<UserId>,
-) -> Applied {
-    let group = match may_change(this, by, Role::Admin) {
+) -> ApplyResult {
+    let group = match authorize(conversation, by, Role::Admin) {
         Ok(group) => group,
         Err(refusal) => return refused(refusal),
     };
     let new: BTreeSet<_> =
-        members.iter().filter(|user| !this.members.contains_key(*user)).cloned().collect();
+        members.iter().filter(|user| !conversation.members.contains_key(*user)).cloned().collect();
     if new.is_empty() {
-        return answered(Outcome::Accepted(place_of(&this.head)));
+        return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
-    let limit = encryption::members_max(&this.head);
-    if this.members.len() + new.len() > limit {
+    let limit = encryption::members_max(&conversation.head);
+    if conversation.members.len() + new.len() > limit {
         return refused(Refusal::TooManyMembers { limit: limit as u64 });
     }
-    let change = record(this, id, at, by, What::Added { members: new.clone() });
-    let (joined_at, joined_change) = (this.head.last_seq, change.number);
+    let change =
+        append_change(conversation, id, at, by, ChangeKind::Added { members: new.clone() });
+    let (joined_at, joined_change) = (conversation.head.last_seq, change.number);
     let member = Member { role: Role::Member, joined_at, joined_change };
-    this.members.extend(new.iter().map(|user| (user.clone(), member)));
-    this.progress.members_changed(&this.members);
-    let owed = links(id, &group, &new);
-    assert!(this.members.len() <= MEMBERS_MAX && owed.len() == new.len());
-    changed(change, new, owed)
+    conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
+    conversation.progress.members_changed(&conversation.members);
+    let outbox = link_ops(id, &group, &new);
+    assert!(conversation.members.len() <= MEMBERS_MAX && outbox.len() == new.len());
+    group_changed(change, new, outbox)
 }
 
 pub(super) fn remove_member(
-    this: &mut Conversation,
+    conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
     user: &UserId,
-) -> Applied {
-    let required = match this.members.get(user) {
+) -> ApplyResult {
+    let required = match conversation.members.get(user) {
         _ if by == user => Role::Member,
         Some(member) if member.role > Role::Member => Role::Owner,
         Some(_) | None => Role::Admin,
     };
-    if let Err(refusal) = may_change(this, by, required) {
+    if let Err(refusal) = authorize(conversation, by, required) {
         return refused(refusal);
     }
-    // Whoever is not there need not be removed.
-    let Some(member) = this.members.remove(user) else {
-        return answered(Outcome::Accepted(place_of(&this.head)));
+    // Removing a non-member is a no-op.
+    let Some(member) = conversation.members.remove(user) else {
+        return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     };
-    let promoted = promote(&mut this.members);
-    this.progress.members_changed(&this.members);
+    let promoted = promote_successor(&mut conversation.members);
+    conversation.progress.members_changed(&conversation.members);
     let members = promoted.iter().chain([user]).cloned().collect();
-    assert!(!this.is_member(user), "who was removed is no member");
-    let what = What::Removed { member: user.clone(), promoted };
-    let owed = vec![Owed::Unlink { user: user.clone(), conversation: id }];
-    let change = record(this, id, at, by, what);
-    encryption::removed(&mut this.head);
-    let (best, came) = (this.best(user), member.joined_at);
-    let (delivered, read) = (best.delivered.max(came), best.shown.max(came));
-    let (user, floors) = (user.clone(), this.floors());
-    let left = Left { change: Arc::clone(&change), user, delivered, read, floors };
-    let applied = changed(change, members, owed);
-    Applied { event: Some(Event::Left(Box::new(left))), ..applied }
+    assert!(!conversation.is_member(user), "a removed user is not a member");
+    let kind = ChangeKind::Removed { member: user.clone(), promoted };
+    let outbox = vec![OutboxOp::Unlink { user: user.clone(), conversation: id }];
+    let change = append_change(conversation, id, at, by, kind);
+    encryption::require_rekey(&mut conversation.head);
+    let (progress, joined_at) = (conversation.user_progress(user), member.joined_at);
+    let (delivered, read) =
+        (progress.delivered.max(joined_at), progress.public_read.max(joined_at));
+    let (user, floors) = (user.clone(), conversation.floors());
+    let departure = MemberDeparture { change: Arc::clone(&change), user, delivered, read, floors };
+    let applied = group_changed(change, members, outbox);
+    ApplyResult { event: Some(Event::MemberLeft(Box::new(departure))), ..applied }
 }
 
 pub(super) fn rename(
-    this: &mut Conversation,
+    conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
     name: &str,
-) -> Applied {
-    if let Err(refusal) = may_change(this, by, Role::Admin) {
+) -> ApplyResult {
+    if let Err(refusal) = authorize(conversation, by, Role::Admin) {
         return refused(refusal);
     }
     if name.len() > NAME_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
     }
-    let Kind::Group { name: its, .. } = &mut this.head.kind else {
-        unreachable!("only groups may be changed")
+    let ConversationKind::Group { name: current, .. } = &mut conversation.head.kind else {
+        unreachable!("authorize only passes for groups")
     };
-    if its == name {
-        return answered(Outcome::Accepted(place_of(&this.head)));
+    if current == name {
+        return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
-    name.clone_into(its);
-    let change = record(this, id, at, by, What::Renamed { name: name.to_owned() });
-    changed(change, BTreeSet::new(), Vec::new())
+    name.clone_into(current);
+    let change =
+        append_change(conversation, id, at, by, ChangeKind::Renamed { name: name.to_owned() });
+    group_changed(change, BTreeSet::new(), Vec::new())
 }
 
-/// Gives a member a role. The last owner stays one: a group without an owner could not be managed.
+/// Sets a member's role. The last owner cannot be demoted, because the group could no longer be
+/// managed.
 pub(super) fn set_role(
-    this: &mut Conversation,
+    conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
     (user, role): (&UserId, Role),
-) -> Applied {
-    if let Err(refusal) = may_change(this, by, Role::Owner) {
+) -> ApplyResult {
+    if let Err(refusal) = authorize(conversation, by, Role::Owner) {
         return refused(refusal);
     }
-    let owners = this.members.values().filter(|member| member.role == Role::Owner).count();
-    let Some(member) = this.members.get_mut(user) else {
+    let owners = conversation.members.values().filter(|member| member.role == Role::Owner).count();
+    let Some(member) = conversation.members.get_mut(user) else {
         return refused(Refusal::NoSuchUser);
     };
     if member.role == role {
-        return answered(Outcome::Accepted(place_of(&this.head)));
+        return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
     if member.role == Role::Owner && owners == 1 {
         return refused(Refusal::NotAllowed);
     }
     member.role = role;
-    let change = record(this, id, at, by, What::RoleSet { member: user.clone(), role });
-    changed(change, [user.clone()].into(), Vec::new())
+    let change =
+        append_change(conversation, id, at, by, ChangeKind::RoleSet { member: user.clone(), role });
+    group_changed(change, [user.clone()].into(), Vec::new())
 }
 
-/// What an accepted change of the group comes to.
-fn changed(change: Arc<Change>, members: BTreeSet<UserId>, owed: Vec<Owed>) -> Applied {
-    let outcome = Outcome::Accepted(changes::place_of(&change));
-    let recorded = Recorded {
+/// Builds the result of an accepted group change.
+fn group_changed(
+    change: Arc<Change>,
+    members: BTreeSet<UserId>,
+    outbox: Vec<OutboxOp>,
+) -> ApplyResult {
+    let outcome = Outcome::Accepted(changes::change_info(&change));
+    let writes = ChangeWriteSet {
         change: Arc::clone(&change),
-        place: None,
+        dedup: None,
         overlay: None,
-        erased: None,
-        emptied: Vec::new(),
+        erased_message: None,
+        erased_edits: Vec::new(),
     };
-    Applied {
+    ApplyResult {
         outcome,
         event: Some(Event::Changed(change)),
-        changed: Changed {
+        writes: WriteSet {
             head: true,
             members,
-            change: Some(Box::new(recorded)),
-            ..Changed::default()
+            change: Some(Box::new(writes)),
+            ..WriteSet::default()
         },
-        owed,
+        outbox,
     }
 }
 
-/// The group's id, if `by` has at least the role it takes.
-fn may_change(this: &Conversation, by: &UserId, required: Role) -> Result<GroupId, Refusal> {
-    let Some(member) = this.members.get(by) else {
+/// Checks that the conversation is a group in which `by` has at least the `required` role, and
+/// returns the group's id.
+fn authorize(conversation: &Conversation, by: &UserId, required: Role) -> Result<GroupId, Refusal> {
+    let Some(member) = conversation.members.get(by) else {
         return Err(Refusal::NotAMember);
     };
-    match &this.head.kind {
-        Kind::Group { group, .. } if member.role >= required => Ok(group.clone()),
-        Kind::Group { .. } | Kind::Direct { .. } => Err(Refusal::NotAllowed),
+    match &conversation.head.kind {
+        ConversationKind::Group { group, .. } if member.role >= required => Ok(group.clone()),
+        ConversationKind::Group { .. } | ConversationKind::Direct { .. } => {
+            Err(Refusal::NotAllowed)
+        }
     }
 }
 
-/// When the last owner has gone, somebody owns the group after them: the highest role, of these
-/// whoever came first, of these the lowest id.
-fn promote(members: &mut BTreeMap<UserId, Member>) -> Option<UserId> {
+/// Promotes a member to owner if no owner is left, preferring the highest role, then the earliest
+/// to join, then the lowest id.
+fn promote_successor(members: &mut BTreeMap<UserId, Member>) -> Option<UserId> {
     if members.values().any(|member| member.role == Role::Owner) {
         return None;
     }
@@ -242,11 +256,15 @@ fn promote(members: &mut BTreeMap<UserId, Member>) -> Option<UserId> {
     Some(user.clone())
 }
 
-fn links(conversation: ConversationId, group: &GroupId, users: &BTreeSet<UserId>) -> Vec<Owed> {
-    let link = |user: &UserId| Owed::Link {
+fn link_ops(
+    conversation: ConversationId,
+    group: &GroupId,
+    users: &BTreeSet<UserId>,
+) -> Vec<OutboxOp> {
+    let link = |user: &UserId| OutboxOp::Link {
         user: user.clone(),
         conversation,
-        to: LinkTo::Group(group.clone()),
+        to: LinkTarget::Group(group.clone()),
     };
     users.iter().map(link).collect()
 }

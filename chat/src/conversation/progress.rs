@@ -1,12 +1,13 @@
-//! How far members have got: each user's best cursor, and the floors that all others have reached.
+//! Aggregated delivery and read progress: each user's furthest position over their devices, and the
+//! minimum over the other members (the floor), from which receipts are computed.
 //!
-//! Derived from members and cursors and kept beside them, so that a confirmation costs a lookup and
-//! only now and then a walk: a user's move can change a floor only if that user is one of the two
-//! who hold it, and then the next one who is as far behind takes the place. So all confirmations of
-//! one message cost a few walks together, in whatever order they come.
+//! This state is derived from members and cursors and maintained incrementally. Each floor tracks
+//! the two members who are furthest behind. A confirmation can change the floor only if it comes
+//! from one of them, and then the next member at the same position takes over. All confirmations of
+//! one message therefore cost a few scans of the member list in total, in any order.
 //!
-//! A member counts from where they came: what was said before is theirs to see or not, but nobody
-//! waits for them to confirm it. So a status that was reached never goes back when somebody joins.
+//! A member counts as having confirmed everything sent before they joined, whether or not they can
+//! see it. A message's status therefore never regresses when a user joins.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,60 +16,65 @@ use super::{Cursor, Member};
 use crate::id::{DeviceId, UserId};
 use crate::number::Seq;
 
-/// A user's furthest marks over all their devices.
+/// A user's furthest positions over all their devices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Best {
-    /// Some device has everything up to here.
+pub struct UserProgress {
+    /// Some device has received all messages up to this seq.
     pub delivered: Seq,
-    /// Everything up to here was read on some device.
+    /// The user has read all messages up to this seq on some device.
     pub read: Seq,
-    /// What of it others may know.
-    pub shown: Seq,
+    /// The read position that other members see.
+    pub public_read: Seq,
 }
 
-impl Best {
+impl UserProgress {
     fn include(&mut self, cursor: &Cursor) {
         self.delivered = self.delivered.max(cursor.delivered);
         self.read = self.read.max(cursor.read);
-        self.shown = self.shown.max(cursor.shown);
+        self.public_read = self.public_read.max(cursor.public_read);
     }
 }
 
-/// How far all members have got, whoever asks: a value small enough to travel with an event.
+/// The minimum delivery and read positions over all members, with any one member optionally
+/// excluded. Small enough to be included in events.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Floors {
+pub struct ReceiptFloors {
     delivered: LowestTwo,
     read: LowestTwo,
     last_seq: Seq,
 }
 
-impl Floors {
-    /// Every member but `except` has everything up to here; with nobody else, the last sequence.
+impl ReceiptFloors {
+    /// Returns the seq up to which all members other than `except` have received everything, or the
+    /// last seq if there are no other members.
     pub fn delivered(&self, except: &UserId) -> Seq {
-        self.delivered.but(except).unwrap_or(self.last_seq).min(self.last_seq)
+        self.delivered.min_excluding(except).unwrap_or(self.last_seq).min(self.last_seq)
     }
 
-    /// Every member but `except` has read everything up to here, as far as they show it; with nobody
-    /// else, the last sequence.
+    /// Returns the seq up to which all members other than `except` have publicly read everything,
+    /// or the last seq if there are no other members.
     pub fn read(&self, except: &UserId) -> Seq {
-        self.read.but(except).unwrap_or(self.last_seq).min(self.last_seq)
+        self.read.min_excluding(except).unwrap_or(self.last_seq).min(self.last_seq)
     }
 
-    /// What [`Floors::delivered`] and [`Floors::read`] are to everybody but those who are
-    /// [furthest behind](Floors::furthest_behind).
-    pub fn of_all(&self) -> (Seq, Seq) {
+    /// Returns the delivered and read floors with no member excluded. They equal
+    /// [`ReceiptFloors::delivered`] and [`ReceiptFloors::read`] for all but the members who are
+    /// [furthest behind](ReceiptFloors::furthest_behind).
+    pub fn overall(&self) -> (Seq, Seq) {
         let floor = |two: &LowestTwo| two.lowest.as_ref().map_or(self.last_seq, |(seq, _)| *seq);
         (floor(&self.delivered).min(self.last_seq), floor(&self.read).min(self.last_seq))
     }
 
-    /// A member who has least, and one who has read least, perhaps the same: the only ones to whom
-    /// all others may have got further than [all have](Floors::of_all).
+    /// Returns the member furthest behind in delivery and the one furthest behind in reading, which
+    /// may be the same user. Only their floors can be higher than the [overall
+    /// ones](ReceiptFloors::overall).
     pub fn furthest_behind(&self) -> impl Iterator<Item = &UserId> {
         [&self.delivered.lowest, &self.read.lowest].into_iter().flatten().map(|(_, user)| user)
     }
 }
 
-/// The two members who are furthest behind, which is all it takes to leave any one member out.
+/// The two members who are furthest behind, which suffices to compute the minimum with any one
+/// member excluded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct LowestTwo {
     lowest: Option<(Seq, UserId)>,
@@ -76,119 +82,133 @@ struct LowestTwo {
 }
 
 impl LowestTwo {
-    fn of<'a>(marks: impl Iterator<Item = (Seq, &'a UserId)>) -> Self {
+    fn from_positions<'a>(positions: impl Iterator<Item = (Seq, &'a UserId)>) -> Self {
         let (mut lowest, mut second) = (None, None);
-        for mark in marks {
-            if lowest.is_none_or(|lowest| mark < lowest) {
-                second = lowest.replace(mark);
-            } else if second.is_none_or(|second| mark < second) {
-                second = Some(mark);
+        for entry in positions {
+            if lowest.is_none_or(|lowest| entry < lowest) {
+                second = lowest.replace(entry);
+            } else if second.is_none_or(|second| entry < second) {
+                second = Some(entry);
             }
         }
-        let own = |(seq, user): (Seq, &UserId)| (seq, user.clone());
-        Self { lowest: lowest.map(own), second: second.map(own) }
+        let to_owned = |(seq, user): (Seq, &UserId)| (seq, user.clone());
+        Self { lowest: lowest.map(to_owned), second: second.map(to_owned) }
     }
 
-    fn but(&self, except: &UserId) -> Option<Seq> {
+    fn min_excluding(&self, except: &UserId) -> Option<Seq> {
         match &self.lowest {
             Some((_, user)) if user == except => self.second.as_ref().map(|(seq, _)| *seq),
             lowest => lowest.as_ref().map(|(seq, _)| *seq),
         }
     }
 
-    fn holds(&self, user: &UserId) -> bool {
-        [&self.lowest, &self.second].into_iter().flatten().any(|(_, holder)| holder == user)
+    fn contains(&self, user: &UserId) -> bool {
+        [&self.lowest, &self.second].into_iter().flatten().any(|(_, tracked)| tracked == user)
     }
 
-    fn among(members: &BTreeMap<UserId, Member>, mark: impl Fn(&UserId, &Member) -> Seq) -> Self {
-        Self::of(members.iter().map(|(user, member)| (mark(user, member), user)))
+    fn from_members(
+        members: &BTreeMap<UserId, Member>,
+        position: impl Fn(&UserId, &Member) -> Seq,
+    ) -> Self {
+        Self::from_positions(members.iter().map(|(user, member)| (position(user, member), user)))
     }
 
-    /// One of the two has got further. Of all others nobody is further behind than the second was, nor
-    /// as far with an earlier name; so the first who is as far with a later one is the lowest of them.
-    fn moved(
+    /// Updates the pair after one of the two has advanced. Every other member sorts after the old
+    /// `second` by position and id, so the first later id at the same position is the lowest of
+    /// them. Falls back to a full scan if there is none.
+    fn update(
         &mut self,
         members: &BTreeMap<UserId, Member>,
-        mark: impl Fn(&UserId, &Member) -> Seq,
+        position: impl Fn(&UserId, &Member) -> Seq,
     ) {
         let next = self.second.as_ref().and_then(|(level, second)| {
             let mut later = members.range::<UserId, _>((Bound::Excluded(second), Bound::Unbounded));
-            later.find(|(user, member)| mark(user, member) == *level)
+            later.find(|(user, member)| position(user, member) == *level)
         });
-        let Some(next) = next else { return *self = Self::among(members, mark) };
-        let holders = [&self.lowest, &self.second].into_iter().flatten();
-        let three = holders.filter_map(|(_, user)| members.get_key_value(user)).chain([next]);
-        *self = Self::of(three.map(|(user, member)| (mark(user, member), user)));
+        let Some(next) = next else { return *self = Self::from_members(members, position) };
+        let tracked = [&self.lowest, &self.second].into_iter().flatten();
+        let candidates = tracked.filter_map(|(_, user)| members.get_key_value(user)).chain([next]);
+        *self =
+            Self::from_positions(candidates.map(|(user, member)| (position(user, member), user)));
     }
 }
 
-/// What is derived from members and cursors.
+/// Progress derived from members and cursors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// By user, for everybody who has a cursor, member or not.
-    best: BTreeMap<UserId, Best>,
+    /// The progress of every user who has a cursor, including former members.
+    users: BTreeMap<UserId, UserProgress>,
     delivered: LowestTwo,
     read: LowestTwo,
 }
 
 impl Progress {
-    /// The one definition: everything else here must come to the same.
-    pub(super) fn of(
+    /// Computes the progress from scratch. The incremental updates must give the same result.
+    pub(super) fn compute(
         members: &BTreeMap<UserId, Member>,
         cursors: &BTreeMap<DeviceId, Cursor>,
     ) -> Self {
-        let mut this = Self::default();
+        let mut progress = Self::default();
         for cursor in cursors.values() {
-            this.best.entry(cursor.user.clone()).or_default().include(cursor);
+            progress.users.entry(cursor.user.clone()).or_default().include(cursor);
         }
-        this.walk(members);
-        this
+        progress.recompute_floors(members);
+        progress
     }
 
-    pub(super) fn best(&self, user: &UserId) -> Best {
-        self.best.get(user).copied().unwrap_or_default()
+    pub(super) fn user_progress(&self, user: &UserId) -> UserProgress {
+        self.users.get(user).copied().unwrap_or_default()
     }
 
-    pub(super) fn floors(&self, last_seq: Seq) -> Floors {
-        Floors { delivered: self.delivered.clone(), read: self.read.clone(), last_seq }
+    pub(super) fn floors(&self, last_seq: Seq) -> ReceiptFloors {
+        ReceiptFloors { delivered: self.delivered.clone(), read: self.read.clone(), last_seq }
     }
 
-    /// Somebody came or went.
+    /// Recomputes the floors after a member joined or left.
     pub(super) fn members_changed(&mut self, members: &BTreeMap<UserId, Member>) {
-        self.walk(members);
+        self.recompute_floors(members);
     }
 
-    /// A member's cursor moved forwards. Returns the user's best before and after.
+    /// Updates the progress after a cursor advanced. Returns the user's progress before and after.
     pub(super) fn cursor_moved(
         &mut self,
         members: &BTreeMap<UserId, Member>,
         cursor: &Cursor,
-    ) -> (Best, Best) {
-        let best = self.best.entry(cursor.user.clone()).or_default();
-        let before = *best;
-        best.include(cursor);
-        let after = *best;
-        if before.delivered != after.delivered && self.delivered.holds(&cursor.user) {
-            self.delivered.moved(members, counted(&self.best, |best| best.delivered));
+    ) -> (UserProgress, UserProgress) {
+        let progress = self.users.entry(cursor.user.clone()).or_default();
+        let before = *progress;
+        progress.include(cursor);
+        let after = *progress;
+        if before.delivered != after.delivered && self.delivered.contains(&cursor.user) {
+            self.delivered
+                .update(members, effective_position(&self.users, |progress| progress.delivered));
         }
-        if before.shown != after.shown && self.read.holds(&cursor.user) {
-            self.read.moved(members, counted(&self.best, |best| best.shown));
+        if before.public_read != after.public_read && self.read.contains(&cursor.user) {
+            self.read
+                .update(members, effective_position(&self.users, |progress| progress.public_read));
         }
         (before, after)
     }
 
-    fn walk(&mut self, members: &BTreeMap<UserId, Member>) {
-        self.delivered = LowestTwo::among(members, counted(&self.best, |best| best.delivered));
-        self.read = LowestTwo::among(members, counted(&self.best, |best| best.shown));
+    fn recompute_floors(&mut self, members: &BTreeMap<UserId, Member>) {
+        self.delivered = LowestTwo::from_members(
+            members,
+            effective_position(&self.users, |progress| progress.delivered),
+        );
+        self.read = LowestTwo::from_members(
+            members,
+            effective_position(&self.users, |progress| progress.public_read),
+        );
     }
 }
 
-/// How far a member counts as having got by one of the marks.
-fn counted(
-    best: &BTreeMap<UserId, Best>,
-    mark: fn(&Best) -> Seq,
+/// Returns a function that gives a member's position for the floor: the selected field of their
+/// progress, but at least the seq at which they joined.
+fn effective_position(
+    users: &BTreeMap<UserId, UserProgress>,
+    position: fn(&UserProgress) -> Seq,
 ) -> impl Fn(&UserId, &Member) -> Seq {
-    move |user, member| best.get(user).map_or(Seq(0), mark).max(member.joined_at)
+    move |user, member| users.get(user).map_or(Seq(0), position).max(member.joined_at)
 }
 
 #[cfg(test)]
@@ -201,67 +221,67 @@ mod tests {
     use super::*;
     use crate::{ChangeNumber, Role};
 
-    /// Members in the order of their names, and how far each has got.
+    /// A test group with one position per member.
     struct Group {
         members: BTreeMap<UserId, Member>,
-        marks: BTreeMap<UserId, Seq>,
+        positions: BTreeMap<UserId, Seq>,
         lowest: LowestTwo,
-        /// Times that somebody's mark was looked up.
-        looks: Cell<usize>,
+        /// Number of position lookups so far.
+        lookups: Cell<usize>,
     }
 
     impl Group {
-        fn of(size: usize) -> Self {
+        fn new(size: usize) -> Self {
             let member =
                 Member { role: Role::Member, joined_at: Seq(0), joined_change: ChangeNumber(0) };
             let members: BTreeMap<_, _> = (0..size).map(|n| (name(n), member)).collect();
-            let lowest = LowestTwo::among(&members, |_, _| Seq(0));
-            Self { members, marks: BTreeMap::new(), lowest, looks: Cell::new(0) }
+            let lowest = LowestTwo::from_members(&members, |_, _| Seq(0));
+            Self { members, positions: BTreeMap::new(), lowest, lookups: Cell::new(0) }
         }
 
-        fn step(&mut self, member: usize, by: u64) {
-            self.marks.entry(name(member)).or_default().0 += by;
-            if self.lowest.holds(&name(member)) {
-                self.lowest.moved(&self.members, |user, _| {
-                    self.looks.set(self.looks.get() + 1);
-                    self.marks.get(user).copied().unwrap_or_default()
+        fn advance(&mut self, member: usize, by: u64) {
+            self.positions.entry(name(member)).or_default().0 += by;
+            if self.lowest.contains(&name(member)) {
+                self.lowest.update(&self.members, |user, _| {
+                    self.lookups.set(self.lookups.get() + 1);
+                    self.positions.get(user).copied().unwrap_or_default()
                 });
             }
         }
 
-        fn walked(&self) -> LowestTwo {
-            LowestTwo::among(&self.members, |user, _| {
-                self.marks.get(user).copied().unwrap_or_default()
+        fn full_scan(&self) -> LowestTwo {
+            LowestTwo::from_members(&self.members, |user, _| {
+                self.positions.get(user).copied().unwrap_or_default()
             })
         }
     }
 
     fn name(number: usize) -> UserId {
-        UserId::parse(&format!("m{number:04}")).expect("legal")
+        UserId::parse(&format!("m{number:04}")).expect("valid")
     }
 
     proptest! {
         #[test]
-        fn the_two_furthest_behind_are_those_that_a_walk_finds(
+        fn incremental_lowest_two_matches_full_scan(
             size in 1..8_usize,
             steps in vec((0..8_usize, 1..3_u64), 0..64),
         ) {
-            let mut group = Group::of(size);
+            let mut group = Group::new(size);
             for (member, by) in steps {
-                group.step(member % size, by);
-                prop_assert_eq!(&group.lowest, &group.walked());
+                group.advance(member % size, by);
+                prop_assert_eq!(&group.lowest, &group.full_scan());
             }
         }
     }
 
     #[test]
-    fn a_thousand_who_confirm_in_the_order_of_their_names_cost_a_few_walks() {
-        // A sender who confirms nothing stays the lowest.
-        for silent in [None, Some(0), Some(500), Some(999)] {
-            let mut group = Group::of(1000);
-            (0..1000).filter(|n| Some(*n) != silent).for_each(|member| group.step(member, 1));
-            assert_eq!(group.lowest, group.walked());
-            assert!(group.looks.get() <= 8 * 1000, "{} looks", group.looks.get());
+    fn confirmations_in_id_order_cost_linear_time() {
+        // A sender who never confirms stays the lowest.
+        for sender in [None, Some(0), Some(500), Some(999)] {
+            let mut group = Group::new(1000);
+            (0..1000).filter(|n| Some(*n) != sender).for_each(|member| group.advance(member, 1));
+            assert_eq!(group.lowest, group.full_scan());
+            assert!(group.lookups.get() <= 8 * 1000, "{} lookups", group.lookups.get());
         }
     }
 }

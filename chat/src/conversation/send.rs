@@ -1,28 +1,34 @@
-//! Sends: what is said gets the next sequence exactly once, in the sender's order.
+//! Applies sends: each message gets the next seq exactly once, in the sender's order.
 //!
-//! The order of judgement is part of the contract, because every replica of every version must come
-//! to the same answer:
+//! The order of the checks must not change, because replicas of every version must reach the same
+//! outcome:
 //!
-//! 1. A repetition is answered with its original place, even to a sender who has been removed since:
-//!    a refusal promises that nothing was written, and here something was.
-//! 2. Who is not a member is refused; of a direct conversation nobody else learns that it exists.
-//! 3. An order that was used is a conflict, one that leaves a gap is out of order.
-//! 4. A message id that was used is a conflict.
-//! 5. What is too large, or refers to a message that is not there to see, is refused.
-//! 6. An open conversation takes no secrets, an encrypted one nothing else, and these in time: see
-//!    `encryption`.
-//! 7. What relies on a grant from before the conversation's fence is refused: the asset may be gone.
+//! 1. A retry gets its original seq, even if the sender has since been removed. A refusal would
+//!    wrongly promise that nothing was written.
+//! 2. A non-member is refused, without learning whether a direct conversation exists.
+//! 3. A reused sender order is a conflict, and one that leaves a gap is refused as out of order.
+//! 4. A reused message id is a conflict.
+//! 5. A message that is too large, or refers to a message that the sender cannot see, is refused.
+//! 6. An unencrypted conversation refuses encrypted messages. An encrypted one refuses plaintext
+//!    and stale epochs (see the `encryption` module).
+//! 7. A message that relies on an asset grant older than the conversation's fence is refused,
+//!    because the asset may have been deleted.
+//! 8. A send that names a predecessor is refused unless that is its device's last message. This
+//!    fences out a delayed attempt once the device has stored anything else.
 //!
-//! A mention of somebody who is no member at that moment is left out of what is stored: whoever is
-//! called is there to hear it.
+//! Mentions of users who are not members at that point are dropped from the stored message.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Conversation, Head, Kind, Member, Producer, Role, answered, encryption, refused};
+use super::{
+    Conversation, ConversationHead, ConversationKind, Member, Producer, Role, encryption,
+    outcome_only, refused,
+};
 use crate::chain::Chain;
-use crate::command::{Earlier, Known, SendMessage};
-use crate::event::{Applied, Changed, Event, LinkTo, Owed};
+use crate::command::{PrefetchedRows, SendDedupRecord, SendMessage};
+use crate::event::{ApplyResult, Event, LinkTarget, OutboxOp, WriteSet};
+use crate::fingerprint::Fingerprint;
 use crate::id::UserId;
 use crate::limits::{
     ATTACHMENTS_MAX, CLIENT_TIMESTAMP_BYTES_MAX, HANDSHAKE_BYTES_MAX, MENTIONS_MAX, TEXT_BYTES_MAX,
@@ -30,83 +36,100 @@ use crate::limits::{
 };
 use crate::message::{Body, Message};
 use crate::number::{ChangeNumber, Order, Seq, Timestamp};
-use crate::outcome::{Conflict, Outcome, Place, Refusal};
+use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
 
 pub(super) fn send(
-    this: &mut Option<Conversation>,
+    state: &mut Option<Conversation>,
     id: ConversationId,
     at: Timestamp,
     command: SendMessage,
-    known: &Known,
-) -> Applied {
-    if let Some(place) = repeated(&command, known.earlier.as_ref()) {
-        return answered(Outcome::Duplicate(place));
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    if let Some(info) = find_duplicate(&command, prefetched.prior_send.as_ref()) {
+        return outcome_only(Outcome::Duplicate(info));
     }
-    match this {
-        Some(conversation) => match judge(conversation, &command, known) {
+    match state {
+        Some(conversation) => match check_send(conversation, &command, prefetched) {
             Ok(order) => accept(conversation, id, at, command, order),
-            Err(outcome) => answered(outcome),
+            Err(outcome) => outcome_only(outcome),
         },
-        None => begin(this, id, at, command, known),
+        None => send_first_direct(state, id, at, command, prefetched),
     }
 }
 
-/// The original place, if this is the same message once more: the same device and id, the same
-/// body, and no other order than the one it was given.
-fn repeated(command: &SendMessage, earlier: Option<&Earlier>) -> Option<Place> {
-    let earlier = earlier?;
-    let same_order = command.order.is_none_or(|order| order == earlier.order);
-    let same = same_order && command.body.digest() == earlier.digest;
-    same.then(|| Place {
-        seq: earlier.seq,
-        at: earlier.at,
-        order: earlier.order,
-        ..Place::default()
+/// Returns the original commit info if the command is a retry: same device, message id and body,
+/// and no conflicting order. An erased body cannot be compared, so any body matches it.
+fn find_duplicate(command: &SendMessage, prior: Option<&SendDedupRecord>) -> Option<CommitInfo> {
+    let prior = prior?;
+    let same_order = command.order.is_none_or(|order| order == prior.order);
+    let same = same_order && prior.digest.is_none_or(|digest| digest == command.body.digest());
+    same.then(|| CommitInfo {
+        seq: prior.seq,
+        at: prior.at,
+        order: prior.order,
+        ..CommitInfo::default()
     })
 }
 
-/// The order the message takes, if it may be said here and now.
-fn judge(this: &Conversation, command: &SendMessage, known: &Known) -> Result<Order, Outcome> {
+/// Runs the checks for a send to an existing conversation and returns the order to assign.
+fn check_send(
+    conversation: &Conversation,
+    command: &SendMessage,
+    prefetched: &PrefetchedRows,
+) -> Result<Order, Outcome> {
     if !planted::bug(planted::Bug::MembershipNotAtApply) {
-        this.unless_member(&command.sender).map_err(Outcome::Refused)?;
+        conversation.check_member(&command.sender).map_err(Outcome::Refused)?;
     }
-    if command.receiver.is_some() && command.receiver.as_ref() != this.peer_of(&command.sender) {
+    if command.receiver.is_some()
+        && command.receiver.as_ref() != conversation.peer_of(&command.sender)
+    {
         return Err(Outcome::Refused(Refusal::NotTheReceiver));
     }
-    let last = match this.producers.get(&command.device) {
+    let (last, last_message) = match conversation.producers.get(&command.device) {
         Some(producer) if producer.user != command.sender => {
             return Err(Outcome::Refused(Refusal::NoSuchDevice));
         }
-        Some(producer) => producer.last_order,
-        None => Order(0),
+        Some(producer) => (producer.last_order, producer.last_message),
+        None => (Order(0), Fingerprint::NONE),
     };
-    let order = judge_order(last, command.order)?;
-    if known.earlier.is_some() {
+    let order = check_order(last, command.order)?;
+    if prefetched.prior_send.is_some() {
         return Err(Outcome::Conflict(Conflict::MessageIdUsed));
     }
-    judge_size(&command.body).map_err(Outcome::Refused)?;
-    for seq in referred(&command.body) {
-        this.unless_visible(&command.sender, seq).map_err(Outcome::Refused)?;
+    check_size(&command.body).map_err(Outcome::Refused)?;
+    for seq in referenced_seqs(&command.body) {
+        conversation.check_visible(&command.sender, seq).map_err(Outcome::Refused)?;
     }
-    encryption::judge(this, &command.sender, &command.body).map_err(Outcome::Refused)?;
-    judge_grants(command, known).map_err(Outcome::Refused)?;
+    encryption::check_body(conversation, &command.sender, &command.body)
+        .map_err(Outcome::Refused)?;
+    check_grants(command, prefetched).map_err(Outcome::Refused)?;
+    check_predecessor(last_message, command).map_err(Outcome::Refused)?;
     Ok(order)
 }
 
-fn judge_grants(command: &SendMessage, known: &Known) -> Result<(), Refusal> {
-    match command.body.names_assets() && command.fence < known.fence {
+fn check_predecessor(last: Fingerprint, command: &SendMessage) -> Result<(), Refusal> {
+    let predecessor =
+        command.predecessor.filter(|_| !planted::bug(planted::Bug::PredecessorIgnored));
+    match predecessor {
+        Some(predecessor) if predecessor != last => Err(Refusal::WrongPredecessor { last: last.0 }),
+        _ => Ok(()),
+    }
+}
+
+fn check_grants(command: &SendMessage, prefetched: &PrefetchedRows) -> Result<(), Refusal> {
+    match command.body.references_assets() && command.fence < prefetched.fence {
         true => Err(Refusal::StaleGrant),
         false => Ok(()),
     }
 }
 
-fn judge_order(last: Order, order: Option<Order>) -> Result<Order, Outcome> {
+fn check_order(last: Order, order: Option<Order>) -> Result<Order, Outcome> {
     let expected = last.next();
     match order {
         None => Ok(expected),
         Some(order) if order == expected => Ok(order),
-        // Counting begins at 1, so 0 was not used, it is no order at all.
+        // Orders start at 1, so 0 is invalid rather than reused.
         Some(order) if order == Order(0) || order > expected => {
             Err(Outcome::Refused(Refusal::OutOfOrder { expected }))
         }
@@ -114,65 +137,68 @@ fn judge_order(last: Order, order: Option<Order>) -> Result<Order, Outcome> {
     }
 }
 
-/// The messages that a body refers to.
-fn referred(body: &Body) -> impl Iterator<Item = Seq> {
+fn referenced_seqs(body: &Body) -> impl Iterator<Item = Seq> {
     body.reply_to.into_iter().chain(body.thread)
 }
 
-fn judge_size(body: &Body) -> Result<(), Refusal> {
-    let bounded = |bytes: usize, limit: usize| match bytes {
+fn check_size(body: &Body) -> Result<(), Refusal> {
+    let check_len = |bytes: usize, limit: usize| match bytes {
         bytes if bytes > limit => Err(Refusal::TooLarge { limit: limit as u64 }),
         _ => Ok(()),
     };
-    bounded(body.text.len(), TEXT_BYTES_MAX)?;
-    if let Some(sealed) = &body.sealed {
-        let limit = sealed.handshake().map_or(TEXT_BYTES_MAX, |_| HANDSHAKE_BYTES_MAX);
-        bounded(sealed.bytes(), limit)?;
+    check_len(body.text.len(), TEXT_BYTES_MAX)?;
+    if let Some(payload) = &body.encrypted {
+        let limit = payload.handshake().map_or(TEXT_BYTES_MAX, |_| HANDSHAKE_BYTES_MAX);
+        check_len(payload.byte_len(), limit)?;
     }
-    bounded(body.client_timestamp.len(), CLIENT_TIMESTAMP_BYTES_MAX)?;
+    check_len(body.client_timestamp.len(), CLIENT_TIMESTAMP_BYTES_MAX)?;
     if body.attachment_uris.len() > ATTACHMENTS_MAX {
         return Err(Refusal::TooManyAttachments { limit: ATTACHMENTS_MAX as u64 });
     }
     if body.mentions.len() > MENTIONS_MAX {
         return Err(Refusal::TooManyMentions { limit: MENTIONS_MAX as u64 });
     }
-    body.attachment_uris.iter().try_for_each(|uri| bounded(uri.len(), URI_BYTES_MAX))
+    body.attachment_uris.iter().try_for_each(|uri| check_len(uri.len(), URI_BYTES_MAX))
 }
 
-/// A direct conversation comes into being with its first message, or not at all.
-fn begin(
-    this: &mut Option<Conversation>,
+/// Creates a direct conversation with its first message. If the message is refused, nothing is
+/// created.
+fn send_first_direct(
+    state: &mut Option<Conversation>,
     id: ConversationId,
     at: Timestamp,
     command: SendMessage,
-    known: &Known,
-) -> Applied {
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
     let Some(receiver) = &command.receiver else {
         return refused(Refusal::NoSuchConversation);
     };
     if id != ConversationId::direct(&command.sender, receiver) {
         return refused(Refusal::NotTheReceiver);
     }
-    let order = match judge_order(Order(0), command.order) {
+    let order = match check_order(Order(0), command.order) {
         Ok(order) => order,
-        Err(outcome) => return answered(outcome),
+        Err(outcome) => return outcome_only(outcome),
     };
-    if let Err(refusal) = judge_size(&command.body) {
+    if let Err(refusal) = check_size(&command.body) {
         return refused(refusal);
     }
-    if referred(&command.body).next().is_some() {
+    if referenced_seqs(&command.body).next().is_some() {
         return refused(Refusal::NoSuchMessage);
     }
     let new = new_direct(&command.sender, receiver, at);
-    let judged = encryption::judge(&new, &command.sender, &command.body);
-    if let Err(refusal) = judged.and_then(|()| judge_grants(&command, known)) {
+    let checked = encryption::check_body(&new, &command.sender, &command.body);
+    if let Err(refusal) = checked.and_then(|()| check_grants(&command, prefetched)) {
         return refused(refusal);
     }
-    let conversation = this.insert(new);
-    let owed = links(id, &command.sender, receiver);
+    if let Err(refusal) = check_predecessor(Fingerprint::NONE, &command) {
+        return refused(refusal);
+    }
+    let conversation = state.insert(new);
+    let outbox = link_ops(id, &command.sender, receiver);
     let mut applied = accept(conversation, id, at, command, order);
-    applied.changed.members = conversation.members.keys().cloned().collect();
-    applied.owed = owed;
+    applied.writes.members = conversation.members.keys().cloned().collect();
+    applied.outbox = outbox;
     applied
 }
 
@@ -180,8 +206,8 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
     let (low, high) = if one <= other { (one, other) } else { (other, one) };
     let member = Member { role: Role::Member, joined_at: Seq(0), joined_change: ChangeNumber(0) };
     let members: BTreeMap<_, _> = [(low.clone(), member), (high.clone(), member)].into();
-    let head = Head {
-        kind: Kind::Direct { low: low.clone(), high: high.clone() },
+    let head = ConversationHead {
+        kind: ConversationKind::Direct { low: low.clone(), high: high.clone() },
         last_seq: Seq(0),
         last_at: at,
         chain: Chain::default(),
@@ -203,89 +229,103 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
     conversation
 }
 
-/// Both users find the conversation in their lists; a user who writes to themselves finds it once.
-fn links(conversation: ConversationId, one: &UserId, other: &UserId) -> Vec<Owed> {
-    let link = |user: &UserId, peer: &UserId| Owed::Link {
+/// Returns the outbox operations that add the conversation to both users' lists, or to one list for
+/// a conversation with oneself.
+fn link_ops(conversation: ConversationId, one: &UserId, other: &UserId) -> Vec<OutboxOp> {
+    let link = |user: &UserId, peer: &UserId| OutboxOp::Link {
         user: user.clone(),
         conversation,
-        to: LinkTo::Peer(peer.clone()),
+        to: LinkTarget::Peer(peer.clone()),
     };
-    let mut owed = vec![link(one, other)];
+    let mut outbox = vec![link(one, other)];
     if one != other {
-        owed.push(link(other, one));
+        outbox.push(link(other, one));
     }
-    owed
+    outbox
 }
 
-/// Stores the message at the end. Everything was judged; nothing can be refused any more.
+/// Appends a message that has passed all checks.
 fn accept(
-    this: &mut Conversation,
+    conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     command: SendMessage,
     order: Order,
-) -> Applied {
+) -> ApplyResult {
     let mut message = Message {
         conversation: id,
-        seq: this.head.last_seq.next(),
+        seq: conversation.head.last_seq.next(),
         sender: command.sender,
         device: command.device,
         order,
         message_id: command.message_id,
-        at: if planted::bug(planted::Bug::TimeNotClamped) { at } else { at.max(this.head.last_at) },
+        at: if planted::bug(planted::Bug::TimeNotClamped) {
+            at
+        } else {
+            at.max(conversation.head.last_at)
+        },
         body: command.body,
-        chain: this.head.chain,
+        chain: conversation.head.chain,
         erased: None,
     };
-    // A repetition is compared with what was asked for, the chain covers what is stored.
-    let asked = message.body.digest();
-    let digest = match heard(this, &mut message.body) {
-        true => asked,
+    // Retries are compared with the body as requested, while the chain covers the body as stored.
+    let request_digest = message.body.digest();
+    let digest = match retain_member_mentions(conversation, &mut message.body) {
+        true => request_digest,
         false => message.body.digest(),
     };
-    if this.head.last_seq == Seq(0) || !planted::bug(planted::Bug::ChainNotExtended) {
-        message.chain = this.head.chain.extend_by(&message, &digest);
+    if conversation.head.last_seq == Seq(0) || !planted::bug(planted::Bug::ChainNotExtended) {
+        message.chain = conversation
+            .head
+            .chain
+            .extend_with_digest(&message, &digest.salted(&message.body.salt));
     }
-    this.head.last_seq = message.seq;
-    this.head.last_at = message.at;
-    this.head.chain = message.chain;
+    conversation.head.last_seq = message.seq;
+    conversation.head.last_at = message.at;
+    conversation.head.chain = message.chain;
     if message.body.handshake().is_some() {
-        encryption::advance(&mut this.head);
+        encryption::advance_epoch(&mut conversation.head);
     }
-    match this.producers.get_mut(&message.device) {
+    let last_message = Fingerprint::from_id(&message.message_id);
+    match conversation.producers.get_mut(&message.device) {
         Some(producer) => {
-            assert_eq!(order, producer.last_order.next(), "orders are dense");
+            assert_eq!(order, producer.last_order.next(), "orders have no gaps");
             producer.last_order = order;
+            producer.last_message = last_message;
         }
         None => {
-            assert_eq!(order, Order(1), "a producer begins at 1");
+            assert_eq!(order, Order(1), "a producer starts at order 1");
             let user = message.sender.clone();
-            this.producers.insert(message.device, Producer { user, last_order: order });
+            conversation
+                .producers
+                .insert(message.device, Producer { user, last_order: order, last_message });
         }
     }
-    // Where nobody else is, nobody is waited for.
-    let reached = if this.members.len() == 1 { message.seq } else { Seq(0) };
+    // Without other members, the message counts as delivered and read immediately.
+    let reached = if conversation.members.len() == 1 { message.seq } else { Seq(0) };
     let (seq, at) = (message.seq, message.at);
-    let place = Place { seq, at, order, delivered: reached, read: reached, ..Place::default() };
-    let earlier = Earlier { seq: message.seq, at: message.at, order, digest: asked };
+    let info =
+        CommitInfo { seq, at, order, delivered: reached, read: reached, ..CommitInfo::default() };
+    let dedup =
+        SendDedupRecord { seq: message.seq, at: message.at, order, digest: Some(request_digest) };
     let message = Arc::new(message);
-    Applied {
-        outcome: Outcome::Accepted(place),
+    ApplyResult {
+        outcome: Outcome::Accepted(info),
         event: Some(Event::MessageSent(message.clone())),
-        changed: Changed {
+        writes: WriteSet {
             head: true,
             message: Some(message),
-            place: Some(earlier),
+            dedup: Some(dedup),
             producer: Some(command.device),
-            ..Changed::default()
+            ..WriteSet::default()
         },
-        owed: Vec::new(),
+        outbox: Vec::new(),
     }
 }
 
-/// Leaves out mentions of those who are not there. True if all are.
-fn heard(this: &Conversation, body: &mut Body) -> bool {
-    let called = body.mentions.len();
-    body.mentions.retain(|user| this.is_member(user));
-    body.mentions.len() == called
+/// Drops mentions of non-members. Returns `true` if none was dropped.
+fn retain_member_mentions(conversation: &Conversation, body: &mut Body) -> bool {
+    let mentioned = body.mentions.len();
+    body.mentions.retain(|user| conversation.is_member(user));
+    body.mentions.len() == mentioned
 }

@@ -1,106 +1,128 @@
-//! Limits that the machines are brought to here, because a cluster would take too long: thousands of conversations, and
-//! groups of hundreds who all have accounts.
+//! Tests of limits that would take too long to reach on a real cluster: thousands of conversations,
+//! and groups of hundreds of users.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{CONVERSATIONS_MAX, ENCRYPTED_MEMBERS_MAX, MEMBERS_MAX};
 use crate::{
-    Body, ChangeNumber, Command, Conversation, ConversationId, DeviceId, Epoch, Fence, GroupId,
-    Handshake, History, Known, LinkTo, MessageId, Outcome, Refusal, Sealed, Secret, SendMessage,
-    Timestamp, UserCommand, UserId, apply, apply_user,
+    Body, ChangeNumber, Command, Conversation, ConversationId, DeviceId, EncryptedPayload, Epoch,
+    Fence, GroupId, Handshake, HistoryVisibility, LinkTarget, MessageId, MlsContent, Outcome,
+    PrefetchedRows, Refusal, SendMessage, Timestamp, UserCommand, UserId, apply, apply_user,
 };
 
 const AT: Timestamp = Timestamp(1000);
 
 fn user(name: &str) -> UserId {
-    UserId::parse(name).expect("legal")
+    UserId::parse(name).expect("valid")
 }
 
 fn group(name: &str) -> GroupId {
-    GroupId::parse(name).expect("legal")
+    GroupId::parse(name).expect("valid")
 }
 
-/// So many users, always the same ones first.
+/// Returns the first `count` users of a fixed sequence.
 fn users(count: usize) -> BTreeSet<UserId> {
     (0..count).map(|number| user(&format!("u{number}"))).collect()
 }
 
-/// What a group says to a command.
-fn ask(team: &mut Option<Conversation>, command: &Command) -> Outcome {
+/// Applies a command to the test group.
+fn apply_to_group(team: &mut Option<Conversation>, command: &Command) -> Outcome {
     let id = ConversationId::group(&group("team"));
-    apply(team, id, AT, command.clone(), &Known::default()).outcome
+    apply(team, id, AT, command.clone(), &PrefetchedRows::default()).outcome
 }
 
-/// Alice makes the group with so many others.
+/// Alice creates the group with `others` other members.
 fn create(others: usize) -> Command {
     Command::CreateGroup {
         group: group("team"),
         name: "The team".to_owned(),
         owner: user("alice"),
         members: users(others),
-        history: History::All,
+        history: HistoryVisibility::All,
     }
 }
 
-/// Alice adds those of so many users who are not there yet.
+/// Alice adds the first `count` users; some may be members already.
 fn add(count: usize) -> Command {
     Command::AddMembers { by: user("alice"), members: users(count) }
 }
 
-/// Alice begins to encrypt the group.
+/// Alice sends the group's first handshake.
 fn encrypt() -> Command {
-    let sealed = Sealed { epoch: Epoch(0), what: Secret::Handshake(Handshake::default()) };
+    let payload =
+        EncryptedPayload { epoch: Epoch(0), content: MlsContent::Handshake(Handshake::default()) };
     Command::Send(SendMessage {
         sender: user("alice"),
         device: DeviceId(1),
         receiver: None,
         order: None,
-        message_id: MessageId::parse("m1").expect("legal"),
-        body: Body { sealed: Some(Arc::new(sealed)), ..Body::default() },
+        predecessor: None,
+        message_id: MessageId::parse("m1").expect("valid"),
+        body: Body { encrypted: Some(Arc::new(payload)), ..Body::default() },
         fence: Fence::default(),
     })
 }
 
 #[test]
-fn a_group_has_so_many_members_from_the_start_and_later() {
+fn member_limit_applies_to_create_and_add() {
     let refused = Outcome::Refused(Refusal::TooManyMembers { limit: MEMBERS_MAX as u64 });
     let mut team = None;
-    assert_eq!(ask(&mut team, &create(MEMBERS_MAX)), refused, "its owner is a member, too");
-    assert!(matches!(ask(&mut team, &create(MEMBERS_MAX - 1)), Outcome::Accepted(_)));
-    assert_eq!(ask(&mut team, &add(MEMBERS_MAX)), refused, "one of them is new");
-    assert!(matches!(ask(&mut team, &add(MEMBERS_MAX - 1)), Outcome::Accepted(_)), "none is");
+    assert_eq!(
+        apply_to_group(&mut team, &create(MEMBERS_MAX)),
+        refused,
+        "the owner counts as a member"
+    );
+    assert!(matches!(apply_to_group(&mut team, &create(MEMBERS_MAX - 1)), Outcome::Accepted(_)));
+    assert_eq!(apply_to_group(&mut team, &add(MEMBERS_MAX)), refused, "one user is new");
+    assert!(
+        matches!(apply_to_group(&mut team, &add(MEMBERS_MAX - 1)), Outcome::Accepted(_)),
+        "no user is new"
+    );
 }
 
 #[test]
-fn an_encrypted_group_has_fewer_members() {
+fn encrypted_group_has_lower_member_limit() {
     let limit = ENCRYPTED_MEMBERS_MAX as u64;
     let refused = Outcome::Refused(Refusal::TooManyMembers { limit });
     let (mut large, mut small) = (None, None);
-    assert!(matches!(ask(&mut large, &create(ENCRYPTED_MEMBERS_MAX)), Outcome::Accepted(_)));
-    assert_eq!(ask(&mut large, &encrypt()), refused, "it has one too many already");
-    assert!(matches!(ask(&mut small, &create(ENCRYPTED_MEMBERS_MAX - 1)), Outcome::Accepted(_)));
-    assert!(matches!(ask(&mut small, &encrypt()), Outcome::Accepted(_)));
-    assert_eq!(ask(&mut small, &add(ENCRYPTED_MEMBERS_MAX)), refused, "one of them is new");
+    assert!(matches!(
+        apply_to_group(&mut large, &create(ENCRYPTED_MEMBERS_MAX)),
+        Outcome::Accepted(_)
+    ));
+    assert_eq!(
+        apply_to_group(&mut large, &encrypt()),
+        refused,
+        "the group has one member too many"
+    );
+    assert!(matches!(
+        apply_to_group(&mut small, &create(ENCRYPTED_MEMBERS_MAX - 1)),
+        Outcome::Accepted(_)
+    ));
+    assert!(matches!(apply_to_group(&mut small, &encrypt()), Outcome::Accepted(_)));
+    assert_eq!(apply_to_group(&mut small, &add(ENCRYPTED_MEMBERS_MAX)), refused, "one user is new");
 }
 
 #[test]
-fn a_user_takes_part_in_so_many_conversations_and_leaving_one_makes_room() {
+fn conversation_limit_is_enforced_and_unlink_frees_capacity() {
     let id = |number: usize| ConversationId::group(&group(&format!("g{number}")));
     let link = |number: usize| UserCommand::Link {
         conversation: id(number),
-        to: LinkTo::Group(group(&format!("g{number}"))),
+        to: LinkTarget::Group(group(&format!("g{number}"))),
         joined: ChangeNumber(0),
     };
     let mut alice = None;
-    let mut ask = |command: &UserCommand| apply_user(&mut alice, AT, command, false).outcome;
-    ask(&UserCommand::Create { password_hash: "hash".to_owned() });
+    let mut run = |command: &UserCommand| apply_user(&mut alice, AT, command, false).outcome;
+    run(&UserCommand::Create {
+        password_hash: "hash".to_owned(),
+        origin: crate::AccountOrigin::Password,
+    });
     for number in 0..CONVERSATIONS_MAX {
-        assert!(matches!(ask(&link(number)), Outcome::Accepted(_)), "{number}");
+        assert!(matches!(run(&link(number)), Outcome::Accepted(_)), "{number}");
     }
     let limit = CONVERSATIONS_MAX as u64;
     let refused = Outcome::Refused(Refusal::TooManyConversations { limit });
-    assert_eq!(ask(&link(CONVERSATIONS_MAX)), refused);
-    ask(&UserCommand::Unlink { conversation: id(0), left: ChangeNumber(0) });
-    assert!(matches!(ask(&link(CONVERSATIONS_MAX)), Outcome::Accepted(_)));
+    assert_eq!(run(&link(CONVERSATIONS_MAX)), refused);
+    run(&UserCommand::Unlink { conversation: id(0), left: ChangeNumber(0) });
+    assert!(matches!(run(&link(CONVERSATIONS_MAX)), Outcome::Accepted(_)));
 }

@@ -1,53 +1,58 @@
-//! What becomes of registrations.
+//! Applies commands to a user's push registrations.
 //!
-//! Laws: notices of a registration are numbered 1, 2, 3 … and what a number means is decided before it is sent, so that a
-//! repetition says the same; `done` moves forward past what was taken or given up, and back only by a replay; everything
-//! after `done` is kept, and of the rest the newest.
+//! Invariants:
+//!
+//! - A registration's notifications are numbered 1, 2, 3 …, and each is committed before it is
+//!   sent, so a redelivery has the same content.
+//! - `done` advances past delivered and abandoned notifications, and only a replay moves it back.
+//! - All notifications after `done` are retained, as well as the newest of the others.
 
 use std::collections::BTreeSet;
 
 use super::{
-    AppliedUser, User, UserChanged, UserEvent, accepted, answered, nothing_to_do, refused,
+    User, UserApplyResult, UserEvent, UserWriteSet, accepted, no_op, outcome_only, refused,
 };
 use crate::id::DeviceId;
 use crate::limits::{
-    DEAD_LETTERS_MAX, NOTICES_KEPT, NOTICES_OUTSTANDING_MAX, PUSH_TOKEN_BYTES_MAX,
+    DEAD_LETTERS_MAX, NOTIFICATIONS_OUTSTANDING_MAX, NOTIFICATIONS_RETAINED, PUSH_TOKEN_BYTES_MAX,
     REASON_BYTES_MAX, REGISTRATIONS_MAX, URI_BYTES_MAX,
 };
 use crate::number::{Order, Seq, Timestamp};
-use crate::outcome::{Outcome, Place, Refusal};
-use crate::push::{DeadLetter, Notice, PushCommand, PushId, Registration, Target};
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::push::{
+    DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget,
+};
 use crate::slot::ConversationId;
 
-/// Which rows of registrations differ from before; whatever is absent now has its row deleted.
+/// The push rows that a command changed. The row of an item that no longer exists must be deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PushChanged {
-    /// Registrations themselves.
+pub struct PushWriteSet {
+    /// The changed registrations.
     pub registrations: BTreeSet<PushId>,
-    /// Notices by registration and number.
-    pub notices: BTreeSet<(PushId, u64)>,
-    /// Marks by registration and conversation.
-    pub marks: BTreeSet<(PushId, ConversationId)>,
-    /// Dead letters by registration and number.
-    pub dead: BTreeSet<(PushId, u64)>,
+    /// The changed notifications, by registration and number.
+    pub notifications: BTreeSet<(PushId, u64)>,
+    /// The changed last-notified seqs, by registration and conversation.
+    pub notified_seqs: BTreeSet<(PushId, ConversationId)>,
+    /// The changed dead letters, by registration and number.
+    pub dead_letters: BTreeSet<(PushId, u64)>,
 }
 
-pub(super) fn push(
-    this: &mut User,
+pub(super) fn apply_push(
+    user: &mut User,
     at: Timestamp,
     id: PushId,
     command: &PushCommand,
-) -> AppliedUser {
-    let applied = match (this.pushes.get_mut(&id), command) {
+) -> UserApplyResult {
+    let applied = match (user.pushes.get_mut(&id), command) {
         (_, PushCommand::Add { device, target }) => {
-            add(this, at, id, Registration::new(*device, target.clone(), at))
+            add(user, at, id, PushRegistration::new(*device, target.clone(), at))
         }
         (None, _) => refused(Refusal::NoSuchRegistration),
         (Some(_), PushCommand::Remove) => {
-            let changed = remove(this, &[id]);
-            pushed(at, Some(UserEvent::PushRemoved { push: id }), 0, changed)
+            let writes = remove(user, &[id]);
+            accepted_with_number(at, Some(UserEvent::PushRemoved { push: id }), 0, writes)
         }
-        (Some(_), PushCommand::Notify { after, items }) => notify(this, at, id, *after, items),
+        (Some(_), PushCommand::Notify { after, items }) => notify(user, at, id, *after, items),
         (Some(push), PushCommand::MarkPushed { after, up_to }) => {
             mark_pushed(push, at, id, *after, *up_to)
         }
@@ -55,163 +60,185 @@ pub(super) fn push(
             give_up(push, at, id, *number, (*attempts, reason))
         }
         (Some(push), PushCommand::Replay { from }) => replay(push, at, id, *from),
-        (Some(push), PushCommand::Revive { number }) => revive(push, at, id, *number),
-        (Some(push), PushCommand::Forget { number }) => forget(push, at, id, *number),
+        (Some(push), PushCommand::RetryDeadLetter { number }) => {
+            retry_dead_letter(push, at, id, *number)
+        }
+        (Some(push), PushCommand::DiscardDeadLetter { number }) => {
+            discard_dead_letter(push, at, id, *number)
+        }
     };
-    if let Some(push) = this.pushes.get(&id) {
-        assert_lawful(push);
+    if let Some(push) = user.pushes.get(&id) {
+        assert_invariants(push);
     }
-    assert!(this.pushes.len() <= REGISTRATIONS_MAX, "registrations are bounded");
+    assert!(user.pushes.len() <= REGISTRATIONS_MAX, "registrations are bounded");
     applied
 }
 
-/// Everything that belongs to `devices`, whose sessions have ended.
-pub(super) fn end_devices(this: &mut User, devices: &BTreeSet<DeviceId>) -> PushChanged {
-    let is_bound = |push: &Registration| push.device.is_some_and(|it| devices.contains(&it));
-    let bound = this.pushes.iter().filter(|(_, push)| is_bound(push));
+/// Removes the registrations of `devices`, whose sessions have ended.
+pub(super) fn remove_for_devices(user: &mut User, devices: &BTreeSet<DeviceId>) -> PushWriteSet {
+    let is_bound = |push: &PushRegistration| devices.contains(&push.device);
+    let bound = user.pushes.iter().filter(|(_, push)| is_bound(push));
     let ids: Vec<PushId> = bound.map(|(id, _)| *id).collect();
-    remove(this, &ids)
+    remove(user, &ids)
 }
 
-/// The marks of a conversation that left the list.
-pub(super) fn unlink(this: &mut User, conversation: ConversationId) -> PushChanged {
-    let mut changed = PushChanged::default();
-    for (id, push) in &mut this.pushes {
-        if push.marks.remove(&conversation).is_some() {
-            changed.marks.insert((*id, conversation));
+/// Drops the last-notified seqs of a conversation that was removed from the list.
+pub(super) fn unlink(user: &mut User, conversation: ConversationId) -> PushWriteSet {
+    let mut writes = PushWriteSet::default();
+    for (id, push) in &mut user.pushes {
+        if push.notified_seqs.remove(&conversation).is_some() {
+            writes.notified_seqs.insert((*id, conversation));
         }
     }
-    changed
+    writes
 }
 
-fn assert_lawful(push: &Registration) {
-    assert!(push.done <= push.last, "nothing is done that was never decided");
-    let kept = push.notices.range(push.done + 1..).count() as u64;
-    assert_eq!(kept, push.outstanding(), "every outstanding notice is kept");
-    assert!(push.notices.len() <= NOTICES_KEPT, "notices are bounded");
-    assert!(push.dead.len() <= DEAD_LETTERS_MAX, "dead letters are bounded");
-    let newest = push.notices.keys().next_back();
-    assert!(newest.is_none_or(|number| *number <= push.last), "no number before its time");
+fn assert_invariants(push: &PushRegistration) {
+    assert!(push.done <= push.last, "done never exceeds last");
+    let retained = push.notifications.range(push.done + 1..).count() as u64;
+    assert_eq!(retained, push.outstanding(), "every outstanding notification is retained");
+    assert!(push.notifications.len() <= NOTIFICATIONS_RETAINED, "notifications are bounded");
+    assert!(push.dead_letters.len() <= DEAD_LETTERS_MAX, "dead letters are bounded");
+    let newest = push.notifications.keys().next_back();
+    assert!(
+        newest.is_none_or(|number| *number <= push.last),
+        "no notification number exceeds last"
+    );
 }
 
-fn add(this: &mut User, at: Timestamp, id: PushId, new: Registration) -> AppliedUser {
-    if let Some(existing) = this.pushes.get(&id) {
+fn add(user: &mut User, at: Timestamp, id: PushId, new: PushRegistration) -> UserApplyResult {
+    if let Some(existing) = user.pushes.get(&id) {
         let same = existing.target == new.target && existing.device == new.device;
-        let place = Place { at: existing.created_at, ..Place::default() };
+        let info = CommitInfo { at: existing.created_at, ..CommitInfo::default() };
         return match same {
-            true => answered(Outcome::Duplicate(place)),
-            false => answered(Outcome::Conflict(crate::outcome::Conflict::DeviceUsed)),
+            true => outcome_only(Outcome::Duplicate(info)),
+            false => outcome_only(Outcome::Conflict(crate::outcome::Conflict::DeviceUsed)),
         };
     }
-    if let Err(limit) = fits(&new.target) {
+    if let Err(limit) = check_address_len(&new.target) {
         return refused(Refusal::TooLarge { limit: limit as u64 });
     }
-    if new.device.is_some_and(|device| !this.devices.contains_key(&device)) {
+    if !user.devices.contains_key(&new.device) {
         return refused(Refusal::NoSuchDevice);
     }
-    let same = this.pushes.iter().filter(|(_, push)| push.target.is_same_place(&new.target));
+    let same = user.pushes.iter().filter(|(_, push)| push.target.is_same_destination(&new.target));
     let same: Vec<PushId> = same.map(|(id, _)| *id).collect();
-    if this.pushes.len() - same.len() >= REGISTRATIONS_MAX {
+    if user.pushes.len() - same.len() >= REGISTRATIONS_MAX {
         return refused(Refusal::TooManyRegistrations { limit: REGISTRATIONS_MAX as u64 });
     }
-    let mut changed = remove(this, &same);
-    this.pushes.insert(id, new);
-    changed.registrations.insert(id);
-    pushed(at, Some(UserEvent::PushAdded { push: id }), 0, changed)
+    let mut writes = remove(user, &same);
+    user.pushes.insert(id, new);
+    writes.registrations.insert(id);
+    accepted_with_number(at, Some(UserEvent::PushAdded { push: id }), 0, writes)
 }
 
-fn fits(target: &Target) -> Result<(), usize> {
+fn check_address_len(target: &PushTarget) -> Result<(), usize> {
     let limit = match target {
-        Target::Webhook { .. } | Target::WebPush { .. } => URI_BYTES_MAX,
-        Target::Apns { .. } | Target::Fcm { .. } => PUSH_TOKEN_BYTES_MAX,
+        PushTarget::Webhook { .. } | PushTarget::WebPush { .. } => URI_BYTES_MAX,
+        PushTarget::Apns { .. } | PushTarget::Fcm { .. } => PUSH_TOKEN_BYTES_MAX,
     };
     if target.address().len() <= limit { Ok(()) } else { Err(limit) }
 }
 
-fn remove(this: &mut User, ids: &[PushId]) -> PushChanged {
-    let mut changed = PushChanged::default();
+fn remove(user: &mut User, ids: &[PushId]) -> PushWriteSet {
+    let mut writes = PushWriteSet::default();
     for id in ids {
-        let Some(gone) = this.pushes.remove(id) else { continue };
-        changed.registrations.insert(*id);
-        changed.notices.extend(gone.notices.keys().map(|number| (*id, *number)));
-        changed.marks.extend(gone.marks.keys().map(|conversation| (*id, *conversation)));
-        changed.dead.extend(gone.dead.keys().map(|number| (*id, *number)));
+        let Some(removed) = user.pushes.remove(id) else { continue };
+        writes.registrations.insert(*id);
+        writes.notifications.extend(removed.notifications.keys().map(|number| (*id, *number)));
+        writes
+            .notified_seqs
+            .extend(removed.notified_seqs.keys().map(|conversation| (*id, *conversation)));
+        writes.dead_letters.extend(removed.dead_letters.keys().map(|number| (*id, *number)));
     }
-    changed
+    writes
 }
 
-/// A decision that did not know the newest number is refused: it may have been made already.
+/// Queues notifications. Refuses a command whose `after` is stale, because its notifications may
+/// have been queued already.
 fn notify(
-    this: &mut User,
+    user: &mut User,
     at: Timestamp,
     id: PushId,
     after: u64,
     items: &[(ConversationId, Seq)],
-) -> AppliedUser {
-    let push = this.pushes.get_mut(&id).expect("the caller found it");
-    let room = NOTICES_OUTSTANDING_MAX.saturating_sub(push.outstanding());
-    if after != push.last || items.len() as u64 > room {
+) -> UserApplyResult {
+    let push = user.pushes.get_mut(&id).expect("the caller checked that it exists");
+    let capacity = NOTIFICATIONS_OUTSTANDING_MAX.saturating_sub(push.outstanding());
+    if after != push.last || items.len() as u64 > capacity {
         return refused(Refusal::OutOfOrder { expected: Order(push.last) });
     }
-    let mut changed = PushChanged::default();
+    let mut writes = PushWriteSet::default();
     for (conversation, seq) in items {
-        let told = push.marks.get(conversation).copied().unwrap_or_default();
-        if *seq <= told || !this.conversations.contains_key(conversation) {
+        let notified = push.notified_seqs.get(conversation).copied().unwrap_or_default();
+        if *seq <= notified || !user.conversations.contains_key(conversation) {
             continue;
         }
-        push.marks.insert(*conversation, *seq);
-        changed.marks.insert((id, *conversation));
-        append(push, id, Notice { conversation: *conversation, seq: *seq, at }, &mut changed);
+        push.notified_seqs.insert(*conversation, *seq);
+        writes.notified_seqs.insert((id, *conversation));
+        append(
+            push,
+            id,
+            PushNotification { conversation: *conversation, seq: *seq, at },
+            &mut writes,
+        );
     }
-    if changed == PushChanged::default() {
-        return nothing_to_do(at);
+    if writes == PushWriteSet::default() {
+        return no_op(at);
     }
-    changed.registrations.insert(id);
-    pushed(at, None, push.last, changed)
+    writes.registrations.insert(id);
+    accepted_with_number(at, None, push.last, writes)
 }
 
-/// Gives a notice the next number, and lets the oldest of those that are done go.
-fn append(push: &mut Registration, id: PushId, notice: Notice, changed: &mut PushChanged) {
+/// Appends a notification under the next number and evicts the oldest completed ones beyond the
+/// retention limit.
+fn append(
+    push: &mut PushRegistration,
+    id: PushId,
+    notification: PushNotification,
+    writes: &mut PushWriteSet,
+) {
     push.last += 1;
-    push.notices.insert(push.last, notice);
-    changed.notices.insert((id, push.last));
-    while push.notices.len() > NOTICES_KEPT
-        && let Some(oldest) = push.notices.keys().next().copied()
+    push.notifications.insert(push.last, notification);
+    writes.notifications.insert((id, push.last));
+    while push.notifications.len() > NOTIFICATIONS_RETAINED
+        && let Some(oldest) = push.notifications.keys().next().copied()
         && oldest <= push.done
     {
-        push.notices.remove(&oldest);
-        changed.notices.insert((id, oldest));
+        push.notifications.remove(&oldest);
+        writes.notifications.insert((id, oldest));
     }
 }
 
-/// Only from where the sender began: after a replay it began elsewhere, and what it sent must be sent again.
+/// Advances `done` as a compare-and-set on `after`. If a replay has moved `done` meanwhile, the
+/// command is refused and the notifications are sent again.
 fn mark_pushed(
-    push: &mut Registration,
+    push: &mut PushRegistration,
     at: Timestamp,
     id: PushId,
     after: u64,
     up_to: u64,
-) -> AppliedUser {
+) -> UserApplyResult {
     if push.done == up_to {
-        return nothing_to_do(at);
+        return no_op(at);
     }
     if push.done != after || up_to <= after || up_to > push.last {
         return refused(Refusal::OutOfOrder { expected: Order(push.done) });
     }
     push.done = up_to;
-    let changed = PushChanged { registrations: [id].into(), ..PushChanged::default() };
-    pushed(at, None, up_to, changed)
+    let writes = PushWriteSet { registrations: [id].into(), ..PushWriteSet::default() };
+    accepted_with_number(at, None, up_to, writes)
 }
 
 fn give_up(
-    push: &mut Registration,
+    push: &mut PushRegistration,
     at: Timestamp,
     id: PushId,
     number: u64,
     (attempts, reason): (u64, &str),
-) -> AppliedUser {
-    if push.done == number && push.dead.contains_key(&number) {
-        return nothing_to_do(at);
+) -> UserApplyResult {
+    if push.done == number && push.dead_letters.contains_key(&number) {
+        return no_op(at);
     }
     if push.done + 1 != number || number > push.last {
         return refused(Refusal::OutOfOrder { expected: Order(push.done) });
@@ -219,65 +246,77 @@ fn give_up(
     if reason.len() > REASON_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: REASON_BYTES_MAX as u64 });
     }
-    let notice = push.notices[&number];
-    let letter = DeadLetter { notice, at, attempts, reason: reason.to_owned() };
-    let mut changed = PushChanged { registrations: [id].into(), ..PushChanged::default() };
+    let notification = push.notifications[&number];
+    let letter = DeadLetter { notification, at, attempts, reason: reason.to_owned() };
+    let mut writes = PushWriteSet { registrations: [id].into(), ..PushWriteSet::default() };
     push.done = number;
-    push.dead.insert(number, letter);
-    changed.dead.insert((id, number));
-    if push.dead.len() > DEAD_LETTERS_MAX
-        && let Some((oldest, _)) = push.dead.pop_first()
+    push.dead_letters.insert(number, letter);
+    writes.dead_letters.insert((id, number));
+    if push.dead_letters.len() > DEAD_LETTERS_MAX
+        && let Some((oldest, _)) = push.dead_letters.pop_first()
     {
-        changed.dead.insert((id, oldest));
+        writes.dead_letters.insert((id, oldest));
     }
-    pushed(at, None, number, changed)
+    accepted_with_number(at, None, number, writes)
 }
 
-/// From a number that is kept; an older one begins at the oldest that is, and the next one to come at nothing.
-fn replay(push: &mut Registration, at: Timestamp, id: PushId, from: u64) -> AppliedUser {
-    let oldest = push.notices.keys().next().copied().unwrap_or(push.last + 1);
+/// Rewinds `done` so that delivery restarts at `from`, or at the oldest retained notification if
+/// that is later.
+fn replay(push: &mut PushRegistration, at: Timestamp, id: PushId, from: u64) -> UserApplyResult {
+    let oldest = push.notifications.keys().next().copied().unwrap_or(push.last + 1);
     let from = from.max(oldest);
     if from > push.last + 1 {
         return refused(Refusal::BeyondEnd { last: Seq(push.last) });
     }
     if from > push.done {
-        // It is still to be told anyway.
-        return accepted(at, None, UserChanged::default());
+        // This notification has not been delivered yet, so there is nothing to rewind.
+        return accepted(at, None, UserWriteSet::default());
     }
     push.done = from - 1;
-    let changed = PushChanged { registrations: [id].into(), ..PushChanged::default() };
-    pushed(at, None, from, changed)
+    let writes = PushWriteSet { registrations: [id].into(), ..PushWriteSet::default() };
+    accepted_with_number(at, None, from, writes)
 }
 
-fn revive(push: &mut Registration, at: Timestamp, id: PushId, number: u64) -> AppliedUser {
-    if push.outstanding() >= NOTICES_OUTSTANDING_MAX {
+fn retry_dead_letter(
+    push: &mut PushRegistration,
+    at: Timestamp,
+    id: PushId,
+    number: u64,
+) -> UserApplyResult {
+    if push.outstanding() >= NOTIFICATIONS_OUTSTANDING_MAX {
         return refused(Refusal::OutOfOrder { expected: Order(push.last) });
     }
-    let Some(letter) = push.dead.remove(&number) else {
+    let Some(letter) = push.dead_letters.remove(&number) else {
         return refused(Refusal::NoSuchRegistration);
     };
-    let mut changed = PushChanged { registrations: [id].into(), ..PushChanged::default() };
-    changed.dead.insert((id, number));
-    append(push, id, Notice { at, ..letter.notice }, &mut changed);
-    pushed(at, None, push.last, changed)
+    let mut writes = PushWriteSet { registrations: [id].into(), ..PushWriteSet::default() };
+    writes.dead_letters.insert((id, number));
+    append(push, id, PushNotification { at, ..letter.notification }, &mut writes);
+    accepted_with_number(at, None, push.last, writes)
 }
 
-fn forget(push: &mut Registration, at: Timestamp, id: PushId, number: u64) -> AppliedUser {
-    if push.dead.remove(&number).is_none() {
+fn discard_dead_letter(
+    push: &mut PushRegistration,
+    at: Timestamp,
+    id: PushId,
+    number: u64,
+) -> UserApplyResult {
+    if push.dead_letters.remove(&number).is_none() {
         return refused(Refusal::NoSuchRegistration);
     }
-    let changed = PushChanged { dead: [(id, number)].into(), ..PushChanged::default() };
-    pushed(at, None, number, changed)
+    let writes = PushWriteSet { dead_letters: [(id, number)].into(), ..PushWriteSet::default() };
+    accepted_with_number(at, None, number, writes)
 }
 
-/// Accepted; the number goes into the place as its order.
-fn pushed(
+/// Builds an accepted result that carries `number` in its `order` field.
+fn accepted_with_number(
     at: Timestamp,
     event: Option<UserEvent>,
     number: u64,
-    changed: PushChanged,
-) -> AppliedUser {
-    let mut applied = accepted(at, event, UserChanged { push: changed, ..UserChanged::default() });
-    applied.outcome = Outcome::Accepted(Place { at, order: Order(number), ..Place::default() });
+    writes: PushWriteSet,
+) -> UserApplyResult {
+    let mut applied = accepted(at, event, UserWriteSet { push: writes, ..UserWriteSet::default() });
+    applied.outcome =
+        Outcome::Accepted(CommitInfo { at, order: Order(number), ..CommitInfo::default() });
     applied
 }

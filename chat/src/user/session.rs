@@ -1,94 +1,109 @@
-//! The sessions of a user's devices: how they begin and end, and what a device tells of itself meanwhile.
+//! Applies session commands for a user's devices: sign-in, sign-out, token refresh and key
+//! packages.
 
-use super::{AppliedUser, Device, User, UserEvent};
-use super::{accepted, answered, device_changed, nothing_to_do, push, refused};
+use super::{AddressDigest, Device, User, UserApplyResult, UserEvent};
+use super::{accepted, device_changed, no_op, outcome_only, push, refused};
 use crate::chain::Digest;
 use crate::id::DeviceId;
-use crate::limits::{CONVERSATIONS_MAX, DEVICES_MAX, KEY_PACKAGE_BYTES_MAX, NAME_BYTES_MAX};
+use crate::limits::{
+    CONVERSATIONS_MAX, DEVICES_MAX, KEY_PACKAGE_BYTES_MAX, KNOWN_ADDRESSES_MAX, NAME_BYTES_MAX,
+};
 use crate::number::Timestamp;
-use crate::outcome::{Conflict, Outcome, Place, Refusal};
+use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 
-/// The digest of no token.
-pub(super) const NO_REFRESH: Digest = Digest([0; 32]);
+/// The placeholder digest of a session that has no refresh token.
+pub(super) const NO_REFRESH_TOKEN: Digest = Digest([0; 32]);
 
-pub(super) fn end_session(this: &mut User, at: Timestamp, device: DeviceId) -> AppliedUser {
-    let Some(ended) = this.devices.remove(&device) else {
+pub(super) fn end_session(user: &mut User, at: Timestamp, device: DeviceId) -> UserApplyResult {
+    let Some(ended) = user.devices.remove(&device) else {
         return refused(Refusal::NoSuchDevice);
     };
-    let mut changed = device_changed(device);
-    changed.push = push::end_devices(this, &[device].into());
-    changed.account = this.seen.remove(&device).is_some();
-    if ended.refresh == NO_REFRESH {
-        this.signed_out_at = this.signed_out_at.max(at);
-        changed.account = true;
+    let mut writes = device_changed(device);
+    writes.push = push::remove_for_devices(user, &[device].into());
+    writes.account = user.device_last_seen.remove(&device).is_some();
+    if ended.refresh_digest == NO_REFRESH_TOKEN {
+        user.signed_out_at = user.signed_out_at.max(at);
+        writes.account = true;
     }
-    accepted(at, Some(UserEvent::SessionEnded { device }), changed)
+    accepted(at, Some(UserEvent::SessionEnded { device }), writes)
 }
 
 pub(super) fn open_session(
-    this: &mut User,
+    user: &mut User,
     at: Timestamp,
     device: DeviceId,
     new: Device,
-) -> AppliedUser {
-    if let Some(existing) = this.devices.get(&device) {
-        let same = existing.refresh == new.refresh && existing.name == new.name;
-        let place = Place { at: existing.created_at, ..Place::default() };
-        return answered(match same {
-            true => Outcome::Duplicate(place),
+) -> UserApplyResult {
+    if let Some(existing) = user.devices.get(&device) {
+        let same = existing.refresh_digest == new.refresh_digest && existing.name == new.name;
+        let info = CommitInfo { at: existing.created_at, ..CommitInfo::default() };
+        return outcome_only(match same {
+            true => Outcome::Duplicate(info),
             false => Outcome::Conflict(Conflict::DeviceUsed),
         });
     }
     if new.name.len() > NAME_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
     }
-    if new.starts.len() > CONVERSATIONS_MAX {
+    if new.start_seqs.len() > CONVERSATIONS_MAX {
         return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
     }
-    if this.devices.len() >= DEVICES_MAX {
+    if user.devices.len() >= DEVICES_MAX {
         return refused(Refusal::TooManyDevices { limit: DEVICES_MAX as u64 });
     }
-    this.devices.insert(device, new);
-    assert!(this.devices.len() <= DEVICES_MAX, "devices are bounded");
+    user.devices.insert(device, new);
+    assert!(user.devices.len() <= DEVICES_MAX, "devices are bounded");
     accepted(at, Some(UserEvent::SessionOpened { device }), device_changed(device))
 }
 
-/// A token is good once. The exchange that was already made is answered again, so that an answer
-/// that was lost can be asked for again.
-pub(super) fn refresh(
-    this: &mut User,
+/// Makes `address` the newest known address. Returns whether the list changed.
+pub(super) fn record_address(user: &mut User, address: AddressDigest) -> bool {
+    let known = &mut user.known_addresses;
+    if known.last() == Some(&address) {
+        return false;
+    }
+    known.retain(|other| *other != address);
+    known.push(address);
+    known.drain(..known.len().saturating_sub(KNOWN_ADDRESSES_MAX));
+    true
+}
+
+/// Rotates a single-use refresh token. Repeating the last rotation is a duplicate, so a client can
+/// retry after a lost response.
+pub(super) fn refresh_session(
+    user: &mut User,
     at: Timestamp,
     device: DeviceId,
     old: &Digest,
     new: &Digest,
-) -> AppliedUser {
-    let Some(session) = this.devices.get_mut(&device) else {
+) -> UserApplyResult {
+    let Some(session) = user.devices.get_mut(&device) else {
         return refused(Refusal::NoSuchDevice);
     };
-    if session.refresh == *new {
-        return answered(Outcome::Duplicate(Place { at, ..Place::default() }));
+    if session.refresh_digest == *new {
+        return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
     }
-    if session.refresh != *old {
+    if session.refresh_digest != *old {
         return refused(Refusal::StaleRefresh);
     }
-    session.refresh = *new;
+    session.refresh_digest = *new;
     accepted(at, None, device_changed(device))
 }
 
 pub(super) fn set_key_package(
-    this: &mut User,
+    user: &mut User,
     at: Timestamp,
     id: DeviceId,
     package: &[u8],
-) -> AppliedUser {
-    let Some(device) = this.devices.get_mut(&id) else {
+) -> UserApplyResult {
+    let Some(device) = user.devices.get_mut(&id) else {
         return refused(Refusal::NoSuchDevice);
     };
     if package.len() > KEY_PACKAGE_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: KEY_PACKAGE_BYTES_MAX as u64 });
     }
     if device.key_package == package {
-        return nothing_to_do(at);
+        return no_op(at);
     }
     device.key_package = package.to_owned();
     accepted(at, None, device_changed(id))

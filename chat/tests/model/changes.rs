@@ -1,22 +1,22 @@
-//! The naive model of changes: a list of all of them, walked from end to end for every answer. What
-//! lies over a message is laid anew from the whole list each time.
+//! The reference model of the change log: a plain list of all changes. Each query scans it, and
+//! overlays are rebuilt from it every time.
 
 use std::sync::Arc;
 
 use chat::{
-    Applied, Change, ChangeMessage, ChangeNumber, Conversation, DeviceId, EarlierChange, History,
-    Kind, Message, MessageId, Outcome, Overlay, Reaction, Recorded, Refusal, Role, Seq, Subject,
-    What, Wish,
+    ApplyResult, Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeNumber,
+    ChangeWriteSet, Conversation, ConversationKind, DeviceId, HistoryVisibility, Message,
+    MessageId, MessageOp, MessageWithOverlay, Outcome, Overlay, Reaction, Refusal, Role, Seq,
 };
 use proptest::prelude::*;
 
 use crate::{device_of, user};
 
-const WISHES: [&str; 3] = ["", "one", "two"];
+const OP_TEXTS: [&str; 3] = ["", "one", "two"];
 
-/// A wish in small numbers.
+/// A generated edit, deletion or reaction, with small indexes in place of names and ids.
 #[derive(Clone, Debug)]
-pub(crate) struct Wished {
+pub(crate) struct ChangeStep {
     by: usize,
     device: u64,
     id: u64,
@@ -25,172 +25,185 @@ pub(crate) struct Wished {
     text: usize,
 }
 
-/// Wishes of these users.
-pub(crate) fn wished(by: std::ops::Range<usize>) -> impl Strategy<Value = Wished> {
-    (by, 0..2_u64, 0..5_u64, 0..6_u64, 0..6_usize, 0..WISHES.len())
-        .prop_map(|(by, device, id, seq, kind, text)| Wished { by, device, id, seq, kind, text })
+/// Generates message changes by the given users.
+pub(crate) fn change_step(by: std::ops::Range<usize>) -> impl Strategy<Value = ChangeStep> {
+    (by, 0..2_u64, 0..5_u64, 0..6_u64, 0..6_usize, 0..OP_TEXTS.len()).prop_map(
+        |(by, device, id, seq, kind, text)| ChangeStep { by, device, id, seq, kind, text },
+    )
 }
 
-impl Wished {
+impl ChangeStep {
     pub(crate) fn command(&self) -> ChangeMessage {
-        let text = WISHES[self.text].to_owned();
+        let text = OP_TEXTS[self.text].to_owned();
         ChangeMessage {
             by: user(self.by),
             device: device_of(self.by, self.device),
-            change_id: MessageId::parse(&format!("c{}", self.id)).expect("legal"),
+            change_id: MessageId::parse(&format!("c{}", self.id)).expect("valid"),
             seq: Seq(self.seq),
-            wish: match self.kind {
-                0 => Wish::Delete,
-                1 | 2 => Wish::Edit(text),
-                _ => Wish::React(text),
+            op: match self.kind {
+                0 => MessageOp::Delete,
+                1 | 2 => MessageOp::Edit(text),
+                _ => MessageOp::React(text),
             },
         }
     }
 }
 
-/// Every change there ever was, with the wish it came of.
+/// All accepted changes, with the requests that caused them and their deduplication records.
 #[derive(Default)]
-pub(crate) struct Changes {
+pub(crate) struct ChangeModel {
     all: Vec<Change>,
-    wishes: Vec<(ChangeMessage, ChangeNumber)>,
-    places: Vec<(DeviceId, MessageId, EarlierChange)>,
+    requests: Vec<(ChangeMessage, ChangeNumber)>,
+    dedup_records: Vec<(DeviceId, MessageId, ChangeDedupRecord)>,
 }
 
-/// What the model expects of a wish.
+/// The outcome of a message change, as the model predicts it.
 #[derive(Debug, PartialEq)]
-enum Expected {
+enum ChangeOutcome {
     Changed(ChangeNumber),
-    Original(ChangeNumber),
+    Duplicate(ChangeNumber),
     Conflict,
     Refused(Refusal),
 }
 
-impl Changes {
-    pub(crate) fn earlier(&self, wish: &ChangeMessage) -> Option<EarlierChange> {
-        let same = |(device, id, _): &&(DeviceId, MessageId, EarlierChange)| {
-            (device, id) == (&wish.device, &wish.change_id)
+impl ChangeModel {
+    pub(crate) fn prior_change(&self, request: &ChangeMessage) -> Option<ChangeDedupRecord> {
+        let same = |(device, id, _): &&(DeviceId, MessageId, ChangeDedupRecord)| {
+            (device, id) == (&request.device, &request.change_id)
         };
-        self.places.iter().find(same).map(|(_, _, place)| *place)
+        self.dedup_records.iter().find(same).map(|(_, _, dedup)| *dedup)
     }
 
-    pub(crate) fn target(&self, said: &[Message], seq: Seq) -> Option<Subject> {
-        let message = said.iter().find(|message| message.seq == seq)?;
-        Some(Subject { message: Arc::new(message.clone()), overlay: self.overlay(seq) })
+    pub(crate) fn target(&self, messages: &[Message], seq: Seq) -> Option<MessageWithOverlay> {
+        let message = messages.iter().find(|message| message.seq == seq)?;
+        Some(MessageWithOverlay { message: Arc::new(message.clone()), overlay: self.overlay(seq) })
     }
 
-    /// All changes of a message, laid over it one after the other.
+    /// Builds a message's overlay by applying all its changes in order.
     fn overlay(&self, seq: Seq) -> Overlay {
         let mut overlay = Overlay::default();
-        for change in self.all.iter().filter(|change| change.what.seq() == Some(seq)) {
-            match &change.what {
-                What::Edited { text, .. } => {
+        for change in self.all.iter().filter(|change| change.kind.seq() == Some(seq)) {
+            match &change.kind {
+                ChangeKind::Edited { text, .. } => {
                     overlay.text.clone_from(text);
                     overlay.edits.push(change.number);
                     overlay.edited_at = change.at;
                 }
-                What::Deleted { .. } => {
+                ChangeKind::Deleted { .. } => {
                     overlay.text = None;
                     overlay.reactions.clear();
                     overlay.deleted = Some(change.number);
                 }
-                What::Reacted { reaction, .. } => {
+                ChangeKind::Reacted { reaction, .. } => {
                     overlay.reactions.remove(&change.by);
                     if !reaction.is_empty() {
                         let reaction = Reaction { text: reaction.clone(), change: change.number };
                         overlay.reactions.insert(change.by.clone(), reaction);
                     }
                 }
-                other => unreachable!("it is about no message: {other:?}"),
+                other => unreachable!("not a message change: {other:?}"),
             }
         }
         overlay
     }
 
-    fn judge(
+    fn predict(
         &self,
         before: Option<&Conversation>,
-        said: &[Message],
-        wish: &ChangeMessage,
-    ) -> Expected {
+        messages: &[Message],
+        request: &ChangeMessage,
+    ) -> ChangeOutcome {
         let same = |(other, _): &&(ChangeMessage, ChangeNumber)| {
-            (other.device, &other.change_id) == (wish.device, &wish.change_id)
+            (other.device, &other.change_id) == (request.device, &request.change_id)
         };
-        match self.wishes.iter().find(same) {
-            Some((other, number)) if other == wish => return Expected::Original(*number),
-            Some(_) => return Expected::Conflict,
+        match self.requests.iter().find(same) {
+            Some((other, number)) if other == request => return ChangeOutcome::Duplicate(*number),
+            Some(_) => return ChangeOutcome::Conflict,
             None => {}
         }
-        let Some(this) = before else { return Expected::Refused(Refusal::NoSuchConversation) };
-        if let Err(refusal) = this.unless_member(&wish.by) {
-            return Expected::Refused(refusal);
+        let Some(conversation) = before else {
+            return ChangeOutcome::Refused(Refusal::NoSuchConversation);
+        };
+        if let Err(refusal) = conversation.check_member(&request.by) {
+            return ChangeOutcome::Refused(refusal);
         }
-        let theirs = match &this.head.kind {
-            Kind::Group { history: History::SinceJoin, .. } => this.members[&wish.by].joined_at,
+        let hidden_up_to = match &conversation.head.kind {
+            ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {
+                conversation.members[&request.by].joined_at
+            }
             _ => Seq(0),
         };
-        let seen = theirs < wish.seq;
-        if seen && wish.seq <= this.head.expired && wish.seq > Seq(0) {
-            return Expected::Refused(Refusal::MessageExpired);
+        let visible = hidden_up_to < request.seq;
+        if visible && request.seq <= conversation.head.expired && request.seq > Seq(0) {
+            return ChangeOutcome::Refused(Refusal::MessageExpired);
         }
-        let Some(message) = said.iter().find(|message| seen && message.seq == wish.seq) else {
-            return Expected::Refused(Refusal::NoSuchMessage);
+        let Some(message) = messages.iter().find(|message| visible && message.seq == request.seq)
+        else {
+            return ChangeOutcome::Refused(Refusal::NoSuchMessage);
         };
-        let own = message.sender == wish.by;
-        let manages =
-            this.peer_of(&wish.by).is_none() && this.members[&wish.by].role >= Role::Admin;
-        match (self.overlay(wish.seq).deleted, &wish.wish) {
-            (Some(number), Wish::Delete) => Expected::Original(number),
-            (Some(_), _) => Expected::Refused(Refusal::MessageDeleted),
-            (None, Wish::Edit(_)) if !own => Expected::Refused(Refusal::NotAllowed),
-            (None, Wish::Delete) if !own && !manages => Expected::Refused(Refusal::NotAllowed),
-            (None, _) => Expected::Changed(ChangeNumber(self.all.len() as u64 + 1)),
+        let own = message.sender == request.by;
+        let is_admin = conversation.peer_of(&request.by).is_none()
+            && conversation.members[&request.by].role >= Role::Admin;
+        match (self.overlay(request.seq).deleted, &request.op) {
+            (Some(number), MessageOp::Delete) => ChangeOutcome::Duplicate(number),
+            (Some(_), _) => ChangeOutcome::Refused(Refusal::MessageDeleted),
+            (None, MessageOp::Edit(_)) if !own => ChangeOutcome::Refused(Refusal::NotAllowed),
+            (None, MessageOp::Delete) if !own && !is_admin => {
+                ChangeOutcome::Refused(Refusal::NotAllowed)
+            }
+            (None, _) => ChangeOutcome::Changed(ChangeNumber(self.all.len() as u64 + 1)),
         }
     }
 
-    /// A wish was decided: the model must agree, with what lies over the message now, too.
+    /// Compares the outcome of a message change with the model's prediction, and records an
+    /// accepted request.
     pub(crate) fn compare(
         &mut self,
         before: Option<&Conversation>,
-        said: &[Message],
-        wish: &ChangeMessage,
-        applied: &Applied,
+        messages: &[Message],
+        request: &ChangeMessage,
+        applied: &ApplyResult,
     ) {
-        let expected = self.judge(before, said, wish);
+        let expected = self.predict(before, messages, request);
         let actual = match &applied.outcome {
-            Outcome::Accepted(place) => Expected::Changed(place.change),
-            Outcome::Duplicate(place) => Expected::Original(place.change),
-            Outcome::Conflict(_) => Expected::Conflict,
-            Outcome::Refused(refusal) => Expected::Refused(*refusal),
+            Outcome::Accepted(info) => ChangeOutcome::Changed(info.change),
+            Outcome::Duplicate(info) => ChangeOutcome::Duplicate(info.change),
+            Outcome::Conflict(_) => ChangeOutcome::Conflict,
+            Outcome::Refused(refusal) => ChangeOutcome::Refused(*refusal),
         };
-        assert_eq!(actual, expected, "{wish:?}");
-        if let Some(recorded) = &applied.changed.change {
-            self.wishes.push((wish.clone(), recorded.change.number));
-            let place = recorded.place.expect("a wish has a place");
-            self.places.push((wish.device, wish.change_id.clone(), place));
+        assert_eq!(actual, expected, "{request:?}");
+        if let Some(writes) = &applied.writes.change {
+            self.requests.push((request.clone(), writes.change.number));
+            let info = writes.dedup.expect("a message change has a dedup record");
+            self.dedup_records.push((request.device, request.change_id.clone(), info));
         }
     }
 
-    /// Whatever was decided: if it is a change, it is the next one.
-    pub(crate) fn note(&mut self, before: Option<&Conversation>, applied: &Applied) {
-        let Some(recorded) = &applied.changed.change else { return };
-        let change = &recorded.change;
+    /// Records the change that any command produced, checking its number, time and overlay.
+    pub(crate) fn record(&mut self, before: Option<&Conversation>, applied: &ApplyResult) {
+        let Some(writes) = &applied.writes.change else { return };
+        let change = &writes.change;
         assert_eq!(change.number.0, self.all.len() as u64 + 1, "dense");
-        assert!(self.all.last().is_none_or(|last| last.at <= change.at), "time runs forwards");
-        let last_seq = before.expect("only what exists changes").head.last_seq;
-        assert_eq!(change.after, last_seq, "it stands after what was said");
+        assert!(self.all.last().is_none_or(|last| last.at <= change.at), "time is monotonic");
+        let last_seq = before.expect("a change needs an existing conversation").head.last_seq;
+        assert_eq!(change.after, last_seq, "the change follows the last message");
         self.all.push(Change::clone(change));
-        self.assert_laid(recorded);
+        self.assert_overlay(writes);
     }
 
-    fn assert_laid(&self, recorded: &Recorded) {
-        let Some(seq) = recorded.change.what.seq() else { return };
-        assert_eq!(recorded.overlay, Some(self.overlay(seq)), "all changes in their order");
-        let emptied: Vec<_> = match recorded.change.what {
-            What::Deleted { .. } => self.overlay(seq).edits,
+    fn assert_overlay(&self, writes: &ChangeWriteSet) {
+        let Some(seq) = writes.change.kind.seq() else { return };
+        assert_eq!(
+            writes.overlay,
+            Some(self.overlay(seq)),
+            "the overlay reflects all changes in order"
+        );
+        let erased_edits: Vec<_> = match writes.change.kind {
+            ChangeKind::Deleted { .. } => self.overlay(seq).edits,
             _ => Vec::new(),
         };
-        assert_eq!(recorded.emptied, emptied, "a deletion empties every edit");
-        if let Some(erased) = &recorded.erased {
+        assert_eq!(writes.erased_edits, erased_edits, "a deletion erases every edit");
+        if let Some(erased) = &writes.erased_message {
             assert!(erased.body.text.is_empty() && erased.erased.is_some());
         }
     }

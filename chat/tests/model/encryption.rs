@@ -1,54 +1,55 @@
-//! The naive model of encryption: a list of all that was stored, and who the members were after each change. From it follows
-//! who has the keys of which epoch, and the one law that matters is asked directly: no message is stored that somebody could
-//! read who is no member.
+//! The reference model of encryption. It records all handshakes and the member set after each
+//! change, which determines who has the keys of each epoch. The test then checks the key invariant
+//! directly: no message is stored that a non-member could decrypt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chat::{
-    Body, ChangeNumber, Command, Conversation, ConversationId, Epoch, Fence, GroupId, Handshake,
-    History, Known, MessageId, Outcome, Role, Sealed, Secret, SendMessage, Timestamp, UserId, What,
-    apply,
+    Body, ChangeKind, ChangeNumber, Command, Conversation, ConversationId, EncryptedPayload, Epoch,
+    Fence, GroupId, Handshake, HistoryVisibility, MessageId, MlsContent, Outcome, PrefetchedRows,
+    Role, SendMessage, Timestamp, UserId, apply,
 };
 use proptest::prelude::*;
 
 use crate::{USERS, device_of, user};
 
-/// Epochs whose messages may still arrive.
-const LATE: u64 = 4;
+/// Number of recent epochs whose messages are accepted.
+const EPOCH_WINDOW: u64 = 4;
 
-/// What one step asks for. `late` and `unaware` count back from the present epoch and change.
+/// A generated command. `epoch_lag` and `change_lag` count back from the current epoch and the last
+/// change.
 #[derive(Clone, Debug)]
 enum Step {
-    Say { by: usize },
-    Seal { by: usize, late: u64 },
-    Rekey { by: usize, late: u64, unaware: u64 },
+    SendPlain { by: usize },
+    SendEncrypted { by: usize, epoch_lag: u64 },
+    Rekey { by: usize, epoch_lag: u64, change_lag: u64 },
     Add { by: usize, member: usize },
     Remove { by: usize, member: usize },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let by = || 0..USERS.len();
-    // Mostly of now: else hardly anything would be taken.
-    let few = || prop_oneof![4 => Just(0_u64), 3 => 0..6_u64];
+    // Mostly no lag, or hardly any command would be accepted.
+    let lag = || prop_oneof![4 => Just(0_u64), 3 => 0..6_u64];
     let step = prop_oneof![
-        1 => by().prop_map(|by| Step::Say { by }),
-        6 => (by(), few()).prop_map(|(by, late)| Step::Seal { by, late }),
-        5 => (by(), few(), few())
-            .prop_map(|(by, late, unaware)| Step::Rekey { by, late, unaware }),
+        1 => by().prop_map(|by| Step::SendPlain { by }),
+        6 => (by(), lag()).prop_map(|(by, epoch_lag)| Step::SendEncrypted { by, epoch_lag }),
+        5 => (by(), lag(), lag())
+            .prop_map(|(by, epoch_lag, change_lag)| Step::Rekey { by, epoch_lag, change_lag }),
         1 => (by(), by()).prop_map(|(by, member)| Step::Add { by, member }),
         1 => (by(), by()).prop_map(|(by, member)| Step::Remove { by, member }),
     ];
     prop::collection::vec(step, 1..80)
 }
 
-/// All that was ever stored.
+/// The history of memberships and handshakes.
 struct Model {
-    /// The members after each change, from the creation on.
+    /// The members after each change, starting with the group's creation.
     members: Vec<BTreeSet<UserId>>,
-    /// The changes that removed somebody.
+    /// The numbers of the changes that removed a member.
     removals: Vec<u64>,
-    /// For each handshake the change that its maker knew.
+    /// For each handshake, the last change that its author had seen.
     handshakes: Vec<u64>,
 }
 
@@ -61,44 +62,45 @@ impl Model {
         self.members.len() as u64 - 1
     }
 
-    fn now(&self) -> &BTreeSet<UserId> {
-        self.members.last().expect("the creation")
+    fn current_members(&self) -> &BTreeSet<UserId> {
+        self.members.last().expect("the initial members are recorded")
     }
 
-    /// Who was given the keys of an epoch, as far as its maker knew.
+    /// Returns the users who got the keys of an epoch: the members that its handshake's author knew
+    /// of.
     fn readers(&self, epoch: u64) -> &BTreeSet<UserId> {
-        let made = usize::try_from(epoch - 1).expect("small");
-        &self.members[usize::try_from(self.handshakes[made]).expect("small")]
+        let index = usize::try_from(epoch - 1).expect("small");
+        &self.members[usize::try_from(self.handshakes[index]).expect("small")]
     }
 
-    fn takes(&self, this: &Conversation, sender: &UserId, body: &Body) -> bool {
-        let present = self.now().contains(sender);
-        let Some(sealed) = &body.sealed else { return present && self.epoch() == 0 };
-        let epoch = sealed.epoch.0;
+    fn accepts(&self, conversation: &Conversation, sender: &UserId, body: &Body) -> bool {
+        let is_member = self.current_members().contains(sender);
+        let Some(payload) = &body.encrypted else { return is_member && self.epoch() == 0 };
+        let epoch = payload.epoch.0;
         let removed_since = |change: u64| self.removals.iter().any(|removal| *removal > change);
-        let taken = match (sealed.handshake(), self.handshakes.first()) {
+        let allowed = match (payload.handshake(), self.handshakes.first()) {
             (Some(handshake), None) => {
-                let role = this.members.get(sender).map(|member| member.role);
+                let role = conversation.members.get(sender).map(|member| member.role);
                 epoch == 0 && role >= Some(Role::Admin) && handshake.change.0 == self.last_change()
             }
-            (Some(handshake), Some(founder)) => {
-                let known = handshake.change.0;
-                epoch == self.epoch() && known >= *founder && !removed_since(known)
+            (Some(handshake), Some(first)) => {
+                let seen_change = handshake.change.0;
+                epoch == self.epoch() && seen_change >= *first && !removed_since(seen_change)
             }
             (None, _) => {
                 let existed = (1..=self.epoch()).contains(&epoch);
-                let known =
+                let seen_change =
                     |epoch: u64| self.handshakes[usize::try_from(epoch - 1).expect("small")];
-                existed && epoch + LATE > self.epoch() && !removed_since(known(epoch))
+                existed && epoch + EPOCH_WINDOW > self.epoch() && !removed_since(seen_change(epoch))
             }
         };
-        present && taken
+        is_member && allowed
     }
 }
 
-fn sealed(epoch: u64, what: Secret) -> Body {
-    let sealed = Some(Arc::new(Sealed { epoch: Epoch(epoch), what }));
-    Body { sealed, ..Body::default() }
+fn encrypted_body(epoch: u64, content: MlsContent) -> Body {
+    let encrypted = Some(Arc::new(EncryptedPayload { epoch: Epoch(epoch), content }));
+    Body { encrypted, ..Body::default() }
 }
 
 fn command(model: &Model, number: usize, step: &Step) -> Command {
@@ -109,14 +111,21 @@ fn command(model: &Model, number: usize, step: &Step) -> Command {
         Step::Remove { by, member } => {
             return Command::RemoveMember { by: user(*by), member: user(*member) };
         }
-        Step::Say { by } => (by, Body { text: "plain".to_owned(), ..Body::default() }),
-        Step::Seal { by, late } => {
-            (by, sealed(model.epoch().saturating_sub(*late), Secret::Message(vec![1])))
-        }
-        Step::Rekey { by, late, unaware } => {
-            let change = ChangeNumber(model.last_change().saturating_sub(*unaware));
+        Step::SendPlain { by } => (by, Body { text: "plain".to_owned(), ..Body::default() }),
+        Step::SendEncrypted { by, epoch_lag } => (
+            by,
+            encrypted_body(model.epoch().saturating_sub(*epoch_lag), MlsContent::Message(vec![1])),
+        ),
+        Step::Rekey { by, epoch_lag, change_lag } => {
+            let change = ChangeNumber(model.last_change().saturating_sub(*change_lag));
             let handshake = Handshake { change, ..Handshake::default() };
-            (by, sealed(model.epoch().saturating_sub(*late), Secret::Handshake(handshake)))
+            (
+                by,
+                encrypted_body(
+                    model.epoch().saturating_sub(*epoch_lag),
+                    MlsContent::Handshake(handshake),
+                ),
+            )
         }
     };
     Command::Send(SendMessage {
@@ -124,7 +133,8 @@ fn command(model: &Model, number: usize, step: &Step) -> Command {
         device: device_of(*by, 0),
         receiver: None,
         order: None,
-        message_id: MessageId::parse(&format!("m{number}")).expect("legal"),
+        predecessor: None,
+        message_id: MessageId::parse(&format!("m{number}")).expect("valid"),
         body,
         fence: Fence::default(),
     })
@@ -132,8 +142,8 @@ fn command(model: &Model, number: usize, step: &Step) -> Command {
 
 proptest! {
     #[test]
-    fn nothing_is_stored_that_a_removed_member_could_read(steps in steps()) {
-        let group = GroupId::parse("team").expect("legal");
+    fn removed_member_cannot_decrypt_any_later_message(steps in steps()) {
+        let group = GroupId::parse("team").expect("valid");
         let id = ConversationId::group(&group);
         let members: BTreeSet<UserId> = [user(0), user(1), user(2)].into();
         let create = Command::CreateGroup {
@@ -141,43 +151,43 @@ proptest! {
             name: "Team".to_owned(),
             owner: user(0),
             members: members.clone(),
-            history: History::All,
+            history: HistoryVisibility::All,
         };
-        let (mut this, none) = (None, Known::default());
-        apply(&mut this, id, Timestamp(1), create, &none);
+        let (mut state, prefetched) = (None, PrefetchedRows::default());
+        apply(&mut state, id, Timestamp(1), create, &prefetched);
         let mut model =
             Model { members: vec![members], removals: Vec::new(), handshakes: Vec::new() };
         for (number, step) in steps.iter().enumerate() {
             let command = command(&model, number, step);
-            let before = this.clone().expect("it was created");
-            let applied = apply(&mut this, id, Timestamp(1), command.clone(), &none);
+            let before = state.clone().expect("it was created");
+            let applied = apply(&mut state, id, Timestamp(1), command.clone(), &prefetched);
             if let Command::Send(send) = &command {
-                let taken = matches!(applied.outcome, Outcome::Accepted(_));
-                let expected = model.takes(&before, &send.sender, &send.body);
-                prop_assert_eq!(taken, expected, "{:?}: {:?}", send, applied.outcome);
+                let accepted = matches!(applied.outcome, Outcome::Accepted(_));
+                let expected = model.accepts(&before, &send.sender, &send.body);
+                prop_assert_eq!(accepted, expected, "{:?}: {:?}", send, applied.outcome);
             }
-            if let Some(message) = &applied.changed.message {
-                match (&message.body.sealed, message.body.handshake()) {
+            if let Some(message) = &applied.writes.message {
+                match (&message.body.encrypted, message.body.handshake()) {
                     (_, Some(handshake)) => model.handshakes.push(handshake.change.0),
-                    (Some(sealed), None) => {
-                        prop_assert!(model.readers(sealed.epoch.0).is_subset(model.now()));
+                    (Some(payload), None) => {
+                        prop_assert!(model.readers(payload.epoch.0).is_subset(model.current_members()));
                     }
-                    (None, _) => prop_assert_eq!(model.epoch(), 0, "no plain text again"),
+                    (None, _) => prop_assert_eq!(model.epoch(), 0, "no plaintext once encrypted"),
                 }
             }
-            if let Some(recorded) = &applied.changed.change {
-                let mut members = model.now().clone();
-                match &recorded.change.what {
-                    What::Added { members: new } => members.extend(new.iter().cloned()),
-                    What::Removed { member, .. } => {
+            if let Some(writes) = &applied.writes.change {
+                let mut members = model.current_members().clone();
+                match &writes.change.kind {
+                    ChangeKind::Added { members: new } => members.extend(new.iter().cloned()),
+                    ChangeKind::Removed { member, .. } => {
                         members.remove(member);
-                        model.removals.push(recorded.change.number.0);
+                        model.removals.push(writes.change.number.0);
                     }
-                    other => panic!("nobody asked for {other:?}"),
+                    other => panic!("unexpected change {other:?}"),
                 }
                 model.members.push(members);
             }
-            this.as_ref().expect("it was created").assert_lawful();
+            state.as_ref().expect("it was created").assert_invariants();
         }
     }
 }

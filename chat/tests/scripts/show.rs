@@ -1,50 +1,55 @@
-//! Prints what a decision comes to, one line for each part, nothing for a part that is empty.
+//! Formats command results for the golden scripts: one line per part, omitting empty parts.
 
 use chat::{
-    Applied, AppliedUser, Change, Changed, Conversation, Event, LinkTo, Outcome, Overlay, Owed,
-    Place, Recorded, UserEvent, UserId, What,
+    ApplyResult, Change, ChangeKind, ChangeWriteSet, CommitInfo, Conversation, Event, LinkTarget,
+    OutboxOp, Outcome, Overlay, UserApplyResult, UserEvent, UserId, WriteSet,
 };
 use std::collections::BTreeSet;
 
-pub(crate) fn applied(applied: &Applied) -> Vec<String> {
+pub(crate) fn applied(applied: &ApplyResult) -> Vec<String> {
     let mut lines = vec![outcome(&applied.outcome)];
     lines.extend(applied.event.as_ref().map(event));
-    lines.extend(rows(&applied.changed));
-    lines.extend(applied.owed.iter().map(owed));
+    lines.extend(rows(&applied.writes));
+    lines.extend(applied.outbox.iter().map(outbox_op));
     lines
 }
 
-pub(crate) fn applied_user(applied: &AppliedUser) -> Vec<String> {
+pub(crate) fn applied_user(applied: &UserApplyResult) -> Vec<String> {
     let mut lines = vec![outcome(&applied.outcome)];
     lines.extend(applied.event.as_ref().map(user_event));
     let mut rows = Vec::new();
-    rows.extend(applied.changed.account.then(|| "account".to_owned()));
-    rows.extend(applied.changed.settings.then(|| "settings".to_owned()));
-    rows.extend(applied.changed.devices.iter().map(|device| format!("device {}", device.0)));
-    rows.extend(applied.changed.link.map(|_| "link".to_owned()));
-    let push = &applied.changed.push;
+    rows.extend(applied.writes.account.then(|| "account".to_owned()));
+    rows.extend(applied.writes.settings.then(|| "settings".to_owned()));
+    rows.extend(applied.writes.devices.iter().map(|device| format!("device {}", device.0)));
+    rows.extend(applied.writes.link.map(|_| "link".to_owned()));
+    let push = &applied.writes.push;
     rows.extend(push.registrations.iter().map(|id| format!("registration {}", id.0)));
-    rows.extend(push.notices.iter().map(|(id, number)| format!("notice {}.{number}", id.0)));
-    rows.extend(push.marks.iter().map(|(id, _)| format!("mark of {}", id.0)));
-    rows.extend(push.dead.iter().map(|(id, number)| format!("dead letter {}.{number}", id.0)));
+    rows.extend(
+        push.notifications.iter().map(|(id, number)| format!("notification {}.{number}", id.0)),
+    );
+    rows.extend(push.notified_seqs.iter().map(|(id, _)| format!("notified seq of {}", id.0)));
+    rows.extend(
+        push.dead_letters.iter().map(|(id, number)| format!("dead letter {}.{number}", id.0)),
+    );
     lines.extend((!rows.is_empty()).then(|| format!("  rows: {}", rows.join(", "))));
     lines
 }
 
-pub(crate) fn conversation(this: &Conversation) -> Vec<String> {
-    let mut lines = vec![format!("last seq {}, time {}", this.head.last_seq, this.head.last_at)];
-    if let Some(keys) = this.head.encryption {
-        lines.push(format!("  epoch {}, messages from epoch {} on", keys.epoch, keys.oldest));
+pub(crate) fn conversation(state: &Conversation) -> Vec<String> {
+    let mut lines = vec![format!("last seq {}, time {}", state.head.last_seq, state.head.last_at)];
+    if let Some(keys) = state.head.encryption {
+        lines.push(format!("  epoch {}, oldest accepted epoch {}", keys.epoch, keys.oldest));
     }
-    for (user, member) in &this.members {
-        let best = this.best(user);
-        let (delivered, read) = (this.delivered_floor(user), this.read_floor(user));
+    for (user, member) in &state.members {
+        let progress = state.user_progress(user);
+        let (delivered, read) = (state.delivered_floor(user), state.read_floor(user));
         lines.push(format!(
-            "  {user}: {:?}, sees from {}, has {}, read {}; others have {delivered}, read {read}",
+            "  {user}: {:?}, visible from {}, delivered {}, read {}; \
+             others: delivered {delivered}, read {read}",
             member.role,
-            this.visible_from(user).expect("a member sees"),
-            best.delivered,
-            best.read,
+            state.visible_from(user).expect("a member has a first visible seq"),
+            progress.delivered,
+            progress.read,
         ));
     }
     lines
@@ -52,25 +57,25 @@ pub(crate) fn conversation(this: &Conversation) -> Vec<String> {
 
 fn outcome(outcome: &Outcome) -> String {
     match outcome {
-        Outcome::Accepted(place) => format!("accepted {}", self::place(place)),
-        Outcome::Duplicate(place) => format!("duplicate {}", self::place(place)),
+        Outcome::Accepted(info) => format!("accepted {}", self::commit_info(info)),
+        Outcome::Duplicate(info) => format!("duplicate {}", self::commit_info(info)),
         Outcome::Refused(refusal) => format!("refused {refusal}"),
         Outcome::Conflict(conflict) => format!("conflict {}", conflict.code()),
     }
 }
 
-fn place(place: &Place) -> String {
-    let mut words = format!("seq={} at={}", place.seq, place.at);
-    if place.order.0 > 0 {
-        words.push_str(&format!(" order={}", place.order));
+fn commit_info(info: &CommitInfo) -> String {
+    let mut text = format!("seq={} at={}", info.seq, info.at);
+    if info.order.0 > 0 {
+        text.push_str(&format!(" order={}", info.order));
     }
-    if place.delivered.0 > 0 {
-        words.push_str(&format!(" delivered={} read={}", place.delivered, place.read));
+    if info.delivered.0 > 0 {
+        text.push_str(&format!(" delivered={} read={}", info.delivered, info.read));
     }
-    if place.change.0 > 0 {
-        words.push_str(&format!(" change={}", place.change));
+    if info.change.0 > 0 {
+        text.push_str(&format!(" change={}", info.change));
     }
-    words
+    text
 }
 
 fn event(event: &Event) -> String {
@@ -82,35 +87,35 @@ fn event(event: &Event) -> String {
             }
             let (seq, sender, device, id) =
                 (message.seq, &message.sender, message.device.0, &message.message_id);
-            let refers = refers(&message.body);
-            format!("  event: message {seq} of {sender}/{device} as {id}: {text:?}{refers}")
+            let suffix = body_suffix(&message.body);
+            format!("  event: message {seq} from {sender}/{device} as {id}: {text:?}{suffix}")
         }
         Event::CursorMoved { user, device, before, after, .. } => format!(
-            "  event: {user}/{} has {} -> {}, read {} -> {}",
+            "  event: {user}/{} delivered {} -> {}, read {} -> {}",
             device.0, before.delivered, after.delivered, before.read, after.read
         ),
         Event::Changed(change) => format!("  event: {}", self::change(change)),
-        Event::Left(left) => format!("  event: {}", self::change(&left.change)),
+        Event::MemberLeft(departure) => format!("  event: {}", self::change(&departure.change)),
         Event::GroupCreated => "  event: group created".to_owned(),
     }
 }
 
-fn refers(body: &chat::Body) -> String {
-    let mut words = String::new();
+fn body_suffix(body: &chat::Body) -> String {
+    let mut text = String::new();
     if let Some(seq) = body.reply_to {
-        words.push_str(&format!(", answers {seq}"));
+        text.push_str(&format!(", reply to {seq}"));
     }
     if let Some(seq) = body.thread {
-        words.push_str(&format!(", in the thread of {seq}"));
+        text.push_str(&format!(", in thread {seq}"));
     }
     if !body.mentions.is_empty() {
-        words.push_str(&format!(", calls {}", names(&body.mentions)));
+        text.push_str(&format!(", mentions {}", names(&body.mentions)));
     }
-    if let Some(sealed) = &body.sealed {
-        let what = if body.handshake().is_some() { "ends" } else { "sealed in" };
-        words.push_str(&format!(", {what} epoch {}", sealed.epoch));
+    if let Some(payload) = &body.encrypted {
+        let description = if body.handshake().is_some() { "handshake in" } else { "encrypted in" };
+        text.push_str(&format!(", {description} epoch {}", payload.epoch));
     }
-    words
+    text
 }
 
 fn names(users: &BTreeSet<UserId>) -> String {
@@ -119,37 +124,37 @@ fn names(users: &BTreeSet<UserId>) -> String {
 
 fn change(change: &Change) -> String {
     let (number, by) = (change.number, &change.by);
-    let what = match &change.what {
-        What::Edited { seq, text: Some(text) } => format!("edited message {seq}: {text:?}"),
-        What::Edited { seq, text: None } => format!("edited message {seq}, deleted since"),
-        What::Deleted { seq } => format!("deleted message {seq}"),
-        What::Reacted { seq, reaction } => format!("reacted to message {seq}: {reaction:?}"),
-        What::Renamed { name } => format!("renamed the group: {name:?}"),
-        What::RoleSet { member, role } => format!("made {member} {role:?}"),
-        What::Added { members } => format!("added {}", names(members)),
-        What::RetentionSet { retention: None } => "keeps messages for ever".to_owned(),
-        What::RetentionSet { retention: Some(retention) } => {
-            format!("keeps messages for {} s", retention.0)
+    let description = match &change.kind {
+        ChangeKind::Edited { seq, text: Some(text) } => format!("edited message {seq}: {text:?}"),
+        ChangeKind::Edited { seq, text: None } => format!("edited message {seq}, deleted since"),
+        ChangeKind::Deleted { seq } => format!("deleted message {seq}"),
+        ChangeKind::Reacted { seq, reaction } => format!("reacted to message {seq}: {reaction:?}"),
+        ChangeKind::Renamed { name } => format!("renamed the group: {name:?}"),
+        ChangeKind::RoleSet { member, role } => format!("made {member} {role:?}"),
+        ChangeKind::Added { members } => format!("added {}", names(members)),
+        ChangeKind::RetentionSet { retention: None } => "set retention to forever".to_owned(),
+        ChangeKind::RetentionSet { retention: Some(retention) } => {
+            format!("set retention to {} s", retention.0)
         }
-        What::Removed { member, promoted: None } => format!("removed {member}"),
-        What::Removed { member, promoted: Some(promoted) } => {
-            format!("removed {member}; {promoted} owns the group now")
+        ChangeKind::Removed { member, promoted: None } => format!("removed {member}"),
+        ChangeKind::Removed { member, promoted: Some(promoted) } => {
+            format!("removed {member}; {promoted} promoted to owner")
         }
     };
-    format!("change {number}: {by} {what}")
+    format!("change {number}: {by} {description}")
 }
 
-/// What a message reads as now.
+/// Formats a message's overlay.
 pub(crate) fn overlay(overlay: Option<&Overlay>) -> Vec<String> {
-    let Some(overlay) = overlay else { return vec!["as it was said".to_owned()] };
+    let Some(overlay) = overlay else { return vec!["no overlay".to_owned()] };
     let mut lines = Vec::new();
     lines.extend(overlay.deleted.map(|number| format!("deleted by change {number}")));
-    lines.extend(overlay.text.as_ref().map(|text| format!("reads {text:?}")));
+    lines.extend(overlay.text.as_ref().map(|text| format!("edited text {text:?}")));
     for (user, reaction) in &overlay.reactions {
         lines.push(format!("{user} reacts {:?} since change {}", reaction.text, reaction.change));
     }
-    let trail: Vec<_> = overlay.trail().iter().map(ToString::to_string).collect();
-    lines.push(format!("trail: {}", trail.join(", ")));
+    let numbers: Vec<_> = overlay.change_numbers().iter().map(ToString::to_string).collect();
+    lines.push(format!("changes: {}", numbers.join(", ")));
     lines
 }
 
@@ -162,50 +167,50 @@ fn user_event(event: &UserEvent) -> String {
             let ended: Vec<String> = ended.iter().map(|device| device.0.to_string()).collect();
             format!("  event: password changed, sessions {} ended", ended.join(", "))
         }
-        UserEvent::Linked { to, .. } => format!("  event: linked to {}", link_to(to)),
+        UserEvent::Linked { to, .. } => format!("  event: linked to {}", link_target(to)),
         UserEvent::Unlinked { .. } => "  event: unlinked".to_owned(),
-        UserEvent::PushAdded { push } => format!("  event: is told at {}", push.0),
-        UserEvent::PushRemoved { push } => format!("  event: is told no more at {}", push.0),
+        UserEvent::PushAdded { push } => format!("  event: push registration {} added", push.0),
+        UserEvent::PushRemoved { push } => format!("  event: push registration {} removed", push.0),
     }
 }
 
-fn rows(changed: &Changed) -> Option<String> {
+fn rows(writes: &WriteSet) -> Option<String> {
     let mut rows = Vec::new();
-    rows.extend(changed.head.then(|| "head".to_owned()));
-    rows.extend(changed.message.as_ref().map(|message| format!("message {}", message.seq)));
-    rows.extend(changed.change.iter().flat_map(|recorded| recorded_rows(recorded)));
-    rows.extend(changed.retention.then(|| "retention".to_owned()));
-    if let Some(expired) = &changed.expired {
-        rows.extend(expired.messages.iter().map(|one| format!("message {} emptied", one.seq)));
-        rows.extend(expired.laid.iter().map(|seq| format!("nothing over {seq}")));
-        rows.extend(expired.emptied.iter().map(|number| format!("change {number} emptied")));
+    rows.extend(writes.head.then(|| "head".to_owned()));
+    rows.extend(writes.message.as_ref().map(|message| format!("message {}", message.seq)));
+    rows.extend(writes.change.iter().flat_map(|change| change_rows(change)));
+    rows.extend(writes.retention.then(|| "retention".to_owned()));
+    if let Some(expired) = &writes.expired {
+        rows.extend(expired.messages.iter().map(|one| format!("message {} erased", one.seq)));
+        rows.extend(expired.removed_overlays.iter().map(|seq| format!("overlay {seq} removed")));
+        rows.extend(expired.erased_edits.iter().map(|number| format!("change {number} erased")));
     }
-    rows.extend(changed.members.iter().map(|user| format!("member {user}")));
-    rows.extend(changed.producer.map(|device| format!("producer {}", device.0)));
-    rows.extend(changed.cursor.map(|device| format!("cursor {}", device.0)));
+    rows.extend(writes.members.iter().map(|user| format!("member {user}")));
+    rows.extend(writes.producer.map(|device| format!("producer {}", device.0)));
+    rows.extend(writes.cursor.map(|device| format!("cursor {}", device.0)));
     (!rows.is_empty()).then(|| format!("  rows: {}", rows.join(", ")))
 }
 
-fn recorded_rows(recorded: &Recorded) -> Vec<String> {
-    let mut rows = vec![format!("change {}", recorded.change.number)];
-    rows.extend(recorded.place.map(|_| "place".to_owned()));
-    let seq = recorded.change.what.seq().unwrap_or_default();
-    rows.extend(recorded.overlay.as_ref().map(|_| format!("overlay {seq}")));
-    rows.extend(recorded.erased.as_ref().map(|_| format!("message {seq} emptied")));
-    rows.extend(recorded.emptied.iter().map(|number| format!("change {number} emptied")));
+fn change_rows(writes: &ChangeWriteSet) -> Vec<String> {
+    let mut rows = vec![format!("change {}", writes.change.number)];
+    rows.extend(writes.dedup.map(|_| "dedup".to_owned()));
+    let seq = writes.change.kind.seq().unwrap_or_default();
+    rows.extend(writes.overlay.as_ref().map(|_| format!("overlay {seq}")));
+    rows.extend(writes.erased_message.as_ref().map(|_| format!("message {seq} erased")));
+    rows.extend(writes.erased_edits.iter().map(|number| format!("change {number} erased")));
     rows
 }
 
-fn owed(owed: &Owed) -> String {
-    match owed {
-        Owed::Link { user, to, .. } => format!("  owed: {user} links {}", link_to(to)),
-        Owed::Unlink { user, .. } => format!("  owed: {user} unlinks"),
+fn outbox_op(op: &OutboxOp) -> String {
+    match op {
+        OutboxOp::Link { user, to, .. } => format!("  outbox: {user} links {}", link_target(to)),
+        OutboxOp::Unlink { user, .. } => format!("  outbox: {user} unlinks"),
     }
 }
 
-fn link_to(to: &LinkTo) -> String {
+fn link_target(to: &LinkTarget) -> String {
     match to {
-        LinkTo::Peer(user) => format!("user {user}"),
-        LinkTo::Group(group) => format!("group {group}"),
+        LinkTarget::Peer(user) => format!("user {user}"),
+        LinkTarget::Group(group) => format!("group {group}"),
     }
 }

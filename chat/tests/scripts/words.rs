@@ -1,12 +1,12 @@
-//! The words of a script's command line: bare, or quoted, or `"x"*70000` for something long.
+//! Tokenizer for script commands. A word is bare, quoted, or a repetition such as `"x"*70000`.
 
-/// A command line, taken apart from the left.
-pub(crate) struct Words {
+/// The words of one command line, consumed from left to right.
+pub(crate) struct WordReader {
     words: std::vec::IntoIter<String>,
 }
 
-impl Words {
-    pub(crate) fn of(line: &str) -> Self {
+impl WordReader {
+    pub(crate) fn new(line: &str) -> Self {
         let mut words = Vec::new();
         let mut rest = line.trim();
         while !rest.is_empty() {
@@ -16,7 +16,7 @@ impl Words {
                     match after.strip_prefix('*') {
                         Some(times) => {
                             let (times, after) = times.split_once(' ').unwrap_or((times, ""));
-                            (text.repeat(times.parse().expect("a number of times")), after)
+                            (text.repeat(times.parse().expect("a repetition count")), after)
                         }
                         None => (text.to_owned(), after),
                     }
@@ -32,32 +32,32 @@ impl Words {
         Self { words: words.into_iter() }
     }
 
-    /// The next word, which must be there.
+    /// Returns the next word. Panics if there is none.
     pub(crate) fn word(&mut self) -> String {
-        self.words.next().expect("the command goes on")
+        self.words.next().expect("the command has another word")
     }
 
-    /// The next word, which must be this one.
+    /// Consumes the next word and asserts that it is `word`.
     pub(crate) fn expect(&mut self, word: &str) {
         assert_eq!(self.word(), word);
     }
 
-    /// Whether the next word is this one; if so it is taken.
-    pub(crate) fn take(&mut self, word: &str) -> bool {
-        let taken = self.words.as_slice().first().is_some_and(|next| next == word);
-        if taken {
+    /// Consumes the next word if it is `word`, and returns whether it did.
+    pub(crate) fn skip_if(&mut self, word: &str) -> bool {
+        let matched = self.words.as_slice().first().is_some_and(|next| next == word);
+        if matched {
             self.words.next();
         }
-        taken
+        matched
     }
 
-    /// All words up to this one or the end.
+    /// Consumes and returns the words before `end`, or all remaining ones. `end` is consumed too.
     pub(crate) fn until(&mut self, end: &str) -> Vec<String> {
         self.words.by_ref().take_while(|word| word != end).collect()
     }
 
-    /// Nothing may be left.
-    pub(crate) fn end(mut self) {
-        assert_eq!(self.words.next(), None, "the command ends here");
+    /// Asserts that no words are left.
+    pub(crate) fn finish(mut self) {
+        assert_eq!(self.words.next(), None, "unexpected trailing word");
     }
 }

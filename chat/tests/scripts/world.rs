@@ -1,35 +1,37 @@
-//! The little world a script plays in: conversations, users, a clock, and the memory of where each
-//! message id stands.
+//! The script interpreter: parses commands and applies them to in-memory conversations and users,
+//! with a manual clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chat::{
-    Applied, Body, ChangeMessage, ChangeNumber, Command, Conversation, ConversationId, DeviceId,
-    Digest, Earlier, EarlierChange, Epoch, Fence, GroupId, Handshake, History, Known, LinkTo,
-    Message, MessageId, Order, Overlay, PushCommand, PushId, Retention, Role, Sealed, Secret,
-    SendMessage, Seq, Subject, Timestamp, User, UserCommand, UserId, Wish, apply, apply_user,
+    ApplyResult, Body, ChangeDedupRecord, ChangeMessage, ChangeNumber, Command, Conversation,
+    ConversationId, DeviceId, Digest, EncryptedPayload, Epoch, Fence, GroupId, Handshake,
+    HistoryVisibility, LinkTarget, Message, MessageId, MessageOp, MessageWithOverlay, MlsContent,
+    Order, Overlay, PrefetchedRows, PushCommand, PushId, Retention, Role, SendDedupRecord,
+    SendMessage, Seq, Timestamp, User, UserCommand, UserId, apply, apply_user,
 };
 
 use crate::show;
-use crate::words::Words;
+use crate::words::WordReader;
 
-/// Everything there is.
+/// All state of one script run.
 #[derive(Default)]
 pub(crate) struct World {
     at: Timestamp,
     conversations: BTreeMap<ConversationId, Conversation>,
     users: BTreeMap<UserId, User>,
-    places: BTreeMap<(ConversationId, DeviceId, MessageId), Earlier>,
-    changes: BTreeMap<(ConversationId, DeviceId, MessageId), EarlierChange>,
+    send_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), SendDedupRecord>,
+    change_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), ChangeDedupRecord>,
     messages: BTreeMap<(ConversationId, Seq), Arc<Message>>,
     overlays: BTreeMap<(ConversationId, Seq), Overlay>,
 }
 
 impl World {
-    /// Runs one command line and prints what it comes to.
+    /// Runs one command line and returns its output lines.
+    #[allow(clippy::too_many_lines, reason = "one match arm per command")]
     pub(crate) fn run(&mut self, line: &str) -> Vec<String> {
-        let mut words = Words::of(line);
+        let mut words = WordReader::new(line);
         let first = words.word();
         match first.as_str() {
             "clock" => {
@@ -44,23 +46,25 @@ impl World {
             None => (self::user(&first), DeviceId(0)),
         };
         let verb = words.word();
-        let answer = match verb.as_str() {
-            "says" => self.says(user, device, &mut words),
-            "seals" | "rekeys" => self.seals(user, device, &verb, &mut words),
-            "has" if words.take("changes") => {
+        let output = match verb.as_str() {
+            "sends" => self.run_send(user, device, &mut words),
+            "sends-encrypted" | "rekeys" => {
+                self.run_encrypted_send(user, device, &verb, &mut words)
+            }
+            "acks" if words.skip_if("changes") => {
                 let change = ChangeNumber(number(&words.word()));
                 words.expect("of");
-                let id = self.find(&user, &words.word());
+                let id = self.resolve(&user, &words.word());
                 self.apply(id, Command::ConfirmChanges { user, device, change })
             }
-            "has" | "read" | "hides" => {
+            "acks" | "reads" | "reads-privately" => {
                 let seq = Seq(number(&words.word()));
                 words.expect("of");
-                let id = self.find(&user, &words.word());
-                let (read, hidden) = (verb != "has", verb == "hides");
+                let id = self.resolve(&user, &words.word());
+                let (read, hidden) = (verb != "acks", verb == "reads-privately");
                 self.apply(id, Command::Confirm { user, device, seq, read, hidden })
             }
-            "edits" | "deletes" | "reacts" => self.changes(user, device, &verb, &mut words),
+            "edits" | "deletes" | "reacts" => self.run_message_op(user, device, &verb, &mut words),
             "renames" => {
                 let id = group_id(&words.word());
                 self.apply(id, Command::RenameGroup { by: user, name: words.word() })
@@ -71,8 +75,8 @@ impl World {
                 words.expect("of");
                 self.apply(group_id(&words.word()), Command::SetRole { by: user, member, role })
             }
-            "keeps" => {
-                let id = self.find(&user, &words.word());
+            "sets-retention" => {
+                let id = self.resolve(&user, &words.word());
                 let retention = match words.word().as_str() {
                     "forever" => None,
                     seconds => Some(Retention(number(seconds))),
@@ -82,10 +86,10 @@ impl World {
             "expires" => {
                 let up_to = Seq(number(&words.word()));
                 words.expect("of");
-                let id = self.find(&user, &words.word());
+                let id = self.resolve(&user, &words.word());
                 self.apply(id, Command::Expire { up_to })
             }
-            "creates" => self.creates(user, &mut words),
+            "creates" => self.run_create_group(user, &mut words),
             "adds" => {
                 let members = users(words.until("to"));
                 self.apply(group_id(&words.word()), Command::AddMembers { by: user, members })
@@ -97,20 +101,26 @@ impl World {
             }
             _ => self.user_command(&user, device, &verb, &mut words),
         };
-        words.end();
-        answer
+        words.finish();
+        output
     }
 
-    fn says(&mut self, sender: UserId, device: DeviceId, words: &mut Words) -> Vec<String> {
+    fn run_send(
+        &mut self,
+        sender: UserId,
+        device: DeviceId,
+        words: &mut WordReader,
+    ) -> Vec<String> {
         let text = words.word();
-        let (receiver, id) = addressed(&sender, words);
+        let (receiver, id) = destination(&sender, words);
         words.expect("as");
-        let message_id = MessageId::parse(&words.word()).expect("a legal message id");
-        let order = words.take("order").then(|| Order(number(&words.word())));
-        let reply_to = words.take("answering").then(|| Seq(number(&words.word())));
-        let thread = words.take("under").then(|| Seq(number(&words.word())));
-        let mentions = if words.take("calling") { users(words.until("")) } else { BTreeSet::new() };
-        let attachment_uris = if words.take("with") { words.until("") } else { Vec::new() };
+        let message_id = MessageId::parse(&words.word()).expect("a valid message id");
+        let order = words.skip_if("order").then(|| Order(number(&words.word())));
+        let reply_to = words.skip_if("reply-to").then(|| Seq(number(&words.word())));
+        let thread = words.skip_if("thread").then(|| Seq(number(&words.word())));
+        let mentions =
+            if words.skip_if("mentioning") { users(words.until("")) } else { BTreeSet::new() };
+        let attachment_uris = if words.skip_if("with") { words.until("") } else { Vec::new() };
         let attachment = !attachment_uris.is_empty();
         let client_timestamp = String::new();
         let body = Body {
@@ -121,62 +131,88 @@ impl World {
             reply_to,
             thread,
             mentions,
-            sealed: None,
+            ..Body::default()
         };
         let fence = Fence::default();
-        let send = SendMessage { sender, device, receiver, order, message_id, body, fence };
+        let send = SendMessage {
+            sender,
+            device,
+            receiver,
+            order,
+            predecessor: None,
+            message_id,
+            body,
+            fence,
+        };
         self.apply(id, Command::Send(send))
     }
 
-    /// `seals 1 in team as m1`, `rekeys 1 in team as h1 knowing 3`: made in epoch 1, the members known as of change 3
-    fn seals(
+    /// Runs `sends-encrypted 1 in team as m1` (an encrypted message of epoch 1) or
+    /// `rekeys 1 in team as h1 after-change 3` (a handshake of epoch 1 whose author has seen
+    /// change 3).
+    fn run_encrypted_send(
         &mut self,
         sender: UserId,
         device: DeviceId,
         verb: &str,
-        words: &mut Words,
+        words: &mut WordReader,
     ) -> Vec<String> {
         let epoch = Epoch(number(&words.word()));
-        let (receiver, id) = addressed(&sender, words);
+        let (receiver, id) = destination(&sender, words);
         words.expect("as");
-        let message_id = MessageId::parse(&words.word()).expect("a legal message id");
-        let change = ChangeNumber(if words.take("knowing") { number(&words.word()) } else { 0 });
-        let text = if words.take("beside") { words.word() } else { String::new() };
-        let bytes = vec![7; if words.take("bytes") { words.word().len() } else { 1 }];
-        let what = match verb {
-            "seals" => Secret::Message(bytes),
-            _ => Secret::Handshake(Handshake { group_info: bytes, change, ..Handshake::default() }),
+        let message_id = MessageId::parse(&words.word()).expect("a valid message id");
+        let change =
+            ChangeNumber(if words.skip_if("after-change") { number(&words.word()) } else { 0 });
+        let text = if words.skip_if("plaintext") { words.word() } else { String::new() };
+        let bytes = vec![7; if words.skip_if("bytes") { words.word().len() } else { 1 }];
+        let content = match verb {
+            "sends-encrypted" => MlsContent::Message(bytes),
+            _ => MlsContent::Handshake(Handshake {
+                group_info: bytes,
+                change,
+                ..Handshake::default()
+            }),
         };
-        let sealed = Some(Arc::new(Sealed { epoch, what }));
-        let (order, body) = (None, Body { text, sealed, ..Body::default() });
+        let encrypted = Some(Arc::new(EncryptedPayload { epoch, content }));
+        let (order, body) = (None, Body { text, encrypted, ..Body::default() });
         let fence = Fence::default();
-        let send = SendMessage { sender, device, receiver, order, message_id, body, fence };
+        let send = SendMessage {
+            sender,
+            device,
+            receiver,
+            order,
+            predecessor: None,
+            message_id,
+            body,
+            fence,
+        };
         self.apply(id, Command::Send(send))
     }
 
-    /// `edits 1 of team "text" as c1`, `deletes 1 of team as c1`, `reacts 1 of team "+1" as c1`
-    fn changes(
+    /// Runs `edits 1 of team "text" as c1`, `deletes 1 of team as c1` or
+    /// `reacts 1 of team "+1" as c1`.
+    fn run_message_op(
         &mut self,
         by: UserId,
         device: DeviceId,
         verb: &str,
-        words: &mut Words,
+        words: &mut WordReader,
     ) -> Vec<String> {
         let seq = Seq(number(&words.word()));
         words.expect("of");
-        let id = self.find(&by, &words.word());
-        let wish = match verb {
-            "edits" => Wish::Edit(words.word()),
-            "deletes" => Wish::Delete,
-            _ => Wish::React(words.word()),
+        let id = self.resolve(&by, &words.word());
+        let op = match verb {
+            "edits" => MessageOp::Edit(words.word()),
+            "deletes" => MessageOp::Delete,
+            _ => MessageOp::React(words.word()),
         };
         words.expect("as");
-        let change_id = MessageId::parse(&words.word()).expect("a legal change id");
-        self.apply(id, Command::Change(ChangeMessage { by, device, change_id, seq, wish }))
+        let change_id = MessageId::parse(&words.word()).expect("a valid change id");
+        self.apply(id, Command::Change(ChangeMessage { by, device, change_id, seq, op }))
     }
 
-    fn creates(&mut self, owner: UserId, words: &mut Words) -> Vec<String> {
-        let group = GroupId::parse(&words.word()).expect("a legal group id");
+    fn run_create_group(&mut self, owner: UserId, words: &mut WordReader) -> Vec<String> {
+        let group = GroupId::parse(&words.word()).expect("a valid group id");
         let name = words.word();
         words.expect("with");
         let mut members = words.until("");
@@ -184,93 +220,105 @@ impl World {
         if all {
             members.pop();
         }
-        let history = if all { History::All } else { History::SinceJoin };
+        let history = if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin };
         let id = ConversationId::group(&group);
         let members = users(members);
         self.apply(id, Command::CreateGroup { group, name, owner, members, history })
     }
 
     fn apply(&mut self, id: ConversationId, command: Command) -> Vec<String> {
-        let known = self.known(id, &command);
-        let mut this = self.conversations.remove(&id);
-        let before = this.clone();
-        let applied = apply(&mut this, id, self.at, command.clone(), &known);
-        assert_eq!(before != this, !applied.changed.is_empty(), "what changed is named");
-        if let Some(this) = this {
-            this.assert_lawful();
-            self.conversations.insert(id, this);
+        let prefetched = self.prefetch(id, &command);
+        let mut state = self.conversations.remove(&id);
+        let before = state.clone();
+        let applied = apply(&mut state, id, self.at, command.clone(), &prefetched);
+        assert_eq!(
+            before != state,
+            !applied.writes.is_empty(),
+            "the write set is empty exactly if nothing changed"
+        );
+        if let Some(state) = state {
+            state.assert_invariants();
+            self.conversations.insert(id, state);
         }
-        self.remember(id, &command, &applied);
+        self.persist(id, &command, &applied);
         show::applied(&applied)
     }
 
-    fn known(&self, id: ConversationId, command: &Command) -> Known {
-        let mut known = Known::default();
+    fn prefetch(&self, id: ConversationId, command: &Command) -> PrefetchedRows {
+        let mut prefetched = PrefetchedRows::default();
         match command {
             Command::Send(message) => {
                 let key = (id, message.device, message.message_id.clone());
-                known.earlier = self.places.get(&key).copied();
+                prefetched.prior_send = self.send_dedup.get(&key).copied();
             }
             Command::CreateGroup { group, .. } => {
-                known.name_taken = self.users.contains_key(&user(group.as_str()));
+                prefetched.name_taken = self.users.contains_key(&user(group.as_str()));
             }
             Command::Change(change) => {
                 let key = (id, change.device, change.change_id.clone());
-                known.change = self.changes.get(&key).copied();
+                prefetched.prior_change = self.change_dedup.get(&key).copied();
                 let key = (id, change.seq);
                 let overlay = self.overlays.get(&key).cloned().unwrap_or_default();
                 let message = self.messages.get(&key).cloned();
-                known.target = message.map(|message| Subject { message, overlay });
+                prefetched.target = message.map(|message| MessageWithOverlay { message, overlay });
             }
             Command::Expire { up_to } => {
-                let from = self.conversations.get(&id).map_or(Seq(0), |this| this.head.expired);
-                known.expiring = self.subjects(id, from, *up_to);
+                let from = self.conversations.get(&id).map_or(Seq(0), |state| state.head.expired);
+                prefetched.expiring = self.messages_in_range(id, from, *up_to);
             }
             _ => {}
         }
-        known
+        prefetched
     }
 
-    /// The messages after `from`, up to `up_to`, with what lies over them.
-    fn subjects(&self, id: ConversationId, from: Seq, up_to: Seq) -> Vec<Subject> {
-        let found =
-            self.messages.iter().filter(|((of, seq), _)| *of == id && *seq > from && *seq <= up_to);
-        let subject = |((id, seq), message): (&(ConversationId, Seq), &Arc<Message>)| Subject {
-            message: Arc::clone(message),
-            overlay: self.overlays.get(&(*id, *seq)).cloned().unwrap_or_default(),
-        };
-        found.map(subject).collect()
+    /// Returns the messages after `from` and up to `up_to`, with their overlays.
+    fn messages_in_range(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        up_to: Seq,
+    ) -> Vec<MessageWithOverlay> {
+        let found = self
+            .messages
+            .iter()
+            .filter(|((conversation, seq), _)| *conversation == id && *seq > from && *seq <= up_to);
+        let with_overlay =
+            |((id, seq), message): (&(ConversationId, Seq), &Arc<Message>)| MessageWithOverlay {
+                message: Arc::clone(message),
+                overlay: self.overlays.get(&(*id, *seq)).cloned().unwrap_or_default(),
+            };
+        found.map(with_overlay).collect()
     }
 
-    fn remember(&mut self, id: ConversationId, command: &Command, applied: &Applied) {
-        if let Some(recorded) = &applied.changed.change {
-            if let (Some(place), Command::Change(change)) = (recorded.place, command) {
-                self.changes.insert((id, change.device, change.change_id.clone()), place);
+    fn persist(&mut self, id: ConversationId, command: &Command, applied: &ApplyResult) {
+        if let Some(writes) = &applied.writes.change {
+            if let (Some(dedup), Command::Change(change)) = (writes.dedup, command) {
+                self.change_dedup.insert((id, change.device, change.change_id.clone()), dedup);
             }
-            let seq = recorded.change.what.seq().unwrap_or_default();
-            if let Some(overlay) = &recorded.overlay {
+            let seq = writes.change.kind.seq().unwrap_or_default();
+            if let Some(overlay) = &writes.overlay {
                 self.overlays.insert((id, seq), overlay.clone());
             }
-            if let Some(erased) = &recorded.erased {
+            if let Some(erased) = &writes.erased_message {
                 let before = self.messages.insert((id, seq), Arc::clone(erased));
-                let digest = before.expect("only what was said is erased").digest();
-                assert_eq!(erased.digest(), digest, "the chain can still be checked");
+                let digest = before.expect("an erased message was stored before").digest();
+                assert_eq!(erased.digest(), digest, "erasing preserves the digest");
             }
         }
-        for erased in applied.changed.expired.iter().flat_map(|expired| &expired.messages) {
+        for erased in applied.writes.expired.iter().flat_map(|expired| &expired.messages) {
             let before = self.messages.insert((id, erased.seq), Arc::clone(erased));
-            let digest = before.expect("only what was said expires").digest();
-            assert_eq!(erased.digest(), digest, "the chain can still be checked");
+            let digest = before.expect("an expired message was stored before").digest();
+            assert_eq!(erased.digest(), digest, "erasing preserves the digest");
         }
-        for seq in applied.changed.expired.iter().flat_map(|expired| &expired.laid) {
+        for seq in applied.writes.expired.iter().flat_map(|expired| &expired.removed_overlays) {
             self.overlays.remove(&(id, *seq));
         }
-        if let (Some(message), Some(place)) = (&applied.changed.message, applied.changed.place) {
+        if let (Some(message), Some(dedup)) = (&applied.writes.message, applied.writes.dedup) {
             let key = (id, message.device, message.message_id.clone());
-            let Command::Send(send) = command else { panic!("only sends say something") };
-            assert_eq!(place.digest, send.body.digest());
+            let Command::Send(send) = command else { panic!("only sends store a message") };
+            assert_eq!(dedup.digest, Some(send.body.digest()));
             self.messages.insert((id, message.seq), Arc::clone(message));
-            self.places.insert(key, place);
+            self.send_dedup.insert(key, dedup);
         }
     }
 
@@ -279,30 +327,27 @@ impl World {
         id: &UserId,
         device: DeviceId,
         verb: &str,
-        words: &mut Words,
+        words: &mut WordReader,
     ) -> Vec<String> {
         let command = match verb {
-            "registers" => UserCommand::Create { password_hash: words.word() },
-            "opens" => UserCommand::OpenSession {
-                device,
-                name: words.word(),
-                refresh: digest(&words.word()),
-                starts: BTreeMap::new(),
-            },
+            "registers" => {
+                UserCommand::Create { password_hash: words.word(), origin: origin(words) }
+            }
+            "signs-in" => open_session(device, words),
             "refreshes" => UserCommand::RefreshSession {
                 device,
                 old: digest(&words.word()),
                 new: digest(&words.word()),
             },
-            "ends" => UserCommand::EndSession { device },
-            "offers" => {
+            "signs-out" => UserCommand::EndSession { device },
+            "publishes-key-package" => {
                 UserCommand::SetKeyPackage { device, key_package: words.word().into_bytes() }
             }
             "links" => {
                 let peer = user(&words.word());
                 let conversation = ConversationId::direct(id, &peer);
                 let joined = change_after("joined", words);
-                UserCommand::Link { conversation, to: LinkTo::Peer(peer), joined }
+                UserCommand::Link { conversation, to: LinkTarget::Peer(peer), joined }
             }
             "unlinks" => {
                 let conversation = ConversationId::direct(id, &user(&words.word()));
@@ -322,50 +367,63 @@ impl World {
                 let (old, new) = (words.word(), words.word());
                 UserCommand::ChangePassword { old, new, keep: device }
             }
-            "calls" => {
-                words.expect("themself");
+            "sets" => {
+                words.expect("display-name");
                 UserCommand::SetProfile { display_name: words.word() }
             }
-            "comes" => {
+            "presents-token" => {
                 let name = words.word();
                 words.expect("issued");
                 let issued_at = Timestamp(number(&words.word()));
-                UserCommand::AdmitDevice { device, name, issued_at, starts: BTreeMap::new() }
+                words.expect("by");
+                UserCommand::AdmitDevice {
+                    issuer: words.word(),
+                    device,
+                    name,
+                    issued_at,
+                    start_seqs: BTreeMap::new(),
+                }
             }
-            other => panic!("no such verb: {other}"),
+            other => panic!("unknown verb: {other}"),
         };
-        let group = GroupId::parse(id.as_str()).expect("one namespace");
+        let group = GroupId::parse(id.as_str()).expect("a user id is a valid group id");
         let taken = self.conversations.contains_key(&ConversationId::group(&group));
-        let mut this = self.users.remove(id);
-        let before = this.clone();
-        let applied = apply_user(&mut this, self.at, &command, taken);
-        let named = applied.changed != chat::UserChanged::default();
-        assert_eq!(before != this, named, "what changed is named");
-        self.users.extend(this.map(|this| (id.clone(), this)));
+        let mut state = self.users.remove(id);
+        let before = state.clone();
+        let applied = apply_user(&mut state, self.at, &command, taken);
+        let has_writes = applied.writes != chat::UserWriteSet::default();
+        assert_eq!(
+            before != state,
+            has_writes,
+            "the write set is empty exactly if nothing changed"
+        );
+        self.users.extend(state.map(|state| (id.clone(), state)));
         show::applied_user(&applied)
     }
 
-    /// A conversation by the group's id, or as `alice,bob`; what lies over a message of it as `team#1`.
+    /// Formats a conversation, given as a group id or as `alice,bob`, or a message's overlay, given
+    /// as `team#1`.
     fn show(&self, name: &str) -> Vec<String> {
         if let Some((name, seq)) = name.split_once('#') {
-            let key = (self.named(name), Seq(number(seq)));
+            let key = (self.parse_conversation(name), Seq(number(seq)));
             return show::overlay(self.overlays.get(&key));
         }
-        match self.conversations.get(&self.named(name)) {
+        match self.conversations.get(&self.parse_conversation(name)) {
             Some(conversation) => show::conversation(conversation),
-            None => vec!["there is no such conversation".to_owned()],
+            None => vec!["no such conversation".to_owned()],
         }
     }
 
-    fn named(&self, name: &str) -> ConversationId {
+    fn parse_conversation(&self, name: &str) -> ConversationId {
         match name.split_once(',') {
             Some((one, other)) => ConversationId::direct(&user(one), &user(other)),
             None => group_id(name),
         }
     }
 
-    /// The group of this name if there is one, else the direct conversation with this user.
-    fn find(&self, user: &UserId, name: &str) -> ConversationId {
+    /// Resolves `name` to the group of that name if it exists, and otherwise to the direct
+    /// conversation of `user` and `name`.
+    fn resolve(&self, user: &UserId, name: &str) -> ConversationId {
         let group = group_id(name);
         match self.conversations.contains_key(&group) {
             true => group,
@@ -374,15 +432,35 @@ impl World {
     }
 }
 
-/// What follows `push <id>`. A device of 0 is none.
-fn push_command(id: &UserId, device: DeviceId, words: &mut Words) -> PushCommand {
+/// Parses an optional `by <issuer>`.
+fn origin(words: &mut WordReader) -> chat::AccountOrigin {
+    match words.skip_if("by") {
+        true => chat::AccountOrigin::Issuer(words.word()),
+        false => chat::AccountOrigin::Password,
+    }
+}
+
+/// Parses the arguments of `signs-in`: `<name> <refresh token> [with <password hash>] [from
+/// <address>]`.
+fn open_session(device: DeviceId, words: &mut WordReader) -> UserCommand {
+    UserCommand::OpenSession {
+        device,
+        name: words.word(),
+        refresh_digest: digest(&words.word()),
+        password_hash: if words.skip_if("with") { words.word() } else { "hash".to_owned() },
+        address: chat::AddressDigest(if words.skip_if("from") { number(&words.word()) } else { 0 }),
+        start_seqs: BTreeMap::new(),
+    }
+}
+
+/// Parses the arguments of `push <id>`.
+fn push_command(id: &UserId, device: DeviceId, words: &mut WordReader) -> PushCommand {
     match words.word().as_str() {
-        "to" => PushCommand::Add {
-            device: (device.0 > 0).then_some(device),
-            target: chat::Target::Apns { token: words.word() },
-        },
-        "ends" => PushCommand::Remove,
-        "tells" => {
+        "add" => {
+            PushCommand::Add { device, target: chat::PushTarget::Apns { token: words.word() } }
+        }
+        "remove" => PushCommand::Remove,
+        "notify" => {
             let after = number(&words.word());
             let pairs = words.until("");
             let item = |pair: &[String]| {
@@ -390,22 +468,22 @@ fn push_command(id: &UserId, device: DeviceId, words: &mut Words) -> PushCommand
             };
             PushCommand::Notify { after, items: pairs.chunks_exact(2).map(item).collect() }
         }
-        "took" => {
+        "mark-pushed" => {
             PushCommand::MarkPushed { after: number(&words.word()), up_to: number(&words.word()) }
         }
-        "lost" => {
+        "give-up" => {
             PushCommand::GiveUp { number: number(&words.word()), attempts: 3, reason: words.word() }
         }
-        "replays" => PushCommand::Replay { from: number(&words.word()) },
-        "revives" => PushCommand::Revive { number: number(&words.word()) },
-        "forgets" => PushCommand::Forget { number: number(&words.word()) },
-        other => panic!("no such push: {other}"),
+        "replay" => PushCommand::Replay { from: number(&words.word()) },
+        "retry" => PushCommand::RetryDeadLetter { number: number(&words.word()) },
+        "discard" => PushCommand::DiscardDeadLetter { number: number(&words.word()) },
+        other => panic!("unknown push command: {other}"),
     }
 }
 
-/// `to bob` or `in team`.
-fn addressed(sender: &UserId, words: &mut Words) -> (Option<UserId>, ConversationId) {
-    match words.take("to") {
+/// Parses `to bob` or `in team`.
+fn destination(sender: &UserId, words: &mut WordReader) -> (Option<UserId>, ConversationId) {
+    match words.skip_if("to") {
         true => {
             let receiver = user(&words.word());
             (Some(receiver.clone()), ConversationId::direct(sender, &receiver))
@@ -421,9 +499,9 @@ fn number(word: &str) -> u64 {
     word.parse().expect("a number")
 }
 
-/// The number behind this word, if it is there.
-fn change_after(word: &str, words: &mut Words) -> ChangeNumber {
-    match words.take(word) {
+/// Parses an optional `<word> <number>`; 0 if it is absent.
+fn change_after(word: &str, words: &mut WordReader) -> ChangeNumber {
+    match words.skip_if(word) {
         true => ChangeNumber(number(&words.word())),
         false => ChangeNumber(0),
     }
@@ -438,7 +516,7 @@ fn role(word: &str) -> Role {
 }
 
 fn user(word: &str) -> UserId {
-    UserId::parse(word).expect("a legal user id")
+    UserId::parse(word).expect("a valid user id")
 }
 
 fn users(words: Vec<String>) -> BTreeSet<UserId> {
@@ -446,7 +524,7 @@ fn users(words: Vec<String>) -> BTreeSet<UserId> {
 }
 
 fn group_id(word: &str) -> ConversationId {
-    ConversationId::group(&GroupId::parse(word).expect("a legal group id"))
+    ConversationId::group(&GroupId::parse(word).expect("a valid group id"))
 }
 
 fn digest(word: &str) -> Digest {

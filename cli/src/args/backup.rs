@@ -1,107 +1,108 @@
-//! Verbs of backups.
+//! Arguments of `synod backup` and `synod restore`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::Operations;
+use super::OperationsArgs;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Backup {
-    /// Have a node make a backup now, and wait for it
-    Now(BackupNow),
-    /// List the backups that the nodes, or a folder, have (exit 7 when a node did not answer)
-    Ls(BackupLs),
-    /// Bring the copy of a node's backups from an object store into a folder
-    Fetch(BackupFetch),
-    /// Rebuild a backup in a scratch folder and check every row (exit 12 when something is wrong)
-    Verify(BackupVerify),
+pub(crate) enum BackupCommand {
+    /// Start a backup now and wait for it to finish
+    Now(BackupNowArgs),
+    /// List the backups on all nodes or in a directory (exit 7 if a node did not respond)
+    Ls(BackupLsArgs),
+    /// Download a node's backups from an object store into a directory
+    Fetch(BackupFetchArgs),
+    /// Restore a backup into a scratch directory and check every row (exit 12 if verification
+    /// fails)
+    Verify(BackupVerifyArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BackupNow {
+pub(crate) struct BackupNowArgs {
     #[command(flatten)]
-    pub(crate) at: Operations,
-    /// Do not wait until it is done
+    pub(crate) target: OperationsArgs,
+    /// Return without waiting for the backup to finish
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BackupLs {
+pub(crate) struct BackupLsArgs {
     #[command(flatten)]
-    pub(crate) at: Operations,
-    /// Read this folder instead of asking nodes; needs no key
+    pub(crate) target: OperationsArgs,
+    /// List the backups in this directory instead of querying the nodes; no backup key is needed
     #[arg(long, value_name = "DIR")]
-    pub(crate) folder: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BackupFetch {
-    /// Where the copy is, such as s3://bucket/folder/CLUSTER/backups/n1
+pub(crate) struct BackupFetchArgs {
+    /// URL of the backups, such as s3://bucket/prefix/CLUSTER/backups/n1
     #[arg(value_name = "URL")]
     pub(crate) from: String,
-    /// A folder that is empty or not there
+    /// Destination directory; must be empty or not exist
     #[arg(value_name = "DIR")]
-    pub(crate) folder: PathBuf,
-    /// A node's file: `object_store` in it says how the store is reached
+    pub(crate) dir: PathBuf,
+    /// Read the `object_store` settings from this node configuration file
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// One JSON object
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BackupVerify {
-    /// The folder of backups
+pub(crate) struct BackupVerifyArgs {
+    /// Directory that contains the backups
     #[arg(value_name = "DIR")]
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     #[command(flatten)]
-    pub(crate) which: WhichBackup,
-    /// Where the backup is rebuilt for a while; by default the system's folder for such things
+    pub(crate) selector: BackupSelector,
+    /// Restore temporarily into this directory; by default, the system's temporary directory
     #[arg(long, value_name = "DIR")]
     pub(crate) scratch: Option<PathBuf>,
-    /// One JSON object
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// Which backup of a folder.
+/// Selects one backup, or a point in time, in a backup directory.
 #[derive(Debug, Args)]
-pub(crate) struct WhichBackup {
-    /// Its name, to have it as it is; by default the newest, and what was said since
+pub(crate) struct BackupSelector {
+    /// Use exactly this backup; by default, the newest backup plus the log archived since
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
-    /// The state at this time, such as 2026-11-23T04:00:00Z, as far back as `backup ls` says; before that the newest backup
-    /// that was begun by then
+    /// Use the state at this time, such as 2026-11-23T04:00:00Z. Outside the restore windows shown
+    /// by `backup ls`, the newest backup started by that time is used
     #[arg(long, value_name = "TIME", conflicts_with = "backup")]
     pub(crate) to: Option<String>,
-    /// The backup key; by default `backup.key` beside the folder
+    /// Read the backup key from this file; by default, `backup.key` next to the backup directory
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Restore {
-    /// The folder of backups
+pub(crate) struct RestoreArgs {
+    /// Read the backups from this directory
     #[arg(long, value_name = "DIR")]
     pub(crate) from: PathBuf,
     #[command(flatten)]
-    pub(crate) which: WhichBackup,
-    /// The file of the node whose data folder is prepared; it names the new cluster's founders
+    pub(crate) selector: BackupSelector,
+    /// Configuration file of the node to restore into, whose data directory must be empty
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// The node key, where `storage.node_key` is there only while the node runs
+    /// Read the node key from this file, if `storage.node_key` exists only while the node runs
     #[arg(long, value_name = "FILE")]
     pub(crate) node_key: Option<PathBuf>,
-    /// The new cluster's name; must be the one in the file
+    /// Name of the new cluster; must match the configuration file
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Do all of it but the last step, say what came of it, and leave nothing
+    /// Restore and report the result, then remove everything that was written
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// One JSON object
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

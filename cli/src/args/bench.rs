@@ -1,183 +1,186 @@
-//! Verbs that load a cluster and measure it.
+//! Arguments of `synod bench`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{Cluster, duration};
+use super::{ClientArgs, parse_duration};
 use crate::address::Address;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Bench {
-    /// Send messages and measure acknowledgement and delivery
-    Send(BenchSend),
-    /// Send to one group whose members are all connected, and measure when each has it
-    Fanout(BenchFanout),
-    /// Connect many devices to one node and measure what each costs it while idle
-    Connect(BenchConnect),
-    /// Read pages of history
-    History(BenchHistory),
-    /// Connect a device whose user has many conversations and nothing new, until it is up to date
-    Login(BenchLogin),
-    /// Send a large file to one node, fetch it from another, and measure what memory the nodes take
-    Asset(BenchAsset),
+pub(crate) enum BenchCommand {
+    /// Measure message throughput, acknowledgement latency and delivery latency
+    Send(BenchSendArgs),
+    /// Measure delivery to one group whose members are all connected
+    Fanout(BenchFanoutArgs),
+    /// Measure the memory and CPU cost of many idle connections to one node
+    Connect(BenchConnectArgs),
+    /// Measure the throughput and latency of reading history pages
+    History(BenchHistoryArgs),
+    /// Measure how long a device with many conversations and no new messages takes to connect and
+    /// catch up
+    Login(BenchLoginArgs),
+    /// Measure throughput and node memory while uploading a large file to one node and downloading
+    /// it from another
+    Asset(BenchAssetArgs),
 }
 
-/// What every benchmark needs.
+/// Options shared by the benchmarks that run many clients.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Load {
+pub(crate) struct LoadArgs {
     #[command(flatten)]
-    pub(crate) cluster: Cluster,
-    /// Operations port of a node on this machine, for the servers' CPU time; may be repeated
+    pub(crate) client: ClientArgs,
+    /// Read server CPU time from this operations port of a node on this machine; may be repeated
     #[arg(long = "operations", value_name = "HOST:PORT")]
     pub(crate) operations: Vec<Address>,
-    /// Connections, each an authenticated device
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=20_000))]
+    /// Number of connections, each an authenticated device
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(crate) clients: u32,
     #[command(flatten)]
-    pub(crate) timing: Timing,
+    pub(crate) timing: TimingArgs,
 }
 
-/// When is measured, and how it is told.
+/// Measurement window and output format.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Timing {
-    /// How long is measured
-    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
+pub(crate) struct TimingArgs {
+    /// Measure for this long
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_duration)]
     pub(crate) duration: Duration,
-    /// How long runs before that
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
+    /// Run the load for this long before measuring
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
     pub(crate) warmup: Duration,
-    /// One JSON object in the last line of stdout
+    /// Print the result as JSON on the last line of stdout
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BenchSend {
+pub(crate) struct BenchSendArgs {
     #[command(flatten)]
-    pub(crate) load: Load,
-    /// Conversations the clients write to; as many as clients by default
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) load: LoadArgs,
+    /// Number of conversations to send to; by default, one per client
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) conversations: Option<u32>,
-    /// Bytes of text in each message
-    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    /// Size of each message's text, in bytes
+    #[arg(long, value_name = "BYTES", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) size: u32,
-    /// Messages a second over all clients, however slow the answers (open loop); without it each
-    /// client sends when its last message was acknowledged (closed loop)
-    #[arg(long)]
+    /// Send this many messages per second in total, regardless of response times (open loop); by
+    /// default, each client sends its next message once the previous one is acknowledged (closed
+    /// loop)
+    #[arg(long, value_name = "PER-SECOND")]
     pub(crate) rate: Option<f64>,
-    /// Receivers confirm what they received
+    /// Make receivers send delivery receipts
     #[arg(long)]
     pub(crate) confirm: bool,
-    /// Which receivers are connected: one in sixteen, by which deliveries are measured, or all
-    #[arg(long, default_value = "sample")]
-    pub(crate) readers: Readers,
+    /// Choose which receivers are connected; delivery latency is measured at those
+    #[arg(long, value_name = "MODE", default_value = "sample")]
+    pub(crate) readers: ReaderMode,
 }
 
 /// Which receivers of a benchmark are connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Readers {
-    /// One in sixteen.
+pub(crate) enum ReaderMode {
+    /// Connect one receiver in sixteen
     Sample,
-    /// Everyone.
+    /// Connect all receivers
     All,
 }
 
-impl Readers {
+impl ReaderMode {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Readers::Sample => "sample",
-            Readers::All => "all",
+            ReaderMode::Sample => "sample",
+            ReaderMode::All => "all",
         }
     }
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BenchFanout {
+pub(crate) struct BenchFanoutArgs {
     #[command(flatten)]
-    pub(crate) cluster: Cluster,
-    /// Operations port of a node on this machine, for the servers' CPU time; may be repeated
+    pub(crate) client: ClientArgs,
+    /// Read server CPU time from this operations port of a node on this machine; may be repeated
     #[arg(long = "operations", value_name = "HOST:PORT")]
     pub(crate) operations: Vec<Address>,
-    /// Members of the group besides the sender
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1023))]
+    /// Number of group members, not counting the sender
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1023))]
     pub(crate) members: u32,
-    /// Bytes of text in each message
-    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    /// Size of each message's text, in bytes
+    #[arg(long, value_name = "BYTES", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) size: u32,
-    /// Messages under way at once: the next one is sent when one of them is with every member (closed loop)
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
-    pub(crate) under_way: u32,
-
-    /// Messages a second, however slow the answers (open loop), instead
-    #[arg(long, conflicts_with = "under_way")]
+    /// Keep this many messages in flight: the next is sent when one has reached every member
+    /// (closed loop)
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(crate) in_flight: u32,
+    /// Send this many messages per second instead, regardless of response times (open loop)
+    #[arg(long, value_name = "PER-SECOND", conflicts_with = "in_flight")]
     pub(crate) rate: Option<f64>,
-    /// Members confirm what they received
+    /// Make members send delivery receipts
     #[arg(long)]
     pub(crate) confirm: bool,
     #[command(flatten)]
-    pub(crate) timing: Timing,
+    pub(crate) timing: TimingArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BenchConnect {
+pub(crate) struct BenchConnectArgs {
     #[command(flatten)]
-    pub(crate) cluster: Cluster,
-    /// The node's operations port, where its memory is read
+    pub(crate) client: ClientArgs,
+    /// Read the node's memory usage from this operations port
     #[arg(long = "operations", value_name = "HOST:PORT")]
     pub(crate) operations: Vec<Address>,
-    /// Connections, each an authenticated device, all to the first node
-    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
+    /// Number of connections to the first node, each an authenticated device
+    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(crate) connections: u32,
     #[command(flatten)]
-    pub(crate) timing: Timing,
+    pub(crate) timing: TimingArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BenchHistory {
+pub(crate) struct BenchHistoryArgs {
     #[command(flatten)]
-    pub(crate) load: Load,
-    /// Pages in the conversation that is read
-    #[arg(long, default_value_t = 40, num_args = 0..=1, default_missing_value = "40")]
+    pub(crate) load: LoadArgs,
+    /// Number of pages in the conversation that is read
+    #[arg(long, value_name = "N", default_value_t = 40, num_args = 0..=1, default_missing_value = "40")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) pages: u32,
-    /// Messages in a page
-    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100))]
-    pub(crate) page: u32,
-    /// Whatever the node has, without asking the others
+    /// Number of messages per page
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub(crate) page_size: u32,
+    /// Read from the node's local replica, which may be stale, instead of using linearizable reads
     #[arg(long)]
     pub(crate) local: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BenchLogin {
+pub(crate) struct BenchLoginArgs {
     #[command(flatten)]
-    pub(crate) cluster: Cluster,
-    /// Operations port of a node on this machine, for the servers' CPU time; may be repeated
+    pub(crate) client: ClientArgs,
+    /// Read server CPU time from this operations port of a node on this machine; may be repeated
     #[arg(long = "operations", value_name = "HOST:PORT")]
     pub(crate) operations: Vec<Address>,
-    /// Conversations of the user
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=2_000))]
+    /// Number of conversations that the user is in
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=2_000))]
     pub(crate) conversations: u32,
-    /// How often the device connects, one time after the other
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) times: u32,
-    /// One JSON object in the last line of stdout
+    /// Number of times the device connects, one after another
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) logins: u32,
+    /// Print the result as JSON on the last line of stdout
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BenchAsset {
+pub(crate) struct BenchAssetArgs {
     #[command(flatten)]
-    pub(crate) cluster: Cluster,
-    /// Operations port of a node, where its memory is read; may be repeated
+    pub(crate) client: ClientArgs,
+    /// Read a node's memory usage from this operations port; may be repeated
     #[arg(long = "operations", value_name = "HOST:PORT")]
     pub(crate) operations: Vec<Address>,
-    /// Bytes of the file, 1 GiB by default; the nodes keep it for a day
-    #[arg(long, default_value_t = 1 << 30, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Size of the file in bytes, 1 GiB by default; the nodes keep the file for a day
+    #[arg(long, value_name = "BYTES", default_value_t = 1 << 30, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) size: u32,
-    /// One JSON object in the last line of stdout
+    /// Print the result as JSON on the last line of stdout
     #[arg(long)]
     pub(crate) json: bool,
 }

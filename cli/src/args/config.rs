@@ -1,52 +1,52 @@
-//! Verbs about a node's file.
+//! Arguments of `synod config`.
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use super::AdminArgs;
 use crate::address::Address;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Config {
-    /// Read and check a node's file
+pub(crate) enum ConfigCommand {
+    /// Validate a node's configuration file
     Check {
-        /// The node's file
+        /// Path to the node's configuration file
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// One JSON object
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Print a file in which every key is told and commented out
+    /// Print a configuration file with every key documented and commented out
     Default {
-        /// One JSON object
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Print every value that holds for a node's file
+    /// Print the effective configuration, including defaults
     Show {
-        /// The node's file
+        /// Path to the node's configuration file
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// Say of each value where it comes from
+        /// Show whether each value comes from the file or is a default
         #[arg(long)]
         origin: bool,
-        /// One JSON object
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Have a running node read its file again: what can change does at once, of the rest is said that it needs a restart
+    /// Make a running node reload its configuration file, and list the changes that need a restart
     Reload {
-        /// The node's file, which says where its operations port is
+        /// Find the node's operations port and key in this configuration file; no token is needed
         #[arg(long, value_name = "FILE", conflicts_with = "operations")]
         config: Option<PathBuf>,
-        /// The node's operations port
+        /// Contact the node at this operations port; requires an operator token
         #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7402")]
         operations: Address,
-        /// One JSON object
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        admin: AdminArgs,
     },
-    /// Print the JSON Schema of a node's file
+    /// Print the JSON Schema of the configuration file
     Schema,
 }

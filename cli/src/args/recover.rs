@@ -1,48 +1,72 @@
-//! Verbs for a cluster that lost its quorum.
+//! Arguments of `synod recover`, for a cluster that has lost its quorum.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Recover {
-    /// Say of each shard which survivor's log goes furthest; nothing is changed
-    Plan(PlanRecovery),
-    /// Make one survivor the whole cluster; what only the others had is lost
-    Apply(ApplyRecovery),
+pub(crate) enum RecoverCommand {
+    /// Show which surviving node has the most up-to-date log for each shard, without changing
+    /// anything
+    Plan(PlanRecoveryArgs),
+    /// Force one surviving node to become the whole cluster; data that only the other nodes had is
+    /// lost
+    Apply(ApplyRecoveryArgs),
+    /// Accept the loss of a node's damaged last journal batch, so that the node stops waiting for
+    /// its peers and votes again
+    AcceptLoss(AcceptLossArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct PlanRecovery {
-    /// The file of a survivor, which must not run; may be repeated
-    #[arg(long, value_name = "FILE", required = true)]
-    pub(crate) config: Vec<PathBuf>,
-    /// The node key, where `storage.node_key` is there only while the node runs; one for each --config, in the same order
+pub(crate) struct AcceptLossArgs {
+    /// Configuration file of the waiting node, which must be stopped
     #[arg(long, value_name = "FILE")]
-    pub(crate) node_key: Vec<PathBuf>,
-    /// One JSON object
+    pub(crate) config: PathBuf,
+    /// Read the node key from this file, if `storage.node_key` exists only while the node runs
+    #[arg(long, value_name = "FILE")]
+    pub(crate) node_key: Option<PathBuf>,
+    /// Enter the cluster's name to confirm that the messages in the damaged batch may be lost
+    #[arg(long, value_name = "CLUSTER")]
+    pub(crate) confirm: String,
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ApplyRecovery {
-    /// The file of the survivor that goes on
+pub(crate) struct PlanRecoveryArgs {
+    /// Configuration file of a surviving node, which must be stopped; may be repeated
+    #[arg(long, value_name = "FILE", required = true)]
+    pub(crate) config: Vec<PathBuf>,
+    /// Read the node key from this file, if `storage.node_key` exists only while the node runs;
+    /// give one for each --config, in the same order
+    #[arg(long, value_name = "FILE")]
+    pub(crate) node_key: Vec<PathBuf>,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ApplyRecoveryArgs {
+    /// Configuration file of the surviving node that will become the cluster
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// The node key, where `storage.node_key` is there only while the node runs
+    /// Read the node key from this file, if `storage.node_key` exists only while the node runs
     #[arg(long, value_name = "FILE")]
     pub(crate) node_key: Option<PathBuf>,
-    /// The cluster's name, typed out: what the lost nodes alone had is gone after this
+    /// Enter the cluster's name to confirm that data stored only on the lost nodes is lost
+    /// permanently
     #[arg(long, value_name = "CLUSTER")]
     pub(crate) confirm: String,
-    /// What the audit log calls you
+    /// Your name, as recorded in the audit log
     #[arg(long, value_name = "NAME")]
     pub(crate) name: String,
-    /// Only say whether it could be done, and who would be given up
+    /// Check that recovery is possible and list the nodes that would be removed, without changing
+    /// anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// One JSON object
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

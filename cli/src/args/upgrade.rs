@@ -1,22 +1,24 @@
-//! Verbs about the cluster's feature level.
+//! Arguments of `synod upgrade`.
 
 use clap::{Args, Subcommand};
 
-use super::Desk;
+use super::AdminArgs;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Upgrade {
-    /// Show the feature level, what each node speaks, and what the next level waits for
-    Status(Desk),
-    /// Raise the feature level now: no release from before it starts in this cluster again
-    Finish(FinishUpgrade),
+pub(crate) enum UpgradeCommand {
+    /// Show the cluster's feature level, the levels that each node supports, and what blocks the
+    /// next level
+    Status(AdminArgs),
+    /// Raise the feature level now; releases that do not support it can no longer start in this
+    /// cluster
+    Finish(FinishUpgradeArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct FinishUpgrade {
+pub(crate) struct FinishUpgradeArgs {
     #[command(flatten)]
-    pub(crate) desk: Desk,
-    /// Only say whether it could be done
+    pub(crate) admin: AdminArgs,
+    /// Check that the level can be raised, without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

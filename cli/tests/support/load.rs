@@ -1,4 +1,5 @@
-//! Clients that talk all the while, remember what they were told, and read it back.
+//! Background load for tests: clients that send continuously and record their receipts, and checks
+//! that read the messages back.
 
 #![allow(
     unreachable_pub,
@@ -13,53 +14,53 @@ use std::time::Duration;
 
 use chat::{ConversationId, Seq, UserId};
 use client::{
-    Client, Config, Consistency, Credentials, HistoryQuery, Receipt, To, login, register,
+    Client, Config, Consistency, Credentials, HistoryQuery, Recipient, SendReceipt, login, register,
 };
 
 use crate::synod::eventually;
 
 const PASSWORD: &str = "correct horse battery";
-/// Pairs that talk; in each one sends.
+/// The number of sender and receiver pairs.
 pub const PAIRS: usize = 4;
-/// The pause of a sender between two messages.
-const PAUSE: Duration = Duration::from_millis(15);
-/// The same while nobody waits for more: a cluster that clients talk to all the while takes half a core.
-const PAUSE_AT_EASE: Duration = Duration::from_millis(75);
+/// A sender's pause between two messages.
+const SEND_INTERVAL: Duration = Duration::from_millis(15);
+/// The pause while the test is not waiting for messages. The full rate would take half a core.
+const IDLE_SEND_INTERVAL: Duration = Duration::from_millis(75);
 
 pub fn user(name: &str) -> UserId {
-    UserId::parse(name).expect("a legal name")
+    UserId::parse(name).expect("a valid user id")
 }
 
-/// What one sender sent and was told.
-pub struct Said {
+/// The messages that one sender sent, with their receipts.
+pub struct SentMessages {
     pub to: UserId,
     pub sender: Credentials,
-    pub receipts: Vec<(Receipt, String)>,
+    pub receipts: Vec<(SendReceipt, String)>,
 }
 
-/// So many messages were acknowledged, and so many are waited for.
+/// How many messages are acknowledged, and how many the test is waiting for.
 #[derive(Default)]
-struct Count {
+struct AckCounter {
     acknowledged: AtomicUsize,
-    awaited: AtomicUsize,
+    target: AtomicUsize,
 }
 
-impl Count {
-    fn is_enough(&self) -> bool {
-        self.acknowledged.load(Ordering::Relaxed) >= self.awaited.load(Ordering::Relaxed)
+impl AckCounter {
+    fn has_reached_target(&self) -> bool {
+        self.acknowledged.load(Ordering::Relaxed) >= self.target.load(Ordering::Relaxed)
     }
 }
 
-/// Senders in threads of their own.
-pub struct Load {
+/// Senders that run on a runtime of their own.
+pub struct BackgroundLoad {
     stop: Arc<AtomicBool>,
-    count: Arc<Count>,
+    count: Arc<AckCounter>,
     runtime: tokio::runtime::Runtime,
-    senders: Vec<tokio::task::JoinHandle<Said>>,
+    senders: Vec<tokio::task::JoinHandle<SentMessages>>,
 }
 
-impl Load {
-    pub fn begin(config: &Config) -> Self {
+impl BackgroundLoad {
+    pub fn start(config: &Config) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -68,41 +69,46 @@ impl Load {
         let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let senders = (0..PAIRS).map(|pair| {
             let (config, stop) = (config.clone(), Arc::clone(&stop));
-            runtime.spawn(talk(config, pair, stop, Arc::clone(&count)))
+            runtime.spawn(run_sender(config, pair, stop, Arc::clone(&count)))
         });
         let senders = senders.collect();
         Self { stop, count, runtime, senders }
     }
 
-    /// Waits until so many more were acknowledged.
-    pub fn goes_on(&self, more: usize) {
-        let enough = self.count.acknowledged.load(Ordering::Relaxed) + more;
-        self.count.awaited.store(enough, Ordering::Relaxed);
-        eventually("messages are acknowledged", || self.count.is_enough());
+    /// Waits until `more` further messages are acknowledged.
+    pub fn wait_for_acks(&self, more: usize) {
+        let target = self.count.acknowledged.load(Ordering::Relaxed) + more;
+        self.count.target.store(target, Ordering::Relaxed);
+        eventually("messages are acknowledged", || self.count.has_reached_target());
     }
 
-    pub fn end(self) -> (tokio::runtime::Runtime, Vec<Said>) {
+    pub fn stop(self) -> (tokio::runtime::Runtime, Vec<SentMessages>) {
         self.stop.store(true, Ordering::Relaxed);
         let Self { runtime, senders, .. } = self;
-        let said = runtime.block_on(async {
-            let mut said = Vec::new();
+        let sent = runtime.block_on(async {
+            let mut sent = Vec::new();
             for sender in senders {
-                said.push(sender.await.expect("a sender ends by itself"));
+                sent.push(sender.await.expect("the sender does not panic"));
             }
-            said
+            sent
         });
-        (runtime, said)
+        (runtime, sent)
     }
 }
 
-async fn talk(config: Config, pair: usize, stop: Arc<AtomicBool>, count: Arc<Count>) -> Said {
+async fn run_sender(
+    config: Config,
+    pair: usize,
+    stop: Arc<AtomicBool>,
+    count: Arc<AckCounter>,
+) -> SentMessages {
     let (from, to) = (user(&format!("sender-{pair}")), user(&format!("receiver-{pair}")));
     for name in [&from, &to] {
         register(&config, name, PASSWORD).await.expect("a new name");
     }
-    let sender = login(&config, &from, PASSWORD, "test").await.expect("it exists");
-    let (client, mut inbox) = Client::connect(config, sender.clone()).expect("a legal config");
-    // Nobody reads the inbox, but somebody must take things out of it.
+    let sender = login(&config, &from, PASSWORD, "test").await.expect("the user exists");
+    let (client, mut inbox) = Client::connect(config, sender.clone()).expect("a valid config");
+    // Drain the inbox, so that it does not fill up.
     tokio::spawn(async move { while inbox.next().await.is_some() {} });
     let mut receipts = Vec::new();
     for number in 0.. {
@@ -110,38 +116,43 @@ async fn talk(config: Config, pair: usize, stop: Arc<AtomicBool>, count: Arc<Cou
             break;
         }
         let text = format!("{pair}.{number}");
-        // Any error fails the test: within its patience the client tries again by itself.
-        let receipt = client.send(To::User(to.clone()), text.clone()).await;
+        // Any error fails the test: the client retries by itself until its send timeout.
+        let receipt = client.send(Recipient::User(to.clone()), text.clone()).await;
         receipts.push((receipt.expect("no send fails"), text));
         count.acknowledged.fetch_add(1, Ordering::Relaxed);
-        tokio::time::sleep(if count.is_enough() { PAUSE_AT_EASE } else { PAUSE }).await;
+        tokio::time::sleep(if count.has_reached_target() {
+            IDLE_SEND_INTERVAL
+        } else {
+            SEND_INTERVAL
+        })
+        .await;
     }
     let sender = client.credentials();
     client.stop().await;
-    Said { to, sender, receipts }
+    SentMessages { to, sender, receipts }
 }
 
-/// The slot of what a pair says.
+/// Returns the slot of a pair's conversation.
 pub fn slot_of(pair: usize) -> u16 {
     let [from, to] = ["sender", "receiver"].map(|name| user(&format!("{name}-{pair}")));
     ConversationId::direct(&from, &to).slot()
 }
 
-/// Everything in a conversation, as this node tells it.
-pub async fn read(config: &Config, said: &Said) -> Vec<(Seq, String)> {
+/// Reads the sender's whole conversation from the nodes in `config`.
+pub async fn read_history(config: &Config, sent: &SentMessages) -> Vec<(Seq, String)> {
     let (client, _inbox) =
-        Client::connect(config.clone(), said.sender.clone()).expect("a legal config");
+        Client::connect(config.clone(), sent.sender.clone()).expect("a valid config");
     let mut all: Vec<(Seq, String)> = Vec::new();
     loop {
         let after = all.last().map_or(Seq(0), |(seq, _)| *seq);
         let query = HistoryQuery {
-            of: To::User(said.to.clone()),
+            conversation: Recipient::User(sent.to.clone()),
             after,
             before: None,
             limit: 100,
             consistency: Consistency::Linearizable,
         };
-        let page = client.history(query).await.expect("the node answers");
+        let page = client.history(query).await.expect("the node responds");
         if page.messages.is_empty() {
             client.stop().await;
             return all;
@@ -154,55 +165,65 @@ pub async fn read(config: &Config, said: &Said) -> Vec<(Seq, String)> {
     }
 }
 
-/// Asserts that each of these nodes has everything that was acknowledged, once and in order.
-pub fn judge(runtime: &tokio::runtime::Runtime, said: &[Said], nodes: &[SocketAddr], ca: &[u8]) {
+/// Asserts that each of these nodes has every acknowledged message, once and in order.
+pub fn assert_history(
+    runtime: &tokio::runtime::Runtime,
+    sent: &[SentMessages],
+    nodes: &[SocketAddr],
+    ca: &[u8],
+) {
     for node in nodes {
-        let config = Config { follow: false, ..Config::new(vec![*node], ca.to_vec()) };
-        for said in said {
-            let read = runtime.block_on(read(&config, said));
-            let sent: Vec<(Seq, String)> =
-                said.receipts.iter().map(|(receipt, text)| (receipt.seq, text.clone())).collect();
-            assert_eq!(read, sent, "{node} has all of {} once and in order", said.to);
+        let config = Config { discover_nodes: false, ..Config::new(vec![*node], ca.to_vec()) };
+        for sent in sent {
+            let actual = runtime.block_on(read_history(&config, sent));
+            let expected: Vec<(Seq, String)> =
+                sent.receipts.iter().map(|(receipt, text)| (receipt.seq, text.clone())).collect();
+            assert_eq!(
+                actual, expected,
+                "{node} has all messages to {} once and in order",
+                sent.to
+            );
         }
     }
 }
 
-/// Devices of the receivers: what each is handed, as it comes.
-pub struct Listeners(Vec<tokio::task::JoinHandle<Vec<u64>>>);
+/// One connected device per receiver, which records the seqs that it receives.
+pub struct Receivers(Vec<tokio::task::JoinHandle<Vec<u64>>>);
 
-impl Listeners {
-    /// Begins once all senders have registered their receivers.
-    pub fn begin(load: &Load, config: &Config) -> Self {
-        load.goes_on(PAIRS * 2);
-        let listen = |pair| load.runtime.spawn(listen(config.clone(), pair, load.stop.clone()));
-        Self((0..PAIRS).map(listen).collect())
+impl Receivers {
+    /// Starts the receivers, once the senders have registered their accounts.
+    pub fn start(load: &BackgroundLoad, config: &Config) -> Self {
+        load.wait_for_acks(PAIRS * 2);
+        let spawn_receiver =
+            |pair| load.runtime.spawn(run_receiver(config.clone(), pair, load.stop.clone()));
+        Self((0..PAIRS).map(spawn_receiver).collect())
     }
 
-    /// Asserts that each was handed everything since it came, once and in order.
-    pub fn judge(self, runtime: &tokio::runtime::Runtime, said: &[Said]) {
-        for (pair, listener) in self.0.into_iter().enumerate() {
-            let heard = runtime.block_on(listener).expect("it ends by itself");
+    /// Asserts that each receiver got every message since it connected, once and in order.
+    pub fn assert_delivered(self, runtime: &tokio::runtime::Runtime, sent: &[SentMessages]) {
+        for (pair, receiver) in self.0.into_iter().enumerate() {
+            let received = runtime.block_on(receiver).expect("the receiver does not panic");
             let to = user(&format!("receiver-{pair}"));
-            let said = said.iter().find(|said| said.to == to).expect("one sends to each");
-            let last = said.receipts.last().expect("something was said").0.seq.0;
-            let first = *heard.first().expect("something was heard");
-            let whole: Vec<u64> = (first..=last).collect();
-            assert_eq!(heard, whole, "{to} was handed everything once and in order");
+            let sent = sent.iter().find(|sent| sent.to == to).expect("each receiver has a sender");
+            let last = sent.receipts.last().expect("messages were sent").0.seq.0;
+            let first = *received.first().expect("messages were received");
+            let expected: Vec<u64> = (first..=last).collect();
+            assert_eq!(received, expected, "{to} received every message once and in order");
         }
     }
 }
 
-/// How long nothing may come before everything has come.
-const QUIET: Duration = Duration::from_secs(3);
+/// After the load has stopped, a receiver exits when nothing arrives for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
-async fn listen(config: Config, pair: usize, stop: Arc<AtomicBool>) -> Vec<u64> {
+async fn run_receiver(config: Config, pair: usize, stop: Arc<AtomicBool>) -> Vec<u64> {
     let name = user(&format!("receiver-{pair}"));
-    let who = login(&config, &name, PASSWORD, "listener").await.expect("it exists");
-    let (client, mut inbox) = Client::connect(config, who).expect("a legal config");
-    let mut heard = Vec::new();
+    let credentials = login(&config, &name, PASSWORD, "listener").await.expect("the user exists");
+    let (client, mut inbox) = Client::connect(config, credentials).expect("a valid config");
+    let mut received = Vec::new();
     loop {
-        match tokio::time::timeout(QUIET, inbox.next()).await {
-            Ok(Some(client::Incoming::Message(message))) => heard.push(message.seq),
+        match tokio::time::timeout(QUIET_PERIOD, inbox.next()).await {
+            Ok(Some(client::ClientEvent::Message(message))) => received.push(message.seq),
             Ok(Some(_)) => {}
             Ok(None) => break,
             Err(_) if stop.load(Ordering::Relaxed) => break,
@@ -210,5 +231,5 @@ async fn listen(config: Config, pair: usize, stop: Arc<AtomicBool>) -> Vec<u64> 
         }
     }
     client.stop().await;
-    heard
+    received
 }

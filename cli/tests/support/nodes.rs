@@ -1,4 +1,5 @@
-//! Nodes that an operator formed into a cluster: real processes, each with a file and a folder of its own.
+//! A test cluster of real `synod` processes, formed with the operator's commands. Each node has its
+//! own configuration file and data directory.
 
 #![allow(
     unreachable_pub,
@@ -12,154 +13,185 @@ use std::{
     process::{Child, Stdio},
 };
 
-use client::{Config, Operations};
+use client::{AdminClient, Config};
 use serde_json::Value;
 
 use crate::ports::free;
-use crate::synod::{Home, eventually, status, stderr, stdout};
+use crate::synod::{TestHome, eventually, fetch_status, stderr, stdout};
 
-/// Where one node will be.
-pub struct Site {
+/// One node's addresses, files and process.
+pub struct TestNode {
     pub client: SocketAddr,
     pub peer: SocketAddr,
     pub operations: SocketAddr,
     pub data: PathBuf,
-    file: PathBuf,
+    config_file: PathBuf,
     child: Option<Child>,
-    /// What runs there from the next start on.
+    /// The build that the next start runs.
     pub release: Release,
+    /// Environment variables for the next start.
+    pub environment: Vec<(&'static str, PathBuf)>,
 }
 
 /// Which build of the binary a node runs.
 #[derive(Clone, Default)]
 pub enum Release {
-    /// This one.
+    /// The build under test.
     #[default]
-    Here,
-    /// This one, as the release after it.
+    Current,
+    /// The build under test, simulating the next release.
     Next,
-    /// The same, which writes what is new before all can read it.
-    Early,
-    /// Another one.
+    /// Like `Next`, but writes the new format before all nodes can read it.
+    NextWritingEarly,
+    /// The binary at this path.
     Other(PathBuf),
 }
 
-impl Site {
-    /// A file with nothing in it but addresses.
-    pub fn prepare(home: &Home, number: usize) -> Site {
-        Site::prepare_with(home, number, "")
+impl TestNode {
+    /// Writes a configuration with free ports and small test settings.
+    pub fn prepare(home: &TestHome, number: usize) -> TestNode {
+        TestNode::prepare_with(home, number, "")
     }
 
-    /// The same, and more lines. Segments are small: each node fills two with zeros, and reads them whenever it starts.
-    pub fn prepare_with(home: &Home, number: usize, more: &str) -> Site {
-        let folder = home.folder.path().join(format!("site-{number}"));
-        std::fs::create_dir_all(&folder).expect("a folder");
+    /// Like [`Self::prepare`], with `extra_config` appended. Journal segments are small, because
+    /// each node fills two with zeros and reads them at every start.
+    pub fn prepare_with(home: &TestHome, number: usize, extra_config: &str) -> TestNode {
+        let dir = home.dir.path().join(format!("site-{number}"));
+        std::fs::create_dir_all(&dir).expect("a directory");
         let [client, peer, operations] = [free(), free(), free()];
         let text = format!(
             "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
              operations = \"{operations}\"\n[runtime]\nplane_threads = 1\nraft_threads = 1\n\
-             [storage]\nsegment_bytes = 2097152\n[cluster]\nshards = 4\n{more}"
+             [storage]\nsegment_bytes = 2097152\n[cluster]\nshards = 4\n{extra_config}"
         );
-        let file = folder.join("node.toml");
+        let file = dir.join("node.toml");
         std::fs::write(&file, text).expect("writable");
-        Site {
+        TestNode {
             client,
             peer,
             operations,
-            data: folder.join("data"),
-            file,
+            data: dir.join("data"),
+            config_file: file,
             child: None,
-            release: Release::Here,
+            release: Release::Current,
+            environment: Vec::new(),
         }
     }
 
-    /// The same node, which others know by a host name, as those in containers are.
-    pub fn named(self) -> Site {
-        let text = std::fs::read_to_string(&self.file).expect("it was prepared");
+    /// Prepares a node on the shipped defaults. Its configuration has only addresses and then
+    /// `extra_config`, which may continue the `[listen]` section.
+    pub fn with_defaults(home: &TestHome, number: usize, extra_config: &str) -> TestNode {
+        let test_node = TestNode::prepare(home, number);
+        let TestNode { client, peer, operations, .. } = &test_node;
+        let text = format!(
+            "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
+             operations = \"{operations}\"\n{extra_config}"
+        );
+        std::fs::write(&test_node.config_file, text).expect("writable");
+        test_node
+    }
+
+    /// Makes the node advertise a host name, as nodes in containers do.
+    pub fn with_host_name(self) -> TestNode {
+        let text =
+            std::fs::read_to_string(&self.config_file).expect("the configuration file exists");
         let port = self.client.port();
         let text = format!("{text}[advertise]\nclient = \"localhost:{port}\"\n");
-        std::fs::write(&self.file, text).expect("writable");
+        std::fs::write(&self.config_file, text).expect("writable");
         self
     }
 
-    /// The same node at other ports, from its next start on.
-    pub fn relocate(&mut self) {
-        let mut text = std::fs::read_to_string(&self.file).expect("it was prepared");
+    /// Assigns new ports, which take effect at the next start.
+    pub fn change_ports(&mut self) {
+        let mut text =
+            std::fs::read_to_string(&self.config_file).expect("the configuration file exists");
         for address in [&mut self.client, &mut self.peer, &mut self.operations] {
             let next = free();
             text = text.replace(&address.to_string(), &next.to_string());
             *address = next;
         }
-        std::fs::write(&self.file, text).expect("writable");
+        std::fs::write(&self.config_file, text).expect("writable");
     }
 
-    /// From its next start on it looks for the others there as well.
-    pub fn look_at(&mut self, peer: SocketAddr) {
-        let text = std::fs::read_to_string(&self.file).expect("it was prepared");
+    /// Adds `peer` to the addresses at which the node looks for the cluster at its next start.
+    pub fn add_seed_peer(&mut self, peer: SocketAddr) {
+        let text =
+            std::fs::read_to_string(&self.config_file).expect("the configuration file exists");
         let text = format!("peers = [\"{peer}\"]\n{text}");
-        std::fs::write(&self.file, text).expect("writable");
+        std::fs::write(&self.config_file, text).expect("writable");
     }
 
-    pub fn file(&self) -> &str {
-        self.file.to_str().expect("plain")
+    pub fn config_path(&self) -> &str {
+        self.config_file.to_str().expect("plain")
     }
 
-    pub fn start(&mut self, home: &Home, join: Option<&str>) {
-        let mut args = vec!["start", "--config", self.file()];
+    /// Posts to a protected route of the operations port, with a token signed by the node's key.
+    /// Returns the whole HTTP response.
+    pub fn post_signed(&self, path: &str, body: &str) -> String {
+        let config = node::config::Config::load(&self.config_file).expect("a valid file");
+        let token = node::identity::request_token(&config, &node::SystemClock, path);
+        let token = token.expect("a node that was started has a key");
+        crate::synod::http_request_with_token(self.operations, "POST", path, &token, body)
+    }
+
+    pub fn start(&mut self, home: &TestHome, join: Option<&str>) {
+        let mut args = vec!["start", "--config", self.config_path()];
         args.extend(join.iter().flat_map(|token| ["--join", token]));
-        let log = std::fs::File::create(self.file.with_extension("log")).expect("writable");
+        let log = std::fs::File::create(self.config_file.with_extension("log")).expect("writable");
         let mut command = match &self.release {
-            Release::Other(binary) => home.command_of(binary, &args),
-            Release::Here | Release::Next | Release::Early => home.command(&args),
+            Release::Other(binary) => home.command_for(binary, &args),
+            Release::Current | Release::Next | Release::NextWritingEarly => home.command(&args),
         };
-        let rehearses = match self.release {
+        let simulate_next = match self.release {
             Release::Next => Some("1"),
-            Release::Early => Some("early"),
-            Release::Here | Release::Other(_) => None,
+            Release::NextWritingEarly => Some("early"),
+            Release::Current | Release::Other(_) => None,
         };
-        command.envs(rehearses.map(|how| ("SYNOD_REHEARSE_NEXT", how)));
+        command.envs(simulate_next.map(|mode| ("SYNOD_REHEARSE_NEXT", mode)));
+        command.envs(self.environment.iter().cloned());
         let child = command.stderr(Stdio::from(log)).spawn();
         self.child = Some(child.expect("the binary runs"));
     }
 
-    /// Waits until it serves.
-    pub fn ready(&mut self) {
+    /// Waits until the node reports its status. Panics if it exits first.
+    pub fn wait_until_serving(&mut self) {
         eventually("the node serves", || {
-            let child = self.child.as_mut().expect("it was started");
-            if let Some(status) = child.try_wait().expect("a child can be waited for") {
-                let log = std::fs::read_to_string(self.file.with_extension("log"));
-                panic!("the node ended with {status}: {}", log.unwrap_or_default());
+            let child = self.child.as_mut().expect("the node was started");
+            if let Some(status) = child.try_wait().expect("waiting for the child succeeds") {
+                let log = std::fs::read_to_string(self.config_file.with_extension("log"));
+                panic!("the node exited with {status}: {}", log.unwrap_or_default());
             }
-            status(self.operations)["node"].is_u64()
+            fetch_status(self.operations)["node"].is_u64()
         });
     }
 
-    /// Asks its process to stop, as a service manager does.
+    /// Sends SIGTERM, as a service manager does.
     pub fn terminate(&self) {
-        let child = self.child.as_ref().expect("it was started");
+        let child = self.child.as_ref().expect("the node was started");
         crate::synod::signal(child.id(), "TERM");
     }
 
-    /// Its process.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("it was started").id()
+        self.child.as_ref().expect("the node was started").id()
     }
 
-    /// What it wrote to its log since it was started last.
+    /// Returns the log since the last start.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.file.with_extension("log")).expect("it was started")
+        std::fs::read_to_string(self.config_file.with_extension("log"))
+            .expect("the node was started")
     }
 
-    /// How its process ended, once it has.
+    /// Returns the exit code, or `None` if the process is running or was killed by a signal.
     pub fn exit_code(&mut self) -> Option<i32> {
-        let child = self.child.as_mut().expect("it was started");
-        child.try_wait().expect("a child can be waited for").and_then(|status| status.code())
+        let child = self.child.as_mut().expect("the node was started");
+        child.try_wait().expect("waiting for the child succeeds").and_then(|status| status.code())
     }
 
-    /// Whether its process is over.
-    pub fn has_ended(&mut self) -> bool {
-        let child = self.child.as_mut().expect("it was started");
-        child.try_wait().expect("a child can be waited for").is_some()
+    /// Returns whether the process has exited.
+    pub fn has_exited(&mut self) -> bool {
+        let child = self.child.as_mut().expect("the node was started");
+        child.try_wait().expect("waiting for the child succeeds").is_some()
     }
 
     fn kill(&mut self) {
@@ -170,205 +202,223 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for TestNode {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-/// A cluster that was founded by its first node and joined by the rest.
-pub struct Formed<'a> {
-    home: &'a Home,
-    pub sites: Vec<Site>,
+/// A cluster that its first node bootstrapped and the others joined.
+pub struct TestCluster<'a> {
+    home: &'a TestHome,
+    pub nodes: Vec<TestNode>,
     pub ca: PathBuf,
-    /// The line for the others.
-    pub join: String,
-    /// The secret of the first operator, used.
-    pub claim: String,
+    /// The join token that `init` printed.
+    pub join_token: String,
+    /// The first operator's claim secret, already used.
+    pub claim_secret: String,
 }
 
-impl<'a> Formed<'a> {
-    /// Founds, starts, claims, joins, and waits until all nodes are ready.
-    pub fn start(home: &'a Home, nodes: usize) -> Formed<'a> {
-        Formed::start_as(home, nodes, &Release::Here)
+impl<'a> TestCluster<'a> {
+    /// Bootstraps a cluster of `nodes` nodes with one operator, and waits until all are ready.
+    pub fn start(home: &'a TestHome, nodes: usize) -> TestCluster<'a> {
+        TestCluster::start_with_release(home, nodes, &Release::Current)
     }
 
-    /// The same, with another build of the binary.
-    pub fn start_as(home: &'a Home, nodes: usize, release: &Release) -> Formed<'a> {
-        let mut first = Site::prepare(home, 1);
+    /// Like [`Self::start`], with the given build.
+    pub fn start_with_release(
+        home: &'a TestHome,
+        nodes: usize,
+        release: &Release,
+    ) -> TestCluster<'a> {
+        let mut first = TestNode::prepare(home, 1);
         first.release = release.clone();
-        let mut formed = Formed::found(home, first, nodes.saturating_sub(1).max(1));
-        let join = formed.join.clone();
+        let mut cluster = TestCluster::bootstrap(home, first, nodes.saturating_sub(1).max(1));
+        let join = cluster.join_token.clone();
         for number in 2..=nodes {
-            let mut site = Site::prepare(home, number);
-            site.release = release.clone();
-            formed.join(site, &join);
+            let mut test_node = TestNode::prepare(home, number);
+            test_node.release = release.clone();
+            cluster.join(test_node, &join);
         }
-        formed
+        cluster
     }
 
-    /// Founds and claims with this node alone; the line that it prints is good for so many others.
-    pub fn found(home: &'a Home, mut first: Site, others: usize) -> Formed<'a> {
+    /// Bootstraps a one-node cluster and claims its first operator. The join token admits `others`
+    /// more nodes.
+    pub fn bootstrap(home: &'a TestHome, mut first: TestNode, others: usize) -> TestCluster<'a> {
         let others = others.to_string();
-        let founded = home.run(&["init", "--config", first.file(), "--others", &others, "--json"]);
-        assert!(founded.status.success(), "{}", stderr(&founded));
-        let founded: Value = serde_json::from_str(&stdout(&founded)).expect("JSON");
-        let text = |field: &str| founded[field].as_str().expect("a text").to_owned();
+        let init_output =
+            home.run(&["init", "--config", first.config_path(), "--others", &others, "--json"]);
+        assert!(init_output.status.success(), "{}", stderr(&init_output));
+        let init_output: Value = serde_json::from_str(&stdout(&init_output)).expect("JSON");
+        let text = |field: &str| init_output[field].as_str().expect("a string").to_owned();
         let (ca, join, claim) = (PathBuf::from(text("ca")), text("joinToken"), text("claim"));
         first.start(home, None);
-        first.ready();
+        first.wait_until_serving();
         let (address, ca_text) = (first.client.to_string(), text("ca"));
-        let formed = Formed { home, sites: vec![first], ca, join, claim };
-        let who = ["--name", "ada", "--addr", &address, "--ca", &ca_text, "--ctx", "synod"];
-        eventually("the claim is taken", || {
-            let claimed =
-                home.run(&[&["operator", "claim", formed.claim.as_str()][..], &who].concat());
+        let cluster =
+            TestCluster { home, nodes: vec![first], ca, join_token: join, claim_secret: claim };
+        let claim_args = ["--name", "ada", "--addr", &address, "--ca", &ca_text, "--ctx", "synod"];
+        eventually("the operator claim succeeds", || {
+            let claimed = home.run(
+                &[&["operator", "claim", cluster.claim_secret.as_str()][..], &claim_args].concat(),
+            );
             claimed.status.success()
         });
-        formed
+        cluster
     }
 
-    /// Starts one more node with this token, and waits until the cluster calls it ready.
-    pub fn join(&mut self, mut site: Site, token: &str) {
-        site.start(self.home, Some(token));
-        // Whatever its host is called.
-        let port = format!(":{}", site.client.port());
-        self.sites.push(site);
+    /// Starts another node with this join token, and waits until the cluster lists it as ready.
+    pub fn join(&mut self, mut test_node: TestNode, token: &str) {
+        test_node.start(self.home, Some(token));
+        // Match by port, because the node may advertise a host name.
+        let port = format!(":{}", test_node.client.port());
+        self.nodes.push(test_node);
         eventually("the node is ready", || {
-            let nodes = self.look(&["nodes"])["nodes"].as_array().cloned().unwrap_or_default();
-            let is_it =
-                |node: &Value| node["client"].as_str().is_some_and(|at| at.ends_with(&port));
-            nodes.iter().any(|node| is_it(node) && node["state"] == "ready")
+            let nodes = self.get(&["nodes"])["nodes"].as_array().cloned().unwrap_or_default();
+            let is_new_node = |node: &Value| {
+                node["client"].as_str().is_some_and(|address| address.ends_with(&port))
+            };
+            nodes.iter().any(|node| is_new_node(node) && node["state"] == "ready")
         });
-        self.sites.last_mut().expect("it was pushed").ready();
+        self.nodes.last_mut().expect("the node was just added").wait_until_serving();
     }
 
-    /// Waits until each node votes in so many shards: before that one that is lost may take a shard's quorum along.
-    pub fn await_votes(&self, shards: usize) {
-        eventually("no shard stands on one node", || {
-            let nodes = self.look(&["nodes"])["nodes"].as_array().cloned().unwrap_or_default();
+    /// Waits until every node votes in `shards` shards. Before that, losing one node may cost a
+    /// shard its quorum.
+    pub fn wait_for_voters(&self, shards: usize) {
+        eventually("every node votes in all shards", || {
+            let nodes = self.get(&["nodes"])["nodes"].as_array().cloned().unwrap_or_default();
             let votes = |node: &Value| node["votes"].as_array().map_or(0, Vec::len);
             !nodes.is_empty() && nodes.iter().all(|node| votes(node) == shards)
         });
     }
 
-    /// Kills a node, counted from 1 in the order of joining, and starts it as it was first started.
+    /// Kills a node and restarts it with its original command line. Nodes are counted from 1 in the
+    /// order of joining.
     pub fn restart(&mut self, node: usize) {
-        let join = self.join.clone();
-        let site = &mut self.sites[node - 1];
-        site.kill();
-        site.start(self.home, (node > 1).then_some(join.as_str()));
-        site.ready();
+        let join = self.join_token.clone();
+        let test_node = &mut self.nodes[node - 1];
+        test_node.kill();
+        test_node.start(self.home, (node > 1).then_some(join.as_str()));
+        test_node.wait_until_serving();
     }
 
-    /// Stops a node in order, as a service manager does, and starts it as another build.
+    /// Stops a node gracefully and restarts it with another build.
     pub fn upgrade(&mut self, node: usize, release: &Release) {
-        let site = &mut self.sites[node - 1];
-        site.terminate();
-        eventually("it stops in order", || site.has_ended());
-        site.release = release.clone();
+        let test_node = &mut self.nodes[node - 1];
+        test_node.terminate();
+        eventually("the node stops gracefully", || test_node.has_exited());
+        test_node.release = release.clone();
         self.restart(node);
     }
 
-    /// Stops a node in order and starts another build there, which does not stay. Answers how it ended.
-    pub fn try_upgrade(&mut self, node: usize, release: &Release) -> i32 {
-        let site = &mut self.sites[node - 1];
-        site.terminate();
-        eventually("it stops in order", || site.has_ended());
-        site.release = release.clone();
-        self.try_start(node)
+    /// Like [`Self::upgrade`], for a build that is expected to exit. Returns the exit code.
+    pub fn upgrade_expecting_exit(&mut self, node: usize, release: &Release) -> i32 {
+        let test_node = &mut self.nodes[node - 1];
+        test_node.terminate();
+        eventually("the node stops gracefully", || test_node.has_exited());
+        test_node.release = release.clone();
+        self.start_expecting_exit(node)
     }
 
-    /// Starts a node that does not run, and that does not stay. Answers how it ended.
-    pub fn try_start(&mut self, node: usize) -> i32 {
-        let join = self.join.clone();
-        let site = &mut self.sites[node - 1];
-        site.start(self.home, (node > 1).then_some(join.as_str()));
+    /// Starts a stopped node that is expected to exit. Returns the exit code.
+    pub fn start_expecting_exit(&mut self, node: usize) -> i32 {
+        let join = self.join_token.clone();
+        let test_node = &mut self.nodes[node - 1];
+        test_node.start(self.home, (node > 1).then_some(join.as_str()));
         let mut code = None;
-        eventually("it ends by itself", || {
-            code = site.exit_code();
+        eventually("the node exits by itself", || {
+            code = test_node.exit_code();
             code.is_some()
         });
-        code.expect("waited for")
+        code.expect("the process has exited")
     }
 
     pub fn kill(&mut self, node: usize) {
-        self.sites[node - 1].kill();
+        self.nodes[node - 1].kill();
     }
 
-    /// The operator of the context, who asks without the command line.
-    pub fn operator(&self) -> Operations {
-        let token = self.home.folder.path().join("config/synod/contexts/synod.operator");
-        let token = std::fs::read_to_string(token).expect("it was claimed").trim().to_owned();
-        let ca = std::fs::read(&self.ca).expect("the authority");
-        let nodes = self.sites.iter().map(|site| site.client).collect();
-        Operations::new(&Config::new(nodes, ca), Some(token)).expect("usable")
+    /// Returns an admin API client with the token of the context's operator.
+    pub fn admin_client(&self) -> AdminClient {
+        let token = self.home.dir.path().join("config/synod/contexts/synod.operator");
+        let token =
+            std::fs::read_to_string(token).expect("the operator token exists").trim().to_owned();
+        let ca = std::fs::read(&self.ca).expect("the CA certificate is readable");
+        let nodes = self.nodes.iter().map(|test_node| test_node.client).collect();
+        AdminClient::new(&Config::new(nodes, ca), Some(token)).expect("usable")
     }
 
-    /// What a verb that only looks would show, read where it reads it: below `/v1/cluster`. Null when nobody answers. For whoever
-    /// looks again and again: each verb is a program that starts.
-    pub fn look(&self, path: &[&str]) -> Value {
-        look(&self.operator(), path)
+    /// Reads `path` below `/v1/cluster` from the admin API. Returns null on failure. For polling,
+    /// this is cheaper than starting a command.
+    pub fn get(&self, path: &[&str]) -> Value {
+        blocking_get(&self.admin_client(), path)
     }
 
-    /// The same in the eyes of the N-th node.
-    pub fn look_at(&self, node: usize, path: &[&str]) -> Value {
-        look(&self.operator().at(self.sites[node - 1].client), path)
+    /// Like [`Self::get`], from the given node, counted from 1.
+    pub fn get_from(&self, node: usize, path: &[&str]) -> Value {
+        blocking_get(&self.admin_client().for_node(self.nodes[node - 1].client), path)
     }
 
-    /// All groups, that of the cluster included.
+    /// Returns all groups, including the metadata group.
     pub fn shards(&self) -> Vec<Value> {
-        let told = self.look(&["shards"]);
-        told["shards"].as_array().expect("somebody answers").clone()
+        let value = self.get(&["shards"]);
+        value["shards"].as_array().expect("a node responds").clone()
     }
 
-    /// What a verb of operators answers. `--addr N` means the N-th node.
-    pub fn ask(&self, args: &[&str]) -> Value {
-        let (whole, answer) = self.run(args);
-        assert!(answer.status.success(), "{whole:?}: {}", stderr(&answer));
-        serde_json::from_str(&stdout(&answer)).expect("JSON")
+    /// Runs an operator command with `--json`, asserts that it succeeds, and returns its output.
+    /// `--addr N` stands for the address of node N.
+    pub fn run_ok(&self, args: &[&str]) -> Value {
+        let (full_args, output) = self.execute(args);
+        assert!(output.status.success(), "{full_args:?}: {}", stderr(&output));
+        serde_json::from_str(&stdout(&output)).expect("JSON")
     }
 
-    /// The same; `None` when it is refused.
-    pub fn try_ask(&self, args: &[&str]) -> Option<Value> {
-        let (_, answer) = self.run(args);
-        answer.status.success().then(|| serde_json::from_str(&stdout(&answer)).expect("JSON"))
+    /// Like [`Self::run_ok`], but returns `None` if the command fails.
+    pub fn try_run(&self, args: &[&str]) -> Option<Value> {
+        let (_, output) = self.execute(args);
+        output.status.success().then(|| serde_json::from_str(&stdout(&output)).expect("JSON"))
     }
 
-    /// What it prints, however it ends. Empty when that is no object.
-    pub fn told(&self, args: &[&str]) -> Value {
-        serde_json::from_str(&stdout(&self.run(args).1)).unwrap_or_default()
+    /// Like [`Self::run_ok`], but ignores the exit code. Returns null if the output is not JSON.
+    pub fn run_unchecked(&self, args: &[&str]) -> Value {
+        serde_json::from_str(&stdout(&self.execute(args).1)).unwrap_or_default()
     }
 
-    /// What a verb answers that glances at the nodes themselves: on a busy machine they may all be too late for it.
-    pub fn ask_at(&self, args: &[&str]) -> Value {
-        let mut told = Value::Null;
-        eventually("a node answers at a glance", || {
-            let answer = self.home.run(&[args, &["--json"]].concat());
-            told = serde_json::from_str(&stdout(&answer)).unwrap_or_default();
-            !told.is_null()
+    /// Repeats a status command, without the context, until it prints JSON. On a busy machine all
+    /// nodes may miss its short timeout.
+    pub fn run_until_json(&self, args: &[&str]) -> Value {
+        let mut value = Value::Null;
+        eventually("a node responds in time", || {
+            let output = self.home.run(&[args, &["--json"]].concat());
+            value = serde_json::from_str(&stdout(&output)).unwrap_or_default();
+            !value.is_null()
         });
-        told
+        value
     }
 
-    fn run(&self, args: &[&str]) -> (Vec<String>, std::process::Output) {
-        let (mut whole, mut words) = (Vec::new(), args.iter());
-        while let Some(word) = words.next() {
-            whole.push((*word).to_owned());
-            if *word == "--addr" {
-                let number: usize = words.next().expect("a number").parse().expect("a number");
+    fn execute(&self, args: &[&str]) -> (Vec<String>, std::process::Output) {
+        let (mut full_args, mut parts) = (Vec::new(), args.iter());
+        while let Some(arg) = parts.next() {
+            full_args.push((*arg).to_owned());
+            if *arg == "--addr" {
+                let number: usize = parts.next().expect("a number").parse().expect("a number");
                 let ca = self.ca.to_str().expect("plain").to_owned();
-                whole.extend([self.sites[number - 1].client.to_string(), "--ca".to_owned(), ca]);
+                full_args.extend([
+                    self.nodes[number - 1].client.to_string(),
+                    "--ca".to_owned(),
+                    ca,
+                ]);
             }
         }
-        whole.extend(["--ctx", "synod", "--json"].map(str::to_owned));
-        let words: Vec<&str> = whole.iter().map(String::as_str).collect();
-        let answer = self.home.run(&words);
-        (whole, answer)
+        full_args.extend(["--ctx", "synod", "--json"].map(str::to_owned));
+        let parts: Vec<&str> = full_args.iter().map(String::as_str).collect();
+        let output = self.home.run(&parts);
+        (full_args, output)
     }
 }
 
-fn look(operator: &Operations, path: &[&str]) -> Value {
+fn blocking_get(client: &AdminClient, path: &[&str]) -> Value {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(operator.get(path)).unwrap_or_default()
+    runtime.expect("a runtime").block_on(client.get(path)).unwrap_or_default()
 }

@@ -1,5 +1,6 @@
-//! The binary as a stranger runs it: its own configuration folder, its own folder for temporary files,
-//! and whatever it printed.
+//! Runs the `synod` binary in an isolated home, with its own configuration and temporary
+//! directories, and captures its output. Also has helpers for processes, polling and the operations
+//! port.
 
 #![allow(
     unreachable_pub,
@@ -19,60 +20,60 @@ use std::{
 
 use serde_json::Value;
 
-/// How long a condition may take on a loaded machine.
-pub const PATIENCE: Duration = Duration::from_secs(90);
-/// The pause between two looks at a condition, at first.
-const LOOK_AGAIN_MIN: Duration = Duration::from_millis(50);
-/// The same, where it takes long.
-const LOOK_AGAIN_MAX: Duration = Duration::from_millis(500);
+/// How long a test waits for a condition, allowing for a loaded machine.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(90);
+/// The initial pause between two checks of a condition.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// The pause grows to this during a long wait.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// Folders of one test.
-pub struct Home {
-    pub folder: tempfile::TempDir,
+/// The home directory of one test.
+pub struct TestHome {
+    pub dir: tempfile::TempDir,
 }
 
-impl Home {
-    pub fn new() -> Home {
-        let home = Home { folder: tempfile::tempdir().expect("a folder") };
-        std::fs::create_dir(home.temporary()).expect("a folder in it");
+impl TestHome {
+    pub fn new() -> TestHome {
+        let home = TestHome { dir: tempfile::tempdir().expect("a directory") };
+        std::fs::create_dir(home.temp_dir()).expect("the temporary directory can be created");
         home
     }
 
-    /// Where the binary makes its temporary folders.
-    pub fn temporary(&self) -> PathBuf {
-        self.folder.path().join("tmp")
+    /// Returns the directory that the binary uses as `TMPDIR`.
+    pub fn temp_dir(&self) -> PathBuf {
+        self.dir.path().join("tmp")
     }
 
-    /// What is left of them.
-    pub fn left_over(&self) -> usize {
-        std::fs::read_dir(self.temporary()).expect("the folder is there").count()
+    /// Counts the entries left in [`Self::temp_dir`].
+    pub fn temp_entry_count(&self) -> usize {
+        std::fs::read_dir(self.temp_dir()).expect("the temporary directory exists").count()
     }
 
     pub fn command(&self, args: &[&str]) -> Command {
-        self.command_of(Path::new(env!("CARGO_BIN_EXE_synod")), args)
+        self.command_for(Path::new(env!("CARGO_BIN_EXE_synod")), args)
     }
 
-    /// The same, of another build.
-    pub fn command_of(&self, binary: &Path, args: &[&str]) -> Command {
+    /// Like [`Self::command`], for another binary.
+    pub fn command_for(&self, binary: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(binary);
         command
             .args(args)
-            .env("XDG_CONFIG_HOME", self.folder.path().join("config"))
+            .env("XDG_CONFIG_HOME", self.dir.path().join("config"))
             .env_remove("SYNOD_CTX")
-            .env("TMPDIR", self.temporary())
+            .env("TMPDIR", self.temp_dir())
             .env("RUST_BACKTRACE", "0")
             .stdin(Stdio::null());
         command
     }
 
     /// Runs with `text` on stdin.
-    pub fn with_stdin(&self, args: &[&str], text: &str) -> Output {
+    pub fn run_with_stdin(&self, args: &[&str], text: &str) -> Output {
         use std::io::Write as _;
         let mut command = self.command(args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the binary runs");
         let mut stdin = child.stdin.take().expect("piped");
-        stdin.write_all(text.as_bytes()).expect("it reads");
+        stdin.write_all(text.as_bytes()).expect("the write succeeds");
         drop(stdin);
         child.wait_with_output().expect("the binary runs")
     }
@@ -90,14 +91,14 @@ pub fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// A demo that runs until it is told to end.
-pub struct Demo {
+/// A running `synod demo` process.
+pub struct DemoProcess {
     pub child: Child,
     lines: mpsc::Receiver<String>,
 }
 
-impl Demo {
-    pub fn start(home: &Home, args: &[&str]) -> Demo {
+impl DemoProcess {
+    pub fn start(home: &TestHome, args: &[&str]) -> DemoProcess {
         let mut command = home.command(&[&["demo"], args].concat());
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the binary runs");
         let stdout = BufReader::new(child.stdout.take().expect("piped"));
@@ -109,35 +110,36 @@ impl Demo {
                 }
             }
         });
-        Demo { child, lines }
+        DemoProcess { child, lines }
     }
 
-    /// The first line that holds `part`.
-    pub fn line_with(&self, part: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
-        let mut others = Vec::new();
+    /// Waits for the next line of output that contains `part`.
+    pub fn wait_for_line(&self, part: &str) -> String {
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        let mut skipped = Vec::new();
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let line = self.lines.recv_timeout(left);
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let line = self.lines.recv_timeout(remaining);
             let line = line.unwrap_or_else(|error| {
-                panic!("the demo never printed `{part}`: {error}: {others:#?}")
+                panic!("the demo never printed `{part}`: {error}: {skipped:#?}")
             });
             if line.contains(part) {
                 return line;
             }
-            others.push(line);
+            skipped.push(line);
         }
     }
 
-    /// Closes the other end of its stdout, as `head` does. It notices with the line after the next one.
+    /// Closes the read end of the demo's stdout, as `head` does. The demo notices at the second
+    /// line that it prints afterwards.
     pub fn stop_reading(&mut self) {
         self.lines = mpsc::channel().1;
     }
 
-    /// The processes it has started.
-    pub fn nodes(&self) -> Vec<u32> {
+    /// Returns the process ids of the demo's nodes.
+    pub fn node_pids(&self) -> Vec<u32> {
         let own = self.child.id();
-        let mut nodes: Vec<u32> = processes().filter(|pid| parent(*pid) == Some(own)).collect();
+        let mut nodes: Vec<u32> = processes().filter(|pid| parent_pid(*pid) == Some(own)).collect();
         nodes.sort_unstable();
         nodes
     }
@@ -146,20 +148,20 @@ impl Demo {
         signal(self.child.id(), name);
     }
 
-    /// Waits for its end.
-    pub fn ended(&mut self) -> std::process::ExitStatus {
+    /// Waits for the demo to exit.
+    pub fn wait_for_exit(&mut self) -> std::process::ExitStatus {
         let mut status = None;
-        eventually("the demo ends", || {
-            status = self.child.try_wait().expect("a child can be waited for");
+        eventually("the demo exits", || {
+            status = self.child.try_wait().expect("waiting for the child succeeds");
             status.is_some()
         });
-        status.expect("waited for")
+        status.expect("the process has exited")
     }
 }
 
-impl Drop for Demo {
+impl Drop for DemoProcess {
     fn drop(&mut self) {
-        // A test that failed leaves nothing behind; one that passed has nothing left to kill.
+        // Clean up after a failed test. After a passing one, the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -170,78 +172,96 @@ pub fn signal(pid: u32, name: &str) {
     assert!(sent.expect("kill runs").success(), "{name} could not be sent to {pid}");
 }
 
-/// Every process of this machine.
+/// Returns the ids of all processes on this machine.
 pub fn processes() -> impl Iterator<Item = u32> {
-    let entries = std::fs::read_dir("/proc").expect("a Linux");
+    let entries = std::fs::read_dir("/proc").expect("/proc is readable");
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
 
-fn parent(pid: u32) -> Option<u32> {
+fn parent_pid(pid: u32) -> Option<u32> {
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
     stat.ok()?.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Whether a process exists and is more than a memory of its parent.
+/// Returns whether a process exists and is not a zombie.
 pub fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
     stat.is_ok_and(|stat| stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.starts_with(" Z")))
 }
 
-/// Waits for a condition; panics with its name when it does not come.
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        let waited = begun.elapsed();
-        assert!(waited < PATIENCE, "did not happen: {what}");
-        // Many look by running a program: the longer it takes, the less often.
-        std::thread::sleep((waited / 8).clamp(LOOK_AGAIN_MIN, LOOK_AGAIN_MAX));
+/// Polls until `condition` holds. Panics with `description` after [`TEST_TIMEOUT`].
+pub fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        let waited = started.elapsed();
+        assert!(waited < TEST_TIMEOUT, "timed out waiting until: {description}");
+        // Many conditions start a process, so poll less often as the wait grows.
+        std::thread::sleep((waited / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
     }
 }
 
-/// A user that is not root.
-const NOBODY: u32 = 65534;
+/// The uid and gid of an unprivileged user.
+const UNPRIVILEGED_ID: u32 = 65534;
 
-/// Gives a folder, and nothing in it, to another user. Only root can; whoever else runs a test owns all of it anyway.
-pub fn give_away(folder: &Path) {
-    let _ = std::os::unix::fs::chown(folder, Some(NOBODY), Some(NOBODY));
+/// Changes the owner of `dir`, but not of its contents, to an unprivileged user. This only works as
+/// root; for any other user, all files have the same owner anyway.
+pub fn chown_unprivileged(dir: &Path) {
+    let _ = std::os::unix::fs::chown(dir, Some(UNPRIVILEGED_ID), Some(UNPRIVILEGED_ID));
 }
 
-/// What is in a folder and belongs to somebody else than it does.
-pub fn of_others(folder: &Path) -> Vec<PathBuf> {
-    let user = |path: &Path| std::fs::symlink_metadata(path).expect("it is there").uid();
+/// Returns the paths below `dir` whose owner differs from that of their parent directory.
+pub fn paths_with_other_owner(dir: &Path) -> Vec<PathBuf> {
+    let owner = |path: &Path| std::fs::symlink_metadata(path).expect("the file exists").uid();
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("readable") {
+    for entry in std::fs::read_dir(dir).expect("readable") {
         let path = entry.expect("readable").path();
         if path.is_dir() {
-            found.extend(of_others(&path));
+            found.extend(paths_with_other_owner(&path));
         }
-        if user(&path) != user(folder) {
+        if owner(&path) != owner(dir) {
             found.push(path);
         }
     }
     found
 }
 
-/// One call of an operations port.
-pub fn call(address: SocketAddr, method: &str, path: &str) -> String {
-    try_call(address, method, path).expect("it listens and answers")
+/// Sends one request to an operations port and returns the whole HTTP response.
+pub fn http_request(address: SocketAddr, method: &str, path: &str) -> String {
+    try_http_request(address, method, path).expect("the node responds")
 }
 
-/// The same, of a node that may not be there.
-fn try_call(address: SocketAddr, method: &str, path: &str) -> std::io::Result<String> {
+/// Like [`http_request`], with a bearer token and a body.
+pub fn http_request_with_token(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    token: &str,
+    body: &str,
+) -> String {
+    let length = body.len();
+    let headers = format!("authorization: Bearer {token}\r\ncontent-length: {length}\r\n");
+    exchange(address, &format!("{method} {path} HTTP/1.0\r\n{headers}\r\n{body}"))
+        .expect("the node responds")
+}
+
+/// Like [`http_request`], for a node that may be down.
+fn try_http_request(address: SocketAddr, method: &str, path: &str) -> std::io::Result<String> {
+    exchange(address, &format!("{method} {path} HTTP/1.0\r\ncontent-length: 0\r\n\r\n"))
+}
+
+fn exchange(address: SocketAddr, request: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    let head = format!("{method} {path} HTTP/1.0\r\ncontent-length: 0\r\n\r\n");
-    stream.write_all(head.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    stream.set_read_timeout(Some(TEST_TIMEOUT))?;
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
-/// What a node says of itself and the cluster; null while it does not. For whoever looks again and again: `synod status` is a
-/// program that starts for each look.
-pub fn status(operations: SocketAddr) -> Value {
-    let answer = try_call(operations, "GET", "/status").unwrap_or_default();
-    let told = answer.split_once("\r\n\r\n").map(|(_, told)| serde_json::from_str(told));
-    told.and_then(Result::ok).unwrap_or_default()
+/// Fetches a node's `/status`, or null if it does not respond. For polling, this is cheaper than
+/// starting `synod status`.
+pub fn fetch_status(operations: SocketAddr) -> Value {
+    let response = try_http_request(operations, "GET", "/status").unwrap_or_default();
+    let body = response.split_once("\r\n\r\n").map(|(_, body)| serde_json::from_str(body));
+    body.and_then(Result::ok).unwrap_or_default()
 }

@@ -1,58 +1,61 @@
-//! What the core wants done.
+//! The core's output: actions for the driver to perform.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use super::LinkId;
-use crate::{AskError, Credentials, Page, Receipt, SendError, Standing};
+use super::ConnectionId;
+use crate::{Credentials, Cursors, MessagePage, RequestError, SendError, SendReceipt};
 
-/// Names somebody who waits for an answer; chosen by whoever drives the core, never twice.
+/// Identifies an application request. The driver assigns tickets and never reuses one.
 pub(crate) type Ticket = u64;
 
-/// Why the cluster says where it is.
+/// Where a list of node addresses came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Word {
-    /// The present node wants to be left for these.
-    Go,
-    /// These are its nodes.
-    Here,
+pub(crate) enum AddressSource {
+    /// A `GoAway` frame: the current node asks the client to move to these addresses.
+    GoAway,
+    /// The list of the cluster's nodes.
+    NodeList,
 }
 
-/// What the driver must do, in this order.
+/// An IO operation. The driver must perform actions in the order in which they are polled.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Action {
-    /// Open a link to this node.
-    Dial(LinkId, SocketAddr),
-    /// Write a frame.
-    Write(LinkId, Bytes),
-    /// End a link, or the dialling of it. Nothing more will be asked of it.
-    Close(LinkId),
-    /// Tell whoever holds the ticket.
-    Settle(Settled),
-    /// Find out who is at these places, `host:port`, and say so by [`Core::follow`](super::Core::follow).
-    LookUp(Vec<String>, Word),
-    /// The cluster is at these addresses now, the best first: what is asked of it beside links is to follow.
-    Follow(Vec<SocketAddr>),
-    /// Say what the store holds: [`Core::compare`](super::Core::compare).
-    Heads,
-    /// Exchange the refresh token.
-    Refresh(Credentials),
-    /// Ask the cluster for what keys need; the answer goes to [`Core::answered`](super::Core::answered).
+    /// Open a connection to this node.
+    Dial(ConnectionId, SocketAddr),
+    /// Write an encoded frame.
+    Write(ConnectionId, Bytes),
+    /// Close a connection, or cancel its dial. The core will not use it again.
+    Close(ConnectionId),
+    /// Report the result of a request to the application.
+    Complete(Completion),
+    /// Resolve these `host:port` addresses and pass the result to
+    /// [`Core::update_nodes`](super::Core::update_nodes).
+    Resolve(Vec<String>, AddressSource),
+    /// Use these node addresses, in order of preference, for REST requests.
+    SetNodes(Vec<SocketAddr>),
+    /// Read the head of each conversation from the store and pass them to
+    /// [`Core::on_heads`](super::Core::on_heads).
+    ReadHeads,
+    /// Exchange the refresh token for new credentials.
+    RefreshToken(Credentials),
+    /// Send a REST request for key management and pass the response to
+    /// [`Core::on_key_response`](super::Core::on_key_response).
     #[cfg(feature = "mls")]
-    Ask(u64, crate::keys::Ask),
+    RequestKeys(u64, crate::keys::KeyRequest),
 }
 
-/// An answer for whoever holds the ticket. Each ticket is settled once.
+/// The result of an application request. Each ticket is completed exactly once.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Settled {
-    /// Of a message.
-    Sent(Ticket, Result<Receipt, SendError>),
-    /// Of a confirmation.
-    Confirmed(Ticket, Result<Standing, AskError>),
-    /// Of a read of history.
-    Page(Ticket, Result<Page, AskError>),
-    /// Of the wish for an encrypted conversation.
+pub(crate) enum Completion {
+    /// The result of a send.
+    Sent(Ticket, Result<SendReceipt, SendError>),
+    /// The result of a confirmation.
+    Confirmed(Ticket, Result<Cursors, RequestError>),
+    /// The result of a history read.
+    Page(Ticket, Result<MessagePage, RequestError>),
+    /// The result of a request to encrypt a conversation.
     #[cfg(feature = "mls")]
     Encrypted(Ticket, Result<(), crate::EncryptError>),
 }

@@ -1,10 +1,10 @@
-//! Pauses between attempts: doubling, bounded, and spread so that clients do not come back all at once.
+//! Capped exponential backoff, with jitter so that clients do not all retry at once.
 
 use std::time::Duration;
 
-use super::limits::{BACKOFF_FIRST, BACKOFF_MAX};
+use super::limits::{BACKOFF_INITIAL, BACKOFF_MAX};
 
-/// A small generator of numbers that need not be secret (SplitMix64), from a seed that is handed in.
+/// A seeded, non-cryptographic random number generator (SplitMix64).
 #[derive(Debug)]
 pub(super) struct Jitter(u64);
 
@@ -13,20 +13,20 @@ impl Jitter {
         Jitter(seed)
     }
 
-    /// Between half and the whole of the pause.
-    fn spread(&mut self, pause: Duration) -> Duration {
+    /// Returns a random duration between half of `delay` and `delay`.
+    fn randomize(&mut self, delay: Duration) -> Duration {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         let part = u32::try_from((mixed ^ (mixed >> 31)) % 512).expect("below 512");
-        pause / 2 + pause / 1024 * part
+        delay / 2 + delay / 1024 * part
     }
 
-    /// The pause before attempt number `attempts + 1`, and at least what the node asked for.
-    pub(super) fn pause(&mut self, attempts: u32, asked: Duration) -> Duration {
-        let doubled = BACKOFF_FIRST.saturating_mul(1 << attempts.min(10));
-        self.spread(doubled.min(BACKOFF_MAX)).max(asked)
+    /// Returns the delay before attempt number `attempts + 1`, which is at least `retry_after`.
+    pub(super) fn backoff(&mut self, attempts: u32, retry_after: Duration) -> Duration {
+        let doubled = BACKOFF_INITIAL.saturating_mul(1 << attempts.min(10));
+        self.randomize(doubled.min(BACKOFF_MAX)).max(retry_after)
     }
 }
 
@@ -35,13 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_stay_bounded_and_honour_the_node() {
+    fn backoff_grows_is_capped_and_honours_retry_after() {
         let mut jitter = Jitter::new(7);
         for attempts in 0..40 {
-            let pause = jitter.pause(attempts, Duration::ZERO);
-            assert!(pause >= BACKOFF_FIRST / 2 && pause <= BACKOFF_MAX, "{attempts}: {pause:?}");
+            let delay = jitter.backoff(attempts, Duration::ZERO);
+            assert!(delay >= BACKOFF_INITIAL / 2 && delay <= BACKOFF_MAX, "{attempts}: {delay:?}");
         }
-        assert!(jitter.pause(20, Duration::ZERO) >= BACKOFF_MAX / 2);
-        assert_eq!(jitter.pause(0, Duration::from_secs(9)), Duration::from_secs(9));
+        assert!(jitter.backoff(20, Duration::ZERO) >= BACKOFF_MAX / 2);
+        assert_eq!(jitter.backoff(0, Duration::from_secs(9)), Duration::from_secs(9));
     }
 }

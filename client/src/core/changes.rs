@@ -1,156 +1,162 @@
-//! Changes in: each once, ascending in its conversation, after the messages that were said before it; and how far they are
-//! confirmed. A node sends all that are not confirmed on every link, ascending, so that none can be missed: what was handed
-//! over is passed over.
+//! Orders incoming changes (edits, deletions, reactions, membership) and confirms them.
+//!
+//! Each change is delivered once, in ascending order within its conversation, and after the
+//! messages that preceded it. A node resends all unconfirmed changes in order on every connection,
+//! so none can be missed. Duplicates are dropped here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chat::ConversationId;
 use proto::frames;
 
-use super::limits::CHANGES_HELD_MAX;
-use crate::Incoming;
+use super::limits::BUFFERED_CHANGES_MAX;
+use crate::ClientEvent;
 use crate::store::Record;
 
 #[derive(Debug, Default)]
-pub(super) struct Changes {
-    tracks: BTreeMap<ConversationId, Track>,
-    /// Conversations with changes that wait for messages.
-    held: BTreeSet<ConversationId>,
+pub(super) struct ChangeTracker {
+    conversations: BTreeMap<ConversationId, ChangeState>,
+    /// Conversations with buffered changes.
+    buffered: BTreeSet<ConversationId>,
+    /// Conversations that may have a confirmation to send.
     dirty: BTreeSet<ConversationId>,
-    /// Tracks that got further since they were last noted.
-    moved: BTreeSet<ConversationId>,
+    /// Conversations whose progress has not been passed to the store yet.
+    unpersisted: BTreeSet<ConversationId>,
 }
 
-/// One conversation.
+/// The state of one conversation's changes.
 #[derive(Debug, Default)]
-struct Track {
-    /// Everything up to here was handed over.
-    reached: u64,
-    /// Changes that wait until a gap in the messages is closed.
-    held: BTreeMap<u64, frames::Change>,
-    /// There was no room for one: what follows is taken from the next link, which begins with it.
-    passed_over: bool,
-    wanted: u64,
+struct ChangeState {
+    /// The number of the last change that was delivered to the application.
+    delivered: u64,
+    /// Changes that are waiting for a gap in the messages to be filled.
+    buffered: BTreeMap<u64, frames::Change>,
+    /// The buffer overflowed. Further changes are dropped until the next connection resends them.
+    overflowed: bool,
+    /// The highest change number that the application has confirmed.
+    target: u64,
+    /// The highest change number whose confirmation the cluster has acknowledged.
     confirmed: u64,
-    asked: Option<u64>,
+    in_flight: Option<u64>,
 }
 
-impl Changes {
-    /// Where an earlier life of this client was: what it had dealt with, and of that what the cluster knows.
-    pub(super) fn restore(&mut self, conversation: ConversationId, wanted: u64, confirmed: u64) {
-        let track = self.tracks.entry(conversation).or_default();
-        (track.reached, track.wanted, track.confirmed) = (wanted, wanted, confirmed);
+impl ChangeTracker {
+    /// Restores the progress of a previous run.
+    pub(super) fn restore(&mut self, conversation: ConversationId, target: u64, confirmed: u64) {
+        let state = self.conversations.entry(conversation).or_default();
+        (state.delivered, state.target, state.confirmed) = (target, target, confirmed);
         self.dirty.insert(conversation);
     }
 
-    /// What got further since the last call.
-    pub(super) fn taken(&mut self) -> Vec<Record> {
-        let moved = std::mem::take(&mut self.moved).into_iter();
-        let records = moved.filter_map(|conversation| {
-            let track = self.tracks.get(&conversation)?;
-            let (wanted, confirmed) = (track.wanted, track.confirmed);
-            Some(Record::ChangesTaken { conversation, wanted, confirmed })
+    /// Returns store records for the progress since the last call.
+    pub(super) fn take_records(&mut self) -> Vec<Record> {
+        let unpersisted = std::mem::take(&mut self.unpersisted).into_iter();
+        let records = unpersisted.filter_map(|conversation| {
+            let state = self.conversations.get(&conversation)?;
+            let (target, confirmed) = (state.target, state.confirmed);
+            Some(Record::ChangeCursor { conversation, local: target, confirmed })
         });
         records.collect()
     }
 
-    /// Whether there is something to write.
-    pub(super) fn is_waiting(&self) -> bool {
+    /// Whether there may be a confirmation to send.
+    pub(super) fn has_pending(&self) -> bool {
         !self.dirty.is_empty()
     }
 
-    /// The cluster's history went back there: nothing of before counts.
-    pub(super) fn forget(&mut self, conversation: ConversationId) {
-        self.held.remove(&conversation);
-        if let Some(track) = self.tracks.get_mut(&conversation) {
-            *track = Track::default();
+    /// Resets a conversation whose history was rewritten.
+    pub(super) fn reset(&mut self, conversation: ConversationId) {
+        self.buffered.remove(&conversation);
+        if let Some(state) = self.conversations.get_mut(&conversation) {
+            *state = ChangeState::default();
         }
     }
 
-    /// A change arrived, perhaps again. `waits`: messages from before it are still missing.
-    pub(super) fn arrived(
+    /// Handles a change, which may be a duplicate. `has_gap` means that earlier messages are still
+    /// missing.
+    pub(super) fn on_change(
         &mut self,
         change: frames::Change,
-        waits: bool,
-        incoming: &mut VecDeque<Incoming>,
+        has_gap: bool,
+        incoming: &mut VecDeque<ClientEvent>,
     ) {
         let Ok(conversation) = ConversationId::from_bytes(&change.conversation) else { return };
-        let track = self.tracks.entry(conversation).or_default();
-        if track.passed_over || change.number <= track.reached {
+        let state = self.conversations.entry(conversation).or_default();
+        if state.overflowed || change.number <= state.delivered {
             return;
         }
-        if !waits && track.held.is_empty() {
-            track.reached = change.number;
-            incoming.push_back(Incoming::Change(change));
-        } else if track.held.len() < CHANGES_HELD_MAX {
-            track.held.insert(change.number, change);
-            self.held.insert(conversation);
+        if !has_gap && state.buffered.is_empty() {
+            state.delivered = change.number;
+            incoming.push_back(ClientEvent::Change(change));
+        } else if state.buffered.len() < BUFFERED_CHANGES_MAX {
+            state.buffered.insert(change.number, change);
+            self.buffered.insert(conversation);
         } else {
-            track.passed_over = true;
+            state.overflowed = true;
         }
     }
 
-    /// Conversations with changes that wait for messages.
-    pub(super) fn waiting(&self) -> Vec<ConversationId> {
-        self.held.iter().copied().collect()
+    pub(super) fn buffered_conversations(&self) -> Vec<ConversationId> {
+        self.buffered.iter().copied().collect()
     }
 
-    /// Nothing is missing there any more.
+    /// Delivers a conversation's buffered changes, once its gap has been filled.
     pub(super) fn release(
         &mut self,
         conversation: ConversationId,
-        incoming: &mut VecDeque<Incoming>,
+        incoming: &mut VecDeque<ClientEvent>,
     ) {
-        self.held.remove(&conversation);
-        let Some(track) = self.tracks.get_mut(&conversation) else { return };
-        for (number, change) in std::mem::take(&mut track.held) {
-            assert!(number > track.reached, "what was handed over is not held");
-            track.reached = number;
-            incoming.push_back(Incoming::Change(change));
+        self.buffered.remove(&conversation);
+        let Some(state) = self.conversations.get_mut(&conversation) else { return };
+        for (number, change) in std::mem::take(&mut state.buffered) {
+            assert!(number > state.delivered, "a delivered change is never buffered");
+            state.delivered = number;
+            incoming.push_back(ClientEvent::Change(change));
         }
     }
 
-    /// The device has got this far.
-    pub(super) fn want(&mut self, conversation: ConversationId, number: u64) {
-        let track = self.tracks.entry(conversation).or_default();
-        track.wanted = track.wanted.max(number);
-        self.moved.insert(conversation);
+    /// Queues a confirmation of all changes up to `number`.
+    pub(super) fn confirm(&mut self, conversation: ConversationId, number: u64) {
+        let state = self.conversations.entry(conversation).or_default();
+        state.target = state.target.max(number);
+        self.unpersisted.insert(conversation);
         self.dirty.insert(conversation);
     }
 
-    /// The next confirmation to write, until there is none.
-    pub(super) fn next(&mut self) -> Option<(ConversationId, u64)> {
+    /// Returns the next confirmation to send and marks it as in flight.
+    pub(super) fn poll_request(&mut self) -> Option<(ConversationId, u64)> {
         while let Some(id) = self.dirty.pop_first() {
-            let track = self.tracks.get_mut(&id).expect("a track is never taken away");
-            if track.asked.is_none() && track.wanted > track.confirmed {
-                track.asked = Some(track.wanted);
-                return Some((id, track.wanted));
+            let state = self.conversations.get_mut(&id).expect("conversations are never removed");
+            if state.in_flight.is_none() && state.target > state.confirmed {
+                state.in_flight = Some(state.target);
+                return Some((id, state.target));
             }
         }
         None
     }
 
-    /// What was refused for now is confirmed with the next change, or on the next link.
-    pub(super) fn confirmed(
+    /// Handles the response to a confirmation. A refused one is retried with the next change or on
+    /// the next connection.
+    pub(super) fn on_response(
         &mut self,
         conversation: ConversationId,
-        answer: &frames::ChangesConfirmed,
+        response: &frames::ChangesConfirmed,
     ) {
-        let Some(track) = self.tracks.get_mut(&conversation) else { return };
-        let Some(asked) = track.asked.take() else { return };
-        if answer.problem.is_none() {
-            track.confirmed = track.confirmed.max(asked).max(answer.change);
-            self.moved.insert(conversation);
+        let Some(state) = self.conversations.get_mut(&conversation) else { return };
+        let Some(in_flight) = state.in_flight.take() else { return };
+        if response.problem.is_none() {
+            state.confirmed = state.confirmed.max(in_flight).max(response.change);
+            self.unpersisted.insert(conversation);
             self.dirty.insert(conversation);
         }
     }
 
-    /// The link is gone: what was asked for has to be asked for again.
-    pub(super) fn unsend(&mut self) {
-        for (id, track) in &mut self.tracks {
-            track.passed_over = false;
-            track.asked = None;
-            if track.wanted > track.confirmed {
+    /// Prepares for a new connection, on which unacknowledged confirmations are sent again.
+    pub(super) fn requeue_in_flight(&mut self) {
+        for (id, state) in &mut self.conversations {
+            state.overflowed = false;
+            state.in_flight = None;
+            if state.target > state.confirmed {
                 self.dirty.insert(*id);
             }
         }

@@ -1,9 +1,12 @@
-//! What came in: how far each conversation was received, and the gaps that must be closed. Deliveries are a hint, the log is
-//! the truth: what is received already is passed over; what jumps ahead waits a moment for what is missing, which is then
-//! read from history.
+//! Delivers incoming messages to the application exactly once and in seq order.
 //!
-//! A node does not send a message back on the link that it came by, but does so to later links of the same device until it is
-//! confirmed. This device's own messages are part of the count and are not handed over: whoever sent them has the receipt.
+//! A node's deliveries may be duplicated or have gaps. Duplicates are dropped. A message that
+//! arrives early is buffered; if the gap before it does not close within a short grace period, the
+//! missing messages are read from history.
+//!
+//! A node does not echo a message on the connection that sent it, but does deliver it to later
+//! connections of the same device until it is confirmed. The device's own messages fill their seqs
+//! but are not passed to the application, which already has their receipts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,172 +16,185 @@ use chat::{ConversationId, DeviceId, Seq};
 use proto::frames::{self, Consistency, read_history};
 
 use super::backoff::Jitter;
-use super::limits::{GAP_GRACE, GAP_MESSAGES_MAX, GAPS_MAX, OWN_MAX, PAGE_MESSAGES};
-use crate::Incoming;
+use super::limits::{GAP_GRACE, GAP_MESSAGES_MAX, GAPS_MAX, OWN_SEQS_MAX, PAGE_MESSAGES};
+use crate::ClientEvent;
 
 #[derive(Debug)]
-pub(super) struct Delivery {
+pub(super) struct DeliveryTracker {
     own_device: DeviceId,
-    tracks: BTreeMap<ConversationId, Track>,
-    /// Conversations with a gap, so that nobody has to look for them.
+    conversations: BTreeMap<ConversationId, ReceiveState>,
+    /// The conversations that have a gap, to avoid scanning all of them.
     gaps: BTreeSet<ConversationId>,
 }
 
-/// One conversation.
+/// The receive state of one conversation.
 #[derive(Debug, Default)]
-struct Track {
-    /// Everything up to here was handed over or is this device's own. `None` before the node said where it begins.
-    reached: Option<u64>,
-    /// The last sequence that was handed over.
-    handed: u64,
-    /// Places beyond `reached` that this device's own messages were given.
-    own: BTreeSet<u64>,
-    /// Messages beyond `reached`, waiting for those before them.
-    early: BTreeMap<u64, frames::Message>,
+struct ReceiveState {
+    /// Every message up to this seq was delivered or is the device's own. `None` until the node has
+    /// shown where delivery starts.
+    received: Option<u64>,
+    /// The seq of the last message that was delivered to the application.
+    last_delivered: u64,
+    /// The seqs above `received` of the device's own messages.
+    own_seqs: BTreeSet<u64>,
+    /// Messages above `received` that are waiting for earlier ones.
+    buffered: BTreeMap<u64, frames::Message>,
     gap: Option<Gap>,
-    /// The last status that was handed over: delivered, read.
+    /// The last delivery status that was reported, as (delivered, read).
     status: (u64, u64),
 }
 
 #[derive(Debug)]
 struct Gap {
-    /// The highest sequence that was heard of: until there history is read.
+    /// The highest seq seen. History is read up to it.
     target: u64,
-    state: State,
+    state: FetchState,
     attempts: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum FetchState {
     Ready,
     InFlight,
-    Pausing(Duration),
+    Backoff(Duration),
 }
 
-impl Delivery {
-    pub(super) fn new(own_device: DeviceId) -> Delivery {
-        Delivery { own_device, tracks: BTreeMap::new(), gaps: BTreeSet::new() }
+impl DeliveryTracker {
+    pub(super) fn new(own_device: DeviceId) -> DeliveryTracker {
+        DeliveryTracker { own_device, conversations: BTreeMap::new(), gaps: BTreeSet::new() }
     }
 
-    /// Where an earlier life of this client was: what it had dealt with, and the last status it was told.
+    /// Restores the delivery cursor and the last delivery status of a previous run.
     pub(super) fn restore(&mut self, id: ConversationId, delivered: Seq, status: (Seq, Seq)) {
-        let track = self.tracks.entry(id).or_default();
-        // A conversation of which nothing was dealt with yet begins where the node begins it.
-        track.reached = (delivered.0 > 0).then_some(delivered.0);
-        track.handed = delivered.0;
-        track.status = (status.0.0, status.1.0);
+        let state = self.conversations.entry(id).or_default();
+        // If nothing was processed yet, the node decides where delivery starts.
+        state.received = (delivered.0 > 0).then_some(delivered.0);
+        state.last_delivered = delivered.0;
+        state.status = (status.0.0, status.1.0);
     }
 
-    /// The cluster's history went back there: nothing of before counts.
-    pub(super) fn forget(&mut self, conversation: ConversationId) {
-        self.tracks.remove(&conversation);
+    /// Resets a conversation whose history was rewritten.
+    pub(super) fn reset(&mut self, conversation: ConversationId) {
+        self.conversations.remove(&conversation);
         self.gaps.remove(&conversation);
     }
 
-    /// A message arrived, perhaps again, perhaps too early. True: it was this device's own.
-    pub(super) fn arrived(
+    /// Handles a message, which may be a duplicate or early. Returns its conversation if it is the
+    /// device's own.
+    pub(super) fn on_message(
         &mut self,
         now: Duration,
         message: frames::Message,
-        incoming: &mut VecDeque<Incoming>,
+        incoming: &mut VecDeque<ClientEvent>,
     ) -> Option<ConversationId> {
         let conversation = ConversationId::from_bytes(&message.conversation).ok()?;
         let (seq, is_own) = (message.seq, message.device == self.own_device.0);
-        let room = self.gaps.len() < GAPS_MAX;
-        let track = self.tracks.entry(conversation).or_default();
-        // A conversation begins where the node begins it: after this device's cursor, which may be behind what was handed over
-        // before its user was removed and came back.
-        let begin = seq.saturating_sub(1).max(track.handed);
-        let reached = *track.reached.get_or_insert(begin);
-        if seq <= reached {
+        let can_add_gap = self.gaps.len() < GAPS_MAX;
+        let state = self.conversations.entry(conversation).or_default();
+        // The node starts after the device's cursor. If the user was removed and added back, that
+        // may be behind what was already delivered.
+        let start = seq.saturating_sub(1).max(state.last_delivered);
+        let received = *state.received.get_or_insert(start);
+        if seq <= received {
             return is_own.then_some(conversation);
         }
         if is_own {
-            track.own.insert(seq);
-        } else if track.early.len() < GAP_MESSAGES_MAX {
-            track.early.insert(seq, message);
+            state.own_seqs.insert(seq);
+        } else if state.buffered.len() < GAP_MESSAGES_MAX {
+            state.buffered.insert(seq, message);
         }
-        track.advance(incoming);
-        track.expect(now, seq, room);
-        self.note(conversation);
+        state.advance(incoming);
+        state.track_gap(now, seq, can_add_gap);
+        self.update_gap_index(conversation);
         is_own.then_some(conversation)
     }
 
-    /// This device's own message has its place. `in_turn`: the node has nothing before it to deliver.
-    pub(super) fn stored(
+    /// Records the seq that the device's own message was stored at. `caught_up` means that the node
+    /// has nothing to deliver before it.
+    pub(super) fn on_own_stored(
         &mut self,
         conversation: ConversationId,
         seq: Seq,
-        in_turn: bool,
-        incoming: &mut VecDeque<Incoming>,
+        caught_up: bool,
+        incoming: &mut VecDeque<ClientEvent>,
     ) {
-        let track = self.tracks.entry(conversation).or_default();
-        if track.reached.is_some_and(|reached| seq.0 <= reached) {
+        let state = self.conversations.entry(conversation).or_default();
+        if state.received.is_some_and(|received| seq.0 <= received) {
             return;
         }
-        if in_turn {
-            track.reached.get_or_insert(seq.0.max(track.handed));
+        if caught_up {
+            state.received.get_or_insert(seq.0.max(state.last_delivered));
         }
-        track.own.insert(seq.0);
-        if track.own.len() > OWN_MAX {
-            // At worst history is read where it need not be.
-            track.own.pop_first();
+        state.own_seqs.insert(seq.0);
+        if state.own_seqs.len() > OWN_SEQS_MAX {
+            // At worst this causes an unnecessary history read.
+            state.own_seqs.pop_first();
         }
-        track.advance(incoming);
-        self.note(conversation);
+        state.advance(incoming);
+        self.update_gap_index(conversation);
     }
 
-    /// Everything up to `seq` is confirmed: with all that was handed over, what is this device's own after it counts too.
+    /// Returns the seq to confirm when the application confirms `seq`. If that covers all delivered
+    /// messages, it is extended over the device's own messages that follow.
     pub(super) fn confirmable(&self, conversation: ConversationId, seq: Seq) -> Seq {
-        match self.tracks.get(&conversation) {
-            Some(Track { reached: Some(reached), handed, .. }) if seq.0 >= *handed => {
-                seq.max(Seq(*reached))
+        match self.conversations.get(&conversation) {
+            Some(ReceiveState { received: Some(received), last_delivered, .. })
+                if seq.0 >= *last_delivered =>
+            {
+                seq.max(Seq(*received))
             }
             _ => seq,
         }
     }
 
-    /// Everything up to here came in its turn; `None` while the node has not said where it begins.
+    /// Returns the seq up to which messages were received without a gap, or `None` until the node
+    /// has shown where delivery starts.
     #[cfg(feature = "mls")]
-    pub(super) fn reached(&self, conversation: ConversationId) -> Option<Seq> {
-        self.tracks.get(&conversation)?.reached.map(Seq)
+    pub(super) fn received(&self, conversation: ConversationId) -> Option<Seq> {
+        self.conversations.get(&conversation)?.received.map(Seq)
     }
 
-    /// Whether messages are missing there.
     pub(super) fn has_gap(&self, conversation: ConversationId) -> bool {
         self.gaps.contains(&conversation)
     }
 
-    /// The last sequence that was handed over; 0 for none.
-    pub(super) fn handed(&self, conversation: ConversationId) -> Seq {
-        Seq(self.tracks.get(&conversation).map_or(0, |track| track.handed))
+    /// Returns the seq of the last message that was delivered to the application, or 0.
+    pub(super) fn last_delivered(&self, conversation: ConversationId) -> Seq {
+        Seq(self.conversations.get(&conversation).map_or(0, |state| state.last_delivered))
     }
 
-    /// Own messages have got further. What is older than what was told is passed over.
-    pub(super) fn status(&mut self, status: &frames::Status, incoming: &mut VecDeque<Incoming>) {
+    /// Reports the delivery status of the user's messages, unless it is stale.
+    pub(super) fn on_status(
+        &mut self,
+        status: &frames::Status,
+        incoming: &mut VecDeque<ClientEvent>,
+    ) {
         let Ok(conversation) = ConversationId::from_bytes(&status.conversation) else { return };
-        let told = &mut self.tracks.entry(conversation).or_default().status;
-        let now = (told.0.max(status.delivered), told.1.max(status.read));
-        if now != *told {
-            *told = now;
-            let (delivered, read) = (Seq(now.0), Seq(now.1));
-            incoming.push_back(Incoming::Status { conversation, delivered, read });
+        let reported = &mut self.conversations.entry(conversation).or_default().status;
+        let latest = (reported.0.max(status.delivered), reported.1.max(status.read));
+        if latest != *reported {
+            *reported = latest;
+            let (delivered, read) = (Seq(latest.0), Seq(latest.1));
+            incoming.push_back(ClientEvent::DeliveryStatus { conversation, delivered, read });
         }
     }
 
-    /// The next page to ask for, until there is none.
-    pub(super) fn next(&mut self) -> Option<(ConversationId, frames::ReadHistory)> {
+    /// Returns the next history request that fills a gap, and marks it as in flight.
+    pub(super) fn poll_request(&mut self) -> Option<(ConversationId, frames::ReadHistory)> {
         for conversation in &self.gaps {
-            let track = self.tracks.get_mut(conversation).expect("a gap is in a track");
-            let gap = track.gap.as_mut().expect("noted as a gap");
-            if gap.state == State::Ready {
-                gap.state = State::InFlight;
+            let state = self
+                .conversations
+                .get_mut(conversation)
+                .expect("a conversation with a gap is tracked");
+            let gap = state.gap.as_mut().expect("a listed conversation has a gap");
+            if gap.state == FetchState::Ready {
+                gap.state = FetchState::InFlight;
                 gap.attempts += 1;
                 let id = Bytes::copy_from_slice(conversation.as_bytes());
                 let request = frames::ReadHistory {
                     tag: 0,
                     of: Some(read_history::Of::Conversation(id)),
-                    after: track.reached.unwrap_or(0),
+                    after: state.received.unwrap_or(0),
                     before: 0,
                     limit: PAGE_MESSAGES,
                     consistency: Consistency::AtLeast.into(),
@@ -191,86 +207,90 @@ impl Delivery {
         None
     }
 
-    /// History answered for a gap.
-    pub(super) fn filled(
+    /// Handles the history page that was requested for a gap.
+    pub(super) fn on_response(
         &mut self,
         now: Duration,
         conversation: ConversationId,
         page: frames::HistoryPage,
-        incoming: &mut VecDeque<Incoming>,
+        incoming: &mut VecDeque<ClientEvent>,
         jitter: &mut Jitter,
     ) {
-        let Some(track) = self.tracks.get_mut(&conversation) else { return };
-        let Some(mut gap) = track.gap.take() else { return };
+        let Some(state) = self.conversations.get_mut(&conversation) else { return };
+        let Some(mut gap) = state.gap.take() else { return };
         let refused = |problem: &frames::Problem| !problem.retryable && !problem.unknown;
         if page.problem.as_ref().is_some_and(refused) {
-            // The node will not show it: this user is no member any more.
-            track.early.clear();
-            track.reached = None;
-            return self.note(conversation);
+            // A permanent refusal: the user is no longer a member.
+            state.buffered.clear();
+            state.received = None;
+            return self.update_gap_index(conversation);
         }
-        let before = track.reached;
-        // What expired is in no page.
-        if track.reached.is_some_and(|reached| reached < page.expired) {
-            track.pass_over_to(page.expired, incoming);
+        let before = state.received;
+        // Expired messages appear in no page.
+        if state.received.is_some_and(|received| received < page.expired) {
+            state.skip_to(page.expired, incoming);
         }
         for message in page.messages {
-            track.pass_over_to(message.seq.saturating_sub(1), incoming);
-            if track.reached.is_none_or(|reached| message.seq > reached) {
-                track.hand_over(message, self.own_device, incoming);
+            state.skip_to(message.seq.saturating_sub(1), incoming);
+            if state.received.is_none_or(|received| message.seq > received) {
+                state.deliver(message, self.own_device, incoming);
             }
         }
-        track.advance(incoming);
-        if track.reached.is_none_or(|reached| reached < gap.target) {
-            gap.state = match track.reached > before {
-                true => State::Ready,
+        state.advance(incoming);
+        if state.received.is_none_or(|received| received < gap.target) {
+            gap.state = match state.received > before {
+                true => FetchState::Ready,
                 false => {
-                    // Nothing new: the node does not know yet what another one delivered.
-                    let asked = page.problem.map_or(0, |problem| problem.retry_after_ms);
-                    let pause = jitter.pause(gap.attempts, Duration::from_millis(asked));
-                    State::Pausing(now + pause)
+                    // No progress: this node is behind the one that delivered the later message.
+                    let retry_after_ms = page.problem.map_or(0, |problem| problem.retry_after_ms);
+                    let delay = jitter.backoff(gap.attempts, Duration::from_millis(retry_after_ms));
+                    FetchState::Backoff(now + delay)
                 }
             };
-            track.gap = Some(gap);
+            state.gap = Some(gap);
         }
-        self.note(conversation);
+        self.update_gap_index(conversation);
     }
 
-    /// The link is gone: what was asked for has to be asked for again.
-    pub(super) fn unsend(&mut self) {
-        self.each_gap(|gap| {
-            if gap.state == State::InFlight {
-                gap.state = State::Ready;
+    /// Queues the requests in flight again, for the next connection.
+    pub(super) fn requeue_in_flight(&mut self) {
+        self.for_each_gap(|gap| {
+            if gap.state == FetchState::InFlight {
+                gap.state = FetchState::Ready;
             }
         });
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
-        let gaps = self.gaps.iter().filter_map(|id| self.tracks[id].gap.as_ref());
-        let pauses = gaps.filter_map(|gap| match gap.state {
-            State::Pausing(until) => Some(until),
-            State::Ready | State::InFlight => None,
+        let gaps = self.gaps.iter().filter_map(|id| self.conversations[id].gap.as_ref());
+        let retries = gaps.filter_map(|gap| match gap.state {
+            FetchState::Backoff(until) => Some(until),
+            FetchState::Ready | FetchState::InFlight => None,
         });
-        pauses.min()
+        retries.min()
     }
 
     pub(super) fn expire(&mut self, now: Duration) {
-        self.each_gap(|gap| {
-            if matches!(gap.state, State::Pausing(until) if until <= now) {
-                gap.state = State::Ready;
+        self.for_each_gap(|gap| {
+            if matches!(gap.state, FetchState::Backoff(until) if until <= now) {
+                gap.state = FetchState::Ready;
             }
         });
     }
 
-    fn each_gap(&mut self, mut change: impl FnMut(&mut Gap)) {
+    fn for_each_gap(&mut self, mut update: impl FnMut(&mut Gap)) {
         for conversation in &self.gaps {
-            let track = self.tracks.get_mut(conversation).expect("a gap is in a track");
-            change(track.gap.as_mut().expect("noted as a gap"));
+            let state = self
+                .conversations
+                .get_mut(conversation)
+                .expect("a conversation with a gap is tracked");
+            update(state.gap.as_mut().expect("a listed conversation has a gap"));
         }
     }
 
-    fn note(&mut self, conversation: ConversationId) {
-        let has_gap = self.tracks.get(&conversation).is_some_and(|track| track.gap.is_some());
+    fn update_gap_index(&mut self, conversation: ConversationId) {
+        let has_gap =
+            self.conversations.get(&conversation).is_some_and(|state| state.gap.is_some());
         match has_gap {
             true => self.gaps.insert(conversation),
             false => self.gaps.remove(&conversation),
@@ -278,70 +298,72 @@ impl Delivery {
     }
 }
 
-impl Track {
-    /// Takes whatever follows without a gap.
-    fn advance(&mut self, incoming: &mut VecDeque<Incoming>) {
-        while let Some(next) = self.reached.map(|reached| reached + 1) {
-            if let Some(message) = self.early.remove(&next) {
-                self.handed = next;
-                incoming.push_back(Incoming::Message(message));
-            } else if !self.own.remove(&next) {
+impl ReceiveState {
+    /// Delivers the buffered messages that now follow without a gap.
+    fn advance(&mut self, incoming: &mut VecDeque<ClientEvent>) {
+        while let Some(next) = self.received.map(|received| received + 1) {
+            if let Some(message) = self.buffered.remove(&next) {
+                self.last_delivered = next;
+                incoming.push_back(ClientEvent::Message(message));
+            } else if !self.own_seqs.remove(&next) {
                 break;
             }
-            self.reached = Some(next);
+            self.received = Some(next);
         }
-        let reached = self.reached.unwrap_or(0);
-        while self.own.first().is_some_and(|own| *own <= reached) {
-            self.own.pop_first();
+        let received = self.received.unwrap_or(0);
+        while self.own_seqs.first().is_some_and(|own| *own <= received) {
+            self.own_seqs.pop_first();
         }
-        if self.gap.as_ref().is_some_and(|gap| gap.target <= reached) {
+        if self.gap.as_ref().is_some_and(|gap| gap.target <= received) {
             self.gap = None;
         }
-        assert!(self.early.first_key_value().is_none_or(|(first, _)| *first > reached));
+        assert!(self.buffered.first_key_value().is_none_or(|(first, _)| *first > received));
     }
 
-    /// `seq` was heard of. If it lies beyond a gap, history will be read, unless what is missing comes in a moment.
-    fn expect(&mut self, now: Duration, seq: u64, room: bool) {
-        if self.reached.is_some_and(|reached| seq <= reached) {
+    /// Opens or extends a gap if `seq` is still out of reach. History is read unless the gap closes
+    /// within the grace period.
+    fn track_gap(&mut self, now: Duration, seq: u64, can_add_gap: bool) {
+        if self.received.is_some_and(|received| seq <= received) {
             return;
         }
         match &mut self.gap {
             Some(gap) => gap.target = gap.target.max(seq),
-            None if room => {
-                let state = State::Pausing(now + GAP_GRACE);
+            None if can_add_gap => {
+                let state = FetchState::Backoff(now + GAP_GRACE);
                 self.gap = Some(Gap { target: seq, state, attempts: 0 });
             }
-            // Found again by the next message.
+            // Too many gaps. The next message will reveal this one again.
             None => {
-                self.early.remove(&seq);
+                self.buffered.remove(&seq);
             }
         }
     }
 
-    /// History shows nothing between here and `seq` but what came early: this user may not see the rest.
-    fn pass_over_to(&mut self, seq: u64, incoming: &mut VecDeque<Incoming>) {
+    /// Skips to `seq`, delivering the buffered messages on the way. History has no others in this
+    /// range that the user may see.
+    fn skip_to(&mut self, seq: u64, incoming: &mut VecDeque<ClientEvent>) {
         self.advance(incoming);
-        while let Some(first) = self.early.keys().next().copied().filter(|first| *first <= seq) {
-            self.reached = Some(first - 1);
+        while let Some(first) = self.buffered.keys().next().copied().filter(|first| *first <= seq) {
+            self.received = Some(first - 1);
             self.advance(incoming);
         }
-        if self.reached.is_none_or(|reached| reached < seq) {
-            self.reached = Some(seq);
+        if self.received.is_none_or(|received| received < seq) {
+            self.received = Some(seq);
         }
         self.advance(incoming);
     }
 
-    fn hand_over(
+    fn deliver(
         &mut self,
         message: frames::Message,
         own_device: DeviceId,
-        incoming: &mut VecDeque<Incoming>,
+        incoming: &mut VecDeque<ClientEvent>,
     ) {
-        self.reached = Some(message.seq);
-        self.early.remove(&message.seq);
+        self.received = Some(message.seq);
+        self.buffered.remove(&message.seq);
         if message.device != own_device.0 {
-            self.handed = message.seq;
-            incoming.push_back(Incoming::Message(message));
+            self.last_delivered = message.seq;
+            incoming.push_back(ClientEvent::Message(message));
         }
         self.advance(incoming);
     }

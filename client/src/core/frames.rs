@@ -1,4 +1,5 @@
-//! What comes in and what goes out on links: the part of the core that knows frames.
+//! The protocol side of the core: handles connection events and incoming frames, and writes
+//! outgoing frames.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,467 +10,515 @@ use proto::ProblemCode;
 use proto::frame::{ClientFrame, ServerFrame, VERSION, encode_client_frame};
 use proto::frames::{self, Problem};
 
-use super::limits::{OWN_UNCONFIRMED_MAX, TOLD_MAX};
-use super::links::{Asked, Need, Phase};
-use super::{Action, Core, LinkId, Reached, Settled, Word};
-use crate::core::session::Verdict;
+use super::connections::{ConnectionAction, ConnectionPhase, RequestKind};
+use super::limits::{DISCOVERED_NODES_MAX, OWN_UNCONFIRMED_MAX};
+use super::{Action, AddressSource, Completion, Confirmation, ConnectionId, Core};
+use crate::core::session::RejectionAction;
 use crate::store::Record;
-use crate::{CallError, Credentials};
-use crate::{Incoming, SendError};
+use crate::{ClientEvent, SendError};
+use crate::{Credentials, RestError};
 
 impl Core {
-    /// The transport of a link stands: the client says who it is. False: nobody wants this link any more.
-    pub(crate) fn dialled(&mut self, now: Duration, id: LinkId) -> bool {
-        let token = self.session.credentials().access.clone();
-        let Some(link) = self.links.get(id) else { return false };
-        link.greet(now);
-        let resume = Some(self.resume.clone());
-        let hello = frames::Hello { token, version: VERSION, resume, nodes: self.follows };
-        self.write(id, ClientFrame::Hello(hello));
+    /// Sends `Hello` on a newly established connection. Returns false if the connection is no
+    /// longer needed.
+    pub(crate) fn on_dialled(&mut self, now: Duration, id: ConnectionId) -> bool {
+        let Some(conn) = self.connections.get(id) else { return false };
+        conn.start_authenticating(now);
+        self.write_hello(id);
         true
     }
 
-    /// The link ended, or never came about.
-    pub(crate) fn link_lost(&mut self, now: Duration, id: LinkId, reason: String) {
-        if self.links.get(id).is_none() {
+    fn write_hello(&mut self, id: ConnectionId) {
+        let token = self.session.credentials().access_token.clone();
+        let resume = Some(self.resume_token.clone());
+        let hello = frames::Hello { token, version: VERSION, resume, nodes: self.discover_nodes };
+        self.write(id, ClientFrame::Hello(hello));
+    }
+
+    /// Handles a connection that was closed or could not be established.
+    pub(crate) fn on_connection_lost(&mut self, now: Duration, id: ConnectionId, reason: String) {
+        if self.connections.get(id).is_none() {
             return;
         }
-        let rounds = self.links.rounds_failed();
-        let pause = self.jitter.pause(rounds, Duration::ZERO);
-        if self.links.remove(now, id, pause) {
-            self.sealing.link_lost();
-            self.unsend(now);
-            self.incoming.push_back(Incoming::LinkDown { reason });
+        let rounds = self.connections.rounds_failed();
+        let delay = self.jitter.backoff(rounds, Duration::ZERO);
+        if self.connections.remove(now, id, delay) {
+            self.encryption.on_connection_lost();
+            self.requeue_in_flight(now);
+            self.incoming.push_back(ClientEvent::Disconnected { reason });
         }
-        self.look_again();
-        self.tick_links(now);
+        self.resolve_again();
+        self.tick_connections(now);
     }
 
-    /// A node closed the link because of the token.
-    pub(crate) fn link_refused(&mut self, now: Duration, id: LinkId, reason: String) {
-        if self.links.get(id).is_some() {
-            self.link_lost_unauthenticated(now, id, reason);
+    /// Handles a connection that the node rejected or closed because of the access token.
+    pub(crate) fn on_token_rejected(&mut self, now: Duration, id: ConnectionId, reason: String) {
+        if self.connections.get(id).is_some() {
+            self.close_unauthenticated(now, id, reason);
         }
     }
 
-    /// The exchange of tokens is over.
-    pub(crate) fn refreshed(&mut self, now: Duration, result: Result<Credentials, CallError>) {
+    /// Handles the result of a token refresh.
+    pub(crate) fn on_token_refreshed(
+        &mut self,
+        now: Duration,
+        result: Result<Credentials, RestError>,
+    ) {
         match result {
             _ if self.stopped => {}
             Ok(credentials) => {
-                self.session.renewed(now, credentials);
-                self.tick_links(now);
+                self.session.on_refreshed(now, credentials);
+                // A node closes a connection when an issuer's token expires, unless it has seen
+                // the next one.
+                for id in self.connections.hello_sent() {
+                    self.write_hello(id);
+                }
+                self.tick_connections(now);
             }
             Err(error) if error.ends_session() => self.end_session(error.to_string()),
-            Err(_) => self.session.not_renewed(now),
+            Err(_) => self.session.on_refresh_failed(now),
         }
     }
 
-    /// A node said something.
-    pub(crate) fn frame(&mut self, now: Duration, id: LinkId, frame: ServerFrame) {
-        let Some(link) = self.links.get(id) else { return };
-        link.hear(now);
-        if let ServerFrame::Held(held) = &frame {
-            link.hold(now, Duration::from_millis(held.for_ms));
+    /// Handles a frame from a node.
+    pub(crate) fn on_frame(&mut self, now: Duration, id: ConnectionId, frame: ServerFrame) {
+        let Some(conn) = self.connections.get(id) else { return };
+        conn.mark_heard(now);
+        if let ServerFrame::Throttled(held) = &frame {
+            conn.mark_throttled(now, Duration::from_millis(held.for_ms));
         }
-        self.actions.extend(self.links.recovered(id).into_iter().map(Action::Close));
-        let is_main = self.links.main_id() == Some(id);
+        self.actions.extend(self.connections.on_activity(id).into_iter().map(Action::Close));
+        let is_active = self.connections.active_id() == Some(id);
         match frame {
-            ServerFrame::Welcome(welcome) => self.welcomed(now, id, welcome),
-            ServerFrame::Sent(sent) => self.sent(now, id, sent),
-            ServerFrame::Problem(problem) => self.link_problem(now, id, problem),
-            ServerFrame::Pong(_) | ServerFrame::Held(_) => {}
-            // What follows is taken from the link that carries everything, and is repeated by the next one if it is lost.
-            _ if !is_main => {}
-            ServerFrame::Deliver(deliver) => self.deliver(now, deliver),
+            ServerFrame::Welcome(welcome) => self.on_welcome(now, id, welcome),
+            ServerFrame::Sent(sent) => self.on_sent(now, id, sent),
+            ServerFrame::Problem(problem) => self.on_connection_problem(now, id, problem),
+            ServerFrame::Pong(_) | ServerFrame::Throttled(_) => {}
+            // The remaining frames count only on the active connection. If one is lost, the next
+            // connection repeats it.
+            _ if !is_active => {}
+            ServerFrame::Deliver(deliver) => self.on_deliver(now, deliver),
             ServerFrame::CaughtUp(_) => {
-                self.caught_up();
-                self.incoming.push_back(Incoming::CaughtUp);
+                self.on_caught_up();
+                self.incoming.push_back(ClientEvent::CaughtUp);
             }
-            ServerFrame::Status(status) => self.delivery.status(&status, &mut self.incoming),
-            ServerFrame::Confirmed(confirmed) => self.confirmed(now, id, confirmed),
-            ServerFrame::HistoryPage(page) => self.page(now, id, page),
-            ServerFrame::Changes(changes) => self.changed(changes),
-            ServerFrame::ChangesConfirmed(confirmed) => self.changes_confirmed(now, id, &confirmed),
-            ServerFrame::Presence(presence) => self.seen(presence),
+            ServerFrame::Status(status) => self.delivery.on_status(&status, &mut self.incoming),
+            ServerFrame::Confirmed(confirmed) => self.on_confirmed(now, id, confirmed),
+            ServerFrame::HistoryPage(page) => self.on_history_page(now, id, page),
+            ServerFrame::Changes(changes) => self.on_changes(changes),
+            ServerFrame::ChangesConfirmed(confirmed) => {
+                self.on_changes_confirmed(now, id, &confirmed)
+            }
+            ServerFrame::Presence(presence) => self.on_presence(presence),
             ServerFrame::Left(left) => {
                 if let Ok(conversation) = ConversationId::from_bytes(&left.conversation) {
-                    self.incoming.push_back(Incoming::Left { conversation });
+                    self.incoming.push_back(ClientEvent::Left { conversation });
                 }
             }
             ServerFrame::Resume(resume) => {
-                self.given(resume.token);
+                self.set_resume_token(resume.token);
                 if resume.reset {
-                    self.began_anew();
+                    self.start_history_check();
                 }
             }
-            ServerFrame::Nodes(nodes) => self.look_up(nodes.addresses, Word::Here),
-            // This client wishes no changes by frames, and shows nobody typing.
+            ServerFrame::Nodes(nodes) => {
+                self.resolve_addresses(nodes.addresses, AddressSource::NodeList)
+            }
+            // This client does not edit messages through frames and does not show typing
+            // indicators.
             ServerFrame::Changed(_) | ServerFrame::Typing(_) => {}
             ServerFrame::GoAway(away) => {
-                self.given(away.resume);
-                self.look_up(away.addresses, Word::Go);
-                self.links.go_away();
+                self.set_resume_token(away.resume);
+                self.resolve_addresses(away.addresses, AddressSource::GoAway);
+                self.connections.on_go_away();
             }
         }
         self.release_changes();
-        self.open_incoming(now);
-        self.tick_links(now);
+        self.decrypt_incoming(now);
+        self.tick_connections(now);
         self.flush(now);
     }
 
-    /// What the next link may begin with. Empty: what was given before is the newest still.
-    fn given(&mut self, resume: String) {
-        if !resume.is_empty() {
-            self.record(Record::Resume(resume.clone()));
-            self.resume = resume;
+    /// Stores a new resume token. An empty one means that the previous token is still current.
+    fn set_resume_token(&mut self, token: String) {
+        if !token.is_empty() {
+            self.record(Record::ResumeToken(token.clone()));
+            self.resume_token = token;
         }
     }
 
-    /// The cluster said that it is at these places, `host:port`. Names are looked up first.
-    fn look_up(&mut self, mut places: Vec<String>, word: Word) {
-        places.truncate(TOLD_MAX);
-        if word == Word::Here && !places.is_empty() {
-            self.places.clone_from(&places);
+    /// Handles `host:port` addresses from the cluster. If any is a host name, the driver resolves
+    /// them first.
+    fn resolve_addresses(&mut self, mut addresses: Vec<String>, source: AddressSource) {
+        addresses.truncate(DISCOVERED_NODES_MAX);
+        if source == AddressSource::NodeList && !addresses.is_empty() {
+            self.advertised_addresses.clone_from(&addresses);
         }
-        let nodes: Result<Vec<SocketAddr>, _> = places.iter().map(|place| place.parse()).collect();
+        let nodes: Result<Vec<SocketAddr>, _> =
+            addresses.iter().map(|address| address.parse()).collect();
         match nodes {
-            Ok(nodes) => self.follow(nodes, word),
-            Err(_) => self.actions.push_back(Action::LookUp(places, word)),
+            Ok(nodes) => self.update_nodes(nodes, source),
+            Err(_) => self.actions.push_back(Action::Resolve(addresses, source)),
         }
     }
 
-    /// Nobody is where names led before: they may lead elsewhere by now.
-    fn look_again(&mut self) {
-        if !self.follows || self.looks || !self.links.tried_all() {
+    /// Resolves the host names again after every node has failed, in case DNS has changed.
+    fn resolve_again(&mut self) {
+        if !self.discover_nodes || self.resolving || !self.connections.tried_all() {
             return;
         }
-        let places: BTreeSet<&String> = self.places.iter().chain(&self.named).collect();
-        if places.iter().any(|place| place.parse::<SocketAddr>().is_err()) {
-            self.looks = true;
-            let places = places.into_iter().cloned().collect();
-            self.actions.push_back(Action::LookUp(places, Word::Here));
+        let addresses: BTreeSet<&String> =
+            self.advertised_addresses.iter().chain(&self.configured_hosts).collect();
+        if addresses.iter().any(|address| address.parse::<SocketAddr>().is_err()) {
+            self.resolving = true;
+            let addresses = addresses.into_iter().cloned().collect();
+            self.actions.push_back(Action::Resolve(addresses, AddressSource::NodeList));
         }
     }
 
-    /// The cluster is at these addresses: links lead there, in later lives as well. Whoever answers there has to show a certificate
-    /// of the cluster for that address, or the name that led to it, before it is told anything.
-    pub(crate) fn follow(&mut self, nodes: Vec<SocketAddr>, word: Word) {
-        self.looks = false;
-        let is_news = match word {
-            _ if nodes.is_empty() || !self.follows => false,
-            Word::Go => {
-                self.links.learn(nodes);
+    /// Updates and persists the list of nodes to dial. This is safe because a node must present a
+    /// cluster certificate for its address or host name before the client sends it anything.
+    pub(crate) fn update_nodes(&mut self, nodes: Vec<SocketAddr>, source: AddressSource) {
+        self.resolving = false;
+        let changed = match source {
+            _ if nodes.is_empty() || !self.discover_nodes => false,
+            AddressSource::GoAway => {
+                self.connections.add_redirects(nodes);
                 true
             }
-            Word::Here => self.links.know(nodes),
+            AddressSource::NodeList => self.connections.set_advertised(nodes),
         };
-        if is_news {
-            self.record(Record::Nodes(self.links.told()));
-            self.actions.push_back(Action::Follow(self.links.nodes().to_vec()));
+        if changed {
+            self.record(Record::Nodes(self.connections.discovered()));
+            self.actions.push_back(Action::SetNodes(self.connections.nodes().to_vec()));
         }
     }
 
-    fn changed(&mut self, changes: frames::Changes) {
+    fn on_changes(&mut self, changes: frames::Changes) {
         for change in changes.changes {
-            let waits = ConversationId::from_bytes(&change.conversation)
+            let has_gap = ConversationId::from_bytes(&change.conversation)
                 .is_ok_and(|conversation| self.delivery.has_gap(conversation));
-            self.changes.arrived(change, waits, &mut self.incoming);
+            self.changes.on_change(change, has_gap, &mut self.incoming);
         }
     }
 
-    /// Changes whose messages have all come by now.
+    /// Delivers the buffered changes of conversations whose gaps have been filled.
     fn release_changes(&mut self) {
-        for conversation in self.changes.waiting() {
+        for conversation in self.changes.buffered_conversations() {
             if !self.delivery.has_gap(conversation) {
                 self.changes.release(conversation, &mut self.incoming);
             }
         }
     }
 
-    fn changes_confirmed(&mut self, now: Duration, id: LinkId, answer: &frames::ChangesConfirmed) {
-        let link = self.links.get(id).expect("checked by the caller");
-        let Some(Asked::ConfirmChanges(conversation)) = link.answered(answer.tag) else { return };
-        match answer.problem.as_ref().filter(|problem| is_about_token(problem)) {
-            Some(problem) => self.link_lost_unauthenticated(now, id, problem.detail.clone()),
-            None => self.changes.confirmed(conversation, answer),
+    fn on_changes_confirmed(
+        &mut self,
+        now: Duration,
+        id: ConnectionId,
+        response: &frames::ChangesConfirmed,
+    ) {
+        let conn = self.connections.get(id).expect("checked by the caller");
+        let Some(RequestKind::ConfirmChanges(conversation)) = conn.take_request(response.tag)
+        else {
+            return;
+        };
+        match response.problem.as_ref().filter(|problem| is_auth_problem(problem)) {
+            Some(problem) => self.close_unauthenticated(now, id, problem.detail.clone()),
+            None => self.changes.on_response(conversation, response),
         }
     }
 
-    fn seen(&mut self, presence: frames::Presence) {
+    fn on_presence(&mut self, presence: frames::Presence) {
         if let Some(problem) = presence.problem {
             let reason = format!("{}: {}", problem.code, problem.detail);
-            self.incoming.push_back(Incoming::NotWatching { reason });
+            self.incoming.push_back(ClientEvent::WatchRefused { reason });
         }
-        for frames::Seen { user, online, last_seen_ms, problem } in presence.seen {
+        for frames::UserPresence { user, online, last_seen_ms, problem } in presence.users {
             let Ok(user) = UserId::parse(&user) else { continue };
             let last_seen = (last_seen_ms > 0).then_some(Timestamp(last_seen_ms));
             let allowed = problem.is_empty();
-            self.incoming.push_back(Incoming::Presence { user, online, last_seen, allowed });
+            self.incoming.push_back(ClientEvent::Presence { user, online, last_seen, allowed });
         }
     }
 
-    pub(super) fn say_whom_to_watch(&mut self, id: LinkId) {
+    pub(super) fn write_watch_list(&mut self, id: ConnectionId) {
         let Some(users) = &self.watched else { return };
         let users = users.iter().map(|user| user.as_str().to_owned()).collect();
         let tag = self.next_tag();
         self.write(id, ClientFrame::WatchPresence(frames::WatchPresence { tag, users }));
     }
 
-    fn welcomed(&mut self, now: Duration, id: LinkId, welcome: frames::Welcome) {
-        if self.links.get(id).is_none_or(|link| link.phase != Phase::Greeting) {
+    fn on_welcome(&mut self, now: Duration, id: ConnectionId, welcome: frames::Welcome) {
+        if self.connections.get(id).is_none_or(|conn| conn.phase != ConnectionPhase::Authenticating)
+        {
             return;
         }
-        self.session.accepted(now, welcome.at_ms);
-        self.clock(now, Timestamp(welcome.at_ms));
-        for other in self.links.promote(now, id) {
+        self.session.on_accepted(now, welcome.at_ms);
+        self.set_cluster_time(now, Timestamp(welcome.at_ms));
+        for other in self.connections.promote(now, id) {
             self.actions.push_back(Action::Close(other));
         }
-        self.incoming.push_back(Incoming::LinkUp { node: welcome.node });
-        self.begins();
-        // A link that began without a token looks at everything as well.
-        if welcome.reset || self.resume.is_empty() {
-            self.began_anew();
+        self.incoming.push_back(ClientEvent::Connected { node: welcome.node });
+        self.clear_invalidated();
+        // A connection without a resume token is treated like a reset.
+        if welcome.reset || self.resume_token.is_empty() {
+            self.start_history_check();
         }
-        self.given(welcome.resume);
-        self.look_up(welcome.nodes, Word::Here);
-        self.unsend(now);
-        self.say_whom_to_watch(id);
+        self.set_resume_token(welcome.resume);
+        self.resolve_addresses(welcome.nodes, AddressSource::NodeList);
+        self.requeue_in_flight(now);
+        self.write_watch_list(id);
     }
 
-    fn deliver(&mut self, now: Duration, deliver: frames::Deliver) {
+    fn on_deliver(&mut self, now: Duration, deliver: frames::Deliver) {
         let mut own = BTreeSet::new();
         for message in deliver.messages {
-            own.extend(self.delivery.arrived(now, message, &mut self.incoming));
+            own.extend(self.delivery.on_message(now, message, &mut self.incoming));
         }
-        // What a node sends back is behind this device's cursor.
+        // The node echoes own messages only while they are unconfirmed, so confirm them.
         for conversation in own {
             self.confirm_own(conversation, 0);
         }
     }
 
-    /// Moves the cursor past own messages, if they are so many at least and the application has confirmed all that it was handed.
+    /// Confirms the device's own messages, if there are at least `at_least` of them and the
+    /// application has confirmed everything that it was delivered.
     fn confirm_own(&mut self, conversation: ConversationId, at_least: u64) {
-        let handed = self.delivery.handed(conversation);
-        let seq = self.delivery.confirmable(conversation, handed);
-        let confirmed = self.confirms.delivered(conversation);
-        if confirmed >= handed && seq.0.saturating_sub(confirmed.0) >= at_least {
-            self.confirms.want(conversation, Reached { seq, read: false }, None);
+        let last_delivered = self.delivery.last_delivered(conversation);
+        let seq = self.delivery.confirmable(conversation, last_delivered);
+        let confirmed = self.confirmations.delivered(conversation);
+        if confirmed >= last_delivered && seq.0.saturating_sub(confirmed.0) >= at_least {
+            self.confirmations.confirm(conversation, Confirmation { seq, read: false }, None);
         }
     }
 
-    fn sent(&mut self, now: Duration, id: LinkId, sent: frames::Sent) {
-        let is_main = self.links.main_id() == Some(id);
-        let link = self.links.get(id).expect("checked by the caller");
-        let Some(Asked::Send(ticket)) = link.answered(sent.tag) else { return };
+    fn on_sent(&mut self, now: Duration, id: ConnectionId, sent: frames::Sent) {
+        let is_active = self.connections.active_id() == Some(id);
+        let conn = self.connections.get(id).expect("checked by the caller");
+        let Some(RequestKind::Send(ticket)) = conn.take_request(sent.tag) else { return };
         match sent.result {
-            // Stored is stored, on whichever link the answer comes.
+            // A success is valid on any connection.
             Some(frames::sent::Result::Stored(stored)) => {
-                self.links.is_useful();
-                let told = ConversationId::from_bytes(&sent.conversation).ok();
-                if let Some(conversation) = self.outbox.home(ticket).or(told) {
-                    // Of the first message no node has to say it, and those of earlier builds do not.
-                    let in_turn = stored.in_turn || stored.seq == 1 && !stored.duplicate;
-                    let in_turn = in_turn && is_main && !self.confirms_are_held();
+                self.connections.reset_failover_backoff();
+                let reported = ConversationId::from_bytes(&sent.conversation).ok();
+                if let Some(conversation) = self.outbox.conversation_of(ticket).or(reported) {
+                    // Nothing precedes the first message, and older nodes do not set the flag for
+                    // it.
+                    let caught_up = stored.contiguous || stored.seq == 1 && !stored.duplicate;
+                    let caught_up = caught_up && is_active && !self.confirmations_suspended();
                     let seq = Seq(stored.seq);
-                    self.delivery.stored(conversation, seq, in_turn, &mut self.incoming);
+                    self.delivery.on_own_stored(conversation, seq, caught_up, &mut self.incoming);
                     self.confirm_own(conversation, OWN_UNCONFIRMED_MAX);
                 }
-                let settled = self.outbox.stored(ticket, &stored);
-                self.note_settled(now, settled);
+                let completion = self.outbox.on_stored(ticket, &stored);
+                self.finish_send(now, completion);
             }
-            Some(frames::sent::Result::Problem(problem)) if is_main => {
-                if is_about_token(&problem) {
-                    return self.link_lost_unauthenticated(now, id, problem.detail);
+            Some(frames::sent::Result::Problem(problem)) if is_active => {
+                if is_auth_problem(&problem) {
+                    return self.close_unauthenticated(now, id, problem.detail);
                 }
                 if problem.known_code() == Some(ProblemCode::Unavailable) {
-                    self.links.fail_over(now);
+                    self.connections.fail_over(now);
                 }
-                let problem = self.refused_for_keys(ticket, problem);
-                let settled = self.outbox.failed(now, ticket, problem, &mut self.jitter);
-                self.note_settled(now, settled);
+                let problem = self.handle_key_refusal(ticket, problem);
+                let completion = self.outbox.on_problem(now, ticket, problem, &mut self.jitter);
+                self.finish_send(now, completion);
             }
             Some(frames::sent::Result::Problem(_)) => {}
-            None => self.link_lost(now, id, "an answer without a result".to_owned()),
+            None => self.on_connection_lost(
+                now,
+                id,
+                "the node sent a response without a result".to_owned(),
+            ),
         }
     }
 
-    fn note_settled(&mut self, now: Duration, settled: Option<Settled>) {
-        if settled.as_ref().is_some_and(|settled| self.step_settled(now, settled)) {
+    fn finish_send(&mut self, now: Duration, completion: Option<Completion>) {
+        if completion
+            .as_ref()
+            .is_some_and(|completion| self.try_complete_handshake(now, completion))
+        {
             return;
         }
-        match &settled {
-            Some(Settled::Sent(ticket, Ok(receipt))) => {
-                let epoch = self.sealed_in(*ticket, receipt.conversation);
+        match &completion {
+            Some(Completion::Sent(ticket, Ok(receipt))) => {
+                let epoch = self.take_send_epoch(*ticket, receipt.conversation);
                 let receipt = Box::new(receipt.clone());
                 self.record(Record::Sent { ticket: *ticket, receipt, epoch });
             }
-            Some(Settled::Sent(ticket, Err(SendError::Refused(problem)))) => {
+            Some(Completion::Sent(ticket, Err(SendError::Refused(problem)))) => {
                 let problem = Box::new(problem.clone());
                 self.record(Record::Refused { ticket: *ticket, problem });
-                // What comes after it goes on without it: it may not come back, or it would come later than they.
-                self.keeping.durably |= self.keeping.on;
+                // Later messages proceed without this one. If it reappeared after a crash, it would
+                // be stored after them.
+                self.persistence.needs_sync |= self.persistence.enabled;
             }
             _ => {}
         }
-        self.settle_all(settled.into_iter().collect());
+        self.complete_all(completion.into_iter().collect());
     }
 
-    fn confirmed(&mut self, now: Duration, id: LinkId, confirmed: frames::Confirmed) {
-        let link = self.links.get(id).expect("checked by the caller");
-        let Some(Asked::Confirm(conversation)) = link.answered(confirmed.tag) else { return };
-        if let Some(problem) = confirmed.problem.as_ref().filter(|p| is_about_token(p)) {
-            self.link_lost_unauthenticated(now, id, problem.detail.clone());
+    fn on_confirmed(&mut self, now: Duration, id: ConnectionId, response: frames::Confirmed) {
+        let conn = self.connections.get(id).expect("checked by the caller");
+        let Some(RequestKind::Confirm(conversation)) = conn.take_request(response.tag) else {
+            return;
+        };
+        if let Some(problem) = response.problem.as_ref().filter(|p| is_auth_problem(p)) {
+            self.close_unauthenticated(now, id, problem.detail.clone());
         } else {
-            let settled = self.confirms.answered(now, conversation, &confirmed, &mut self.jitter);
-            self.settle_all(settled);
+            let completions =
+                self.confirmations.on_response(now, conversation, &response, &mut self.jitter);
+            self.complete_all(completions);
         }
     }
 
-    fn page(&mut self, now: Duration, id: LinkId, page: frames::HistoryPage) {
-        let link = self.links.get(id).expect("checked by the caller");
-        let Some(asked) = link.answered(page.tag) else { return };
-        if let Some(problem) = page.problem.as_ref().filter(|problem| is_about_token(problem)) {
-            return self.link_lost_unauthenticated(now, id, problem.detail.clone());
+    fn on_history_page(&mut self, now: Duration, id: ConnectionId, page: frames::HistoryPage) {
+        let conn = self.connections.get(id).expect("checked by the caller");
+        let Some(kind) = conn.take_request(page.tag) else { return };
+        if let Some(problem) = page.problem.as_ref().filter(|problem| is_auth_problem(problem)) {
+            return self.close_unauthenticated(now, id, problem.detail.clone());
         }
-        self.expired(&page.conversation, page.expired);
-        match asked {
-            Asked::Compare(question) => {
-                let other = self.compare.answered(now, question, &page);
-                self.compared(now, other);
+        self.record_expired(&page.conversation, page.expired);
+        match kind {
+            RequestKind::CheckHistory(request_id) => {
+                let diverged = self.history_check.on_response(now, request_id, &page);
+                self.on_history_checked(now, diverged);
             }
-            Asked::Gap(gap) => {
-                self.delivery.filled(now, gap, page, &mut self.incoming, &mut self.jitter);
+            RequestKind::FillGap(gap) => {
+                self.delivery.on_response(now, gap, page, &mut self.incoming, &mut self.jitter);
             }
-            Asked::Read(read) => {
-                self.shown(now, &page);
-                let settled = self.reads.answered(now, read, page, &mut self.jitter);
-                self.settle_all(settled.into_iter().collect());
+            RequestKind::Read(read) => {
+                self.note_encrypted_history(now, &page);
+                let completion = self.reads.on_response(now, read, page, &mut self.jitter);
+                self.complete_all(completion.into_iter().collect());
             }
-            Asked::Send(_) | Asked::Confirm(_) | Asked::ConfirmChanges(_) => {}
+            RequestKind::Send(_) | RequestKind::Confirm(_) | RequestKind::ConfirmChanges(_) => {}
         }
     }
 
-    /// A problem with the link itself: it ends.
-    fn link_problem(&mut self, now: Duration, id: LinkId, problem: Problem) {
+    /// Closes a connection on which the node reported a connection-level error.
+    fn on_connection_problem(&mut self, now: Duration, id: ConnectionId, problem: Problem) {
         self.actions.push_back(Action::Close(id));
-        if is_about_token(&problem) {
-            self.link_lost_unauthenticated(now, id, problem.detail);
+        if is_auth_problem(&problem) {
+            self.close_unauthenticated(now, id, problem.detail);
         } else {
-            self.link_lost(now, id, format!("{}: {}", problem.code, problem.detail));
+            self.on_connection_lost(now, id, format!("{}: {}", problem.code, problem.detail));
         }
     }
 
-    fn link_lost_unauthenticated(&mut self, now: Duration, id: LinkId, reason: String) {
-        let begun = self.links.get(id).expect("checked by the caller").begun;
-        match self.session.refused(begun) {
-            Verdict::Over => return self.end_session(reason),
-            Verdict::Renew => {
+    fn close_unauthenticated(&mut self, now: Duration, id: ConnectionId, reason: String) {
+        let started_at = self.connections.get(id).expect("checked by the caller").phase_started_at;
+        match self.session.on_rejected(started_at) {
+            RejectionAction::EndSession => return self.end_session(reason),
+            RejectionAction::Refresh => {
                 let credentials = self.session.credentials().clone();
-                self.actions.push_back(Action::Refresh(credentials));
+                self.actions.push_back(Action::RefreshToken(credentials));
             }
-            Verdict::Wait => {}
+            RejectionAction::Wait => {}
         }
         self.actions.push_back(Action::Close(id));
-        self.link_lost(now, id, reason);
+        self.on_connection_lost(now, id, reason);
     }
 
-    pub(super) fn tick_links(&mut self, now: Duration) {
+    pub(super) fn tick_connections(&mut self, now: Duration) {
         let congested = self.is_congested();
-        if let Some(main) = self.links.main().filter(|_| congested) {
-            main.excuse(now);
+        if let Some(active) = self.connections.active().filter(|_| congested) {
+            active.mark_backpressured(now);
         }
-        while let Some(need) = self.links.need(now, self.session.may_dial() && !self.stopped) {
-            match need {
-                Need::Dial => {
-                    let (id, node) = self.links.dial(now);
+        while let Some(action) =
+            self.connections.poll_action(now, self.session.may_dial() && !self.stopped)
+        {
+            match action {
+                ConnectionAction::Dial => {
+                    let (id, node) = self.connections.dial(now);
                     self.actions.push_back(Action::Dial(id, node));
                 }
-                Need::Ping(id) => {
+                ConnectionAction::Ping(id) => {
                     let tag = self.next_tag();
                     self.write(id, ClientFrame::Ping(frames::Ping { tag }));
                 }
-                Need::GiveUp(id) => {
+                ConnectionAction::Abandon(id) => {
                     self.actions.push_back(Action::Close(id));
-                    let pause = self.jitter.pause(self.links.rounds_failed(), Duration::ZERO);
-                    let was_main = self.links.remove(now, id, pause);
-                    assert!(!was_main, "only a link that was never welcomed is given up");
-                    self.look_again();
+                    let delay =
+                        self.jitter.backoff(self.connections.rounds_failed(), Duration::ZERO);
+                    let was_active = self.connections.remove(now, id, delay);
+                    assert!(!was_active, "only a connection that was never welcomed times out");
+                    self.resolve_again();
                 }
             }
         }
     }
 
-    /// What was asked on earlier links has to be asked again.
-    fn unsend(&mut self, now: Duration) {
-        self.outbox.unsend(now);
-        self.confirms.unsend();
-        self.reads.unsend();
-        self.delivery.unsend();
-        self.changes.unsend();
-        self.compare.unsend();
+    /// Queues all requests that were in flight on earlier connections again.
+    fn requeue_in_flight(&mut self, now: Duration) {
+        self.outbox.requeue_in_flight(now);
+        self.confirmations.requeue_in_flight();
+        self.reads.requeue_in_flight();
+        self.delivery.requeue_in_flight();
+        self.changes.requeue_in_flight();
+        self.history_check.requeue_in_flight();
     }
 
-    /// Writes all that may be written, if a link stands.
+    /// Writes every request that is ready to the active connection, if there is one.
     pub(super) fn flush(&mut self, now: Duration) {
-        let Some(id) = self.links.main_id() else { return };
-        self.tend_keys(now);
+        let Some(id) = self.connections.active_id() else { return };
+        self.drive_keys(now);
         while let Some((ticket, request)) =
-            self.outbox.next(|conversation| self.sealing.may_speak(conversation))
+            self.outbox.poll_request(|conversation| self.encryption.can_send(conversation))
         {
-            let Some(mut request) = self.dress(now, ticket, request) else { continue };
-            request.tag = self.ask(now, id, Asked::Send(ticket));
-            // Its number is on the disk before it is on the wire.
-            self.keeping.durably |= self.keeping.on && request.order.is_some();
+            let Some(mut request) = self.encrypt_request(now, ticket, request) else { continue };
+            request.tag = self.track_request(now, id, RequestKind::Send(ticket));
+            // The order number must be durable before it is sent.
+            self.persistence.needs_sync |= self.persistence.enabled && request.order.is_some();
             self.write(id, ClientFrame::Send(request.into()));
         }
-        if self.may_confirm(now) {
-            self.flush_confirms(now, id);
+        if self.try_start_confirm_round(now) {
+            self.flush_confirmations(now, id);
         }
-        while let Some((question, mut request)) = self.compare.next(now) {
-            request.tag = self.ask(now, id, Asked::Compare(question));
+        while let Some((request_id, mut request)) = self.history_check.poll_request(now) {
+            request.tag = self.track_request(now, id, RequestKind::CheckHistory(request_id));
             self.write(id, ClientFrame::ReadHistory(request));
         }
-        while let Some((read, mut request)) = self.reads.next() {
-            request.tag = self.ask(now, id, Asked::Read(read));
+        while let Some((read, mut request)) = self.reads.poll_request() {
+            request.tag = self.track_request(now, id, RequestKind::Read(read));
             self.write(id, ClientFrame::ReadHistory(request));
         }
-        while let Some((conversation, mut request)) = self.delivery.next() {
-            request.tag = self.ask(now, id, Asked::Gap(conversation));
+        while let Some((conversation, mut request)) = self.delivery.poll_request() {
+            request.tag = self.track_request(now, id, RequestKind::FillGap(conversation));
             self.write(id, ClientFrame::ReadHistory(request));
         }
     }
 
-    fn flush_confirms(&mut self, now: Duration, id: LinkId) {
-        while let Some((conversation, reached)) = self.confirms.next() {
-            let tag = self.ask(now, id, Asked::Confirm(conversation));
-            self.write(id, confirm_frame(tag, conversation, reached.seq, reached.read));
+    fn flush_confirmations(&mut self, now: Duration, id: ConnectionId) {
+        while let Some((conversation, confirmation)) = self.confirmations.poll_request() {
+            let tag = self.track_request(now, id, RequestKind::Confirm(conversation));
+            self.write(id, confirm_frame(tag, conversation, confirmation.seq, confirmation.read));
         }
-        while let Some((conversation, change)) = self.changes.next() {
-            let tag = self.ask(now, id, Asked::ConfirmChanges(conversation));
+        while let Some((conversation, change)) = self.changes.poll_request() {
+            let tag = self.track_request(now, id, RequestKind::ConfirmChanges(conversation));
             let conversation = bytes::Bytes::copy_from_slice(conversation.as_bytes());
             let frame = frames::ConfirmChanges { tag, conversation, change };
             self.write(id, ClientFrame::ConfirmChanges(frame));
         }
     }
 
-    fn ask(&mut self, now: Duration, id: LinkId, asked: Asked) -> u64 {
+    fn track_request(&mut self, now: Duration, id: ConnectionId, kind: RequestKind) -> u64 {
         let tag = self.next_tag();
-        self.links.get(id).expect("it carries everything").ask(now, tag, asked);
+        self.connections.get(id).expect("the active connection exists").add_request(now, tag, kind);
         tag
     }
 
     fn next_tag(&mut self) -> u64 {
-        self.tag += 1;
-        self.tag
+        self.last_tag += 1;
+        self.last_tag
     }
 
-    fn write(&mut self, id: LinkId, frame: ClientFrame) {
+    fn write(&mut self, id: ConnectionId, frame: ClientFrame) {
         self.actions.push_back(Action::Write(id, encode_client_frame(frame)));
     }
 }
 
-fn is_about_token(problem: &Problem) -> bool {
+fn is_auth_problem(problem: &Problem) -> bool {
     let code = problem.known_code();
     matches!(code, Some(ProblemCode::Unauthenticated | ProblemCode::SessionEnded))
 }

@@ -1,88 +1,104 @@
-//! How much a client keeps and how long it waits, each with its reason.
+//! The core's size limits and timeouts.
 
 use std::time::Duration;
 
-/// Messages that wait or are unanswered, all conversations together: seconds of a fast bot, and a few MiB at worst usual size.
+/// Maximum number of queued or in-flight messages across all conversations. That is a few seconds
+/// of a fast bot, or a few MiB at typical sizes.
 pub(super) const OUTBOX_MAX: usize = 4096;
-/// Messages of one conversation that are unanswered at once: enough for a round trip of 50 ms at 1,000 messages a second.
+/// Maximum number of in-flight messages per conversation. Enough for 1,000 messages per second at a
+/// round-trip time of 50 ms.
 pub(super) const PIPELINE_MAX: usize = 64;
-/// Conversations that are compared with what the store holds, or filled again, at once: half of the pages that a node lets
-/// one link ask for at a time.
-pub(super) const COMPARES_AT_ONCE: usize = 4;
-/// Pages that a forgotten conversation is filled again with, from its end; what is older is read when it is asked for.
+/// Maximum number of concurrent requests of the history check. Half of the concurrent history reads
+/// that a node allows per connection.
+pub(super) const HISTORY_CHECKS_MAX: usize = 4;
+/// Number of pages that are refetched for a discarded conversation. Older ones are read on demand.
 pub(super) const REFILL_PAGES: u32 = 10;
-/// With a store, the least time between two rounds of confirmations: before each the store is made durable, and the disk
-/// shall not be asked to for each message. Far below what a person sees.
-pub(super) const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
-/// Pages of history asked for at once, gaps included.
+/// Minimum time between two rounds of confirmations, with a store. Each round needs an fsync, which
+/// should not happen per message. Too short for a user to notice.
+pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of pending history reads of the application.
 pub(super) const READS_MAX: usize = 64;
-/// Conversations with a gap at once. Beyond it a gap is found again by the next message.
+/// Maximum number of conversations with a tracked gap. Further gaps are detected again by the next
+/// message.
 pub(super) const GAPS_MAX: usize = 256;
-/// Messages of one conversation that wait for what is missing before them; further ones are read from history.
+/// Maximum number of messages per conversation that are buffered behind a gap. Further ones are
+/// read from history.
 pub(super) const GAP_MESSAGES_MAX: usize = 128;
-/// Changes of one conversation that wait for messages before them; further ones come again with the next link.
-pub(super) const CHANGES_HELD_MAX: usize = 256;
-/// Users who are watched; more are refused by every node.
-pub(crate) const WATCHED_MAX: usize = 500;
-/// Places of own messages that are remembered in a conversation that delivered nothing yet.
-pub(super) const OWN_MAX: usize = 1024;
-/// Own messages in a row after which they are confirmed, though nothing came in between. The next link is sent all that is behind
-/// the cursor: a page is nothing, all that a bot said in a day holds up its node and itself.
+/// Maximum number of changes per conversation that are buffered behind a gap. The next connection
+/// resends further ones.
+pub(super) const BUFFERED_CHANGES_MAX: usize = 256;
+/// Maximum length of the presence watch list. Nodes refuse longer ones.
+pub(crate) const WATCHED_USERS_MAX: usize = 500;
+/// Maximum number of seqs of own messages that are remembered per conversation until delivery
+/// reaches them.
+pub(super) const OWN_SEQS_MAX: usize = 1024;
+/// Number of consecutive own messages after which they are confirmed even though nothing was
+/// received. A new connection is sent all unconfirmed messages: one page is cheap, but a bot's
+/// output of a whole day would slow down both the node and the bot.
 pub(super) const OWN_UNCONFIRMED_MAX: u64 = 100;
-/// Confirmations that somebody waits for.
+/// Maximum number of confirmations whose result the application is waiting for.
 pub(super) const CONFIRM_TICKETS_MAX: usize = 4096;
-/// What waits for the application before links are no longer read.
+/// Number of items waiting for the application at which the client stops reading from connections.
 pub(super) const INCOMING_MAX: usize = 1024;
-/// Addresses that the cluster named and that are remembered beside the configured ones: the nodes of a usual cluster and as many
-/// from before.
-pub(super) const TOLD_MAX: usize = 16;
-/// Requests of the application that the client's task has not taken yet.
+/// Maximum number of discovered addresses that are remembered besides the configured ones. Enough
+/// for a typical cluster and as many former nodes.
+pub(super) const DISCOVERED_NODES_MAX: usize = 16;
+/// Capacity of the channel from the client handles to the background task.
 pub(crate) const COMMANDS_MAX: usize = 1024;
 
-/// Messages of one page of history, the most that a node gives.
+/// Messages per history page, which is the most that a node returns.
 pub(super) const PAGE_MESSAGES: u32 = 100;
 
-/// A busy link that says nothing for so long is asked for a sign of life.
+/// A connection with requests in flight is pinged after this much silence.
 pub(super) const PING_AFTER: Duration = Duration::from_millis(100);
-/// A busy link that says nothing for so long is taken for dead: another node is dialled beside it. A killed QUIC peer sends
-/// no reset, so that silence is all there is to notice. Far above a disk's sync, far below patience. Twice the way there and back
-/// comes on top of this and of [`STALL_MAX`]: who is far away is not dead.
-pub(super) const SILENCE_MAX: Duration = Duration::from_millis(300);
-/// A node that is to take another's place and does not welcome the client for so long is not waited for alone. It usually takes a
-/// millisecond, and a failover has used up half of its second by then.
-pub(super) const WELCOME_MAX: Duration = Duration::from_millis(100);
-/// A message that a living node leaves unanswered for so long makes the client try another node: this one may be cut off
-/// from its peers.
-pub(super) const STALL_MAX: Duration = Duration::from_secs(1);
-/// For so long at most it is believed that a link waits for its turn. A node says it again every two seconds.
-pub(super) const HELD_MAX: Duration = Duration::from_secs(5);
-/// Least time between two changes of node that no dead link demanded, doubled while they do not help: a cluster that is
-/// merely slow must not be made slower.
-pub(super) const FAILOVER_PAUSE: Duration = Duration::from_secs(1);
-/// Longest time between such changes.
-pub(super) const FAILOVER_PAUSE_MAX: Duration = Duration::from_secs(16);
-/// A transport that does not stand within this time is given up, and so is a node that does not answer the greeting.
-pub(super) const LINK_DEADLINE: Duration = Duration::from_secs(3);
+/// After this much silence with requests in flight, a connection is presumed dead and another node
+/// is dialled in parallel. A killed QUIC peer sends no reset, so silence is the only signal.
+///
+/// This is far longer than an fsync and far shorter than the send timeout. Twice the round-trip
+/// time is added to it and to [`STALL_TIMEOUT`], to allow for distant nodes.
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_millis(300);
+/// If a replacement node has not sent `Welcome` after this time, a third node is dialled in
+/// parallel. It usually takes a millisecond, and by then a failover has used half of its budget of
+/// one second.
+pub(super) const WELCOME_TIMEOUT: Duration = Duration::from_millis(100);
+/// If a responsive node leaves a request unanswered for this long, the client tries another node,
+/// because this one may be partitioned from its peers.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest throttling period that the client accepts from one `Blocked` frame. A node repeats
+/// the frame every two seconds.
+pub(super) const THROTTLE_MAX: Duration = Duration::from_secs(5);
+/// Minimum time between two failovers away from a responsive node. It doubles while failovers do
+/// not help, so that they do not add load to a cluster that is merely slow.
+pub(super) const FAILOVER_BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Upper bound of the time between such failovers.
+pub(super) const FAILOVER_BACKOFF_MAX: Duration = Duration::from_secs(16);
+/// Timeout for establishing the transport, and again for the node's response to `Hello`.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a gap may close by itself before history is read: an answer with the place of an own message may be behind a
-/// delivery by this much.
+/// How long a gap may close by itself before history is read. The response with the seq of an own
+/// message can lag this far behind a later delivery.
 pub(super) const GAP_GRACE: Duration = Duration::from_millis(30);
 
-/// First pause before a refused attempt is repeated.
-pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(20);
-/// Longest pause between attempts: patience has room for many of them.
+/// Delay before the first retry of a refused request.
+pub(super) const BACKOFF_INITIAL: Duration = Duration::from_millis(20);
+/// Maximum delay between retries. Many of them fit in a send timeout.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The access token is renewed when a quarter of its life is left, or this much if that is less.
+/// The access token is refreshed when a quarter of its lifetime or this much is left, whichever is
+/// less.
 pub(super) const REFRESH_MARGIN_MAX: Duration = Duration::from_secs(60);
-/// Least time from one renewal to the next that nobody's refusal demanded: a token may seem to have expired when it is given, where
-/// nodes' clocks differ by more than its life.
-pub(super) const REFRESH_PAUSE: Duration = Duration::from_secs(5);
+/// Minimum time between two scheduled refreshes. If the nodes' clocks differ by more than a token's
+/// lifetime, a new token can look expired already.
+pub(super) const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 const _: () =
-    assert!(PING_AFTER.as_millis() * 2 < SILENCE_MAX.as_millis(), "a ping has time to be answered");
-const _: () =
-    assert!(SILENCE_MAX.as_millis() < STALL_MAX.as_millis(), "silence is noticed before slowness");
-const _: () = assert!(PIPELINE_MAX <= OUTBOX_MAX, "what is unanswered is in the outbox");
-const _: () =
-    assert!(BACKOFF_MAX.as_millis() < LINK_DEADLINE.as_millis(), "a pause is shorter than a dial");
+    assert!(PING_AFTER.as_millis() * 2 < SILENCE_TIMEOUT.as_millis(), "a pong has time to arrive");
+const _: () = assert!(
+    SILENCE_TIMEOUT.as_millis() < STALL_TIMEOUT.as_millis(),
+    "silence is detected before a stall"
+);
+const _: () = assert!(PIPELINE_MAX <= OUTBOX_MAX, "the pipeline fits in the outbox");
+const _: () = assert!(
+    BACKOFF_MAX.as_millis() < CONNECT_TIMEOUT.as_millis(),
+    "backoff is below the connect timeout"
+);

@@ -1,105 +1,117 @@
-//! Messages that wait or are unanswered: one lane for each conversation, in the order in which the application sent them.
+//! The outbox: messages that are queued or in flight, in one FIFO queue per conversation.
 //!
-//! A lane counts: its messages carry order numbers 1, 2, 3 … of this device there, so that many can be on their way at once
-//! and none can overtake another. A lane that does not know its count (at the beginning, or after the count was broken by a
-//! refusal) sends one message without a number, waits for its answer, and counts on from the number the node gave it. A
-//! message without a number is recognised by its id, so that nothing is ever stored twice.
+//! A queue gives its messages consecutive order numbers (per device and conversation), so that they
+//! can be pipelined without being reordered. If it does not know the next number, at the start or
+//! after a refusal, it sends one message without a number and continues from the number that the
+//! node assigns. The cluster deduplicates an unnumbered message by its id, so nothing is stored
+//! twice.
 //!
-//! When the patience for a message ends that may be stored for all that is known, whoever waits is told just that, and the
-//! message keeps its place until it is answered: an attempt may still be under way at some node, and what came after it would
-//! overtake it.
+//! Numbers alone do not order the messages of two runs of a client: attempts of the earlier run may
+//! still be in flight with the numbers that the later run is about to use. So every attempt also
+//! names its predecessor, and is stored directly after that message or not at all.
 //!
-//! For the same reason a refusal that others may change, such as that of somebody who is no member for now, is believed only once
-//! no attempt that was left without an answer can be decided otherwise any more. Until then the message is sent again.
+//! If a send times out while its outcome is unknown, the caller gets that error, but the message
+//! stays in the queue until it is answered. An attempt may still be in flight on some node, and
+//! later messages must not overtake it.
+//!
+//! For the same reason, a refusal that can be reversed (such as "not a member") is final only when
+//! no unanswered attempt can succeed any more. Until then the message is retried.
 
 #[cfg(feature = "mls")]
 mod keys;
-mod lane;
+mod queue;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chat::{ConversationId, Order, Seq, Timestamp};
+use chat::{ConversationId, Fingerprint, Order, Seq, Timestamp};
 use proto::ProblemCode;
 use proto::frame::SendRequest;
 use proto::frames::{Problem, Stored};
 
-use super::action::{Settled, Ticket};
+use super::action::{Completion, Ticket};
 use super::backoff::Jitter;
 use super::limits::OUTBOX_MAX;
-use crate::store::{KeptLane, KeptSend, Record};
-use crate::{Receipt, SendError};
+use crate::store::{ConversationProgress, OutboxMessage, Record};
+use crate::{SendError, SendReceipt};
 
-use lane::{Item, Lane, State};
+use queue::{PendingSend, SendQueue, SendState};
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// Nobody else uses this device's numbers.
-    alone: bool,
-    lanes: BTreeMap<ConversationId, Lane>,
-    /// Where each message waits, and until when; `None` for what is kept until it is answered.
-    homes: BTreeMap<Ticket, (ConversationId, Option<Duration>)>,
-    /// Lanes that may have something to write.
+    /// Whether this is the only process that uses the device's order numbers.
+    exclusive_sender: bool,
+    queues: BTreeMap<ConversationId, SendQueue>,
+    /// The conversation and deadline of each message. Without a deadline, it is retried until it is
+    /// answered.
+    tickets: BTreeMap<Ticket, (ConversationId, Option<Duration>)>,
+    /// Queues that may have a message to write.
     dirty: BTreeSet<ConversationId>,
-    /// When paused lanes go on.
-    wakes: BTreeSet<(Duration, ConversationId)>,
-    /// When patience ends.
+    /// When queues that are backing off resume.
+    retries: BTreeSet<(Duration, ConversationId)>,
+    /// When sends time out.
     deadlines: BTreeSet<(Duration, Ticket)>,
-    /// Lanes whose numbers may have changed since they were last noted.
+    /// Queues whose order numbers may have changed since they were last passed to the store.
     renumbered: BTreeSet<ConversationId>,
-    /// Lanes in which nothing can be said for now.
-    held: BTreeSet<ConversationId>,
+    /// Queues that cannot send until the conversation's encryption state allows it.
+    awaiting_keys: BTreeSet<ConversationId>,
 }
 
 impl Outbox {
-    pub(super) fn new(alone: bool) -> Outbox {
-        Outbox { alone, ..Outbox::default() }
+    pub(super) fn new(exclusive_sender: bool) -> Outbox {
+        Outbox { exclusive_sender, ..Outbox::default() }
     }
 
-    /// What an earlier life of this client left behind, in the order of sending, and where it was in its counting.
-    pub(super) fn restore(&mut self, sends: Vec<KeptSend>, lanes: &[KeptLane]) {
-        for lane in lanes.iter().filter(|lane| lane.highest_order > 0 || lane.next_order.is_some())
+    /// Restores the pending messages of a previous run, in send order, and its numbering.
+    pub(super) fn restore(
+        &mut self,
+        sends: Vec<OutboxMessage>,
+        stored_queues: &[ConversationProgress],
+    ) {
+        for queue in stored_queues
+            .iter()
+            .filter(|queue| queue.highest_order > 0 || queue.next_order.is_some())
         {
-            let to = self.lanes.entry(lane.conversation).or_default();
-            to.restore_count(lane.next_order, lane.highest_order);
+            let restored = self.queues.entry(queue.conversation).or_default();
+            restored.restore_numbering(queue.next_order, queue.highest_order);
         }
-        for KeptSend { ticket, conversation, mut request } in sends {
-            let lane = self.lanes.entry(conversation).or_default();
+        for OutboxMessage { ticket, conversation, mut request } in sends {
+            let queue = self.queues.entry(conversation).or_default();
             let order = request.order.take();
-            let mut item = Item::new(ticket, request);
-            // That life may have sent it in its last moment.
-            item.lost_at = Some(Duration::ZERO);
-            lane.queue.push_back(item);
-            lane.restore_order(order);
-            let home = self.homes.insert(ticket, (conversation, None));
-            assert!(home.is_none(), "the store has each ticket once");
+            let mut send = PendingSend::new(ticket, request);
+            // The previous run may have sent it just before it stopped.
+            send.lost_at = Some(Duration::ZERO);
+            queue.sends.push_back(send);
+            queue.restore_order(order);
+            let previous = self.tickets.insert(ticket, (conversation, None));
+            assert!(previous.is_none(), "stored tickets are unique");
             self.dirty.insert(conversation);
             self.renumbered.insert(conversation);
         }
     }
 
-    /// The numbers that changed since the last call, and where the counting is.
-    pub(super) fn numbers(&mut self) -> Vec<Record> {
+    /// Returns store records for the order numbers that changed since the last call.
+    pub(super) fn take_records(&mut self) -> Vec<Record> {
         let mut records = Vec::new();
         for conversation in std::mem::take(&mut self.renumbered) {
-            if let Some(lane) = self.lanes.get_mut(&conversation) {
-                lane.numbers(conversation, &mut records);
+            if let Some(queue) = self.queues.get_mut(&conversation) {
+                queue.collect_records(conversation, &mut records);
             }
         }
         records
     }
 
-    /// The cluster's history went back there: where its counting is, only it knows.
-    pub(super) fn forget_count(&mut self, conversation: ConversationId) {
-        if let Some(lane) = self.lanes.get_mut(&conversation) {
-            lane.forget_count();
+    /// Resets the numbering of a conversation whose history was rewritten.
+    pub(super) fn reset_numbering(&mut self, conversation: ConversationId) {
+        if let Some(queue) = self.queues.get_mut(&conversation) {
+            queue.reset_numbering();
             self.renumbered.insert(conversation);
-            self.touch(conversation);
+            self.mark_dirty(conversation);
         }
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.homes.len() >= OUTBOX_MAX
+        self.tickets.len() >= OUTBOX_MAX
     }
 
     pub(super) fn push(
@@ -109,214 +121,222 @@ impl Outbox {
         request: SendRequest,
         deadline: Option<Duration>,
     ) {
-        assert!(self.homes.len() < OUTBOX_MAX, "asked before");
-        let home = self.homes.insert(ticket, (conversation, deadline));
-        assert!(home.is_none(), "a ticket is used once");
+        assert!(self.tickets.len() < OUTBOX_MAX, "the caller checks the capacity");
+        let previous = self.tickets.insert(ticket, (conversation, deadline));
+        assert!(previous.is_none(), "tickets are unique");
         self.deadlines.extend(deadline.map(|deadline| (deadline, ticket)));
-        let lane = self.lanes.entry(conversation).or_default();
-        lane.queue.push_back(Item::new(ticket, request));
+        let queue = self.queues.entry(conversation).or_default();
+        queue.sends.push_back(PendingSend::new(ticket, request));
         self.dirty.insert(conversation);
     }
 
-    /// Where a message that is not settled yet is to go.
-    pub(super) fn home(&self, ticket: Ticket) -> Option<ConversationId> {
-        self.homes.get(&ticket).map(|(conversation, _)| *conversation)
+    /// Returns the conversation of a message that is still in the outbox.
+    pub(super) fn conversation_of(&self, ticket: Ticket) -> Option<ConversationId> {
+        self.tickets.get(&ticket).map(|(conversation, _)| *conversation)
     }
 
-    /// The next message to write, marked as on its way, until there is none. Where the application may not speak for now,
-    /// only changes of keys are.
-    pub(super) fn next(
+    /// Returns the next message to write and marks it as in flight. Where `can_send` is false, only
+    /// MLS handshakes are returned.
+    pub(super) fn poll_request(
         &mut self,
-        may_speak: impl Fn(ConversationId) -> bool,
+        can_send: impl Fn(ConversationId) -> bool,
     ) -> Option<(Ticket, SendRequest)> {
         while let Some(id) = self.dirty.first().copied() {
             self.renumbered.insert(id);
-            let may_speak = may_speak(id);
-            let lane = self.lanes.get_mut(&id);
-            if !may_speak && lane.as_ref().is_some_and(|lane| !lane.queue.is_empty()) {
-                self.held.insert(id);
+            let can_send = can_send(id);
+            let queue = self.queues.get_mut(&id);
+            if !can_send && queue.as_ref().is_some_and(|queue| !queue.sends.is_empty()) {
+                self.awaiting_keys.insert(id);
             }
-            if let Some(item) = lane.and_then(|lane| lane.next(may_speak)) {
-                item.state = State::InFlight;
-                item.attempts += 1;
-                item.unresolved += 1;
-                return Some((item.ticket, item.request.clone()));
+            if let Some(send) = queue.and_then(|queue| queue.next_to_write(can_send)) {
+                send.state = SendState::InFlight;
+                send.attempts += 1;
+                send.unresolved += 1;
+                return Some((send.ticket, send.request.clone()));
             }
             self.dirty.remove(&id);
         }
         None
     }
 
-    /// The link is gone: everything unanswered has to be written again, under the same orders. A pause that was only that
-    /// node's to ask for is over.
-    pub(super) fn unsend(&mut self, now: Duration) {
-        for (id, lane) in &mut self.lanes {
-            lane.unsend(now);
+    /// Queues all messages in flight again, with the same order numbers, for the next connection.
+    /// Cancels backoffs that only applied to the previous node.
+    pub(super) fn requeue_in_flight(&mut self, now: Duration) {
+        for (id, queue) in &mut self.queues {
+            queue.requeue_in_flight(now);
             self.renumbered.insert(*id);
-            if lane.waits_for_its_node()
-                && let Some(at) = lane.wake_at.take()
+            if queue.has_only_node_errors()
+                && let Some(at) = queue.retry_at.take()
             {
-                self.wakes.remove(&(at, *id));
+                self.retries.remove(&(at, *id));
             }
-            if lane.wake_at.is_none() {
+            if queue.retry_at.is_none() {
                 self.dirty.insert(*id);
             }
         }
     }
 
-    /// A node stored the message. `None`: it was settled before.
-    pub(super) fn stored(&mut self, ticket: Ticket, stored: &Stored) -> Option<Settled> {
-        let conversation = self.leave(ticket)?;
-        let lane = self.lanes.get_mut(&conversation).expect("a home has a lane");
-        let item = lane.stored(ticket, stored);
-        if !self.alone {
-            // The next number may be somebody else's by now.
-            lane.lose_count();
+    /// Removes a message that the cluster has stored. Returns `None` if its ticket was already
+    /// completed.
+    pub(super) fn on_stored(&mut self, ticket: Ticket, stored: &Stored) -> Option<Completion> {
+        let conversation = self.remove_ticket(ticket)?;
+        let queue =
+            self.queues.get_mut(&conversation).expect("a ticket's conversation has a queue");
+        let send = queue.on_stored(ticket, stored);
+        if !self.exclusive_sender {
+            // Another process may take the next number.
+            queue.invalidate_numbering();
         }
-        self.touch(conversation);
-        if item.forsaken {
+        self.mark_dirty(conversation);
+        if send.timed_out {
             return None;
         }
-        let receipt = Receipt {
+        let receipt = SendReceipt {
             conversation,
             seq: Seq(stored.seq),
             at: Timestamp(stored.at_ms),
-            message_id: item.request.message_id,
+            message_id: send.request.message_id,
             order: Order(stored.order),
         };
-        Some(Settled::Sent(ticket, Ok(receipt)))
+        Some(Completion::Sent(ticket, Ok(receipt)))
     }
 
-    /// The node that carries everything did not store the message.
-    pub(super) fn failed(
+    /// Handles an error from the active connection: retries the message, or fails it permanently.
+    pub(super) fn on_problem(
         &mut self,
         now: Duration,
         ticket: Ticket,
         problem: Problem,
         jitter: &mut Jitter,
-    ) -> Option<Settled> {
-        let (conversation, _) = *self.homes.get(&ticket)?;
-        let lane = self.lanes.get_mut(&conversation).expect("a home has a lane");
-        let item = lane.item(ticket).expect("a home holds its message");
-        if item.state != State::InFlight {
-            // An answer to an attempt before the last link change; the next attempt has its own.
+    ) -> Option<Completion> {
+        let (conversation, _) = *self.tickets.get(&ticket)?;
+        let queue =
+            self.queues.get_mut(&conversation).expect("a ticket's conversation has a queue");
+        let send = queue.find_mut(ticket).expect("a ticket's message is in its queue");
+        if send.state != SendState::InFlight {
+            // The response is to an attempt on an earlier connection. The next attempt gets its
+            // own.
             return None;
         }
         let code = problem.known_code();
         match problem.unknown {
-            true => item.lost_at = Some(now),
-            false => item.unresolved -= 1,
+            true => send.lost_at = Some(now),
+            false => send.unresolved -= 1,
         }
-        let asked = Duration::from_millis(problem.retry_after_ms);
-        let counted = item.request.order.is_some();
-        let for_good = !problem.retryable && !problem.unknown;
-        if code == Some(ProblemCode::OutOfOrder) && counted {
-            lane.out_of_order(ticket);
-        } else if counted
-            && (code == Some(ProblemCode::Conflict) || for_good && item.unresolved > 0)
+        let retry_after = Duration::from_millis(problem.retry_after_ms);
+        let numbered = send.request.order.is_some();
+        let permanent = !problem.retryable && !problem.unknown;
+        if code == Some(ProblemCode::WrongPredecessor) {
+            queue.on_wrong_predecessor(ticket, Fingerprint(problem.expected));
+        } else if code == Some(ProblemCode::OutOfOrder) && numbered {
+            queue.on_out_of_order(ticket);
+        } else if numbered
+            && (code == Some(ProblemCode::Conflict) || permanent && send.unresolved > 0)
         {
-            // Another process of this device may have used the number, or an earlier attempt may be stored under another one,
-            // and not be known again by this. Without a number, only the id decides.
-            item.state = State::Ready;
-            lane.lose_count();
-        } else if problem.retryable || problem.unknown || item.may_fare_better(now, code) {
-            item.state = State::Ready;
-            item.last = Some(problem);
-            let pause = jitter.pause(item.attempts.saturating_sub(1), asked);
-            self.pause(conversation, now + pause);
+            // Another process of this device may have used the number, or an earlier attempt may be
+            // stored under a different one. Retry without a number, so that the cluster
+            // deduplicates by id.
+            send.state = SendState::Ready;
+            queue.invalidate_numbering();
+        } else if problem.retryable || problem.unknown || send.may_still_succeed(now, code) {
+            send.state = SendState::Ready;
+            send.last_problem = Some(problem);
+            let delay = jitter.backoff(send.attempts.saturating_sub(1), retry_after);
+            self.back_off(conversation, now + delay);
         } else {
-            let settled = self.give_up(ticket, |_| SendError::Refused(problem));
-            self.touch(conversation);
-            return settled;
+            let completion = self.give_up(ticket, |_| SendError::Refused(problem));
+            self.mark_dirty(conversation);
+            return completion;
         }
-        self.touch(conversation);
+        self.mark_dirty(conversation);
         None
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
-        let wake = self.wakes.first().map(|(at, _)| *at);
+        let retry = self.retries.first().map(|(at, _)| *at);
         let deadline = self.deadlines.first().map(|(at, _)| *at);
-        [wake, deadline].into_iter().flatten().min()
+        [retry, deadline].into_iter().flatten().min()
     }
 
-    /// Wakes lanes whose pause is over and gives up what was tried for too long.
-    pub(super) fn expire(&mut self, now: Duration) -> Vec<Settled> {
-        while let Some((at, id)) = self.wakes.first().copied().filter(|(at, _)| *at <= now) {
-            self.wakes.remove(&(at, id));
-            if let Some(lane) = self.lanes.get_mut(&id) {
-                lane.wake_at = None;
+    /// Resumes the queues whose backoff has ended, and fails the sends that have timed out.
+    pub(super) fn expire(&mut self, now: Duration) -> Vec<Completion> {
+        while let Some((at, id)) = self.retries.first().copied().filter(|(at, _)| *at <= now) {
+            self.retries.remove(&(at, id));
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.retry_at = None;
                 self.dirty.insert(id);
             }
         }
-        let mut settled = Vec::new();
+        let mut completions = Vec::new();
         while let Some((_, ticket)) = self.deadlines.first().copied().filter(|(at, _)| *at <= now) {
-            settled.extend(self.forsake(ticket));
+            completions.extend(self.time_out(ticket));
         }
-        settled
+        completions
     }
 
-    /// Nobody waits for a message any more.
-    fn forsake(&mut self, ticket: Ticket) -> Option<Settled> {
-        let (conversation, deadline) = self.homes.get_mut(&ticket)?;
-        let lane = self.lanes.get_mut(conversation).expect("a home has a lane");
-        let item = lane.item(ticket).expect("a home holds its message");
-        if item.unresolved == 0 {
-            return self.give_up(ticket, lane::verdict);
+    /// Fails a send that has timed out. If it may have been stored, it stays in the queue.
+    fn time_out(&mut self, ticket: Ticket) -> Option<Completion> {
+        let (conversation, deadline) = self.tickets.get_mut(&ticket)?;
+        let queue = self.queues.get_mut(conversation).expect("a ticket's conversation has a queue");
+        let send = queue.find_mut(ticket).expect("a ticket's message is in its queue");
+        if send.unresolved == 0 {
+            return self.give_up(ticket, queue::timeout_error);
         }
-        item.forsaken = true;
-        let deadline = deadline.take().expect("it has just passed");
+        send.timed_out = true;
+        let deadline = deadline.take().expect("a send that timed out has a deadline");
         self.deadlines.remove(&(deadline, ticket));
-        Some(Settled::Sent(ticket, Err(SendError::Unknown)))
+        Some(Completion::Sent(ticket, Err(SendError::Unknown)))
     }
 
-    /// Nothing more is sent in this life. What is kept is sent in the next one.
-    pub(super) fn stop(&mut self, kept: bool) -> Vec<Settled> {
-        let tickets: Vec<Ticket> = self.homes.keys().copied().collect();
-        let verdict = |item: &Item| match item.unresolved {
-            _ if kept => SendError::Pending,
+    /// Fails all sends because the client is stopping. With a store, the next run sends them.
+    pub(super) fn stop(&mut self, has_store: bool) -> Vec<Completion> {
+        let tickets: Vec<Ticket> = self.tickets.keys().copied().collect();
+        let to_error = |send: &PendingSend| match send.unresolved {
+            _ if has_store => SendError::Pending,
             0 => SendError::Stopped,
             _ => SendError::Unknown,
         };
-        let settled = tickets.into_iter().filter_map(|ticket| self.give_up(ticket, verdict));
-        settled.collect()
+        let completions = tickets.into_iter().filter_map(|ticket| self.give_up(ticket, to_error));
+        completions.collect()
     }
 
-    /// Takes a message out unstored. The count of its lane is broken by that.
+    /// Removes a message that was not stored, which invalidates the numbering of its queue.
     fn give_up(
         &mut self,
         ticket: Ticket,
-        verdict: impl FnOnce(&Item) -> SendError,
-    ) -> Option<Settled> {
-        let conversation = self.leave(ticket)?;
-        let lane = self.lanes.get_mut(&conversation).expect("a home has a lane");
-        let item = lane.take(ticket);
-        lane.lose_count();
-        self.touch(conversation);
-        (!item.forsaken).then(|| Settled::Sent(ticket, Err(verdict(&item))))
+        to_error: impl FnOnce(&PendingSend) -> SendError,
+    ) -> Option<Completion> {
+        let conversation = self.remove_ticket(ticket)?;
+        let queue =
+            self.queues.get_mut(&conversation).expect("a ticket's conversation has a queue");
+        let send = queue.remove(ticket);
+        queue.invalidate_numbering();
+        self.mark_dirty(conversation);
+        (!send.timed_out).then(|| Completion::Sent(ticket, Err(to_error(&send))))
     }
 
-    fn pause(&mut self, conversation: ConversationId, until: Duration) {
-        let lane = self.lanes.get_mut(&conversation).expect("a home has a lane");
-        if let Some(before) = lane.wake_at.replace(until) {
-            self.wakes.remove(&(before, conversation));
+    fn back_off(&mut self, conversation: ConversationId, until: Duration) {
+        let queue =
+            self.queues.get_mut(&conversation).expect("a ticket's conversation has a queue");
+        if let Some(before) = queue.retry_at.replace(until) {
+            self.retries.remove(&(before, conversation));
         }
-        self.wakes.insert((until, conversation));
+        self.retries.insert((until, conversation));
     }
 
-    /// The message is settled: nobody waits for it here any more.
-    fn leave(&mut self, ticket: Ticket) -> Option<ConversationId> {
-        let (conversation, deadline) = self.homes.remove(&ticket)?;
+    /// Removes a ticket and its deadline, and returns its conversation.
+    fn remove_ticket(&mut self, ticket: Ticket) -> Option<ConversationId> {
+        let (conversation, deadline) = self.tickets.remove(&ticket)?;
         if let Some(deadline) = deadline {
-            let waited = self.deadlines.remove(&(deadline, ticket));
-            assert!(waited, "every message that may be given up has a deadline");
+            let removed = self.deadlines.remove(&(deadline, ticket));
+            assert!(removed, "a ticket's deadline is indexed");
         }
         Some(conversation)
     }
 
-    /// The lane may have something to write.
-    fn touch(&mut self, conversation: ConversationId) {
+    fn mark_dirty(&mut self, conversation: ConversationId) {
         self.renumbered.insert(conversation);
-        if self.lanes.get(&conversation).is_some_and(|lane| lane.wake_at.is_none()) {
+        if self.queues.get(&conversation).is_some_and(|queue| queue.retry_at.is_none()) {
             self.dirty.insert(conversation);
         }
     }

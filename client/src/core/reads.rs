@@ -1,4 +1,5 @@
-//! Pages of history that the application asked for. Reading changes nothing, so that they are simply asked for again.
+//! History reads that the application requested. They are idempotent, so they are simply retried
+//! until their deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,106 +7,110 @@ use std::time::Duration;
 use chat::Seq;
 use proto::frames;
 
-use super::action::{Settled, Ticket};
+use super::action::{Completion, Ticket};
 use super::backoff::Jitter;
 use super::limits::READS_MAX;
-use crate::{AskError, Page};
+use crate::{MessagePage, RequestError};
 
-/// What is asked for; its tag is set when it is written.
-pub(crate) type Query = frames::ReadHistory;
+/// A history request. Its tag is set when it is written.
+pub(crate) type HistoryRequest = frames::ReadHistory;
 
 #[derive(Debug, Default)]
-pub(super) struct Reads {
-    all: BTreeMap<Ticket, Read>,
+pub(super) struct HistoryReads {
+    pending: BTreeMap<Ticket, PendingRead>,
 }
 
 #[derive(Debug)]
-struct Read {
-    query: Query,
+struct PendingRead {
+    query: HistoryRequest,
     deadline: Duration,
-    state: State,
+    state: ReadState,
     attempts: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum ReadState {
     Ready,
     InFlight,
-    Pausing(Duration),
+    Backoff(Duration),
 }
 
-impl Reads {
+impl HistoryReads {
     pub(super) fn is_full(&self) -> bool {
-        self.all.len() >= READS_MAX
+        self.pending.len() >= READS_MAX
     }
 
-    pub(super) fn ask(&mut self, ticket: Ticket, query: Query, deadline: Duration) {
-        assert!(self.all.len() < READS_MAX, "asked before");
-        let read = Read { query, deadline, state: State::Ready, attempts: 0 };
-        let before = self.all.insert(ticket, read);
-        assert!(before.is_none(), "a ticket is used once");
+    pub(super) fn push(&mut self, ticket: Ticket, query: HistoryRequest, deadline: Duration) {
+        assert!(self.pending.len() < READS_MAX, "the caller checks the capacity");
+        let read = PendingRead { query, deadline, state: ReadState::Ready, attempts: 0 };
+        let before = self.pending.insert(ticket, read);
+        assert!(before.is_none(), "tickets are unique");
     }
 
-    /// The next question to write, until there is none.
-    pub(super) fn next(&mut self) -> Option<(Ticket, Query)> {
-        let ready = self.all.iter_mut().find(|(_, read)| read.state == State::Ready);
+    /// Returns the next request to send and marks it as in flight.
+    pub(super) fn poll_request(&mut self) -> Option<(Ticket, HistoryRequest)> {
+        let ready = self.pending.iter_mut().find(|(_, read)| read.state == ReadState::Ready);
         ready.map(|(ticket, read)| {
-            read.state = State::InFlight;
+            read.state = ReadState::InFlight;
             read.attempts += 1;
             (*ticket, read.query.clone())
         })
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         now: Duration,
         ticket: Ticket,
         page: frames::HistoryPage,
         jitter: &mut Jitter,
-    ) -> Option<Settled> {
-        let read = self.all.get_mut(&ticket)?;
+    ) -> Option<Completion> {
+        let read = self.pending.get_mut(&ticket)?;
         let result = match page.problem {
             Some(problem) if problem.retryable || problem.unknown => {
-                let asked = Duration::from_millis(problem.retry_after_ms);
-                read.state = State::Pausing(now + jitter.pause(read.attempts, asked));
+                let retry_after = Duration::from_millis(problem.retry_after_ms);
+                read.state = ReadState::Backoff(now + jitter.backoff(read.attempts, retry_after));
                 return None;
             }
-            Some(problem) => Err(AskError::Refused(problem)),
-            None => Ok(Page { messages: page.messages, last_seq: Seq(page.last_seq) }),
+            Some(problem) => Err(RequestError::Refused(problem)),
+            None => Ok(MessagePage { messages: page.messages, last_seq: Seq(page.last_seq) }),
         };
-        self.all.remove(&ticket);
-        Some(Settled::Page(ticket, result))
+        self.pending.remove(&ticket);
+        Some(Completion::Page(ticket, result))
     }
 
-    pub(super) fn unsend(&mut self) {
-        for read in self.all.values_mut().filter(|read| read.state == State::InFlight) {
-            read.state = State::Ready;
+    pub(super) fn requeue_in_flight(&mut self) {
+        for read in self.pending.values_mut().filter(|read| read.state == ReadState::InFlight) {
+            read.state = ReadState::Ready;
         }
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
-        let times = self.all.values().map(|read| match read.state {
-            State::Pausing(until) => until.min(read.deadline),
-            State::Ready | State::InFlight => read.deadline,
+        let times = self.pending.values().map(|read| match read.state {
+            ReadState::Backoff(until) => until.min(read.deadline),
+            ReadState::Ready | ReadState::InFlight => read.deadline,
         });
         times.min()
     }
 
-    pub(super) fn expire(&mut self, now: Duration) -> Vec<Settled> {
-        for read in self.all.values_mut() {
-            if matches!(read.state, State::Pausing(until) if until <= now) {
-                read.state = State::Ready;
+    pub(super) fn expire(&mut self, now: Duration) -> Vec<Completion> {
+        for read in self.pending.values_mut() {
+            if matches!(read.state, ReadState::Backoff(until) if until <= now) {
+                read.state = ReadState::Ready;
             }
         }
-        self.end(|read| read.deadline <= now, AskError::Unanswered)
+        self.fail_where(|read| read.deadline <= now, RequestError::Timeout)
     }
 
-    pub(super) fn stop(&mut self) -> Vec<Settled> {
-        self.end(|_| true, AskError::Stopped)
+    pub(super) fn stop(&mut self) -> Vec<Completion> {
+        self.fail_where(|_| true, RequestError::Stopped)
     }
 
-    fn end(&mut self, over: impl Fn(&Read) -> bool, error: AskError) -> Vec<Settled> {
-        let over = self.all.extract_if(.., |_, read| over(read));
-        over.map(|(ticket, _)| Settled::Page(ticket, Err(error.clone()))).collect()
+    fn fail_where(
+        &mut self,
+        selected: impl Fn(&PendingRead) -> bool,
+        error: RequestError,
+    ) -> Vec<Completion> {
+        let selected = self.pending.extract_if(.., |_, read| selected(read));
+        selected.map(|(ticket, _)| Completion::Page(ticket, Err(error.clone()))).collect()
     }
 }

@@ -1,54 +1,58 @@
-//! The session's tokens: when to renew them, and whether they are good for dialling. The exchange itself is an action.
+//! Tracks the session's tokens: when to refresh them, and whether they can be used to connect. The
+//! driver performs the refresh.
 
 use std::time::Duration;
 
-use super::limits::{BACKOFF_MAX, REFRESH_MARGIN_MAX, REFRESH_PAUSE};
+use super::limits::{BACKOFF_MAX, REFRESH_INTERVAL_MIN, REFRESH_MARGIN_MAX};
 use crate::Credentials;
 
 #[derive(Debug)]
 pub(super) struct Session {
     credentials: Credentials,
-    /// What a node's clock said last, in milliseconds since 1970, and when it did.
-    told: Option<(Duration, u64)>,
-    /// When to renew the access token, known once a node has told its clock.
-    renew_at: Option<Duration>,
-    renewal: Renewal,
-    /// A node refused the present token: no link before it is renewed.
-    refused: bool,
-    /// Since when the present token is in the place of one that was refused, while no node has accepted it.
-    unproven: Option<Duration>,
+    /// The local time of the last `Welcome`, and the cluster time that it reported, in Unix
+    /// milliseconds.
+    cluster_time: Option<(Duration, u64)>,
+    /// When to refresh the access token. Known once a node has reported the cluster time.
+    refresh_at: Option<Duration>,
+    refresh_state: RefreshState,
+    /// A node rejected the current token, so no node is dialled until it is refreshed.
+    rejected: bool,
+    /// When the current token replaced the previous one.
+    replaced_at: Duration,
+    /// The current token replaced a rejected one, and no node has accepted it yet.
+    unproven: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Renewal {
-    /// Not before it is due.
+enum RefreshState {
+    /// Waiting until a refresh is due.
     Idle,
-    /// On its way.
-    Running,
-    /// It failed for now; again at this time.
-    Pausing(Duration),
+    InFlight,
+    /// The refresh failed and is retried at this time.
+    Backoff(Duration),
 }
 
-/// What to do about a refused token.
+/// What to do when a node rejects the access token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// Renew it now.
-    Renew,
-    /// It is being renewed, or was while the refusal was on its way.
+pub(super) enum RejectionAction {
+    /// Refresh it now.
+    Refresh,
+    /// A refresh is in progress, or the rejection may be of the previous token.
     Wait,
-    /// It was drawn because another was refused: the session is over.
-    Over,
+    /// The replacement of a rejected token was rejected too, so the session is over.
+    EndSession,
 }
 
 impl Session {
     pub(super) fn new(credentials: Credentials) -> Session {
         Session {
             credentials,
-            told: None,
-            renew_at: None,
-            renewal: Renewal::Idle,
-            refused: false,
-            unproven: None,
+            cluster_time: None,
+            refresh_at: None,
+            refresh_state: RefreshState::Idle,
+            rejected: false,
+            replaced_at: Duration::ZERO,
+            unproven: false,
         }
     }
 
@@ -56,70 +60,73 @@ impl Session {
         &self.credentials
     }
 
-    /// Whether the token is worth showing to a node.
+    /// Whether a connection attempt with the current token can succeed.
     pub(super) fn may_dial(&self) -> bool {
-        !self.refused
+        !self.rejected
     }
 
-    /// A node accepted the token and told its clock.
-    pub(super) fn accepted(&mut self, now: Duration, at_ms: u64) {
-        self.unproven = None;
-        self.told = Some((now, at_ms));
-        self.renew_at = self.due_at(now);
+    /// Notes that a node accepted the token and reported the cluster time.
+    pub(super) fn on_accepted(&mut self, now: Duration, at_ms: u64) {
+        self.unproven = false;
+        self.cluster_time = Some((now, at_ms));
+        self.refresh_at = self.due_at(now);
     }
 
-    /// When the present token is to be renewed, by the clock that a node told last.
+    /// Returns when to refresh the current token, based on the last reported cluster time.
     fn due_at(&self, now: Duration) -> Option<Duration> {
-        let ((told, at_ms), expires_at) = (self.told?, self.credentials.expires_at?);
-        let good_for = Duration::from_millis(expires_at.0.saturating_sub(at_ms));
-        let left = (told + good_for).saturating_sub(now);
+        let ((synced_at, at_ms), expires_at) = (self.cluster_time?, self.credentials.expires_at?);
+        let valid_for = Duration::from_millis(expires_at.0.saturating_sub(at_ms));
+        let left = (synced_at + valid_for).saturating_sub(now);
         Some(now + left - (left / 4).min(REFRESH_MARGIN_MAX))
     }
 
-    /// A node refused the token of a link that was begun then.
-    pub(super) fn refused(&mut self, begun: Duration) -> Verdict {
-        match self.unproven {
-            // It may have been shown the one before.
-            Some(since) if begun < since => return Verdict::Wait,
-            Some(_) => return Verdict::Over,
-            None => {}
+    /// Handles the rejection of the token on a connection that was started at `started_at`.
+    pub(super) fn on_rejected(&mut self, started_at: Duration) -> RejectionAction {
+        // The node may have refused the previous token.
+        if started_at < self.replaced_at {
+            return RejectionAction::Wait;
         }
-        self.refused = true;
-        match self.renewal {
-            Renewal::Running | Renewal::Pausing(_) => Verdict::Wait,
-            Renewal::Idle => {
-                self.renewal = Renewal::Running;
-                Verdict::Renew
+        if self.unproven {
+            return RejectionAction::EndSession;
+        }
+        self.rejected = true;
+        match self.refresh_state {
+            RefreshState::InFlight | RefreshState::Backoff(_) => RejectionAction::Wait,
+            RefreshState::Idle => {
+                self.refresh_state = RefreshState::InFlight;
+                RejectionAction::Refresh
             }
         }
     }
 
-    pub(super) fn renewed(&mut self, now: Duration, credentials: Credentials) {
+    pub(super) fn on_refreshed(&mut self, now: Duration, credentials: Credentials) {
         self.credentials = credentials;
-        self.renewal = Renewal::Idle;
-        // A link may stand for days, and no other one begins meanwhile that would say when the next is due.
-        self.renew_at = self.due_at(now).map(|at| at.max(now + REFRESH_PAUSE));
-        self.unproven = std::mem::take(&mut self.refused).then_some(now);
+        self.refresh_state = RefreshState::Idle;
+        // A connection can last for days, so the next refresh cannot wait for another `Welcome` to
+        // schedule it.
+        self.refresh_at = self.due_at(now).map(|at| at.max(now + REFRESH_INTERVAL_MIN));
+        self.unproven = std::mem::take(&mut self.rejected);
+        self.replaced_at = now;
     }
 
-    /// Renewing failed, and not for good.
-    pub(super) fn not_renewed(&mut self, now: Duration) {
-        self.renewal = Renewal::Pausing(now + BACKOFF_MAX);
+    /// Schedules a retry after a transient refresh error.
+    pub(super) fn on_refresh_failed(&mut self, now: Duration) {
+        self.refresh_state = RefreshState::Backoff(now + BACKOFF_MAX);
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
-        match self.renewal {
-            Renewal::Idle => self.renew_at,
-            Renewal::Pausing(until) => Some(until),
-            Renewal::Running => None,
+        match self.refresh_state {
+            RefreshState::Idle => self.refresh_at,
+            RefreshState::Backoff(until) => Some(until),
+            RefreshState::InFlight => None,
         }
     }
 
-    /// Whether the token must be renewed now. Says so once.
-    pub(super) fn due(&mut self, now: Duration) -> bool {
+    /// Returns true, once, when a refresh is due, and marks it as in flight.
+    pub(super) fn start_refresh_if_due(&mut self, now: Duration) -> bool {
         let due = self.timeout().is_some_and(|at| at <= now);
         if due {
-            self.renewal = Renewal::Running;
+            self.refresh_state = RefreshState::InFlight;
         }
         due
     }

@@ -1,11 +1,13 @@
-//! The core on scripted frames: every order of events that a network can bring about, played without one.
+//! Tests that drive the core with scripted frames and a virtual clock, without a network.
 
 mod changes;
-mod keeping;
-mod links;
-mod random;
-mod receiving;
-mod sending;
+mod cluster;
+mod connections;
+mod delivery;
+mod outbox;
+mod persistence;
+mod properties;
+mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -14,18 +16,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use chat::{Body, ConversationId, DeviceId, MessageId, Timestamp, UserId};
 use proto::ProblemCode;
-use proto::frame::{ClientFrame, SendRequest, SendTo, ServerFrame, decode_client_frame};
+use proto::frame::{ClientFrame, SendRequest, SendTarget, ServerFrame, decode_client_frame};
 use proto::frames::{self, Problem, sent};
 
-use super::{Action, Core, LinkId, Settled, Ticket, Word};
-use crate::{Config, Credentials, Incoming, Receipt, SendError};
+use super::{Action, AddressSource, Completion, ConnectionId, Core, Ticket};
+use crate::{ClientEvent, Config, Credentials, SendError, SendReceipt};
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
 fn bob() -> UserId {
-    UserId::parse("bob").expect("legal")
+    UserId::parse("bob").expect("valid")
 }
 
 fn with_bob() -> ConversationId {
@@ -35,56 +37,57 @@ fn with_bob() -> ConversationId {
 fn to_bob(id: &str) -> SendRequest {
     SendRequest {
         tag: 0,
-        to: SendTo::Receiver(bob()),
+        to: SendTarget::Receiver(bob()),
         order: None,
-        message_id: MessageId::parse(id).expect("legal"),
+        predecessor: None,
+        message_id: MessageId::parse(id).expect("valid"),
         body: Body { text: id.into(), ..Body::default() },
     }
 }
 
 fn alice() -> Credentials {
     Credentials {
-        user: UserId::parse("alice").expect("legal"),
+        user: UserId::parse("alice").expect("valid"),
         device: DeviceId(1),
-        access: "access".into(),
-        refresh: "refresh".into(),
+        access_token: "access".into(),
+        refresh_token: "refresh".into(),
         expires_at: Some(Timestamp(1_000_000)),
     }
 }
 
-/// A core with its clock, and what it asked for.
-struct Script {
+/// A core with a virtual clock, and a record of the actions that it emitted.
+struct Harness {
     core: Core,
     now: Duration,
     ticket: Ticket,
-    dialled: VecDeque<(LinkId, u16)>,
-    written: BTreeMap<LinkId, VecDeque<ClientFrame>>,
-    closed: Vec<LinkId>,
-    sent: BTreeMap<Ticket, Result<Receipt, SendError>>,
-    others: Vec<Settled>,
+    dialled: VecDeque<(ConnectionId, u16)>,
+    written: BTreeMap<ConnectionId, VecDeque<ClientFrame>>,
+    closed: Vec<ConnectionId>,
+    sent: BTreeMap<Ticket, Result<SendReceipt, SendError>>,
+    other_completions: Vec<Completion>,
     refreshes: Vec<Credentials>,
-    /// Names that were to be looked up, and why.
-    looked_up: Vec<(Vec<String>, Word)>,
-    /// Where the rest of the client was told to follow.
-    followed: Vec<SocketAddr>,
-    /// What each link began with.
-    begun: BTreeMap<LinkId, Option<String>>,
+    /// The addresses that the core asked to resolve.
+    lookups: Vec<(Vec<String>, AddressSource)>,
+    /// The node list from the last `SetNodes` action.
+    rest_nodes: Vec<SocketAddr>,
+    /// The resume token in each connection's `Hello`.
+    resume_tokens: BTreeMap<ConnectionId, Option<String>>,
 }
 
-impl Script {
-    fn new(nodes: u16) -> Script {
-        Script::with_patience(nodes, Config::new(Vec::new(), Vec::new()).send_patience)
+impl Harness {
+    fn new(nodes: u16) -> Harness {
+        Harness::with_send_timeout(nodes, Config::new(Vec::new(), Vec::new()).send_timeout)
     }
 
-    fn with_patience(nodes: u16, send_patience: Duration) -> Script {
-        Script::with(nodes, |config| config.send_patience = send_patience)
+    fn with_send_timeout(nodes: u16, send_timeout: Duration) -> Harness {
+        Harness::with_config(nodes, |config| config.send_timeout = send_timeout)
     }
 
-    fn with(nodes: u16, change: impl FnOnce(&mut Config)) -> Script {
+    fn with_config(nodes: u16, configure: impl FnOnce(&mut Config)) -> Harness {
         let nodes = (0..nodes).map(|at| ([127, 0, 0, 1], 7400 + at).into()).collect();
         let mut config = Config::new(nodes, Vec::new());
-        change(&mut config);
-        let mut script = Script {
+        configure(&mut config);
+        let mut harness = Harness {
             core: Core::new(&config, alice(), 7),
             now: Duration::ZERO,
             ticket: 0,
@@ -92,32 +95,41 @@ impl Script {
             written: BTreeMap::new(),
             closed: Vec::new(),
             sent: BTreeMap::new(),
-            others: Vec::new(),
+            other_completions: Vec::new(),
             refreshes: Vec::new(),
-            looked_up: Vec::new(),
-            followed: Vec::new(),
-            begun: BTreeMap::new(),
+            lookups: Vec::new(),
+            rest_nodes: Vec::new(),
+            resume_tokens: BTreeMap::new(),
         };
-        script.core.tick(script.now);
-        script.act();
-        script
+        harness.core.tick(harness.now);
+        harness.drain_actions();
+        harness
     }
 
-    /// With a link that stands.
-    fn connected(nodes: u16) -> (Script, LinkId) {
-        let mut script = Script::new(nodes);
-        let link = script.welcome();
-        assert_eq!(script.incoming(), [Incoming::LinkUp { node: 1 }]);
-        (script, link)
+    /// Returns a harness with an established connection.
+    fn connected(nodes: u16) -> (Harness, ConnectionId) {
+        let mut harness = Harness::new(nodes);
+        let conn = harness.welcome();
+        assert_eq!(harness.incoming(), [ClientEvent::Connected { node: 1 }]);
+        (harness, conn)
     }
 
-    fn act(&mut self) {
-        self.act_kept(&mut false);
+    /// Stops the client and starts a new one that remembers nothing. Tickets and results carry
+    /// over.
+    fn restart(&mut self) {
+        self.core.stop();
+        self.drain_actions();
+        let sent = std::mem::take(&mut self.sent);
+        *self = Harness { ticket: self.ticket, sent, ..Harness::new(3) };
     }
 
-    /// Does all that is wanted; what only a store can answer is left to the caller.
-    fn act_kept(&mut self, wants_heads: &mut bool) {
-        while let Some(action) = self.core.poll() {
+    fn drain_actions(&mut self) {
+        self.drain_actions_with_store(&mut false);
+    }
+
+    /// Records all pending actions. Sets `wants_heads` if the core asked for the store's heads.
+    fn drain_actions_with_store(&mut self, wants_heads: &mut bool) {
+        while let Some(action) = self.core.poll_action() {
             match action {
                 Action::Dial(id, node) => self.dialled.push_back((id, node.port() - 7400)),
                 Action::Write(id, bytes) => {
@@ -125,85 +137,85 @@ impl Script {
                     self.written.entry(id).or_default().push_back(frame);
                 }
                 Action::Close(id) => self.closed.push(id),
-                Action::Settle(Settled::Sent(ticket, result)) => {
+                Action::Complete(Completion::Sent(ticket, result)) => {
                     let before = self.sent.insert(ticket, result);
-                    assert!(before.is_none(), "a ticket is settled once");
+                    assert!(before.is_none(), "a ticket completes only once");
                 }
-                Action::LookUp(places, word) => self.looked_up.push((places, word)),
-                Action::Follow(nodes) => self.followed = nodes,
-                Action::Heads => *wants_heads = true,
-                Action::Settle(other) => self.others.push(other),
-                Action::Refresh(old) => self.refreshes.push(old),
-                // Nobody answers what keys ask.
+                Action::Resolve(addresses, source) => self.lookups.push((addresses, source)),
+                Action::SetNodes(nodes) => self.rest_nodes = nodes,
+                Action::ReadHeads => *wants_heads = true,
+                Action::Complete(other) => self.other_completions.push(other),
+                Action::RefreshToken(old) => self.refreshes.push(old),
+                // Key requests are left unanswered.
                 #[cfg(feature = "mls")]
-                Action::Ask(..) => {}
+                Action::RequestKeys(..) => {}
             }
         }
     }
 
-    /// Time passes, and the core is woken whenever it wants to be.
-    fn pass(&mut self, time: Duration) {
-        let end = self.now + time;
+    /// Advances the clock, ticking the core at each of its timeouts.
+    fn advance(&mut self, duration: Duration) {
+        let end = self.now + duration;
         let mut wakes = 0;
         while let Some(at) = self.core.poll_timeout().filter(|at| *at <= end) {
             self.now = self.now.max(at);
             self.core.tick(self.now);
-            self.act();
+            self.drain_actions();
             wakes += 1;
-            assert!(wakes < 10_000, "the core wakes for something");
+            assert!(wakes < 10_000, "the core's timers make progress");
         }
         self.now = end;
         self.core.tick(self.now);
-        self.act();
+        self.drain_actions();
     }
 
-    /// The next dialled link comes about and is welcomed.
-    fn welcome(&mut self) -> LinkId {
-        self.welcome_among(Vec::new())
+    /// Establishes the next dialled connection and sends `Welcome` on it.
+    fn welcome(&mut self) -> ConnectionId {
+        self.welcome_with_nodes(Vec::new())
     }
 
-    /// The same, by a node that says who the others are.
-    fn welcome_among(&mut self, nodes: Vec<String>) -> LinkId {
-        let (id, _) = self.dialled.pop_front().expect("somebody was dialled");
-        assert!(self.core.dialled(self.now, id), "the link is wanted");
-        self.act();
-        let hello = self.next(id);
+    /// Like `welcome`, but advertises `nodes`.
+    fn welcome_with_nodes(&mut self, nodes: Vec<String>) -> ConnectionId {
+        let (id, _) = self.dialled.pop_front().expect("a node was dialled");
+        assert!(self.core.on_dialled(self.now, id), "the connection is still needed");
+        self.drain_actions();
+        let hello = self.next_frame(id);
         let ClientFrame::Hello(hello) = hello else { panic!("{hello:?}") };
-        self.begun.insert(id, hello.resume);
+        self.resume_tokens.insert(id, hello.resume);
         let welcome = frames::Welcome { node: 1, nodes, ..Default::default() };
-        self.say(id, ServerFrame::Welcome(welcome));
+        self.receive(id, ServerFrame::Welcome(welcome));
         id
     }
 
-    fn said_hello(&self, link: LinkId) -> Option<String> {
-        self.begun.get(&link).cloned().flatten()
+    fn hello_resume_token(&self, conn: ConnectionId) -> Option<String> {
+        self.resume_tokens.get(&conn).cloned().flatten()
     }
 
-    fn say(&mut self, link: LinkId, frame: ServerFrame) {
-        self.core.frame(self.now, link, frame);
-        self.act();
+    fn receive(&mut self, conn: ConnectionId, frame: ServerFrame) {
+        self.core.on_frame(self.now, conn, frame);
+        self.drain_actions();
     }
 
-    fn lose(&mut self, link: LinkId) {
-        self.core.link_lost(self.now, link, "lost".into());
-        self.act();
+    fn disconnect(&mut self, conn: ConnectionId) {
+        self.core.on_connection_lost(self.now, conn, "lost".into());
+        self.drain_actions();
     }
 
     fn send(&mut self, id: &str) -> Ticket {
         self.ticket += 1;
         self.core.send(self.now, self.ticket, with_bob(), to_bob(id));
-        self.act();
+        self.drain_actions();
         self.ticket
     }
 
-    fn next(&mut self, link: LinkId) -> ClientFrame {
-        let queue = self.written.get_mut(&link).expect("something was written there");
-        queue.pop_front().expect("something was written there")
+    fn next_frame(&mut self, conn: ConnectionId) -> ClientFrame {
+        let queue = self.written.get_mut(&conn).expect("a frame was written to the connection");
+        queue.pop_front().expect("a frame was written to the connection")
     }
 
-    /// The sends that were written to a link since the last look: message id and order.
-    fn sends(&mut self, link: LinkId) -> Vec<frames::Send> {
-        let queue = self.written.remove(&link).unwrap_or_default();
+    /// Takes the frames that were written to a connection and returns the sends among them.
+    fn take_sends(&mut self, conn: ConnectionId) -> Vec<frames::Send> {
+        let queue = self.written.remove(&conn).unwrap_or_default();
         let sends = queue.into_iter().filter_map(|frame| match frame {
             ClientFrame::Send(send) => Some(send),
             _ => None,
@@ -211,42 +223,42 @@ impl Script {
         sends.collect()
     }
 
-    fn stored(&mut self, link: LinkId, send: &frames::Send, seq: u64, order: u64) {
-        let stored = frames::Stored { seq, at_ms: 1, duplicate: false, order, in_turn: false };
-        self.answer(link, send, sent::Result::Stored(stored));
+    fn reply_stored(&mut self, conn: ConnectionId, send: &frames::Send, seq: u64, order: u64) {
+        let stored = frames::Stored { seq, at_ms: 1, duplicate: false, order, contiguous: false };
+        self.reply(conn, send, sent::Result::Stored(stored));
     }
 
-    fn refuse(&mut self, link: LinkId, send: &frames::Send, code: ProblemCode) {
-        let problem = proto::Problem::of(code).expecting(1);
-        self.answer(link, send, sent::Result::Problem(problem.into()));
+    fn reply_problem(&mut self, conn: ConnectionId, send: &frames::Send, code: ProblemCode) {
+        let problem = proto::Problem::from_code(code).with_expected(1);
+        self.reply(conn, send, sent::Result::Problem(problem.into()));
     }
 
-    fn answer(&mut self, link: LinkId, send: &frames::Send, result: sent::Result) {
+    fn reply(&mut self, conn: ConnectionId, send: &frames::Send, result: sent::Result) {
         let sent = frames::Sent {
             tag: send.tag,
             conversation: Bytes::copy_from_slice(with_bob().as_bytes()),
             message_id: send.message_id.clone(),
             result: Some(result),
         };
-        self.say(link, ServerFrame::Sent(sent));
+        self.receive(conn, ServerFrame::Sent(sent));
     }
 
-    fn incoming(&mut self) -> Vec<Incoming> {
+    fn incoming(&mut self) -> Vec<ClientEvent> {
         std::iter::from_fn(|| self.core.poll_incoming()).collect()
     }
 
-    /// Sequence numbers of the messages that came in since the last look.
+    /// Returns the seqs of the messages that were delivered since the last call.
     fn received(&mut self) -> Vec<u64> {
         let messages = self.incoming().into_iter().filter_map(|item| match item {
-            Incoming::Message(message) => Some(message.seq),
+            ClientEvent::Message(message) => Some(message.seq),
             _ => None,
         });
         messages.collect()
     }
 }
 
-/// Message ids and orders, as they were written.
-fn shown(sends: &[frames::Send]) -> Vec<(&str, u64)> {
+/// Returns the message id and order number of each send.
+fn ids_and_orders(sends: &[frames::Send]) -> Vec<(&str, u64)> {
     sends.iter().map(|send| (send.message_id.as_str(), send.order)).collect()
 }
 

@@ -1,235 +1,353 @@
-//! The MLS group of one conversation, as the library has it: how devices get in, how its keys change, what is sealed with
-//! them and opened. When each of this is done is decided in `circle`.
+//! Wrapper around an OpenMLS group: creating, joining, committing, encrypting and decrypting, with
+//! messages as bytes. The `group_state` module decides when to do each.
 
-use chat::ConversationId;
-use openmls::prelude::tls_codec::{Deserialize as _, Serialize as _};
+use chat::{ConversationId, Epoch, mls_base_epoch, mls_group_id};
+use openmls::messages::group_info::VerifiableGroupInfo;
+use openmls::prelude::tls_codec::{Deserialize as _, Serialize as _, Size as _};
 use openmls::prelude::{
     BasicCredential, CommitMessageBundle, Credential, GroupId, KeyPackage, LeafNodeIndex,
     MIXED_PLAINTEXT_WIRE_FORMAT_POLICY, MlsGroup, MlsGroupJoinConfig, MlsMessageBodyIn,
-    MlsMessageIn, MlsMessageOut, OpenMlsProvider as _, ProcessedMessageContent,
-    SenderRatchetConfiguration, StagedWelcome,
+    MlsMessageIn, MlsMessageOut, OpenMlsProvider as _, OpenMlsSignaturePublicKey,
+    ProcessedMessageContent, SenderRatchetConfiguration, StagedWelcome, Verifiable as _,
 };
 
-use super::device::{Device, SUITE};
-use super::vault::Vault;
-use super::{KeysError, Member};
+use super::device::{CIPHER_SUITE, LocalDevice};
+use super::key_store::KeyStore;
+use super::{DeviceIdentity, KeysError};
 
-/// Epochs before the present one whose messages can be opened; the cluster takes messages of as many.
+/// Number of past epochs whose messages can still be decrypted. The cluster accepts messages from
+/// the same number of past epochs.
 pub(super) const PAST_EPOCHS: usize = 3;
-/// Messages of one sender that may come out of their order.
+/// How many generations out of order a sender's message may arrive.
 const OUT_OF_ORDER_MAX: u32 = 32;
-/// Messages of one sender that may be missing in a row: what was sealed anew leaves a hole.
+/// How many consecutive generations of a sender may be skipped. Re-encrypting a refused message
+/// leaves such a gap.
 const SKIPPED_MAX: u32 = 2000;
-/// Lengths are rounded up to this, so that they say less of what was said.
-const PADDING: usize = 64;
+/// Messages are padded to a multiple of this size, so their length reveals less.
+const PADDING_BYTES: usize = 64;
+/// Bytes of an `MLSMessage` before its body: the version and the wire format.
+const HEADER_BYTES: usize = 4;
 
-/// A change of the keys, as bytes for the others.
-pub(super) struct Commit {
+/// A serialized commit with its Welcome (empty if it adds no device) and the new epoch's GroupInfo.
+pub(super) struct CommitBundle {
     pub(super) commit: Vec<u8>,
     pub(super) welcome: Vec<u8>,
     pub(super) group_info: Vec<u8>,
 }
 
-/// What was in a sealed message.
-pub(super) struct Opened {
-    pub(super) sender: Member,
-    pub(super) authenticated: Vec<u8>,
+/// A decrypted application message, with its authenticated sender and additional authenticated
+/// data.
+pub(super) struct DecryptedMessage {
+    pub(super) sender: DeviceIdentity,
+    pub(super) aad: Vec<u8>,
     pub(super) content: Vec<u8>,
 }
 
-pub(super) struct Group(MlsGroup);
+pub(super) struct OpenMlsGroup {
+    mls: MlsGroup,
+    /// The conversation's epoch in which this group was created; 0 unless by a reset.
+    base: u64,
+}
 
-impl Group {
-    /// The group as it was recorded, if there is one.
-    pub(super) fn load(vault: &Vault, id: ConversationId) -> Result<Option<Group>, KeysError> {
-        let group = MlsGroup::load(vault.provider().storage(), &group_id(id));
-        Ok(group.map_err(KeysError::failed)?.map(Group))
+impl OpenMlsGroup {
+    /// Loads the group from the key store, if it is there.
+    pub(super) fn load(
+        key_store: &KeyStore,
+        id: ConversationId,
+        base: u64,
+    ) -> Result<Option<OpenMlsGroup>, KeysError> {
+        let group = MlsGroup::load(key_store.provider().storage(), &group_id(id, base));
+        Ok(group.map_err(KeysError::failed)?.map(|mls| OpenMlsGroup { mls, base }))
     }
 
-    /// A new group of this device alone.
-    pub(super) fn found(
-        vault: &Vault,
-        device: &Device,
+    /// Accepts a group that was joined only if it belongs to conversation `id`.
+    fn for_conversation(id: ConversationId, mls: MlsGroup) -> Result<OpenMlsGroup, KeysError> {
+        let base = mls_base_epoch(id, mls.group_id().as_slice());
+        let base = base.ok_or_else(|| {
+            KeysError::invalid_input("the MLS group belongs to another conversation")
+        })?;
+        Ok(OpenMlsGroup { mls, base: base.0 })
+    }
+
+    /// Creates a group with this device as its only member, in epoch `base` of the conversation.
+    pub(super) fn create(
+        key_store: &KeyStore,
+        device: &LocalDevice,
         id: ConversationId,
-    ) -> Result<Group, KeysError> {
-        let group = MlsGroup::builder()
-            .with_group_id(group_id(id))
-            .ciphersuite(SUITE)
+        base: u64,
+    ) -> Result<OpenMlsGroup, KeysError> {
+        let mls = MlsGroup::builder()
+            .with_group_id(group_id(id, base))
+            .ciphersuite(CIPHER_SUITE)
             .with_wire_format_policy(MIXED_PLAINTEXT_WIRE_FORMAT_POLICY)
             .use_ratchet_tree_extension(true)
             .max_past_epochs(PAST_EPOCHS)
-            .padding_size(PADDING)
-            .sender_ratchet_configuration(ratchets())
-            .build(vault.provider(), device.signer(), device.credential())
+            .padding_size(PADDING_BYTES)
+            .sender_ratchet_configuration(sender_ratchet_config())
+            .build(key_store.provider(), device.signer(), device.credential())
             .map_err(KeysError::failed)?;
-        Ok(Group(group))
+        Ok(OpenMlsGroup { mls, base })
     }
 
-    /// Joins by a Welcome. `None`: it is for others.
-    pub(super) fn join(vault: &Vault, welcome: &[u8]) -> Result<Option<Group>, KeysError> {
-        let message = MlsMessageIn::tls_deserialize_exact(welcome).map_err(KeysError::foreign)?;
+    /// Joins by a Welcome. Returns `None` if it matches none of this device's key packages.
+    pub(super) fn join_by_welcome(
+        key_store: &KeyStore,
+        id: ConversationId,
+        welcome: &[u8],
+    ) -> Result<Option<OpenMlsGroup>, KeysError> {
+        let message =
+            MlsMessageIn::tls_deserialize_exact(welcome).map_err(KeysError::invalid_input)?;
         let MlsMessageBodyIn::Welcome(welcome) = message.extract() else {
-            return Err(KeysError::Foreign("no Welcome".to_owned()));
+            return Err(KeysError::InvalidInput("the MLS message is not a Welcome".to_owned()));
         };
-        let provider = vault.provider();
-        let joining = StagedWelcome::build_from_welcome(provider, &config(), welcome);
+        let provider = key_store.provider();
+        let joining = StagedWelcome::build_from_welcome(provider, &join_config(), welcome);
         let joining = match joining {
             Err(openmls::prelude::WelcomeError::NoMatchingKeyPackage) => return Ok(None),
-            other => other.map_err(KeysError::foreign)?,
+            other => other.map_err(KeysError::invalid_input)?,
         };
-        // Members of long standing have leaves that are older than any package may be.
-        let joining = joining.skip_lifetime_validation().build().map_err(KeysError::foreign)?;
-        joining.into_group(provider).map(|group| Some(Group(group))).map_err(KeysError::foreign)
+        // The leaves of long-time members are older than the lifetime of a key package.
+        let joining =
+            joining.skip_lifetime_validation().build().map_err(KeysError::invalid_input)?;
+        let mls = joining.into_group(provider).map_err(KeysError::invalid_input)?;
+        OpenMlsGroup::for_conversation(id, mls).map(Some)
     }
 
-    /// Joins by a commit of its own, from what is public of the group. The group is as it will be when that was taken.
-    pub(super) fn join_from_outside(
-        vault: &Vault,
-        device: &Device,
+    /// Joins by an external commit, built from a GroupInfo. The returned group is already in the
+    /// new epoch, so discard it if the cluster refuses the commit.
+    pub(super) fn join_by_external_commit(
+        key_store: &KeyStore,
+        device: &LocalDevice,
+        id: ConversationId,
         group_info: &[u8],
-    ) -> Result<(Group, Commit), KeysError> {
-        let message =
-            MlsMessageIn::tls_deserialize_exact(group_info).map_err(KeysError::foreign)?;
-        let MlsMessageBodyIn::GroupInfo(group_info) = message.extract() else {
-            return Err(KeysError::Foreign("no GroupInfo".to_owned()));
-        };
-        let provider = vault.provider();
+    ) -> Result<(OpenMlsGroup, CommitBundle), KeysError> {
+        let group_info = parse_group_info(group_info)?;
+        let provider = key_store.provider();
         let (group, bundle) = MlsGroup::external_commit_builder()
-            .with_config(config())
+            .with_config(join_config())
             .skip_lifetime_validation()
             .build_group(provider, group_info, device.credential())
-            .map_err(KeysError::foreign)?
+            .map_err(KeysError::invalid_input)?
             .load_psks(provider.storage())
-            .map_err(KeysError::foreign)?
+            .map_err(KeysError::invalid_input)?
             .build(provider.rand(), provider.crypto(), device.signer(), |_| true)
-            .map_err(KeysError::foreign)?
+            .map_err(KeysError::invalid_input)?
             .finalize(provider)
-            .map_err(KeysError::foreign)?;
-        Ok((Group(group), commit(bundle)?))
+            .map_err(KeysError::invalid_input)?;
+        Ok((OpenMlsGroup::for_conversation(id, group)?, serialize_commit(bundle)?))
     }
 
-    /// Prepares new keys for everybody but `gone`, and for `new` devices. They hold when [`Group::win`] is called.
-    pub(super) fn change(
+    /// Stages a commit that updates this device's leaf and applies `removals` and `additions`. It
+    /// takes effect with [`OpenMlsGroup::merge_pending_commit`].
+    pub(super) fn prepare_commit(
         &mut self,
-        vault: &Vault,
-        device: &Device,
-        gone: Vec<LeafNodeIndex>,
-        new: Vec<KeyPackage>,
-    ) -> Result<Commit, KeysError> {
-        let provider = vault.provider();
+        key_store: &KeyStore,
+        device: &LocalDevice,
+        removals: Vec<LeafNodeIndex>,
+        additions: Vec<KeyPackage>,
+    ) -> Result<CommitBundle, KeysError> {
+        // Packages that are valid one by one can conflict, for example by sharing a key. They must
+        // not block the change: the devices that are left out join by an external commit.
+        self.stage_commit(key_store, device, removals.clone(), additions)
+            .or_else(|_| self.stage_commit(key_store, device, removals, Vec::new()))
+    }
+
+    fn stage_commit(
+        &mut self,
+        key_store: &KeyStore,
+        device: &LocalDevice,
+        removals: Vec<LeafNodeIndex>,
+        additions: Vec<KeyPackage>,
+    ) -> Result<CommitBundle, KeysError> {
+        let provider = key_store.provider();
         let bundle = self
-            .0
+            .mls
             .commit_builder()
             .force_self_update(true)
-            .propose_removals(gone)
-            .propose_adds(new)
+            .propose_removals(removals)
+            .propose_adds(additions)
             .load_psks(provider.storage())
             .map_err(KeysError::failed)?
             .build(provider.rand(), provider.crypto(), device.signer(), |_| true)
             .map_err(KeysError::failed)?
             .stage_commit(provider)
             .map_err(KeysError::failed)?;
-        commit(bundle)
+        serialize_commit(bundle)
     }
 
-    /// The prepared change was taken.
-    pub(super) fn win(&mut self, vault: &Vault) -> Result<(), KeysError> {
-        self.0.merge_pending_commit(vault.provider()).map_err(KeysError::failed)
+    /// Advances to the next epoch after the cluster accepted the staged commit.
+    pub(super) fn merge_pending_commit(&mut self, key_store: &KeyStore) -> Result<(), KeysError> {
+        self.mls.merge_pending_commit(key_store.provider()).map_err(KeysError::failed)
     }
 
-    /// The prepared change was not taken.
-    pub(super) fn lose(&mut self, vault: &Vault) -> Result<(), KeysError> {
-        self.0.clear_pending_commit(vault.provider().storage()).map_err(KeysError::failed)
+    /// Discards the staged commit after the cluster refused it.
+    pub(super) fn clear_pending_commit(&mut self, key_store: &KeyStore) -> Result<(), KeysError> {
+        self.mls.clear_pending_commit(key_store.provider().storage()).map_err(KeysError::failed)
     }
 
-    /// Somebody else's change was taken. False: it took this device out.
-    pub(super) fn follow(&mut self, vault: &Vault, commit: &[u8]) -> Result<bool, KeysError> {
-        let message = MlsMessageIn::tls_deserialize_exact(commit).map_err(KeysError::foreign)?;
-        let message = message.try_into_protocol_message().map_err(KeysError::foreign)?;
-        let processed =
-            self.0.process_message(vault.provider(), message).map_err(KeysError::foreign)?;
+    /// Processes and merges another device's commit. Returns false if it removed this device.
+    pub(super) fn process_commit(
+        &mut self,
+        key_store: &KeyStore,
+        commit: &[u8],
+    ) -> Result<bool, KeysError> {
+        let message =
+            MlsMessageIn::tls_deserialize_exact(commit).map_err(KeysError::invalid_input)?;
+        let message = message.try_into_protocol_message().map_err(KeysError::invalid_input)?;
+        let processed = self
+            .mls
+            .process_message(key_store.provider(), message)
+            .map_err(KeysError::invalid_input)?;
         match processed.into_content() {
             ProcessedMessageContent::StagedCommitMessage(staged) => {
-                let merged = self.0.merge_staged_commit(vault.provider(), *staged);
+                let merged = self.mls.merge_staged_commit(key_store.provider(), *staged);
                 merged.map_err(KeysError::failed)?;
-                Ok(self.0.is_active())
+                Ok(self.mls.is_active())
             }
-            _ => Err(KeysError::Foreign("no commit of somebody else".to_owned())),
+            _ => Err(KeysError::InvalidInput(
+                "the MLS message is not another member's commit".to_owned(),
+            )),
         }
     }
 
-    /// Seals for everybody in the group. `authenticated` can be read by all and changed by none.
-    pub(super) fn seal(
+    /// Encrypts `content` as an application message. `aad` is authenticated but not encrypted.
+    pub(super) fn encrypt(
         &mut self,
-        vault: &Vault,
-        device: &Device,
-        authenticated: &[u8],
+        key_store: &KeyStore,
+        device: &LocalDevice,
+        aad: &[u8],
         content: &[u8],
     ) -> Result<Vec<u8>, KeysError> {
-        self.0.set_aad(authenticated.to_vec());
-        let message = self.0.create_message(vault.provider(), device.signer(), content);
-        bytes(message.map_err(KeysError::failed)?)
+        self.mls.set_aad(aad.to_vec());
+        let message = self.mls.create_message(key_store.provider(), device.signer(), content);
+        serialize_message(message.map_err(KeysError::failed)?)
     }
 
-    /// Opens what somebody sealed. Once: its key is gone then.
-    pub(super) fn open(&mut self, vault: &Vault, sealed: &[u8]) -> Result<Opened, KeysError> {
-        let message = MlsMessageIn::tls_deserialize_exact(sealed).map_err(KeysError::foreign)?;
-        let message = message.try_into_protocol_message().map_err(KeysError::foreign)?;
-        let processed =
-            self.0.process_message(vault.provider(), message).map_err(KeysError::foreign)?;
-        let sender = member(processed.credential())
-            .ok_or_else(|| KeysError::Foreign("a credential that names nobody".to_owned()))?;
-        let authenticated = processed.aad().to_vec();
+    /// Decrypts an application message. This works only once, because its key is deleted after use.
+    pub(super) fn decrypt(
+        &mut self,
+        key_store: &KeyStore,
+        ciphertext: &[u8],
+    ) -> Result<DecryptedMessage, KeysError> {
+        let message =
+            MlsMessageIn::tls_deserialize_exact(ciphertext).map_err(KeysError::invalid_input)?;
+        let message = message.try_into_protocol_message().map_err(KeysError::invalid_input)?;
+        let processed = self
+            .mls
+            .process_message(key_store.provider(), message)
+            .map_err(KeysError::invalid_input)?;
+        let sender = credential_identity(processed.credential()).ok_or_else(|| {
+            KeysError::InvalidInput("the sender's credential does not identify a device".to_owned())
+        })?;
+        let aad = processed.aad().to_vec();
         match processed.into_content() {
             ProcessedMessageContent::ApplicationMessage(message) => {
-                Ok(Opened { sender, authenticated, content: message.into_bytes() })
+                Ok(DecryptedMessage { sender, aad, content: message.into_bytes() })
             }
-            _ => Err(KeysError::Foreign("nothing that was said".to_owned())),
+            _ => Err(KeysError::InvalidInput(
+                "the MLS message is not an application message".to_owned(),
+            )),
         }
     }
 
+    /// The current epoch, as the conversation counts it.
     pub(super) fn epoch(&self) -> u64 {
-        self.0.epoch().as_u64()
+        self.base.saturating_add(self.mls.epoch().as_u64())
     }
 
-    /// Everybody who has the keys, with the keys that they sign with. A credential that names nobody is `None`.
-    pub(super) fn members(&self) -> Vec<(LeafNodeIndex, Option<Member>, Vec<u8>)> {
-        let members = self.0.members();
-        members.map(|one| (one.index, member(&one.credential), one.signature_key)).collect()
+    pub(super) fn base(&self) -> u64 {
+        self.base
+    }
+
+    /// Checks that `group_info` describes exactly this state and is signed by a member, so that a
+    /// device which joins with it arrives in this group.
+    ///
+    /// # Errors
+    /// [`KeysError::InvalidInput`] if it does not.
+    pub(super) fn verify_group_info(
+        &self,
+        key_store: &KeyStore,
+        device: &LocalDevice,
+        group_info: &[u8],
+    ) -> Result<(), KeysError> {
+        let crypto = key_store.provider().crypto();
+        let own = self.mls.export_group_info(crypto, device.signer(), true);
+        let own = parse_group_info(&serialize_message(own.map_err(KeysError::failed)?)?)?;
+        let info = parse_group_info(group_info)?;
+        let (context, extensions) = (info.group_context(), info.extensions());
+        let is_same = context == own.group_context()
+            && extensions.ratchet_tree() == own.extensions().ratchet_tree()
+            && extensions.external_pub() == own.extensions().external_pub();
+        // The library has no accessors for the next two fields, the confirmation tag and the signer
+        // (RFC 9420, 12.4.3).
+        let offset = HEADER_BYTES + context.tls_serialized_len() + extensions.tls_serialized_len();
+        let tag =
+            self.mls.confirmation_tag().tls_serialize_detached().map_err(KeysError::failed)?;
+        let signer = group_info.get(offset..).and_then(|rest| rest.strip_prefix(tag.as_slice()));
+        let signer = signer.and_then(<[u8]>::first_chunk).map(|index| u32::from_be_bytes(*index));
+        let signer =
+            self.mls.members().find(|member| is_same && Some(member.index.u32()) == signer);
+        let signer = signer.ok_or_else(|| {
+            KeysError::invalid_input("the GroupInfo does not match the group's state")
+        })?;
+        let key = signer.signature_key.into();
+        let key =
+            OpenMlsSignaturePublicKey::from_signature_key(key, CIPHER_SUITE.signature_algorithm());
+        info.verify_no_out(crypto, &key).map_err(KeysError::invalid_input)
+    }
+
+    /// Returns the index, identity and signature key of every leaf. The identity is `None` if the
+    /// credential does not identify a device.
+    pub(super) fn leaves(&self) -> Vec<(LeafNodeIndex, Option<DeviceIdentity>, Vec<u8>)> {
+        let members = self.mls.members();
+        members
+            .map(|leaf| (leaf.index, credential_identity(&leaf.credential), leaf.signature_key))
+            .collect()
     }
 }
 
-fn group_id(id: ConversationId) -> GroupId {
-    GroupId::from_slice(id.as_bytes())
+fn group_id(id: ConversationId, base: u64) -> GroupId {
+    GroupId::from_slice(&mls_group_id(id, Epoch(base)))
 }
 
-pub(super) fn member(credential: &Credential) -> Option<Member> {
+fn parse_group_info(bytes: &[u8]) -> Result<VerifiableGroupInfo, KeysError> {
+    match MlsMessageIn::tls_deserialize_exact(bytes).map_err(KeysError::invalid_input)?.extract() {
+        MlsMessageBodyIn::GroupInfo(group_info) => Ok(group_info),
+        _ => Err(KeysError::invalid_input("the MLS message is not a GroupInfo")),
+    }
+}
+
+pub(super) fn credential_identity(credential: &Credential) -> Option<DeviceIdentity> {
     let credential = BasicCredential::try_from(credential.clone()).ok()?;
-    Member::read(credential.identity())
+    DeviceIdentity::parse(credential.identity())
 }
 
-fn config() -> MlsGroupJoinConfig {
+fn join_config() -> MlsGroupJoinConfig {
     MlsGroupJoinConfig::builder()
         .wire_format_policy(MIXED_PLAINTEXT_WIRE_FORMAT_POLICY)
         .use_ratchet_tree_extension(true)
         .max_past_epochs(PAST_EPOCHS)
-        .padding_size(PADDING)
-        .sender_ratchet_configuration(ratchets())
+        .padding_size(PADDING_BYTES)
+        .sender_ratchet_configuration(sender_ratchet_config())
         .build()
 }
 
-fn ratchets() -> SenderRatchetConfiguration {
+fn sender_ratchet_config() -> SenderRatchetConfiguration {
     SenderRatchetConfiguration::new(OUT_OF_ORDER_MAX, SKIPPED_MAX)
 }
 
-fn commit(bundle: CommitMessageBundle) -> Result<Commit, KeysError> {
+fn serialize_commit(bundle: CommitMessageBundle) -> Result<CommitBundle, KeysError> {
     let (commit, welcome, group_info) = bundle.into_messages();
     let group_info =
-        group_info.ok_or_else(|| KeysError::Failed("a commit without a GroupInfo".to_owned()))?;
-    let welcome = welcome.map(bytes).transpose()?.unwrap_or_default();
-    Ok(Commit { commit: bytes(commit)?, welcome, group_info: bytes(group_info)? })
+        group_info.ok_or_else(|| KeysError::Failed("the commit has no GroupInfo".to_owned()))?;
+    let welcome = welcome.map(serialize_message).transpose()?.unwrap_or_default();
+    Ok(CommitBundle {
+        commit: serialize_message(commit)?,
+        welcome,
+        group_info: serialize_message(group_info)?,
+    })
 }
 
-fn bytes(message: MlsMessageOut) -> Result<Vec<u8>, KeysError> {
+fn serialize_message(message: MlsMessageOut) -> Result<Vec<u8>, KeysError> {
     message.tls_serialize_detached().map_err(KeysError::failed)
 }

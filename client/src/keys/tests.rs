@@ -1,306 +1,399 @@
-//! Claims about keys, with several devices that talk through one log. The log takes and refuses as the cluster does; a device
-//! lives on nothing but what it recorded.
+//! Tests of the MLS state machine, with several devices that share one simulated conversation log.
+//! The log accepts and refuses entries as the cluster does, and a crashed device restarts from its
+//! stored secrets only.
 
 mod random;
-mod world;
+mod simulation;
 
 use super::*;
-use world::World;
+use simulation::{Simulation, Tampering};
 
 #[test]
-fn two_people_with_two_devices_each_read_each_other() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let [anna, laptop] = [world.device("anna"), world.device("anna")];
-    let [ben, tablet] = [world.device("ben"), world.device("ben")];
-    world.begin(anna);
-    world.say(anna, "hello");
-    world.settle();
-    world.say(tablet, "hello yourself");
-    world.settle();
+fn all_devices_of_both_users_decrypt_each_others_messages() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let [anna, laptop] = [world.add_device("anna"), world.add_device("anna")];
+    let [ben, tablet] = [world.add_device("ben"), world.add_device("ben")];
+    world.enable_encryption(anna);
+    world.enqueue(anna, "hello");
+    world.run_until_idle();
+    world.enqueue(tablet, "hello yourself");
+    world.run_until_idle();
     for device in [anna, laptop, ben, tablet] {
         assert_eq!(world.texts(device), ["hello", "hello yourself"], "device {device}");
     }
-    assert!(!world.log_holds("hello"), "the log shows nothing of it");
-    let number = world.number(anna, "ben");
-    assert!(number.is_some() && number == world.number(ben, "anna"), "the two can compare");
+    assert!(!world.log_contains("hello"), "the log must not contain plaintext");
+    let number = world.safety_number(anna, "ben");
+    assert!(
+        number.is_some() && number == world.safety_number(ben, "anna"),
+        "both users compute the same safety number"
+    );
 }
 
 #[test]
-fn of_two_who_begin_at_once_one_wins_and_nothing_is_lost() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.device("anna"), world.device("ben"));
-    world.publish();
+fn concurrent_group_creation_loses_no_message() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    world.publish_packages();
     for device in [anna, ben] {
-        world.begin(device);
-        world.say(device, "me first");
-        world.ask(device);
-        world.ask(device);
+        world.enable_encryption(device);
+        world.enqueue(device, "me first");
+        world.serve_request(device);
+        world.serve_request(device);
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.texts(anna), ["me first", "me first"]);
     assert_eq!(world.texts(ben), ["me first", "me first"]);
 }
 
 #[test]
-fn a_removed_member_reads_nothing_more() {
-    let mut world = World::group(&["anna", "ben", "eve"]);
-    let (anna, ben) = (world.device("anna"), world.device("ben"));
-    let eve = world.device("eve");
-    world.begin(anna);
-    world.say(anna, "all of us");
-    world.settle();
-    world.remove("eve");
-    world.say(ben, "without her");
-    world.settle();
+fn removed_member_cannot_decrypt_later_messages() {
+    let mut world = Simulation::group(&["anna", "ben", "eve"]);
+    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    let eve = world.add_device("eve");
+    world.enable_encryption(anna);
+    world.enqueue(anna, "all of us");
+    world.run_until_idle();
+    world.remove_member("eve");
+    world.enqueue(ben, "without her");
+    world.run_until_idle();
     assert_eq!(world.texts(anna), ["all of us", "without her"]);
-    // Even if somebody shows her the log.
-    world.show_everything(eve);
+    // Not even with access to the whole log.
+    world.deliver_whole_log(eve);
     assert_eq!(world.texts(eve), ["all of us"]);
     assert!(!world.has_keys(eve));
 }
 
 #[test]
-fn a_device_that_its_user_never_published_goes_with_whoever_added_it_from_a_group_of_any_size() {
-    for crowd in [0, 60] {
-        let crowd: Vec<String> = (0..crowd).map(|number| format!("m{number}")).collect();
-        let names = ["anna", "ben", "mallory"].into_iter().chain(crowd.iter().map(String::as_str));
-        let mut world = World::group(&names.collect::<Vec<_>>());
-        let [anna, ben, mallory] = ["anna", "ben", "mallory"].map(|name| world.device(name));
-        world.begin(anna);
-        world.settle();
-        world.say(mallory, "all of us");
-        world.settle();
-        let impostor = world.impostor("ben");
-        world.smuggle(mallory, impostor);
-        world.settle();
-        world.say(anna, "and one more");
-        world.settle();
-        world.show_everything(impostor);
-        assert_eq!(world.texts(impostor), ["and one more"], "what mallory may read");
-        world.remove("mallory");
-        world.say(anna, "without her");
-        world.settle();
-        world.show_everything(impostor);
-        assert_eq!(world.texts(impostor), ["and one more"], "in a group with {}", crowd.len());
+fn unpublished_device_is_removed_with_the_member_that_added_it() {
+    for extra_members in [0, 60] {
+        let extra_members: Vec<String> =
+            (0..extra_members).map(|number| format!("m{number}")).collect();
+        let names =
+            ["anna", "ben", "mallory"].into_iter().chain(extra_members.iter().map(String::as_str));
+        let mut world = Simulation::group(&names.collect::<Vec<_>>());
+        let [anna, ben, mallory] = ["anna", "ben", "mallory"].map(|name| world.add_device(name));
+        world.enable_encryption(anna);
+        world.run_until_idle();
+        world.enqueue(mallory, "all of us");
+        world.run_until_idle();
+        let impostor = world.add_impostor("ben");
+        world.commit_unpublished_device(mallory, impostor);
+        world.run_until_idle();
+        world.enqueue(anna, "and one more");
+        world.run_until_idle();
+        world.deliver_whole_log(impostor);
+        assert_eq!(
+            world.texts(impostor),
+            ["and one more"],
+            "the impostor can read what mallory can"
+        );
+        world.remove_member("mallory");
+        world.enqueue(anna, "without her");
+        world.run_until_idle();
+        world.deliver_whole_log(impostor);
+        assert_eq!(
+            world.texts(impostor),
+            ["and one more"],
+            "with {} extra members",
+            extra_members.len()
+        );
         assert_eq!(world.texts(ben), ["all of us", "and one more", "without her"]);
     }
 }
 
 #[test]
-fn what_somebody_publishes_in_anothers_name_is_taken_in_by_nobody() {
-    let mut world = World::group(&["anna", "ben", "mallory"]);
-    let [anna, ben, _] = ["anna", "ben", "mallory"].map(|name| world.device(name));
-    let impostor = world.impostor("ben");
-    world.publish_for("mallory", impostor);
-    world.begin(anna);
-    world.say(anna, "hello");
-    world.settle();
-    world.show_everything(impostor);
+fn key_package_published_under_another_identity_is_ignored() {
+    let mut world = Simulation::group(&["anna", "ben", "mallory"]);
+    let [anna, ben, _] = ["anna", "ben", "mallory"].map(|name| world.add_device(name));
+    let impostor = world.add_impostor("ben");
+    world.publish_as("mallory", impostor);
+    world.enable_encryption(anna);
+    world.enqueue(anna, "hello");
+    world.run_until_idle();
+    world.deliver_whole_log(impostor);
     assert!(!world.has_keys(impostor));
     assert_eq!(world.texts(ben), ["hello"]);
 }
 
 #[test]
-fn who_is_removed_while_it_is_asked_who_the_members_are_gets_no_new_keys() {
-    let mut world = World::group(&["anna", "ben", "eve"]);
-    let [anna, ben, eve] = ["anna", "ben", "eve"].map(|name| world.device(name));
-    world.begin(anna);
-    world.say(anna, "all of us");
-    world.settle();
+fn member_removed_during_a_roster_request_gets_no_new_keys() {
+    let mut world = Simulation::group(&["anna", "ben", "eve"]);
+    let [anna, ben, eve] = ["anna", "ben", "eve"].map(|name| world.add_device(name));
+    world.enable_encryption(anna);
+    world.enqueue(anna, "all of us");
+    world.run_until_idle();
     world.rekey(anna);
-    let asked = world.ask_while(anna, |world| {
-        world.remove("eve");
-        world.tell_removal(anna, "eve");
+    let requested = world.serve_request_while(anna, |world| {
+        world.remove_member("eve");
+        world.notify_removal(anna, "eve");
     });
-    assert!(asked, "it is asked who the members are");
-    world.say(anna, "without her");
-    world.settle();
-    world.show_everything(eve);
+    assert!(requested, "the device requests the roster");
+    world.enqueue(anna, "without her");
+    world.run_until_idle();
+    world.deliver_whole_log(eve);
     assert_eq!(world.texts(eve), ["all of us"]);
     assert_eq!(world.texts(ben), ["all of us", "without her"]);
 }
 
 #[test]
-fn who_lets_itself_into_a_large_group_while_others_ask_who_is_there_stays() {
-    let crowd: Vec<String> = (0..60).map(|number| format!("m{number}")).collect();
-    let names = ["anna", "ben"].into_iter().chain(crowd.iter().map(String::as_str));
-    let mut world = World::group(&names.collect::<Vec<_>>());
-    let [anna, ben] = ["anna", "ben"].map(|name| world.device(name));
-    world.begin(anna);
-    world.say(anna, "before");
-    world.settle();
-    let late = world.device("ben");
-    world.say(late, "I am new");
-    // It publishes its key package, hears that there are keys, and is about to let itself in.
+fn device_that_joins_a_large_group_during_a_roster_request_stays() {
+    let extra_members: Vec<String> = (0..60).map(|number| format!("m{number}")).collect();
+    let names = ["anna", "ben"].into_iter().chain(extra_members.iter().map(String::as_str));
+    let mut world = Simulation::group(&names.collect::<Vec<_>>());
+    let [anna, ben] = ["anna", "ben"].map(|name| world.add_device(name));
+    world.enable_encryption(anna);
+    world.enqueue(anna, "before");
+    world.run_until_idle();
+    let late = world.add_device("ben");
+    world.enqueue(late, "I am new");
+    // The device publishes its key package, learns that the conversation is encrypted, and prepares
+    // an external commit.
     for _ in 0..3 {
-        assert!(world.ask(late));
-        world.pass(Duration::from_millis(600));
+        assert!(world.serve_request(late));
+        world.advance_time(Duration::from_millis(600));
     }
     world.rekey(anna);
-    let asked = world.ask_while(anna, |world| {
-        world.speak(late);
-        while world.hear(anna) {}
+    let requested = world.serve_request_while(anna, |world| {
+        world.send_next(late);
+        while world.deliver_next(anna) {}
     });
-    assert!(asked, "it is asked who the members are");
-    world.pass(Duration::from_millis(600));
-    world.ask(anna);
-    assert!(world.speak(anna), "the keys change");
-    while world.hear(late) {}
-    assert!(world.has_keys(late), "nobody takes it for a device that ben never published");
-    world.settle();
+    assert!(requested, "the device requests the roster");
+    world.advance_time(Duration::from_millis(600));
+    world.serve_request(anna);
+    assert!(world.send_next(anna), "anna sends a commit");
+    while world.deliver_next(late) {}
+    assert!(world.has_keys(late), "the new device must not be removed as unpublished");
+    world.run_until_idle();
     assert_eq!(world.texts(ben), ["before", "I am new"]);
 }
 
 #[test]
-fn a_device_that_has_signed_out_is_left_out_when_the_keys_change_next() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let (anna, ben, stolen) = (world.device("anna"), world.device("ben"), world.device("anna"));
-    world.begin(anna);
-    world.say(ben, "hello");
-    world.settle();
+fn signed_out_device_is_removed_by_the_next_commit() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let (anna, ben, stolen) =
+        (world.add_device("anna"), world.add_device("ben"), world.add_device("anna"));
+    world.enable_encryption(anna);
+    world.enqueue(ben, "hello");
+    world.run_until_idle();
     world.sign_out(stolen);
     world.rekey(ben);
-    world.settle();
-    world.say(ben, "it was stolen");
-    world.settle();
+    world.run_until_idle();
+    world.enqueue(ben, "it was stolen");
+    world.run_until_idle();
     assert_eq!(world.texts(anna), ["hello", "it was stolen"]);
-    world.show_everything(stolen);
+    world.deliver_whole_log(stolen);
     assert_eq!(world.texts(stolen), ["hello"]);
 }
 
 #[test]
-fn two_removals_need_new_keys_without_both() {
-    let mut world = World::group(&["anna", "ben", "eve", "mallory"]);
-    let devices = ["anna", "ben", "eve", "mallory"].map(|name| world.device(name));
-    world.begin(devices[0]);
-    world.say(devices[0], "all of us");
-    world.settle();
-    world.remove("eve");
-    world.say(devices[0], "without eve");
-    // The keys are about to change without eve, and mallory goes meanwhile.
+fn second_removal_during_a_rekey_excludes_both_members() {
+    let mut world = Simulation::group(&["anna", "ben", "eve", "mallory"]);
+    let devices = ["anna", "ben", "eve", "mallory"].map(|name| world.add_device(name));
+    world.enable_encryption(devices[0]);
+    world.enqueue(devices[0], "all of us");
+    world.run_until_idle();
+    world.remove_member("eve");
+    world.enqueue(devices[0], "without eve");
+    // Mallory is removed while the commit that removes eve is in progress.
     for _ in 0..3 {
-        world.speak(devices[0]);
-        world.ask(devices[0]);
+        world.send_next(devices[0]);
+        world.serve_request(devices[0]);
     }
-    world.remove("mallory");
-    world.settle();
-    for gone in &devices[2..] {
-        world.show_everything(*gone);
-        assert_eq!(world.texts(*gone), ["all of us"]);
+    world.remove_member("mallory");
+    world.run_until_idle();
+    for removed in &devices[2..] {
+        world.deliver_whole_log(*removed);
+        assert_eq!(world.texts(*removed), ["all of us"]);
     }
     assert_eq!(world.texts(devices[1]), ["all of us", "without eve"]);
 }
 
 #[test]
-fn a_new_device_lets_itself_in_and_knows_what_it_cannot_read() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.device("anna"), world.device("ben"));
-    world.begin(anna);
-    world.say(anna, "before");
-    world.settle();
-    let new = world.device("ben");
-    world.say(new, "I am new");
-    world.settle();
-    world.say(anna, "after");
-    world.settle();
-    assert_eq!(world.texts(new), ["I am new", "after"]);
-    assert_eq!(world.unreadable(new), [Unreadable::BeforeJoining]);
+fn new_device_joins_externally_and_cannot_read_earlier_messages() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    world.enable_encryption(anna);
+    world.enqueue(anna, "before");
+    world.run_until_idle();
+    let new_device = world.add_device("ben");
+    world.enqueue(new_device, "I am new");
+    world.run_until_idle();
+    world.enqueue(anna, "after");
+    world.run_until_idle();
+    assert_eq!(world.texts(new_device), ["I am new", "after"]);
+    assert_eq!(world.unreadable(new_device), [UnreadableReason::BeforeJoining]);
     assert_eq!(world.texts(ben), ["before", "I am new", "after"]);
 }
 
 #[test]
-fn the_cluster_cannot_put_words_into_a_mouth() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.device("anna"), world.device("ben"));
-    world.begin(anna);
-    world.say(anna, "yes");
-    world.settle();
-    // Again, under another name, and as if somebody else had said it.
-    world.repeat_last(|entry| entry.id = "again".into());
-    world.repeat_last(|entry| entry.sender = Member::read(b"ben/00000000000000aa").expect("legal"));
-    world.clear("I never said this");
-    world.settle();
+fn replayed_misattributed_and_plaintext_messages_are_rejected() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    world.enable_encryption(anna);
+    world.enqueue(anna, "yes");
+    world.run_until_idle();
+    // Replay the message under another id, then under another sender, then inject plaintext.
+    world.replay_last(|entry| entry.id = "again".into());
+    world.replay_last(|entry| {
+        entry.sender = DeviceIdentity::parse(b"ben/00000000000000aa").expect("valid")
+    });
+    world.inject_plaintext("I never said this");
+    world.run_until_idle();
     assert_eq!(world.texts(ben), ["yes"]);
-    let forged = [Unreadable::Forged, Unreadable::Forged, Unreadable::InTheClear];
+    let forged = [
+        UnreadableReason::AuthenticationFailed,
+        UnreadableReason::AuthenticationFailed,
+        UnreadableReason::UnexpectedPlaintext,
+    ];
     assert_eq!(world.unreadable(ben), forged);
-    world.say(ben, "go on");
-    world.settle();
-    assert_eq!(world.texts(anna).last().map(String::as_str), Some("go on"), "nothing stopped");
+    world.enqueue(ben, "go on");
+    world.run_until_idle();
+    assert_eq!(
+        world.texts(anna).last().map(String::as_str),
+        Some("go on"),
+        "the conversation continues"
+    );
+}
+
+fn flip_last_bit(bytes: &mut [u8]) {
+    *bytes.last_mut().expect("not empty") ^= 1;
+}
+
+/// Ways to make a handshake invalid. The last byte of a commit is in its membership tag, and that
+/// of a GroupInfo in its signature.
+const TAMPERINGS: [Tampering; 6] = [
+    |handshake, _| (handshake.commit, handshake.group_info) = (vec![1], vec![1]),
+    |handshake, _| flip_last_bit(&mut handshake.commit),
+    |handshake, _| flip_last_bit(&mut handshake.group_info),
+    |handshake, previous| handshake.group_info = previous.to_vec(),
+    |handshake, _| (handshake.commit, handshake.group_info) = (Vec::new(), vec![1]),
+    |handshake, _| {
+        flip_last_bit(&mut handshake.commit);
+        flip_last_bit(&mut handshake.group_info);
+    },
+];
+
+#[test]
+fn invalid_handshake_is_blamed_and_group_resets_without_message_loss() {
+    for (case, tampering) in TAMPERINGS.into_iter().enumerate() {
+        let mut world = Simulation::group(&["anna", "ben", "mallory"]);
+        let [anna, ben, mallory] = ["anna", "ben", "mallory"].map(|name| world.add_device(name));
+        world.enable_encryption(anna);
+        world.run_until_idle();
+        for _ in 0..2 {
+            world.rekey(mallory);
+            world.send_tampered(mallory, tampering);
+            // Anna has not received the handshake, and encrypts for the broken group.
+            world.enqueue(anna, "in flight");
+            assert!(world.send_next(anna));
+            assert!(world.deliver_next(ben));
+            world.crash(ben);
+            world.run_until_idle();
+            world.crash(anna);
+            world.enqueue(ben, "recovered");
+            world.run_until_idle();
+        }
+        for device in [anna, ben] {
+            assert_eq!(world.texts(device), ["in flight", "recovered"].repeat(2), "case {case}");
+            assert_eq!(world.blamed(device), ["mallory", "mallory"], "case {case}");
+        }
+        assert!(world.has_retired_keys(ben));
+        world.remove_member("mallory");
+        let late = world.add_device("ben");
+        world.enqueue(late, "joined after the reset");
+        world.run_until_idle();
+        assert_eq!(world.texts(anna).last().map(String::as_str), Some("joined after the reset"));
+        for _ in 0..3 {
+            world.rekey(anna);
+            world.run_until_idle();
+        }
+        assert!(!world.has_retired_keys(anna) && !world.has_retired_keys(ben), "case {case}");
+    }
 }
 
 #[test]
-fn a_change_that_nobody_can_follow_costs_a_joining_and_not_the_conversation() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.device("anna"), world.device("ben"));
-    world.begin(anna);
-    world.settle();
-    world.break_next_commit();
-    world.rekey(anna);
-    world.settle();
-    world.say(ben, "still here");
-    world.settle();
-    assert_eq!(world.texts(anna), ["still here"]);
+fn non_member_device_resets_group_after_invalid_first_handshake() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    world.enable_encryption(anna);
+    world.send_tampered(anna, |handshake, _| flip_last_bit(&mut handshake.group_info));
+    // Ben learns of the group from the cluster, before he receives the handshake.
+    world.enqueue(ben, "recovered");
+    for _ in 0..4 {
+        world.serve_request(ben);
+        world.advance_time(Duration::from_millis(600));
+    }
+    assert!(world.send_next(ben) && world.has_keys(ben));
+    world.run_until_idle();
+    assert_eq!(world.texts(anna), ["recovered"]);
 }
 
 #[test]
-fn nobody_begins_where_nobody_could_read() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let anna = world.device("anna");
-    world.begin(anna);
-    world.say(anna, "is anybody there");
-    world.settle();
-    assert!(world.is_given_up(anna) && world.log_is_empty(), "and nothing was said in the clear");
+fn group_is_not_created_if_no_other_member_has_a_key_package() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let anna = world.add_device("anna");
+    world.enable_encryption(anna);
+    world.enqueue(anna, "is anybody there");
+    world.run_until_idle();
+    assert!(
+        world.has_given_up(anna) && world.log_is_empty(),
+        "the device gives up and sends no plaintext"
+    );
 }
 
 #[test]
-fn a_message_is_sealed_once_however_often_it_is_sent() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.device("anna"), world.device("ben"));
-    world.begin(anna);
-    world.settle();
-    world.say(anna, "once");
-    world.lose_answers(true);
+fn resent_message_is_encrypted_only_once() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    world.enable_encryption(anna);
+    world.run_until_idle();
+    world.enqueue(anna, "once");
+    world.set_drop_responses(true);
     for _ in 0..3 {
-        world.speak(anna);
+        world.send_next(anna);
         world.crash(anna);
     }
-    world.lose_answers(false);
-    world.settle();
+    world.set_drop_responses(false);
+    world.run_until_idle();
     assert_eq!(world.texts(ben), ["once"]);
-    assert_eq!(world.conflicts, 0, "the same bytes under the same name");
+    assert_eq!(world.conflicts, 0, "a message id is always resent with the same bytes");
 }
 
 #[test]
-fn what_was_said_in_the_clear_is_not_said_again_under_seal() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.device("anna"), world.device("ben"));
-    world.publish();
-    world.say(ben, "before there were keys");
-    world.ask(ben);
-    world.lose_answers(true);
-    assert!(world.speak(ben));
-    world.lose_answers(false);
+fn unacknowledged_plaintext_message_is_not_resent_encrypted() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    world.publish_packages();
+    world.enqueue(ben, "before there were keys");
+    world.serve_request(ben);
+    world.set_drop_responses(true);
+    assert!(world.send_next(ben));
+    world.set_drop_responses(false);
     world.crash(ben);
-    world.begin(anna);
+    world.enable_encryption(anna);
     while !world.has_keys(anna) {
-        assert!(world.ask(anna) | world.speak(anna));
+        assert!(world.serve_request(anna) | world.send_next(anna));
     }
-    // He has the keys before he can ask what became of it.
-    while world.hear(ben) {}
+    // Ben joins the group before he resends the message.
+    while world.deliver_next(ben) {}
     assert!(world.has_keys(ben));
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.texts(anna), ["before there were keys"]);
-    assert_eq!(world.conflicts, 0, "the same bytes under the same name");
+    assert_eq!(world.conflicts, 0, "a message id is always resent with the same bytes");
 }
 
 #[test]
-fn the_cluster_learns_where_a_file_is_and_nothing_that_is_said_of_it() {
-    let mut world = World::direct(&["anna", "ben"]);
-    let (anna, _ben) = (world.device("anna"), world.device("ben"));
-    world.begin(anna);
-    world.settle();
+fn only_the_asset_path_of_an_attachment_stays_in_plaintext() {
+    let mut world = Simulation::direct(&["anna", "ben"]);
+    let (anna, _ben) = (world.add_device("anna"), world.add_device("ben"));
+    world.enable_encryption(anna);
+    world.run_until_idle();
     let path = "/v1.0/asset/30313233343536373839616263646566";
     let uris = [format!("{path}#name=plan.pdf&key=00ff"), "https://example.org/plan".to_owned()];
     let body = Body { attachment: true, attachment_uris: uris.into(), ..Body::default() };
-    assert_eq!(world.sealed(anna, body).attachment_uris, [path], "so that members may fetch it");
+    assert_eq!(
+        world.encrypt(anna, body).attachment_uris,
+        [path],
+        "the cluster needs the path to grant members access"
+    );
 }

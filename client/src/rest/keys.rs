@@ -1,136 +1,155 @@
-//! What keys ask of the cluster, as REST calls.
+//! Executes the MLS layer's key requests over the REST API.
 
 use std::collections::BTreeSet;
 
+use api_types::conversations::ConversationPage;
+use api_types::encryption::{EncryptionState, KeyPackageList};
+use api_types::groups::Group;
+use api_types::scalars;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId, GroupId, UserId};
-use proto::frame::SendTo;
-use serde_json::Value;
+use proto::frame::SendTarget;
 use transport::http::Method;
 
-use super::{Call, Rest, segment};
-use crate::keys::{Answer, Ask, Member, Packages};
-use crate::{CallError, Credentials};
+use super::response::invalid_response;
+use super::{RestClient, RestRequest, encode_segment};
+use crate::keys::{DeviceIdentity, KeyRequest, KeyResponse, PackageSelection};
+use crate::{Credentials, RestError};
 
-/// Pages of the list of conversations in which a group's name is looked for: 5,000 conversations.
+/// Pages of the conversation list to search for a conversation's recipient: 5,000 conversations.
 const PAGES_MAX: usize = 50;
 
-impl Rest {
-    /// Asks what keys want to know. Whatever goes wrong is an answer as well.
-    pub(crate) async fn ask_for_keys(&self, who: &Credentials, ask: Ask) -> Answer {
-        let answer = match ask {
-            Ask::Publish(package) => self.publish(who, package).await,
-            Ask::Look(id) => self.look(who, id).await,
-            Ask::Roster(id, peer, packages) => self.roster(who, id, peer, packages).await,
-        };
-        match answer {
-            Ok(answer) => answer,
-            // The link finds out, too, that a token has had its time, and trades it for another.
-            Err(error) if error.ends_session() => Answer::Unavailable,
-            Err(CallError::Refused { status: 400..=499, .. }) => Answer::Refused,
-            Err(_) => Answer::Unavailable,
-        }
-    }
-
-    async fn publish(&self, who: &Credentials, package: Vec<u8>) -> Result<Answer, CallError> {
-        let path = "/v1/sessions/current/key-package".to_owned();
-        let bearer = Some(who.access.as_str());
-        let body = Some(Bytes::from(package));
-        let call = Call { method: Method::PUT, path, bearer, body, repeatable: true };
-        self.call(call).await.map(|_| Answer::Published)
-    }
-
-    async fn look(&self, who: &Credentials, id: ConversationId) -> Result<Answer, CallError> {
-        let told = self.get(who, &format!("/v1/conversations/{id}/encryption")).await;
-        match told {
-            // Not encrypted, not begun, or a cluster that knows of no encryption.
-            Err(CallError::Refused { status: 404, .. }) => Ok(Answer::Open),
-            told => Ok(Answer::Encrypted(decoded(&told?["groupInfo"])?)),
-        }
-    }
-
-    async fn roster(
+impl RestClient {
+    /// Executes a key request. Errors are mapped to a refused or unavailable response.
+    pub(crate) async fn execute_key_request(
         &self,
-        who: &Credentials,
+        credentials: &Credentials,
+        request: KeyRequest,
+    ) -> KeyResponse {
+        let response = match request {
+            KeyRequest::PublishPackage(package) => self.publish_package(credentials, package).await,
+            KeyRequest::FetchGroupInfo(id) => self.fetch_group_info(credentials, id).await,
+            KeyRequest::FetchRoster(id, peer, packages) => {
+                self.fetch_roster(credentials, id, peer, packages).await
+            }
+        };
+        match response {
+            Ok(response) => response,
+            // The connection also detects the expired token and refreshes it, so a retry can
+            // succeed.
+            Err(error) if error.ends_session() => KeyResponse::Unavailable,
+            Err(RestError::Refused { status: 400..=499, .. }) => KeyResponse::Refused,
+            Err(_) => KeyResponse::Unavailable,
+        }
+    }
+
+    async fn publish_package(
+        &self,
+        credentials: &Credentials,
+        package: Vec<u8>,
+    ) -> Result<KeyResponse, RestError> {
+        let path = "/v1/sessions/current/key-package".to_owned();
+        let bearer = Some(credentials.access_token.as_str());
+        let body = Some(Bytes::from(package));
+        let request = RestRequest { method: Method::PUT, path, bearer, body, idempotent: true };
+        self.execute(request).await.map(|_| KeyResponse::Published)
+    }
+
+    async fn fetch_group_info(
+        &self,
+        credentials: &Credentials,
         id: ConversationId,
-        peer: Option<SendTo>,
-        packages: Packages,
-    ) -> Result<Answer, CallError> {
-        let peer = match peer {
-            Some(peer) => peer,
-            None => self.name_of(who, id).await?,
+    ) -> Result<KeyResponse, RestError> {
+        let path = format!("/v1/conversations/{id}/encryption");
+        match self.fetch_json::<EncryptionState>(&credentials.access_token, &path).await {
+            // The conversation is not encrypted or does not exist yet, or the cluster does not
+            // support encryption.
+            Err(RestError::Refused { status: 404, .. }) => Ok(KeyResponse::NotEncrypted),
+            Err(error) => Err(error),
+            Ok(state) => Ok(KeyResponse::Encrypted {
+                epoch: state.epoch,
+                group_info: decode_base64(&state.group_info)?,
+            }),
+        }
+    }
+
+    async fn fetch_roster(
+        &self,
+        credentials: &Credentials,
+        id: ConversationId,
+        recipient: Option<SendTarget>,
+        packages: PackageSelection,
+    ) -> Result<KeyResponse, RestError> {
+        let recipient = match recipient {
+            Some(recipient) => recipient,
+            None => self.resolve_recipient(credentials, id).await?,
         };
-        let members = match peer {
-            SendTo::Receiver(user) => BTreeSet::from([who.user.clone(), user]),
-            SendTo::Group(group) => self.members(who, &group).await?,
-            SendTo::Conversation(_) => return Ok(Answer::Refused),
+        let members = match recipient {
+            SendTarget::Receiver(user) => BTreeSet::from([credentials.user.clone(), user]),
+            SendTarget::Group(group) => self.fetch_members(credentials, &group).await?,
+            SendTarget::Conversation(_) => return Ok(KeyResponse::Refused),
         };
-        let wanted = match packages {
-            Packages::OfAll => members.clone(),
-            Packages::Of(users) => users.intersection(&members).cloned().collect(),
+        let selected = match packages {
+            PackageSelection::AllMembers => members.clone(),
+            PackageSelection::Users(users) => users.intersection(&members).cloned().collect(),
         };
         let mut found = Vec::new();
-        for user in wanted {
-            let path = format!("/v1/users/{}/key-packages", segment(user.as_str()));
-            let told = self.get(who, &path).await?;
-            for one in told["keyPackages"].as_array().into_iter().flatten() {
-                let device = parsed(&one["deviceId"], str::parse::<DeviceId>)?;
-                let by = Member { user: user.clone(), device };
-                found.push((by, decoded(&one["keyPackage"])?));
+        for user in selected {
+            let path = format!("/v1/users/{}/key-packages", encode_segment(user.as_str()));
+            let list: KeyPackageList = self.fetch_json(&credentials.access_token, &path).await?;
+            for item in list.key_packages {
+                let device: DeviceId = item.device_id.parse().map_err(invalid_response)?;
+                let publisher = DeviceIdentity { user: user.clone(), device };
+                found.push((publisher, decode_base64(&item.key_package)?));
             }
         }
-        Ok(Answer::Roster { members, packages: found })
+        Ok(KeyResponse::Roster { members, packages: found })
     }
 
-    async fn members(
+    async fn fetch_members(
         &self,
-        who: &Credentials,
+        credentials: &Credentials,
         group: &GroupId,
-    ) -> Result<BTreeSet<UserId>, CallError> {
-        let told = self.get(who, &format!("/v1/groups/{}", segment(group.as_str()))).await?;
-        let members = told["members"].as_array().into_iter().flatten();
-        members.map(|one| parsed(&one["userId"], UserId::parse)).collect()
+    ) -> Result<BTreeSet<UserId>, RestError> {
+        let path = format!("/v1/groups/{}", encode_segment(group.as_str()));
+        let group: Group = self.fetch_json(&credentials.access_token, &path).await?;
+        let members = group.members.iter();
+        members.map(|member| UserId::parse(&member.user_id).map_err(invalid_response)).collect()
     }
 
-    /// A conversation that is known by its id only stands in the list with its name.
-    async fn name_of(&self, who: &Credentials, id: ConversationId) -> Result<SendTo, CallError> {
+    /// Finds the user or group of a conversation in the user's conversation list. Returns the bare
+    /// id if it is not found.
+    async fn resolve_recipient(
+        &self,
+        credentials: &Credentials,
+        id: ConversationId,
+    ) -> Result<SendTarget, RestError> {
         let mut after = String::new();
         for _ in 0..PAGES_MAX {
-            let page = self.get(who, &format!("/v1/conversations?limit=100{after}")).await?;
-            let all = page["conversations"].as_array().into_iter().flatten();
-            let mut same = all.filter(|one| one["conversationId"] == id.to_string().as_str());
-            if let Some(one) = same.next() {
-                return match one["groupId"].is_string() {
-                    true => parsed(&one["groupId"], GroupId::parse).map(SendTo::Group),
-                    false => parsed(&one["userId"], UserId::parse).map(SendTo::Receiver),
+            let path = format!("/v1/conversations?limit=100{after}");
+            let page: ConversationPage = self.fetch_json(&credentials.access_token, &path).await?;
+            let wanted = scalars::ConversationId::from(id);
+            if let Some(item) =
+                page.conversations.iter().find(|item| item.conversation_id == wanted)
+            {
+                let recipient = match &item.group_id {
+                    Some(group) => GroupId::parse(group).map(SendTarget::Group),
+                    None => UserId::parse(item.user_id.as_deref().unwrap_or_default())
+                        .map(SendTarget::Receiver),
                 };
+                return recipient.map_err(invalid_response);
             }
-            match page["next_after"].as_str() {
-                Some(next) => after = format!("&after={}", segment(next)),
+            match page.next_after {
+                Some(next) => after = format!("&after={}", encode_segment(&next)),
                 None => break,
             }
         }
-        Ok(SendTo::Conversation(id))
-    }
-
-    async fn get(&self, who: &Credentials, path: &str) -> Result<Value, CallError> {
-        self.ask(Method::GET, path, Some(&who.access), None).await
+        Ok(SendTarget::Conversation(id))
     }
 }
 
-fn decoded(value: &Value) -> Result<Vec<u8>, CallError> {
-    STANDARD.decode(value.as_str().unwrap_or_default()).map_err(|error| bad(&error))
-}
-
-fn parsed<T, E: std::fmt::Display>(
-    value: &Value,
-    parse: impl Fn(&str) -> Result<T, E>,
-) -> Result<T, CallError> {
-    parse(value.as_str().unwrap_or_default()).map_err(|error| bad(&error))
-}
-
-fn bad(error: &dyn std::fmt::Display) -> CallError {
-    CallError::BadAnswer(error.to_string())
+fn decode_base64(text: &str) -> Result<Vec<u8>, RestError> {
+    STANDARD.decode(text).map_err(invalid_response)
 }

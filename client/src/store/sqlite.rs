@@ -1,8 +1,10 @@
-//! The store as a SQLite file: one file for one device, one process at a time. Write-ahead log, so that a commit is one
-//! append; the disk is asked (`synchronous = FULL`) for durable commits only, which make all before them durable, too.
+//! SQLite [`Store`] implementation: one file per device, used by one process at a time.
 //!
-//! SQLite's own lock keeps the second process out, and ends with the process that holds it. Tables of other libraries may
-//! live in the same file: [`Sqlite::connection`] lends it to them.
+//! The database runs in WAL mode, so a commit is one append. Only durable commits fsync
+//! (`synchronous = FULL`), which also makes all earlier commits durable.
+//!
+//! SQLite's exclusive lock keeps other processes out and is released when the process exits. Other
+//! libraries can have tables in the same file through [`SqliteStore::connection`].
 
 mod read;
 mod write;
@@ -15,185 +17,213 @@ use chat::{ConversationId, Seq};
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 
 use super::{
-    Commit, Head, KEPT_MAX, Kept, KeptConversation, KeptPage, KeptRefusal, KeptSend, Owner, Record,
-    Store, StoreError,
+    ChainHead, CommitMode, OutboxMessage, Record, RefusedMessage, STORED_MESSAGES_MAX, Store,
+    StoreError, StoreOwner, StoredConversation, StoredPage, StoredState,
 };
 
-/// Marks the file as a store of this client: "Synd".
-const APPLICATION: u32 = 0x5379_6e64;
-/// The version of the tables; the next release reads it.
-const VERSION: u32 = 3;
-/// Messages between two looks at how many are kept: looking walks an index.
-const LOOK_EVERY: u64 = 1000;
+/// The `application_id` that marks a file as a store of this client: "Synd".
+const APPLICATION_ID: u32 = 0x5379_6e64;
+/// Stored as `user_version`. Later releases migrate from it.
+const SCHEMA_VERSION: u32 = 3;
+/// Messages written between checks of the size limit. Each check scans an index.
+const MESSAGES_PER_EVICTION_CHECK: u64 = 1000;
 
-/// A store in a file.
+/// A [`Store`] in a SQLite file.
 #[derive(Debug)]
-pub struct Sqlite {
+pub struct SqliteStore {
     connection: Connection,
-    owner: Option<Owner>,
-    how: Option<Commit>,
+    owner: Option<StoreOwner>,
+    commit_mode: Option<CommitMode>,
     messages_max: u64,
-    messages_since_look: u64,
+    messages_since_eviction_check: u64,
 }
 
-impl Sqlite {
-    /// Opens the store at `path`, or makes one.
+impl SqliteStore {
+    /// Opens the store at `path`, creating it or migrating its schema if needed.
     ///
     /// # Errors
-    /// [`StoreError::InUse`] when another process has it; [`StoreError::Newer`], [`StoreError::Foreign`] when it is nothing
-    /// that this version could use, which is left as it is; [`StoreError::Failed`].
-    pub fn open(path: &Path) -> Result<Sqlite, StoreError> {
-        let connection = Connection::open(path).map_err(failed)?;
-        connection.busy_timeout(Duration::ZERO).map_err(failed)?;
-        connection.pragma_update(None, "locking_mode", "EXCLUSIVE").map_err(failed)?;
-        // A key that was used is overwritten, not left lying in a free page.
-        connection.pragma_update(None, "secure_delete", "ON").map_err(failed)?;
-        let found: u32 =
-            connection.query_row("PRAGMA application_id", [], |row| row.get(0)).map_err(failed)?;
+    /// - [`StoreError::InUse`] if another process has it open.
+    /// - [`StoreError::UnsupportedVersion`] or [`StoreError::NotAStore`] if this client cannot use
+    ///   the file, which is left unchanged.
+    /// - [`StoreError::Failed`] on an I/O error.
+    pub fn open(path: &Path) -> Result<SqliteStore, StoreError> {
+        let connection = Connection::open(path).map_err(store_error)?;
+        connection.busy_timeout(Duration::ZERO).map_err(store_error)?;
+        connection.pragma_update(None, "locking_mode", "EXCLUSIVE").map_err(store_error)?;
+        // Overwrite deleted keys instead of leaving them in free pages.
+        connection.pragma_update(None, "secure_delete", "ON").map_err(store_error)?;
+        let application_id: u32 = connection
+            .query_row("PRAGMA application_id", [], |row| row.get(0))
+            .map_err(store_error)?;
         let objects: u64 = connection
             .query_row("SELECT COUNT(*) FROM sqlite_schema", [], |row| row.get(0))
-            .map_err(failed)?;
-        if found != APPLICATION && (found != 0 || objects != 0) {
-            return Err(StoreError::Foreign);
+            .map_err(store_error)?;
+        if application_id != APPLICATION_ID && (application_id != 0 || objects != 0) {
+            return Err(StoreError::NotAStore);
         }
-        let version: u32 =
-            connection.query_row("PRAGMA user_version", [], |row| row.get(0)).map_err(failed)?;
-        if version > VERSION {
-            return Err(StoreError::Newer { found: version, known: VERSION });
+        let version: u32 = connection
+            .query_row("PRAGMA user_version", [], |row| row.get(0))
+            .map_err(store_error)?;
+        if version > SCHEMA_VERSION {
+            return Err(StoreError::UnsupportedVersion {
+                found: version,
+                supported: SCHEMA_VERSION,
+            });
         }
         let mode: String = connection
             .query_row("PRAGMA journal_mode = WAL", [], |row| row.get(0))
-            .map_err(failed)?;
+            .map_err(store_error)?;
         if mode != "wal" {
-            return Err(StoreError::Failed(format!("the journal is `{mode}`, not `wal`")));
+            return Err(StoreError::Failed(format!(
+                "cannot enable WAL mode: the journal mode is `{mode}`"
+            )));
         }
-        let mut store = Sqlite {
+        let mut store = SqliteStore {
             connection,
             owner: None,
-            how: None,
-            messages_max: KEPT_MAX,
-            messages_since_look: LOOK_EVERY,
+            commit_mode: None,
+            messages_max: STORED_MESSAGES_MAX,
+            messages_since_eviction_check: MESSAGES_PER_EVICTION_CHECK,
         };
-        store.create(version, path)?;
+        store.migrate(version, path)?;
         Ok(store)
     }
 
-    /// The same with room for fewer messages.
+    /// Sets the limit on stored messages over all conversations. The default is
+    /// [`STORED_MESSAGES_MAX`].
     #[must_use]
-    pub fn with_messages_max(mut self, messages_max: u64) -> Sqlite {
+    pub fn with_messages_max(mut self, messages_max: u64) -> SqliteStore {
         self.messages_max = messages_max;
         self
     }
 
-    /// The open file, for tables of others beside these. Transactions are this store's only between its calls.
+    /// Returns the database connection, for the application's own tables. Finish any transaction on
+    /// it before calling the store again.
     pub fn connection(&mut self) -> &mut Connection {
         &mut self.connection
     }
 
-    /// Makes this the store of another device, in one transaction. What the earlier one read of encrypted conversations stays for the
-    /// same user, since no node can tell it again; all else goes, also what was never sent: look at `pending` first. Another user's
-    /// device gets the file only if there is nothing of the kind in it.
+    /// Reassigns the store to another device, in one transaction.
+    ///
+    /// Decrypted messages are retained for a device of the same user, because no node can supply
+    /// their plaintext again. Everything else is deleted, including unsent messages, so check
+    /// [`Store::pending`] first. Call [`Store::load`] afterwards.
     ///
     /// # Errors
-    /// [`StoreError::OtherAccount`]; [`StoreError::Failed`], [`StoreError::Damaged`].
-    pub fn pass_on(&mut self, who: &Owner) -> Result<(), StoreError> {
-        let held = read::owner(&self.connection)?;
-        self.synchronous(Commit::Durable)?;
-        let begin = TransactionBehavior::Immediate;
-        let transaction = self.connection.transaction_with_behavior(begin).map_err(failed)?;
-        let has_read = write::keep_opened(&transaction)?;
-        if let Some(held) = held.filter(|held| has_read && held.user != who.user) {
-            return Err(StoreError::OtherAccount { held: held.user, asked: who.user.clone() });
+    /// [`StoreError::OtherAccount`] if `owner` is another user and the store holds decrypted
+    /// messages. [`StoreError::Failed`] or [`StoreError::Corrupt`] if the database fails.
+    pub fn transfer_to(&mut self, owner: &StoreOwner) -> Result<(), StoreError> {
+        let stored_owner = read::owner(&self.connection)?;
+        self.set_commit_mode(CommitMode::Durable)?;
+        let behavior = TransactionBehavior::Immediate;
+        let transaction =
+            self.connection.transaction_with_behavior(behavior).map_err(store_error)?;
+        let has_decrypted = write::retain_decrypted(&transaction)?;
+        if let Some(stored_owner) =
+            stored_owner.filter(|stored_owner| has_decrypted && stored_owner.user != owner.user)
+        {
+            return Err(StoreError::OtherAccount {
+                owner: stored_owner.user,
+                requested: owner.user.clone(),
+            });
         }
-        transaction.execute_batch(include_str!("sqlite/pass_on.sql")).map_err(failed)?;
-        write::owner(&transaction, who).map_err(failed)?;
-        transaction.commit().map_err(failed)?;
+        transaction.execute_batch(include_str!("sqlite/pass_on.sql")).map_err(store_error)?;
+        write::insert_owner(&transaction, owner).map_err(store_error)?;
+        transaction.commit().map_err(store_error)?;
         self.owner = None;
         Ok(())
     }
 
-    /// Takes the lock, which is kept, and makes the tables if there are none.
-    fn create(&mut self, version: u32, path: &Path) -> Result<(), StoreError> {
-        self.synchronous(Commit::Durable)?;
-        let begin = TransactionBehavior::Immediate;
-        let transaction = self.connection.transaction_with_behavior(begin).map_err(failed)?;
+    /// Takes the exclusive lock, which is held until the store is dropped, and creates or migrates
+    /// the schema.
+    fn migrate(&mut self, version: u32, path: &Path) -> Result<(), StoreError> {
+        self.set_commit_mode(CommitMode::Durable)?;
+        let behavior = TransactionBehavior::Immediate;
+        let transaction =
+            self.connection.transaction_with_behavior(behavior).map_err(store_error)?;
         if version == 0 {
-            transaction.execute_batch(include_str!("sqlite/schema.sql")).map_err(failed)?;
-            transaction.pragma_update(None, "application_id", APPLICATION).map_err(failed)?;
+            transaction.execute_batch(include_str!("sqlite/schema.sql")).map_err(store_error)?;
+            transaction
+                .pragma_update(None, "application_id", APPLICATION_ID)
+                .map_err(store_error)?;
         }
         if version < 2 {
-            transaction.execute_batch(include_str!("sqlite/secrets.sql")).map_err(failed)?;
+            transaction.execute_batch(include_str!("sqlite/secrets.sql")).map_err(store_error)?;
         }
         if version < 3 {
-            transaction.execute_batch(include_str!("sqlite/nodes.sql")).map_err(failed)?;
+            transaction.execute_batch(include_str!("sqlite/nodes.sql")).map_err(store_error)?;
         }
-        transaction.pragma_update(None, "user_version", VERSION).map_err(failed)?;
-        transaction.commit().map_err(failed)?;
-        // A file that is new is in its folder for good only when the folder is on the disk.
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let folder = File::open(folder.unwrap_or(Path::new(".")));
-        folder.and_then(|folder| folder.sync_all()).map_err(|e| StoreError::Failed(e.to_string()))
+        transaction.pragma_update(None, "user_version", SCHEMA_VERSION).map_err(store_error)?;
+        transaction.commit().map_err(store_error)?;
+        // A new file is durable only after its directory has been fsynced.
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        let dir = File::open(dir.unwrap_or(Path::new(".")));
+        dir.and_then(|dir| dir.sync_all()).map_err(|e| StoreError::Failed(e.to_string()))
     }
 
-    fn synchronous(&mut self, how: Commit) -> Result<(), StoreError> {
-        if self.how == Some(how) {
+    fn set_commit_mode(&mut self, mode: CommitMode) -> Result<(), StoreError> {
+        if self.commit_mode == Some(mode) {
             return Ok(());
         }
-        let word = match how {
-            Commit::Soon => "NORMAL",
-            Commit::Durable => "FULL",
+        let synchronous = match mode {
+            CommitMode::Buffered => "NORMAL",
+            CommitMode::Durable => "FULL",
         };
-        self.connection.pragma_update(None, "synchronous", word).map_err(failed)?;
-        self.how = Some(how);
+        self.connection.pragma_update(None, "synchronous", synchronous).map_err(store_error)?;
+        self.commit_mode = Some(mode);
         Ok(())
     }
 
-    fn owner(&self) -> Result<Owner, StoreError> {
-        self.owner.clone().ok_or_else(|| StoreError::Failed("nobody has begun".to_owned()))
+    fn owner(&self) -> Result<StoreOwner, StoreError> {
+        self.owner
+            .clone()
+            .ok_or_else(|| StoreError::Failed("the store has not been loaded".to_owned()))
     }
 }
 
-impl Store for Sqlite {
-    fn begin(&mut self, who: &Owner) -> Result<Kept, StoreError> {
+impl Store for SqliteStore {
+    fn load(&mut self, owner: &StoreOwner) -> Result<StoredState, StoreError> {
         match read::owner(&self.connection)? {
-            Some(held) => super::check_owner(&held, who)?,
+            Some(stored_owner) => super::check_owner(&stored_owner, owner)?,
             None => {
-                self.synchronous(Commit::Durable)?;
-                write::owner(&self.connection, who).map_err(failed)?;
+                self.set_commit_mode(CommitMode::Durable)?;
+                write::insert_owner(&self.connection, owner).map_err(store_error)?;
             }
         }
-        self.owner = Some(who.clone());
-        read::kept(&self.connection)
+        self.owner = Some(owner.clone());
+        read::stored_state(&self.connection)
     }
 
     fn commit(
         &mut self,
         records: &[Record],
-        how: Commit,
+        mode: CommitMode,
     ) -> Result<Vec<ConversationId>, StoreError> {
         let owner = self.owner()?;
-        self.synchronous(how)?;
-        let begin = TransactionBehavior::Immediate;
-        let transaction = self.connection.transaction_with_behavior(begin).map_err(failed)?;
-        let mut contradicted = Vec::new();
+        self.set_commit_mode(mode)?;
+        let behavior = TransactionBehavior::Immediate;
+        let transaction =
+            self.connection.transaction_with_behavior(behavior).map_err(store_error)?;
+        let mut conflicts = Vec::new();
         for record in records {
-            contradicted.extend(write::note(&transaction, &owner, record)?);
-            self.messages_since_look += u64::from(matches!(record, Record::Message(_)));
+            conflicts.extend(write::apply_record(&transaction, &owner, record)?);
+            self.messages_since_eviction_check += u64::from(matches!(record, Record::Message(_)));
         }
-        if self.messages_since_look >= LOOK_EVERY {
-            self.messages_since_look = 0;
-            write::shrink(&transaction, self.messages_max).map_err(failed)?;
+        if self.messages_since_eviction_check >= MESSAGES_PER_EVICTION_CHECK {
+            self.messages_since_eviction_check = 0;
+            write::evict_oldest(&transaction, self.messages_max).map_err(store_error)?;
         }
-        if how == Commit::Durable {
-            // A transaction that writes nothing would not reach the disk, nor would those before it.
-            write::count_sync(&transaction).map_err(failed)?;
+        if mode == CommitMode::Durable {
+            // SQLite does not fsync an empty transaction, which would leave earlier commits
+            // unsynced.
+            write::increment_sync_counter(&transaction).map_err(store_error)?;
         }
-        transaction.commit().map_err(failed)?;
-        Ok(contradicted)
+        transaction.commit().map_err(store_error)?;
+        Ok(conflicts)
     }
 
-    fn heads(&mut self) -> Result<Vec<Head>, StoreError> {
-        read::heads(&self.connection)
+    fn chain_heads(&mut self) -> Result<Vec<ChainHead>, StoreError> {
+        read::chain_heads(&self.connection)
     }
 
     fn history(
@@ -201,33 +231,33 @@ impl Store for Sqlite {
         conversation: ConversationId,
         before: Option<Seq>,
         limit: usize,
-    ) -> Result<KeptPage, StoreError> {
+    ) -> Result<StoredPage, StoreError> {
         let messages = read::history(&self.connection, conversation, before, limit)?;
-        Ok(KeptPage { whole: super::is_whole(&messages, before), messages })
+        Ok(StoredPage { complete: super::is_complete(&messages, before), messages })
     }
 
-    fn conversations(&mut self) -> Result<Vec<KeptConversation>, StoreError> {
+    fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError> {
         let mut all = read::conversations(&self.connection)?;
-        super::newest_first(&mut all);
+        super::sort_newest_first(&mut all);
         Ok(all)
     }
 
-    fn pending(&mut self) -> Result<Vec<KeptSend>, StoreError> {
+    fn pending(&mut self) -> Result<Vec<OutboxMessage>, StoreError> {
         read::outbox(&self.connection)
     }
 
-    fn refusals(&mut self) -> Result<Vec<KeptRefusal>, StoreError> {
+    fn refusals(&mut self) -> Result<Vec<RefusedMessage>, StoreError> {
         read::refusals(&self.connection)
     }
 }
 
-/// What SQLite says, in this store's words.
-fn failed(error: rusqlite::Error) -> StoreError {
+/// Converts a SQLite error to a [`StoreError`].
+fn store_error(error: rusqlite::Error) -> StoreError {
     match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => StoreError::InUse,
-        Some(ErrorCode::NotADatabase) => StoreError::Foreign,
+        Some(ErrorCode::NotADatabase) => StoreError::NotAStore,
         Some(ErrorCode::DatabaseCorrupt | ErrorCode::ConstraintViolation) => {
-            StoreError::Damaged(error.to_string())
+            StoreError::Corrupt(error.to_string())
         }
         _ => StoreError::Failed(error.to_string()),
     }

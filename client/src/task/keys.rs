@@ -1,5 +1,5 @@
-//! What the client's task does for the device's keys: asks the cluster beside the link, and gives back from the store what was
-//! opened in an earlier life.
+//! The MLS part of the client task. Runs key requests over REST, and restores from the store the
+//! plaintext of messages that were decrypted earlier, since a message can be decrypted only once.
 
 use std::sync::Arc;
 
@@ -7,121 +7,129 @@ use chat::{ConversationId, Seq, UserId};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, pending};
 use futures::stream::FuturesUnordered;
-use proto::frame::SendTo;
+use proto::frame::SendTarget;
 use proto::frames;
 use tokio::sync::oneshot;
 
-use super::{Task, Waiting};
-use crate::keys::{Answer, Ask};
-use crate::rest::Rest;
-use crate::seal::Seal;
-use crate::{Credentials, EncryptError, Unreadable};
+use super::{ClientTask, PendingReply};
+use crate::encryption_status::EncryptionStatus;
+use crate::keys::{KeyRequest, KeyResponse};
+use crate::rest::RestClient;
+use crate::{Credentials, EncryptError, UnreadableReason};
 
-/// What the application asks of the keys.
+/// An encryption-related request from the application.
 #[derive(Debug)]
 pub(crate) enum KeysCommand {
-    /// This conversation is to be encrypted.
+    /// Enables end-to-end encryption for a conversation.
     Encrypt {
         conversation: ConversationId,
-        to: SendTo,
+        to: SendTarget,
         reply: oneshot::Sender<Result<(), EncryptError>>,
     },
-    /// These users are to read along.
-    TakeIn { conversation: ConversationId, users: Vec<UserId> },
-    /// This user came into a group.
-    LetIn { conversation: ConversationId, to: SendTo },
-    /// Whether this conversation is encrypted.
-    IsEncrypted { conversation: ConversationId, to: SendTo, reply: oneshot::Sender<Option<bool>> },
-    /// What can be compared with this user.
+    /// Adds these users' devices to the MLS group.
+    AddMembers { conversation: ConversationId, users: Vec<UserId> },
+    /// Joins the MLS group, if there is one, of a group that this user has just joined.
+    JoinGroup { conversation: ConversationId, to: SendTarget },
+    /// Reports whether a conversation is encrypted, if that is known.
+    IsEncrypted {
+        conversation: ConversationId,
+        to: SendTarget,
+        reply: oneshot::Sender<Option<bool>>,
+    },
+    /// Computes the safety number to compare with another user.
     SafetyNumber {
         conversation: ConversationId,
-        of: UserId,
+        other_user: UserId,
         reply: oneshot::Sender<Option<String>>,
     },
 }
 
-/// The answer to a question, by its name.
-pub(super) type Told = (u64, Answer);
+/// A request id with its response.
+pub(super) type KeyReply = (u64, KeyResponse);
 
-/// Questions on their way.
+/// The key requests in flight.
 #[derive(Default)]
-pub(super) struct Asks {
-    pub(super) rest: Option<Arc<Rest>>,
-    running: FuturesUnordered<BoxFuture<'static, Told>>,
+pub(super) struct KeyRequestSet {
+    pub(super) rest: Option<Arc<RestClient>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, KeyReply>>,
 }
 
-impl Asks {
-    pub(super) fn ask(&mut self, id: u64, ask: Ask, who: &Credentials) {
-        let (rest, who) = (self.rest.clone(), who.clone());
-        self.running.push(Box::pin(async move {
-            let answer = match rest {
-                Some(rest) => rest.ask_for_keys(&who, ask).await,
-                None => Answer::Unavailable,
+impl KeyRequestSet {
+    pub(super) fn start(&mut self, id: u64, request: KeyRequest, credentials: &Credentials) {
+        let (rest, credentials) = (self.rest.clone(), credentials.clone());
+        self.in_flight.push(Box::pin(async move {
+            let response = match rest {
+                Some(rest) => rest.execute_key_request(&credentials, request).await,
+                None => KeyResponse::Unavailable,
             };
-            (id, answer)
+            (id, response)
         }));
     }
 
-    /// The next answer. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Told {
-        match self.running.next().await {
-            Some(told) => told,
+    /// Waits for the next response, indefinitely if no request is in flight. Cancel-safe.
+    pub(super) async fn next(&mut self) -> KeyReply {
+        match self.in_flight.next().await {
+            Some(reply) => reply,
             None => pending().await,
         }
     }
 }
 
-impl Task {
-    pub(super) fn told_for_keys(&mut self, (ask, answer): Told) {
+impl ClientTask {
+    pub(super) fn handle_key_reply(&mut self, (request_id, response): KeyReply) {
         let now = self.now();
-        self.core.answered(now, ask, answer);
+        self.core.on_key_response(now, request_id, response);
     }
 
-    pub(super) fn keys_command(&mut self, command: KeysCommand) {
+    pub(super) fn handle_keys_command(&mut self, command: KeysCommand) {
         let now = self.now();
         match command {
             KeysCommand::Encrypt { conversation, to, reply } => {
-                let ticket = self.wait_for(Waiting::Encrypted(reply));
+                let ticket = self.register_reply(PendingReply::Encrypted(reply));
                 self.core.encrypt(now, ticket, conversation, &to);
             }
-            KeysCommand::TakeIn { conversation, users } => {
-                self.core.take_in(now, conversation, &users);
+            KeysCommand::AddMembers { conversation, users } => {
+                self.core.share_keys(now, conversation, &users);
             }
-            KeysCommand::LetIn { conversation, to } => self.core.let_in(now, conversation, &to),
+            KeysCommand::JoinGroup { conversation, to } => {
+                self.core.join_if_encrypted(now, conversation, &to)
+            }
             KeysCommand::IsEncrypted { conversation, to, reply } => {
-                // Whoever does not wait any more is not told.
+                // A send error means that the caller has stopped waiting.
                 let _ = reply.send(self.core.is_encrypted(now, conversation, &to));
             }
-            KeysCommand::SafetyNumber { conversation, of, reply } => {
-                // Whoever does not wait any more is not told.
-                let _ = reply.send(self.core.safety_number(conversation, &of));
+            KeysCommand::SafetyNumber { conversation, other_user, reply } => {
+                let _ = reply.send(self.core.safety_number(conversation, &other_user));
             }
         }
     }
 
-    /// What came in and was opened in an earlier life says again what it said then.
-    pub(super) async fn recall_incoming(&mut self) {
-        let known = self.core.known();
-        let mut kept = Vec::new();
-        for (conversation, seq) in known {
-            kept.extend(self.ledger.message(conversation, seq).await);
+    /// Restores the stored plaintext of redelivered messages that are about to go to the
+    /// application.
+    pub(super) async fn restore_decrypted_events(&mut self) {
+        let already_processed = self.core.take_already_decrypted();
+        let mut stored = Vec::new();
+        for (conversation, seq) in already_processed {
+            stored.extend(self.store_writer.message(conversation, seq).await);
         }
-        if !kept.is_empty() {
-            self.core.recall(&kept);
+        if !stored.is_empty() {
+            self.core.restore_plaintext(&stored);
         }
     }
 
-    /// A page of history as this device can read it.
-    pub(super) async fn recall(&mut self, messages: &mut [frames::Message]) {
+    /// Replaces the ciphertext in a page of history with the stored bodies, where there are any.
+    pub(super) async fn restore_decrypted_page(&mut self, messages: &mut [frames::Message]) {
         for message in messages {
-            if Seal::of(message) != Seal::Closed(Unreadable::Untried) {
+            if EncryptionStatus::of(message)
+                != EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
+            {
                 continue;
             }
             let Ok(conversation) = ConversationId::from_bytes(&message.conversation) else {
                 continue;
             };
-            if let Some(kept) = self.ledger.message(conversation, Seq(message.seq)).await {
-                message.body = kept.body;
+            if let Some(stored) = self.store_writer.message(conversation, Seq(message.seq)).await {
+                message.body = stored.body;
             }
         }
     }

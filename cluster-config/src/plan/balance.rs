@@ -1,53 +1,61 @@
-//! Evens out votes and leaderships between nodes that are ready, by moves that each make it more even.
+//! Balances voters and leaderships over the ready nodes, using only moves that improve the balance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::voters::{Votes, swapped};
-use crate::place::even_out;
+use super::voters::{VoteCounts, swapped};
+use crate::placement::balance_leaders;
 use crate::{ClusterConfig, GroupId, Node, NodeId, NodeState};
 
-type Wanted = BTreeMap<GroupId, BTreeSet<NodeId>>;
+type DesiredVoters = BTreeMap<GroupId, BTreeSet<NodeId>>;
 
-/// Moves single votes from loaded nodes to idle ones, never into a more crowded zone. Each move makes the sorted list of
-/// loads smaller, so that this ends; the bound is a net below.
-pub(super) fn votes(config: &ClusterConfig, votes: &mut Votes<'_>, wanted: &mut Wanted) {
-    let free = |group: &GroupId| {
+/// Moves single voters from more loaded to less loaded nodes without worsening zone diversity. Each
+/// move lowers the sorted list of loads, so this terminates. The bound is only a safeguard.
+pub(super) fn balance_voters(
+    config: &ClusterConfig,
+    counts: &mut VoteCounts<'_>,
+    desired: &mut DesiredVoters,
+) {
+    let movable = |group: &GroupId| {
         let shard = config.shards.get(group);
-        shard.is_some_and(|shard| shard.moving.is_none() && !shard.is_fixed())
+        shard.is_some_and(|shard| shard.moving.is_none() && !shard.is_pinned())
     };
-    let free: Vec<GroupId> = wanted.keys().copied().filter(free).collect();
-    for _ in 0..free.len() * config.nodes.len() {
-        let Some((group, out, id)) = better(config, votes, wanted, &free) else { break };
-        let to = swapped(&wanted[&group], out, id);
-        votes.moved(&wanted[&group], &to);
-        wanted.insert(group, to);
+    let movable: Vec<GroupId> = desired.keys().copied().filter(movable).collect();
+    for _ in 0..movable.len() * config.nodes.len() {
+        let Some((group, out, id)) = find_balancing_move(config, counts, desired, &movable) else {
+            break;
+        };
+        let to = swapped(&desired[&group], out, id);
+        counts.record_move(&desired[&group], &to);
+        desired.insert(group, to);
     }
 }
 
-/// One move that makes it more even: from the most loaded node to the least loaded that can take it.
-fn better(
+/// Finds one move that improves the balance, from the most loaded node to the least loaded one that
+/// can take over. Returns the group, the node to remove and the node to add.
+fn find_balancing_move(
     config: &ClusterConfig,
-    votes: &Votes<'_>,
-    wanted: &Wanted,
-    free: &[GroupId],
+    counts: &VoteCounts<'_>,
+    desired: &DesiredVoters,
+    movable: &[GroupId],
 ) -> Option<(GroupId, NodeId, NodeId)> {
-    let mut ready: Vec<NodeId> = votes.ready().collect();
-    ready.sort_by_key(|id| (votes.load(*id, 0), *id));
+    let mut ready: Vec<NodeId> = counts.ready().collect();
+    ready.sort_by_key(|id| (counts.load(*id, 0), *id));
     for out in ready.iter().rev() {
-        for id in ready.iter().filter(|id| votes.load(**id, 1) < votes.load(*out, 0)) {
-            let can = |group: &&GroupId| {
-                let now = &wanted[*group];
-                now.contains(out)
-                    && !now.contains(id)
-                    && votes.crowding(&swapped(now, *out, *id)) <= votes.crowding(now)
+        for id in ready.iter().filter(|id| counts.load(**id, 1) < counts.load(*out, 0)) {
+            let can_swap = |group: &&GroupId| {
+                let current = &desired[*group];
+                current.contains(out)
+                    && !current.contains(id)
+                    && counts.zone_conflicts(&swapped(current, *out, *id))
+                        <= counts.zone_conflicts(current)
             };
-            // A group that already moves first, then one that the node does not lead.
+            // Prefer a group that is going to move anyway, then one that the node does not lead.
             let moves = |group: &GroupId| {
-                let now: BTreeSet<NodeId> = config.replicas(*group).iter().copied().collect();
-                now != wanted[group]
+                let current: BTreeSet<NodeId> = config.replicas(*group).iter().copied().collect();
+                current != desired[group]
             };
             let leads = |group: &GroupId| config.replicas(*group).first() == Some(out);
-            let best = free.iter().filter(can).min_by_key(|g| (!moves(g), leads(g), **g));
+            let best = movable.iter().filter(can_swap).min_by_key(|g| (!moves(g), leads(g), **g));
             if let Some(group) = best {
                 return Some((*group, *out, *id));
             }
@@ -56,8 +64,12 @@ fn better(
     None
 }
 
-/// Puts first in each group who should lead it: whoever does, unless it should not or others lead much less.
-pub(super) fn leaders(config: &ClusterConfig, wanted: &Wanted) -> BTreeMap<GroupId, Vec<NodeId>> {
+/// Orders each group's voters with the preferred leader first. The current one is retained unless
+/// it is ineligible or other nodes lead far fewer groups.
+pub(super) fn assign_leaders(
+    config: &ClusterConfig,
+    desired: &DesiredVoters,
+) -> BTreeMap<GroupId, Vec<NodeId>> {
     let ready: BTreeMap<NodeId, &Node> = config
         .nodes
         .iter()
@@ -65,50 +77,52 @@ pub(super) fn leaders(config: &ClusterConfig, wanted: &Wanted) -> BTreeMap<Group
         .map(|(id, node)| (*id, node))
         .collect();
     let mut groups = Vec::new();
-    let mut able: Vec<BTreeSet<NodeId>> = Vec::new();
-    let mut now = Vec::new();
-    for (group, to) in wanted.iter().filter(|(group, _)| !group.is_cluster()) {
-        let lead = config.voters_wished(*group).first().copied();
+    let mut candidate_sets: Vec<BTreeSet<NodeId>> = Vec::new();
+    let mut current = Vec::new();
+    for (group, to) in desired.iter().filter(|(group, _)| !group.is_meta()) {
+        let leader = config.target_voters(*group).first().copied();
         let shard = &config.shards[group];
-        let fixed = shard.moving.is_some() || shard.is_fixed();
-        let can: BTreeSet<NodeId> = to
+        let pinned = shard.moving.is_some() || shard.is_pinned();
+        let candidates: BTreeSet<NodeId> = to
             .iter()
             .copied()
-            .filter(|id| ready.contains_key(id) && (!fixed || lead == Some(*id)))
+            .filter(|id| ready.contains_key(id) && (!pinned || leader == Some(*id)))
             .collect();
-        if !can.is_empty() {
+        if !candidates.is_empty() {
             groups.push(*group);
-            now.push(lead.filter(|lead| can.contains(lead)));
-            able.push(can);
+            current.push(leader.filter(|leader| candidates.contains(leader)));
+            candidate_sets.push(candidates);
         }
     }
     let leaders: BTreeMap<GroupId, NodeId> =
-        groups.into_iter().zip(even_out(&ready, &able, &now)).collect();
-    wanted
+        groups.into_iter().zip(balance_leaders(&ready, &candidate_sets, &current)).collect();
+    desired
         .iter()
         .map(|(group, to)| {
-            let before = config.voters_wished(*group);
-            let lead = leaders.get(group).copied().or_else(|| lead_of_its_own(&ready, before, to));
-            (*group, in_order(before, to, lead))
+            let before = config.target_voters(*group);
+            let leader =
+                leaders.get(group).copied().or_else(|| fallback_leader(&ready, before, to));
+            (*group, order_voters(before, to, leader))
         })
         .collect()
 }
 
-/// Of group 0, and of a group of which nobody who is ready votes.
-fn lead_of_its_own(
+/// Chooses the leader of a group that is not balanced: the metadata group, or a shard with no
+/// eligible ready voter.
+fn fallback_leader(
     ready: &BTreeMap<NodeId, &Node>,
     before: &[NodeId],
     to: &BTreeSet<NodeId>,
 ) -> Option<NodeId> {
-    let now = before.first().filter(|lead| to.contains(lead)).copied();
-    let able = |id: &NodeId| ready.contains_key(id);
-    now.filter(able).or_else(|| to.iter().copied().find(able)).or(now)
+    let current = before.first().filter(|leader| to.contains(leader)).copied();
+    let is_ready = |id: &NodeId| ready.contains_key(id);
+    current.filter(is_ready).or_else(|| to.iter().copied().find(is_ready)).or(current)
 }
 
-/// The leader first, the others in the order that they had, newcomers last.
-fn in_order(before: &[NodeId], to: &BTreeSet<NodeId>, lead: Option<NodeId>) -> Vec<NodeId> {
+/// Orders voters: the leader, then the existing voters in their previous order, then the new ones.
+fn order_voters(before: &[NodeId], to: &BTreeSet<NodeId>, leader: Option<NodeId>) -> Vec<NodeId> {
     let old = before.iter().copied().filter(|id| to.contains(id));
     let new = to.iter().copied().filter(|id| !before.contains(id));
-    let rest: Vec<NodeId> = old.chain(new).filter(|id| Some(*id) != lead).collect();
-    lead.into_iter().chain(rest).collect()
+    let rest: Vec<NodeId> = old.chain(new).filter(|id| Some(*id) != leader).collect();
+    leader.into_iter().chain(rest).collect()
 }

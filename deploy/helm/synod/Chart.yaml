@@ -1,6 +1,6 @@
 apiVersion: v2
 name: synod
-description: A messenger backend whose conversations are consensus logs
+description: A messenger backend replicated with Raft
 type: application
 version: 0.1.0
 appVersion: 0.1.0

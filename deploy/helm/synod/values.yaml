@@ -1,4 +1,5 @@
-# Nodes: an odd number. Pod 0 founds the cluster; the others join with tokens out of the secret `join.secret`.
+# The number of nodes; use an odd number. Pod 0 bootstraps the cluster, and the others join with the
+# token in the secret `join.secret`.
 replicas: 3
 
 image:
@@ -6,13 +7,19 @@ image:
   tag: 0.1.0
   pullPolicy: IfNotPresent
 
-# Secret with a join token under `token`, good for all pods but the first: see deploy/README.md. It may come later: pods wait.
+# Secret with a join token under `token`, valid for all pods but the first: see deploy/README.md.
+# Pods wait until it exists.
 join:
   secret: synod-join
 
+# Secret with `node.key` and `backup.key`, 32 random bytes each. Create it before installing: see deploy/README.md.
+keys:
+  secret: synod-keys
+
 storage:
   size: 20Gi
-  # Empty: the cluster's default class. Local disks are best: a message waits for two of three.
+  # Empty selects the default storage class. Prefer local disks: each message waits for an fsync on
+  # a quorum of nodes.
   class: ""
 
 resources:
@@ -22,17 +29,19 @@ resources:
   limits:
     memory: 2Gi
 
-# Must be longer than moving leaderships and links takes.
+# Must be longer than it takes to move leadership and client connections to other nodes.
 terminationGraceSeconds: 120
 
-# More volumes of the pods, and where they are mounted: for backups, keys, credentials. Nothing else can be written but /var/lib/synod.
+# Additional volumes and their mounts, for backups, keys or credentials. Without them, only
+# /var/lib/synod is writable.
 extraVolumes: []
 extraVolumeMounts: []
 
 client:
   # Service for clients: ClusterIP, LoadBalancer or NodePort.
   type: ClusterIP
-  # Other DNS names that lead there, at most three: nodes show clients a certificate that has them.
+  # Up to three additional DNS names of the service. They are added to the nodes' client-facing
+  # certificates.
   names: []
 
 # For the Prometheus operator.
@@ -40,7 +49,7 @@ serviceMonitor:
   enabled: false
   interval: 15s
 
-# More of the node's file, TOML: `synod config default` prints all keys.
+# Additional node configuration in TOML. `synod config default` prints all keys.
 config: |
   [log]
   json = true

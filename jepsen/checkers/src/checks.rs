@@ -1,6 +1,6 @@
-//! The checks, one small module for each property. All are near-linear in the number of operations.
+//! The checkers, one module per property. They run in near-linear time in the number of ops.
 
-use crate::judge::{Check, Expectations, Facts};
+use crate::analysis::{Checker, Expectations, IndexedHistory};
 
 mod account;
 mod authz;
@@ -10,7 +10,7 @@ mod cluster;
 mod delivery;
 mod epoch;
 mod inbox;
-mod live;
+mod liveness;
 mod media;
 mod order;
 mod prefix;
@@ -19,29 +19,29 @@ mod receipts;
 mod secrecy;
 mod session;
 
-pub use secrecy::Secrets;
+pub use secrecy::SecretScanner;
 
-/// Every check, with the bounds of these expectations.
-pub fn all(expectations: &Expectations) -> Vec<Box<dyn Check>> {
+/// Returns every checker, configured with the time bounds in `expectations`.
+pub fn all(expectations: &Expectations) -> Vec<Box<dyn Checker>> {
     vec![
-        Box::new(account::Account),
-        Box::new(authz::Authz),
-        Box::new(changes::Changes),
-        Box::new(clock::Clock),
-        Box::new(cluster::Digests),
-        Box::new(cluster::Leaders),
-        Box::new(cluster::Placement),
-        Box::new(delivery::Delivery),
-        Box::new(epoch::Epoch),
-        Box::new(inbox::Inbox),
-        Box::new(live::Live { recovery_ns: expectations.recovery_ns }),
-        Box::new(media::Media),
-        Box::new(order::Order),
-        Box::new(prefix::Prefix),
-        Box::new(presence::Presence { stable_ns: expectations.presence_ns }),
-        Box::new(receipts::Receipts { stable_ns: expectations.presence_ns }),
-        Box::new(crate::search::Search),
-        Box::new(secrecy::Secrecy),
-        Box::new(session::Session),
+        Box::new(account::AccountChecker),
+        Box::new(authz::AuthzChecker),
+        Box::new(changes::ChangesChecker),
+        Box::new(clock::ClockChecker),
+        Box::new(cluster::DigestChecker),
+        Box::new(cluster::LeadersChecker),
+        Box::new(cluster::PlacementChecker),
+        Box::new(delivery::DeliveryChecker),
+        Box::new(epoch::EpochChecker),
+        Box::new(inbox::InboxChecker),
+        Box::new(liveness::LivenessChecker { recovery_ns: expectations.recovery_ns }),
+        Box::new(media::MediaChecker),
+        Box::new(order::OrderChecker),
+        Box::new(prefix::PrefixChecker),
+        Box::new(presence::PresenceChecker { stable_ns: expectations.presence_ns }),
+        Box::new(receipts::ReceiptsChecker { stable_ns: expectations.presence_ns }),
+        Box::new(crate::search::SearchChecker),
+        Box::new(secrecy::SecrecyChecker),
+        Box::new(session::SessionChecker),
     ]
 }

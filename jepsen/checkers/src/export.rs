@@ -1,30 +1,35 @@
-//! Histories for other people's judges: Jepsen's EDN, Elle's list-append, Jepsen's kafka checker, Porcupine.
+//! Exports histories for third-party checkers: Jepsen's EDN format, Elle's list-append, Jepsen's
+//! kafka checker, and Porcupine.
 //!
-//! The last three speak of messages, not of tries: a message that was tried ten times is one operation that began with
-//! the first try and ended with the first acknowledgement. Each message is a number of its own. Judges nothing.
+//! The last three formats merge retries: a message that was tried ten times becomes one op, from
+//! the first invocation to the first acknowledgement. Each message is identified by a unique
+//! number.
 
-use crate::history::{History, HistoryError, Kind, write_op};
-use crate::ledger::Ledger;
-use deeds::{Deed, Numbers, complete, messages, moments, reads};
+use crate::history::{History, HistoryError, OpKind, write_op};
+use crate::indexes::ObservedLogs;
+use logical_ops::{LogicalOp, MessageNumbers, fill_prefix, read_ops, send_ops, timeline};
 use serde_json::Value;
 use std::io::Write;
 
-mod deeds;
+mod logical_ops;
 mod polls;
 
-/// Every operation as Jepsen's own tools read them. What was seen without asking is no client's there: a client's
-/// process has one operation open at a time, and each ends one that it began.
+/// Writes every op in Jepsen's EDN format.
+///
+/// Jepsen requires each completion of a client process to match an invocation, so observations are
+/// written as `:info` ops of the process `:observer`.
 ///
 /// # Errors
-/// When `out` cannot be written.
+/// If writing to `out` fails.
 pub fn edn(history: &History, out: &mut impl Write) -> Result<(), HistoryError> {
     let mut line = Vec::new();
     for op in &history.ops {
         line.clear();
         write_op(&mut line, &history.names, op)?;
         let mut value: Value = serde_json::from_slice(&line).map_err(std::io::Error::from)?;
-        if op.kind != Kind::Invoke && history.mate(op).is_none() && value["process"].is_u64() {
-            value["process"] = Value::from(OBSERVER);
+        if op.kind != OpKind::Invoke && history.paired_op(op).is_none() && value["process"].is_u64()
+        {
+            value["process"] = Value::from(OBSERVER_PROCESS);
             value["type"] = Value::from("info");
         }
         writeln!(out, "{}", to_edn(&value, ""))?;
@@ -32,18 +37,18 @@ pub fn edn(history: &History, out: &mut impl Write) -> Result<(), HistoryError> 
     Ok(())
 }
 
-/// The process of those who only saw something.
-const OBSERVER: &str = "observer";
+/// Process name for ops that have no invocation.
+const OBSERVER_PROCESS: &str = "observer";
 
-/// Fields whose texts are keywords.
-const KEYWORDS: [&str; 3] = ["type", "f", "process"];
+/// Fields whose string values become EDN keywords.
+const KEYWORD_FIELDS: [&str; 3] = ["type", "f", "process"];
 
 fn to_edn(value: &Value, field: &str) -> String {
     match value {
         Value::Null => "nil".to_owned(),
         Value::Bool(flag) => flag.to_string(),
         Value::Number(number) => number.to_string(),
-        Value::String(text) if KEYWORDS.contains(&field) => format!(":{text}"),
+        Value::String(text) if KEYWORD_FIELDS.contains(&field) => format!(":{text}"),
         Value::String(text) => quoted(text),
         Value::Array(items) => {
             let items: Vec<String> = items.iter().map(|item| to_edn(item, "")).collect();
@@ -59,77 +64,86 @@ fn to_edn(value: &Value, field: &str) -> String {
     }
 }
 
-/// A text as JSON writes it, which EDN reads too.
+/// Quotes a string as JSON, which is also valid EDN.
 fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-fn word(kind: Kind) -> &'static str {
+fn type_keyword(kind: OpKind) -> &'static str {
     match kind {
-        Kind::Invoke => ":invoke",
-        Kind::Ok => ":ok",
-        Kind::Fail => ":fail",
-        Kind::Info => ":info",
+        OpKind::Invoke => ":invoke",
+        OpKind::Ok => ":ok",
+        OpKind::Fail => ":fail",
+        OpKind::Info => ":info",
     }
 }
 
-/// Messages as appends and strong reads as reads, for Elle's list-append.
+/// Writes sends as appends and linearizable reads as reads, for Elle's list-append checker.
 ///
-/// Elle wants whole lists, and a page of a long conversation is its end: what was before it is taken from whoever told
-/// of it first. A page with a place before it that nobody told of is left out.
+/// Elle needs whole lists, but a read returns only the tail of a long conversation, so the prefix
+/// is filled in from the first observation of each seq. A read is omitted if some earlier seq was
+/// never observed.
 ///
 /// # Errors
-/// When `out` cannot be written.
+/// If writing to `out` fails.
 pub fn append(history: &History, out: &mut impl Write) -> Result<(), HistoryError> {
-    let (mut numbers, ledger) = (Numbers::of(history), Ledger::of(history));
-    let mut deeds = reads(history, &mut numbers);
-    deeds.retain_mut(|deed| complete(deed, &ledger, &mut numbers));
-    deeds.extend(messages(history, &numbers));
-    for (index, (time, begins, at)) in moments(&deeds).into_iter().enumerate() {
-        let deed = &deeds[at];
-        let kind = word(if begins { Kind::Invoke } else { deed.kind });
-        let c = quoted(history.names.conversation_name(deed.c));
-        let value = match deed.message {
-            Some(message) => format!("[[:append {c} {message}]]"),
-            None if begins => format!("[[:r {c} nil]]"),
-            None => format!("[[:r {c} [{}]]]", spaced(&deed.saw)),
+    let (mut numbers, logs) =
+        (MessageNumbers::from_history(history), ObservedLogs::from_history(history));
+    let mut logical_ops = read_ops(history, &mut numbers);
+    logical_ops.retain_mut(|logical_op| fill_prefix(logical_op, &logs, &mut numbers));
+    logical_ops.extend(send_ops(history, &numbers));
+    for (index, (time, is_invocation, id)) in timeline(&logical_ops).into_iter().enumerate() {
+        let logical_op = &logical_ops[id];
+        let kind = type_keyword(if is_invocation { OpKind::Invoke } else { logical_op.kind });
+        let conv = quoted(history.names.conversation_name(logical_op.conv));
+        let value = match logical_op.message {
+            Some(message) => format!("[[:append {conv} {message}]]"),
+            None if is_invocation => format!("[[:r {conv} nil]]"),
+            None => format!("[[:r {conv} [{}]]]", join_with_spaces(&logical_op.observed_messages)),
         };
         writeln!(
             out,
-            "{{:index {index}, :time {time}, :process {at}, :type {kind}, :f :txn, :value {value}}}"
+            "{{:index {index}, :time {time}, :process {id}, :type {kind}, :f :txn, :value {value}}}"
         )?;
     }
     Ok(())
 }
 
-fn spaced(numbers: &[u64]) -> String {
+fn join_with_spaces(numbers: &[u64]) -> String {
     numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// Messages as sends and deliveries as polls, for Jepsen's kafka checker: a conversation is a key, a sequence an offset.
+/// Writes sends and deliveries (as polls) for Jepsen's kafka checker. A conversation is a key and a
+/// seq is an offset.
 ///
 /// # Errors
-/// When `out` cannot be written.
+/// If writing to `out` fails.
 pub fn kafka(history: &History, out: &mut impl Write) -> Result<(), HistoryError> {
-    let mut numbers = Numbers::of(history);
-    let sends = messages(history, &numbers);
-    // At one moment sends begin, deliveries come, and sends end: they were concurrent.
-    let mut lines: Vec<(u64, u8, String)> = moments(&sends)
+    let mut numbers = MessageNumbers::from_history(history);
+    let sends = send_ops(history, &numbers);
+    // At equal times, invocations come first, then deliveries, then completions, so that they count
+    // as concurrent.
+    let mut lines: Vec<(u64, u8, String)> = timeline(&sends)
         .into_iter()
-        .map(|(time, begins, at)| {
-            (time, if begins { 0 } else { 2 }, send(history, begins, at, &sends[at]))
+        .map(|(time, is_invocation, id)| {
+            (
+                time,
+                if is_invocation { 0 } else { 2 },
+                kafka_send(history, is_invocation, id, &sends[id]),
+            )
         })
         .collect();
     let mut consumers = polls::Consumers::new(history, &numbers, sends.len() as u64);
     for op in &history.ops {
         if let Some(poll) = consumers.poll(&mut numbers, op) {
-            let c = quoted(history.names.conversation_name(poll.c));
-            let got: Vec<String> =
-                poll.got.iter().map(|(seq, message)| format!("[{seq} {message}]")).collect();
-            let (process, got) = (poll.consumer, got.join(" "));
-            for (kind, value) in
-                [("invoke", "[[:poll]]".to_owned()), ("ok", format!("[[:poll {{{c} [{got}]}}]]"))]
-            {
+            let conv = quoted(history.names.conversation_name(poll.conv));
+            let polled: Vec<String> =
+                poll.messages.iter().map(|(seq, message)| format!("[{seq} {message}]")).collect();
+            let (process, polled) = (poll.consumer, polled.join(" "));
+            for (kind, value) in [
+                ("invoke", "[[:poll]]".to_owned()),
+                ("ok", format!("[[:poll {{{conv} [{polled}]}}]]")),
+            ] {
                 let line = format!(":process {process}, :type :{kind}, :f :poll, :value {value}");
                 lines.push((op.time, 1, line));
             }
@@ -142,41 +156,47 @@ pub fn kafka(history: &History, out: &mut impl Write) -> Result<(), HistoryError
     Ok(())
 }
 
-fn send(history: &History, begins: bool, process: usize, deed: &Deed<'_>) -> String {
-    let kind = word(if begins { Kind::Invoke } else { deed.kind });
-    let c = quoted(history.names.conversation_name(deed.c));
-    let message = match (deed.message.unwrap_or(0), deed.seq) {
-        (message, seq) if !begins && seq != 0 => format!("[{seq} {message}]"),
+fn kafka_send(
+    history: &History,
+    is_invocation: bool,
+    process: usize,
+    logical_op: &LogicalOp<'_>,
+) -> String {
+    let kind = type_keyword(if is_invocation { OpKind::Invoke } else { logical_op.kind });
+    let conv = quoted(history.names.conversation_name(logical_op.conv));
+    let message = match (logical_op.message.unwrap_or(0), logical_op.seq) {
+        (message, seq) if !is_invocation && seq != 0 => format!("[{seq} {message}]"),
         (message, _) => message.to_string(),
     };
-    format!(":process {process}, :type {kind}, :f :send, :value [[:send {c} {message}]]")
+    format!(":process {process}, :type {kind}, :f :send, :value [[:send {conv} {message}]]")
 }
 
-/// Calls and returns of each conversation as lines of JSON, for a program around Porcupine whose model is a log: an
-/// append returns its place (`seq`; 0: unknown), a read returns all messages after a place (`after`, `saw`).
+/// Writes calls and returns as JSON lines, for a Porcupine model of one log per conversation. An
+/// append returns its `seq` (0 if unknown). A read returns in `saw` all messages that follow the
+/// seq `after`.
 ///
 /// # Errors
-/// When `out` cannot be written.
+/// If writing to `out` fails.
 pub fn porcupine(history: &History, out: &mut impl Write) -> Result<(), HistoryError> {
-    let mut numbers = Numbers::of(history);
-    let mut deeds = messages(history, &numbers);
-    deeds.extend(reads(history, &mut numbers));
-    for (time, begins, at) in moments(&deeds) {
-        let deed = &deeds[at];
-        if deed.kind == Kind::Fail {
+    let mut numbers = MessageNumbers::from_history(history);
+    let mut logical_ops = send_ops(history, &numbers);
+    logical_ops.extend(read_ops(history, &mut numbers));
+    for (time, is_invocation, id) in timeline(&logical_ops) {
+        let logical_op = &logical_ops[id];
+        if logical_op.kind == OpKind::Fail {
             continue;
         }
         let line = serde_json::json!({
-            "id": at,
+            "id": id,
             "time": time,
-            "kind": if begins { "call" } else { "return" },
-            "key": history.names.conversation_name(deed.c),
-            "op": if deed.message.is_some() { "append" } else { "read" },
-            "message": deed.message,
-            "seq": if begins { 0 } else { deed.seq },
-            "after": deed.after,
-            "saw": if begins { &[] } else { deed.saw.as_slice() },
-            "first": deed.op.index,
+            "kind": if is_invocation { "call" } else { "return" },
+            "key": history.names.conversation_name(logical_op.conv),
+            "op": if logical_op.message.is_some() { "append" } else { "read" },
+            "message": logical_op.message,
+            "seq": if is_invocation { 0 } else { logical_op.seq },
+            "after": logical_op.after,
+            "saw": if is_invocation { &[] } else { logical_op.observed_messages.as_slice() },
+            "first": logical_op.op.index,
         });
         writeln!(out, "{line}")?;
     }

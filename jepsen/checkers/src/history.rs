@@ -1,87 +1,92 @@
-//! What happened in a run: one operation a line, in the shape that Jepsen's own tools read.
+//! The history of a run: a time-ordered list of ops, modelled on Jepsen's histories.
 //!
-//! In memory an operation is a small typed value and every name is a number, so that ten million of them are
-//! judged in the memory of a laptop. Nothing here judges.
+//! In memory, an op is a small typed value and all names are interned as integers, so that ten
+//! million ops can be checked in a laptop's memory. On disk, a history has one JSON line per op.
 
-mod line;
-mod names;
+mod interner;
+mod jsonl;
 mod op;
 mod recorder;
 
-pub use line::{HistoryError, write_op};
-pub use names::Interner;
-pub use op::{C, Code, Conn, D, Entry, F, InboxLine, Kind, Level, NEMESIS, Op, Phase, U, What};
+pub use interner::Interner;
+pub use jsonl::{HistoryError, write_op};
+pub use op::{
+    ChangeKind, ConversationRef, DeviceRef, ErrorCodeRef, FaultPhase, InboxEntry, MessageEntry,
+    NEMESIS, Op, OpKind, OpTransport, OpValue, ReadLevel, UserRef,
+};
 pub use recorder::Recorder;
 
-/// No mate: an invocation that never returned, or a completion without invocation.
-pub(crate) const NO_MATE: u32 = u32::MAX;
+/// Marks an invocation that never completed, or an op that has no invocation.
+pub(crate) const UNPAIRED: u32 = u32::MAX;
 
-/// A whole run.
+/// All ops of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// Everything, in order of time.
+    /// The ops, in time order.
     pub ops: Vec<Op>,
-    /// What the numbers stand for.
+    /// The names behind the interned ids in `ops`.
     pub names: Interner,
-    /// For each operation its other half, or [`NO_MATE`].
-    mates: Vec<u32>,
+    /// For each op, the index of its invocation or completion, or [`UNPAIRED`].
+    pairs: Vec<u32>,
 }
 
 impl History {
-    /// A history of these operations: they are put in order of time, numbered, and paired.
+    /// Creates a history: sorts `ops` by time, renumbers them, and pairs invocations with
+    /// completions.
     pub fn new(ops: Vec<Op>, names: Interner) -> History {
-        let mut history = History { ops, names, mates: Vec::new() };
-        history.settle();
+        let mut history = History { ops, names, pairs: Vec::new() };
+        history.sort_and_pair();
         history
     }
 
-    /// Joins another history with its own names, such as that of another recorder of the same run.
+    /// Merges in a history that has its own interner, such as that of another recorder of the same
+    /// run.
     pub fn merge(&mut self, other: History) {
-        let renamed = self.names.absorb(&other.names);
+        let mapping = self.names.merge(&other.names);
         for mut op in other.ops {
-            renamed.apply(&mut op.f);
+            mapping.apply(&mut op.value);
             self.ops.push(op);
         }
-        self.settle();
+        self.sort_and_pair();
     }
 
-    /// The other half of an operation: the completion of an invocation, or the invocation of a completion.
-    pub fn mate(&self, op: &Op) -> Option<&Op> {
-        match self.mates.get(op.index as usize) {
-            Some(&mate) if mate != NO_MATE => Some(&self.ops[mate as usize]),
+    /// Returns the completion of an invocation, or the invocation of a completion.
+    pub fn paired_op(&self, op: &Op) -> Option<&Op> {
+        match self.pairs.get(op.index as usize) {
+            Some(&paired) if paired != UNPAIRED => Some(&self.ops[paired as usize]),
             _ => None,
         }
     }
 
-    /// When the operation of which this is a completion was asked for; its own time if it is not known.
+    /// Returns the invocation time of a completion, or the op's own time if it has no invocation.
     pub fn invoked_at(&self, op: &Op) -> u64 {
-        self.mate(op).map_or(op.time, |mate| mate.time.min(op.time))
+        self.paired_op(op).map_or(op.time, |paired| paired.time.min(op.time))
     }
 
-    fn settle(&mut self) {
-        assert!(self.ops.len() < NO_MATE as usize, "a history has fewer than 2^32 operations");
+    fn sort_and_pair(&mut self) {
+        assert!(self.ops.len() < UNPAIRED as usize, "a history must have fewer than 2^32 ops");
         if !self.ops.is_sorted_by_key(|op| op.time) {
             self.ops.sort_by_key(|op| (op.time, op.index));
         }
         for (index, op) in self.ops.iter_mut().enumerate() {
             op.index = index as u64;
         }
-        self.pair();
+        self.pair_ops();
     }
 
-    fn pair(&mut self) {
-        self.mates = vec![NO_MATE; self.ops.len()];
-        let mut open = std::collections::HashMap::<u32, u32>::new();
+    fn pair_ops(&mut self) {
+        self.pairs = vec![UNPAIRED; self.ops.len()];
+        let mut pending = std::collections::HashMap::<u32, u32>::new();
         for op in &self.ops {
-            let at = op.index as u32;
+            let index = op.index as u32;
             match op.kind {
-                Kind::Invoke => {
-                    open.insert(op.process, at);
+                OpKind::Invoke => {
+                    pending.insert(op.process, index);
                 }
-                _ if op.f.is_asked_for() => {
-                    if let Some(invoked) = open.remove(&op.process) {
-                        self.mates[invoked as usize] = at;
-                        self.mates[at as usize] = invoked;
+                _ if op.value.is_request() => {
+                    if let Some(invocation) = pending.remove(&op.process) {
+                        self.pairs[invocation as usize] = index;
+                        self.pairs[index as usize] = invocation;
                     }
                 }
                 _ => {}
@@ -90,7 +95,8 @@ impl History {
     }
 }
 
-/// The hash by which histories compare what messages say: FNV-1a over the message id, a zero byte and the text.
+/// Returns the hash by which histories compare message contents: FNV-1a over the message id, a zero
+/// byte and the text.
 pub fn payload_hash(message_id: &str, text: &str) -> u64 {
     let bytes = message_id.bytes().chain(std::iter::once(0)).chain(text.bytes());
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {

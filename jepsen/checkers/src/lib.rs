@@ -1,24 +1,27 @@
-//! What a run of Synod has to keep, as pure functions over its history. No IO of its own, no clock, no threads.
+//! Jepsen-style checkers for Synod: pure functions that verify a recorded history. The crate opens
+//! no files, reads no clock and starts no threads.
 //!
-//! A run, simulated or of real processes, is recorded as a [`History`]: what each client asked, what it was
-//! told, what each device received, what every replica held at the end, and which faults were at work. [`judge`]
-//! asks every [`Check`] about it and answers valid, violated or unknown.
+//! A run, simulated or on real processes, is recorded as a [`History`] of ops: client requests and
+//! their outcomes, deliveries to devices, each replica's final state, and the nemesis's faults.
+//! [`analyze`] runs every [`Checker`] over the history and reports it as valid, violated or
+//! unknown.
 
+mod analysis;
 mod checks;
 pub mod export;
-mod fast;
 mod history;
-mod judge;
-mod ledger;
+mod indexes;
+mod int_map;
 pub mod report;
 mod search;
 mod verdict;
 
-pub use checks::{Secrets, all as all_checks};
+pub use analysis::{Analysis, Checker, Expectations, ExpectedFaults, IndexedHistory, analyze};
+pub use checks::{SecretScanner, all as all_checks};
 pub use history::{
-    C, Code, Conn, D, Entry, F, History, HistoryError, InboxLine, Interner, Kind, Level, NEMESIS,
-    Op, Phase, Recorder, U, What, payload_hash, write_op,
+    ChangeKind, ConversationRef, DeviceRef, ErrorCodeRef, FaultPhase, History, HistoryError,
+    InboxEntry, Interner, MessageEntry, NEMESIS, Op, OpKind, OpTransport, OpValue, ReadLevel,
+    Recorder, UserRef, payload_hash, write_op,
 };
-pub use judge::{Check, Expectations, Facts, Faults, Judgement, judge};
-pub use search::{SEARCH_OPS_MAX, Search};
+pub use search::{SEARCH_OPS_MAX, SearchChecker};
 pub use verdict::{Findings, Outcome, VIOLATIONS_MAX, Verdict, Violation};

@@ -1,53 +1,53 @@
-//! One page for one run: verdicts, what happened over time, and each violation with what is around it. Everything is
-//! in the page itself; it loads nothing and runs nothing.
+//! Renders the HTML report of a run: verdicts, plots over time, and each violation with its
+//! context. The page is self-contained, with no scripts or external resources.
 
+use crate::analysis::Analysis;
 use crate::history::{History, write_op};
-use crate::judge::Judgement;
 use crate::verdict::{Outcome, Verdict, Violation};
 use std::fmt::Write as _;
 
-mod around;
+mod context;
 mod plots;
 mod svg;
 
-/// Violations that are shown in full; the rest is counted.
-const SHOWN_MAX: usize = 20;
+/// Maximum number of violations shown in full. The rest are only counted.
+const SHOWN_VIOLATIONS_MAX: usize = 20;
 
-/// A node's log, its lines with their time in nanoseconds since the run began.
+/// The log of one node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeLog {
-    /// Counted from 1.
+    /// The node number, starting at 1.
     pub node: u8,
-    /// In order of time.
+    /// The lines in time order, each with its time in nanoseconds on the history's clock.
     pub lines: Vec<(u64, String)>,
 }
 
-/// What a page says beside the history.
+/// What the report shows besides the history.
 #[derive(Clone, Debug, Default)]
-pub struct About {
-    /// What was run.
+pub struct RunMetadata {
+    /// The report's title, such as the scenario name.
     pub title: String,
-    /// Seed, commit, options and the like, as names and values.
-    pub facts: Vec<(String, String)>,
-    /// The nodes' logs, as far as there are any.
+    /// Name-value pairs such as the seed, commit and options.
+    pub properties: Vec<(String, String)>,
+    /// The logs of the nodes, if available.
     pub logs: Vec<NodeLog>,
 }
 
-/// The page of a run.
-pub fn html(history: &History, judgement: &Judgement, about: &About) -> String {
+/// Renders the report of a run as an HTML page.
+pub fn html(history: &History, analysis: &Analysis, metadata: &RunMetadata) -> String {
     let mut page = String::with_capacity(64 * 1024);
-    let title = escape(&about.title);
+    let title = escape(&metadata.title);
     page.push_str("<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">");
     let _ =
         write!(page, "<title>{title}</title><style>{STYLE}</style></head><body><h1>{title}</h1>");
-    summary(&mut page, judgement, about);
-    verdicts(&mut page, judgement);
-    page.push_str("<h2>Over time</h2>");
+    write_summary(&mut page, analysis, metadata);
+    write_verdicts(&mut page, analysis);
+    page.push_str("<h2>Throughput and latency</h2>");
     page.push_str(&plots::rate(history));
     page.push_str(&plots::latency(history));
     page.push_str("<h2>Leaders</h2>");
     page.push_str(&plots::leaders(history));
-    violations(&mut page, history, judgement, about);
+    write_violations(&mut page, history, analysis, metadata);
     page.push_str("</body></html>\n");
     page
 }
@@ -59,32 +59,36 @@ pre{background:#f6f8fa;padding:.8em;overflow:auto;font-size:12px}.valid{color:#1
 @media(prefers-color-scheme:dark){body{background:#0d1117;color:#d1d7e0}pre{background:#161b22}td,th{border-color:#30363d}\
 .valid{color:#3fb950}.violated{color:#ff7b72}.unknown{color:#d29922}.here{background:#3c1618}}";
 
-fn summary(page: &mut String, judgement: &Judgement, about: &About) {
-    let (class, name) = outcome_name(judgement.outcome);
+fn write_summary(page: &mut String, analysis: &Analysis, metadata: &RunMetadata) {
+    let (class, name) = outcome_name(analysis.outcome);
     let _ = write!(page, "<p>Verdict: <span class=\"{class}\">{name}</span>");
-    for doubt in &judgement.doubts {
-        let _ = write!(page, "<br>{}", escape(doubt));
+    for unmet in &analysis.unmet_expectations {
+        let _ = write!(page, "<br>{}", escape(unmet));
     }
     page.push_str("</p><table>");
     let counts = [
-        ("operations", judgement.ops),
-        ("ok", judgement.ok),
-        ("messages acknowledged", judgement.acknowledged),
-        ("violations", judgement.violations()),
+        ("operations", analysis.ops),
+        ("ok", analysis.ok),
+        ("messages acknowledged", analysis.acknowledged),
+        ("violations", analysis.violations()),
     ];
     for (name, count) in counts {
-        row(page, name, &count.to_string());
+        write_row(page, name, &count.to_string());
     }
-    for (name, value) in &about.facts {
-        row(page, name, value);
+    for (name, value) in &metadata.properties {
+        write_row(page, name, value);
     }
-    for (name, (installed, skipped)) in &judgement.faults {
-        row(page, &format!("fault {name}"), &format!("bit {installed} times, skipped {skipped}"));
+    for (name, (installed, skipped)) in &analysis.faults {
+        write_row(
+            page,
+            &format!("fault {name}"),
+            &format!("took effect {installed} times, skipped {skipped} times"),
+        );
     }
     page.push_str("</table>");
 }
 
-fn row(page: &mut String, name: &str, value: &str) {
+fn write_row(page: &mut String, name: &str, value: &str) {
     let _ = write!(page, "<tr><th>{}</th><td>{}</td></tr>", escape(name), escape(value));
 }
 
@@ -96,31 +100,39 @@ fn outcome_name(outcome: Outcome) -> (&'static str, &'static str) {
     }
 }
 
-fn verdicts(page: &mut String, judgement: &Judgement) {
+fn write_verdicts(page: &mut String, analysis: &Analysis) {
     page.push_str("<h2>Checks</h2><table><tr><th>check</th><th>verdict</th><th></th></tr>");
-    for (name, verdict) in &judgement.checks {
-        let (class, word) = outcome_name(verdict.outcome());
-        let more = match verdict {
-            Verdict::Valid { judged: 0 } => "nothing to judge".to_owned(),
-            Verdict::Valid { judged } => format!("{judged} facts"),
+    for (name, verdict) in &analysis.checks {
+        let (class, outcome) = outcome_name(verdict.outcome());
+        let details = match verdict {
+            Verdict::Valid { checked: 0 } => "nothing to check".to_owned(),
+            Verdict::Valid { checked } => format!("{checked} conditions checked"),
             Verdict::Violated { count, violations } => {
-                format!("{count}: {}", violations.first().map_or("", |violation| &violation.what))
+                format!(
+                    "{count}: {}",
+                    violations.first().map_or("", |violation| &violation.description)
+                )
             }
-            Verdict::Unknown { why } => why.clone(),
+            Verdict::Unknown { reason } => reason.clone(),
         };
-        let more = escape(&more);
+        let details = escape(&details);
         let _ = write!(
             page,
-            "<tr><td>{name}</td><td class=\"{class}\">{word}</td><td>{more}</td></tr>"
+            "<tr><td>{name}</td><td class=\"{class}\">{outcome}</td><td>{details}</td></tr>"
         );
     }
     page.push_str("</table>");
 }
 
-fn violations(page: &mut String, history: &History, judgement: &Judgement, about: &About) {
-    let all = judgement.checks.iter();
+fn write_violations(
+    page: &mut String,
+    history: &History,
+    analysis: &Analysis,
+    metadata: &RunMetadata,
+) {
+    let all = analysis.checks.iter();
     let all: Vec<(&str, &Violation)> = all
-        .flat_map(|(name, verdict)| verdict.violations().iter().map(|one| (*name, one)))
+        .flat_map(|(name, verdict)| verdict.violations().iter().map(|violation| (*name, violation)))
         .collect();
     if all.is_empty() {
         return;
@@ -128,46 +140,46 @@ fn violations(page: &mut String, history: &History, judgement: &Judgement, about
     let _ = write!(
         page,
         "<h2>Violations</h2><p>{} of {} shown.</p>",
-        all.len().min(SHOWN_MAX),
-        judgement.violations()
+        all.len().min(SHOWN_VIOLATIONS_MAX),
+        analysis.violations()
     );
-    for (check, violation) in all.into_iter().take(SHOWN_MAX) {
-        let _ = write!(page, "<h3>{check}: {}</h3>", escape(&violation.what));
+    for (checker, violation) in all.into_iter().take(SHOWN_VIOLATIONS_MAX) {
+        let _ = write!(page, "<h3>{checker}: {}</h3>", escape(&violation.description));
         page.push_str("<pre>");
         for op in violation.ops.iter().filter_map(|index| history.ops.get(*index as usize)) {
-            page.push_str(&escape(&line(history, op)));
+            page.push_str(&escape(&format_op(history, op)));
         }
         page.push_str("</pre>");
-        around::sequences(page, history, violation);
-        around::logs(page, history, violation, &about.logs);
+        context::write_seq_table(page, history, violation);
+        context::write_node_logs(page, history, violation, &metadata.logs);
     }
 }
 
-/// Bytes of one operation that are shown: a page of a hundred entries would bury the rest.
-const LINE_MAX: usize = 1200;
+/// Maximum number of characters shown per op, so that a long read does not bury the rest.
+const OP_CHARS_MAX: usize = 1200;
 
-fn line(history: &History, op: &crate::history::Op) -> String {
+fn format_op(history: &History, op: &crate::history::Op) -> String {
     let mut bytes = Vec::new();
     if write_op(&mut bytes, &history.names, op).is_err() {
         return String::new();
     }
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    match text.char_indices().nth(LINE_MAX) {
-        Some((at, _)) => format!("{} …\n", &text[..at]),
+    match text.char_indices().nth(OP_CHARS_MAX) {
+        Some((offset, _)) => format!("{} …\n", &text[..offset]),
         None => text,
     }
 }
 
-/// Text as it stands in a page.
+/// Escapes text for HTML.
 fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for ch in text.chars() {
+        match ch {
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
             '&' => out.push_str("&amp;"),
             '"' => out.push_str("&quot;"),
-            _ => out.push(letter),
+            _ => out.push(ch),
         }
     }
     out

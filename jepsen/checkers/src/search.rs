@@ -1,129 +1,158 @@
-//! A second judge that trusts no sequence: it searches for an order of the operations of one conversation that is true
-//! to real time and is a run of one log (Wing and Gong's search with Lowe's memory of what was tried).
+//! A search-based linearizability checker (Wing and Gong's algorithm with Lowe's memoization),
+//! which cross-checks the `order` checker.
 //!
-//! Exponential at worst, so it looks at a sample of small conversations and gives up after so many steps; what it gave
-//! up on counts as not judged. Unknown sends may take effect at any later time, or never.
+//! It does not assume that seqs give a valid order. For each conversation, it searches for an order
+//! of the ops that respects real time and is a legal execution of an append-only log. A send with
+//! an unknown outcome may take effect at any later time, or never.
+//!
+//! The search is exponential in the worst case, so it covers only a sample of small conversations
+//! and has a step limit. A conversation that hits the limit counts as not checked.
 
-use crate::fast::{Map, Set};
-use crate::history::{C, F, History, Kind, Level};
-use crate::judge::{Check, Facts};
-use crate::ledger::Attempts;
+use crate::analysis::{Checker, IndexedHistory};
+use crate::history::{ConversationRef, History, OpKind, OpValue, ReadLevel};
+use crate::indexes::SendAttempts;
+use crate::int_map::{IntMap, IntSet};
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Operations of a conversation that is searched.
+/// Conversations with more ops than this are not searched.
 pub const SEARCH_OPS_MAX: usize = 256;
-/// Conversations that are searched.
+/// Maximum number of conversations searched.
 const SAMPLE_MAX: usize = 200;
-/// Steps after which the search of one conversation is given up.
+/// Maximum number of search steps per conversation.
 const STEPS_MAX: u64 = 200_000;
 
-/// The search over sampled conversations.
-pub struct Search;
+/// Checks a sample of conversations for linearizability by exhaustive search.
+pub struct SearchChecker;
 
-/// What a deed asked for and was told.
-enum Claim {
-    /// This message, at this place; 0: not told.
+/// An op on the log model, with its result.
+enum LogAction {
+    /// Appends a message. `seq` is the acknowledged seq, or 0 if unknown.
     Append { message: u32, seq: u64 },
-    /// Messages after a place, and the end.
-    Read { after: usize, saw: Vec<u32>, end: Option<usize> },
+    /// Reads the messages that follow the seq `after`, and the log's length if it was reported.
+    Read { after: usize, messages: Vec<u32>, head: Option<usize> },
 }
 
-struct Deed {
-    begun: u64,
-    /// Never, if nobody knows whether it was.
-    ended: u64,
-    claim: Claim,
+struct TimedOp {
+    invoked_at: u64,
+    /// `u64::MAX` if the outcome is unknown.
+    completed_at: u64,
+    action: LogAction,
     op: u64,
 }
 
-impl Check for Search {
+impl Checker for SearchChecker {
     fn name(&self) -> &'static str {
         "search"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
         let mut findings = Findings::default();
-        for (c, deeds) in sample(facts.history, &facts.attempts) {
-            let mut world =
-                World { deeds: &deeds, log: Vec::new(), tried: Set::default(), steps: 0 };
-            match world.go(&mut vec![false; deeds.len()]) {
-                Some(found) => findings.hold(found, || {
-                    let what = "not-linearizable: no order of these operations is a run of one log";
-                    Violation::new(what, deeds.iter().map(|deed| deed.op)).at(C(c), [])
+        for (conv, ops) in sample(indexed.history, &indexed.attempts) {
+            let mut state =
+                SearchState { ops: &ops, log: Vec::new(), visited: IntSet::default(), steps: 0 };
+            match state.search(&mut vec![false; ops.len()]) {
+                Some(found) => findings.check(found, || {
+                    let description = "not-linearizable: no order of these ops is a legal execution of a \
+                         single log";
+                    Violation::new(description, ops.iter().map(|timed_op| timed_op.op)).in_conversation(ConversationRef(conv), [])
                 }),
                 None => continue,
             }
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }
 
-/// The deeds of conversations that are small enough, the first so many of them by a mixed order.
-fn sample(history: &History, attempts: &Attempts) -> Vec<(u32, Vec<Deed>)> {
-    let mut all = Map::<u32, Vec<Deed>>::default();
-    for (message, attempt) in attempts.all().filter(|(_, attempt)| attempt.open > 0) {
-        let F::Send { c, .. } = history.ops[attempt.op as usize].f else { continue };
-        let (seq, by) = attempt.acked;
-        let ended = if seq == 0 { u64::MAX } else { history.ops[by as usize].time };
-        let (claim, op) = (Claim::Append { message, seq }, u64::from(attempt.op));
-        all.entry(c.0).or_default().push(Deed { begun: attempt.invoked, ended, claim, op });
+/// Returns the ops of up to `SAMPLE_MAX` conversations that are small enough, chosen in a fixed
+/// pseudo-random order.
+fn sample(history: &History, attempts: &SendAttempts) -> Vec<(u32, Vec<TimedOp>)> {
+    let mut by_conversation = IntMap::<u32, Vec<TimedOp>>::default();
+    for (message, attempt) in
+        attempts.enumerate().filter(|(_, attempt)| attempt.tries_not_failed > 0)
+    {
+        let OpValue::Send { conv, .. } = history.ops[attempt.op as usize].value else { continue };
+        let (seq, ack_op) = attempt.acked;
+        let completed_at = if seq == 0 { u64::MAX } else { history.ops[ack_op as usize].time };
+        let (action, op) = (LogAction::Append { message, seq }, u64::from(attempt.op));
+        by_conversation.entry(conv.0).or_default().push(TimedOp {
+            invoked_at: attempt.invoked_at,
+            completed_at,
+            action,
+            op,
+        });
     }
-    for op in history.ops.iter().filter(|op| op.kind == Kind::Ok) {
-        let F::Read { c, level: Level::Linearizable, after, entries, head, .. } = &op.f else {
+    for op in history.ops.iter().filter(|op| op.kind == OpKind::Ok) {
+        let OpValue::Read { conv, level: ReadLevel::Linearizable, after, entries, head, .. } =
+            &op.value
+        else {
             continue;
         };
-        let number = |entry| attempts.behind(*c, entry).map_or(u32::MAX, |(at, _)| at);
-        let saw = entries.iter().map(number).collect();
+        let number = |entry| attempts.for_entry(*conv, entry).map_or(u32::MAX, |(index, _)| index);
+        let messages = entries.iter().map(number).collect();
         let first = entries.first().map_or(*after, |entry| entry.seq.saturating_sub(1));
-        let (Ok(after), begun) = (usize::try_from(first), history.invoked_at(op)) else {
+        let (Ok(after), invoked_at) = (usize::try_from(first), history.invoked_at(op)) else {
             continue;
         };
-        let claim =
-            Claim::Read { after, saw, end: head.and_then(|head| usize::try_from(head).ok()) };
-        all.entry(c.0).or_default().push(Deed { begun, ended: op.time, claim, op: op.index });
+        let action = LogAction::Read {
+            after,
+            messages,
+            head: head.and_then(|head| usize::try_from(head).ok()),
+        };
+        by_conversation.entry(conv.0).or_default().push(TimedOp {
+            invoked_at,
+            completed_at: op.time,
+            action,
+            op: op.index,
+        });
     }
     let mut sample: Vec<_> =
-        all.into_iter().filter(|(_, deeds)| deeds.len() <= SEARCH_OPS_MAX).collect();
-    sample.sort_by_key(|(c, _)| (c.wrapping_mul(0x9e37_79b9), *c));
+        by_conversation.into_iter().filter(|(_, ops)| ops.len() <= SEARCH_OPS_MAX).collect();
+    sample.sort_by_key(|(conv, _)| (conv.wrapping_mul(0x9e37_79b9), *conv));
     sample.truncate(SAMPLE_MAX);
-    sample.iter_mut().for_each(|(_, deeds)| deeds.sort_by_key(|deed| (deed.begun, deed.op)));
+    sample
+        .iter_mut()
+        .for_each(|(_, ops)| ops.sort_by_key(|timed_op| (timed_op.invoked_at, timed_op.op)));
     sample
 }
 
-struct World<'d> {
-    deeds: &'d [Deed],
+struct SearchState<'d> {
+    ops: &'d [TimedOp],
     log: Vec<u32>,
-    /// Which deeds were done with which log, and led nowhere.
-    tried: Set<(u64, u64)>,
+    /// Hashes of the states (linearized ops and log) already explored.
+    visited: IntSet<(u64, u64)>,
     steps: u64,
 }
 
-impl World<'_> {
-    /// Whether the rest can be ordered; nothing when the search was given up.
-    fn go(&mut self, done: &mut Vec<bool>) -> Option<bool> {
-        let open =
-            |done: &[bool]| -> Vec<usize> { (0..done.len()).filter(|at| !done[*at]).collect() };
-        let rest = open(done);
-        let first_end = rest.iter().map(|at| self.deeds[*at].ended).min().unwrap_or(u64::MAX);
-        if first_end == u64::MAX {
-            return Some(true); // Only unknown ones are left, and they need not have been.
+impl SearchState<'_> {
+    /// Returns whether the remaining ops can be linearized, or `None` if the step limit is reached.
+    fn search(&mut self, linearized: &mut Vec<bool>) -> Option<bool> {
+        let pending = |linearized: &[bool]| -> Vec<usize> {
+            (0..linearized.len()).filter(|index| !linearized[*index]).collect()
+        };
+        let remaining = pending(linearized);
+        let earliest_completion =
+            remaining.iter().map(|index| self.ops[*index].completed_at).min().unwrap_or(u64::MAX);
+        if earliest_completion == u64::MAX {
+            return Some(true); // The remaining ops have unknown outcomes and may never take effect.
         }
         self.steps += 1;
         if self.steps > STEPS_MAX {
             return None;
         }
-        if !self.tried.insert(self.place(done)) {
+        if !self.visited.insert(self.state_hash(linearized)) {
             return Some(false);
         }
-        for at in rest.into_iter().filter(|at| self.deeds[*at].begun <= first_end) {
-            let Some(grown) = self.fits(at) else { continue };
-            done[at] = true;
-            self.log.extend(grown);
-            let found = self.go(done)?;
-            if grown.is_some() {
+        for index in
+            remaining.into_iter().filter(|index| self.ops[*index].invoked_at <= earliest_completion)
+        {
+            let Some(appended) = self.try_apply(index) else { continue };
+            linearized[index] = true;
+            self.log.extend(appended);
+            let found = self.search(linearized)?;
+            if appended.is_some() {
                 self.log.pop();
             }
-            done[at] = false;
+            linearized[index] = false;
             if found {
                 return Some(true);
             }
@@ -131,24 +160,27 @@ impl World<'_> {
         Some(false)
     }
 
-    /// The message that the log would grow by, if this deed may be next.
-    fn fits(&self, at: usize) -> Option<Option<u32>> {
-        match &self.deeds[at].claim {
-            Claim::Append { message, seq } => {
+    /// Returns `None` if the op cannot be linearized next, otherwise the message that it appends,
+    /// if any.
+    fn try_apply(&self, index: usize) -> Option<Option<u32>> {
+        match &self.ops[index].action {
+            LogAction::Append { message, seq } => {
                 (*seq == 0 || *seq == self.log.len() as u64 + 1).then_some(Some(*message))
             }
-            Claim::Read { after, saw, end } => {
-                let seen = self.log.get(*after..).unwrap_or_default();
-                let all = end.is_none_or(|end| end == self.log.len());
-                (all && seen.starts_with(saw)).then_some(None)
+            LogAction::Read { after, messages, head } => {
+                let tail = self.log.get(*after..).unwrap_or_default();
+                let end_matches = head.is_none_or(|head| head == self.log.len());
+                (end_matches && tail.starts_with(messages)).then_some(None)
             }
         }
     }
 
-    /// Two independent hashes of what was done and of the log.
-    fn place(&self, done: &[bool]) -> (u64, u64) {
-        let mix = |hash: u64, word: u64, by: u64| (hash.rotate_left(23) ^ word).wrapping_mul(by);
-        let words = done
+    /// Returns two independent hashes of the linearized ops and the log.
+    fn state_hash(&self, linearized: &[bool]) -> (u64, u64) {
+        let mix = |hash: u64, word: u64, multiplier: u64| {
+            (hash.rotate_left(23) ^ word).wrapping_mul(multiplier)
+        };
+        let words = linearized
             .iter()
             .map(|flag| u64::from(*flag))
             .chain(self.log.iter().map(|m| u64::from(*m) + 2));

@@ -1,84 +1,89 @@
-//! What a check comes to, and what all of them together come to. Violated outweighs unknown, unknown outweighs valid.
+//! The results of checkers. When verdicts are combined, violated takes precedence over unknown, and
+//! unknown over valid.
 
-use crate::history::C;
+use crate::history::ConversationRef;
 use serde::{Deserialize, Serialize};
 
-/// Something that may never happen, with where to look for it.
+/// An anomaly found in a history, with the ops that show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// One sentence; begins with the name of the anomaly, such as `lost-tail`.
-    pub what: String,
-    /// Indices of the operations that show it, as few as possible.
+    /// One sentence that starts with the anomaly's code and a colon, such as `lost-tail:`.
+    pub description: String,
+    /// The indices of the few ops that show the anomaly.
     pub ops: Vec<u64>,
-    /// In which conversation.
-    pub conversation: Option<C>,
-    /// The sequences it is about.
+    /// The affected conversation, if any.
+    pub conversation: Option<ConversationRef>,
+    /// The affected seqs.
     pub seqs: Vec<u64>,
 }
 
 impl Violation {
-    /// A violation shown by these operations.
-    pub fn new(what: impl Into<String>, ops: impl IntoIterator<Item = u64>) -> Violation {
+    /// Creates a violation that is shown by `ops`.
+    pub fn new(description: impl Into<String>, ops: impl IntoIterator<Item = u64>) -> Violation {
         Violation {
-            what: what.into(),
+            description: description.into(),
             ops: ops.into_iter().collect(),
             conversation: None,
             seqs: Vec::new(),
         }
     }
 
-    /// The same, in this conversation at these sequences.
-    pub fn at(mut self, c: C, seqs: impl IntoIterator<Item = u64>) -> Violation {
-        self.conversation = Some(c);
+    /// Sets the affected conversation and seqs.
+    pub fn in_conversation(
+        mut self,
+        conv: ConversationRef,
+        seqs: impl IntoIterator<Item = u64>,
+    ) -> Violation {
+        self.conversation = Some(conv);
         self.seqs = seqs.into_iter().collect();
         self
     }
 
-    /// The name of the anomaly.
-    pub fn name(&self) -> &str {
-        self.what.split(':').next().unwrap_or("")
+    /// Returns the anomaly's code, such as `lost-tail`.
+    pub fn anomaly(&self) -> &str {
+        self.description.split(':').next().unwrap_or("")
     }
 }
 
-/// What one check says about one history.
+/// The result of one checker for one history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The property held wherever it was looked at.
+    /// The property held wherever it was checked.
     Valid {
-        /// How many facts were compared; 0 when the history has none for this check.
-        judged: u64,
+        /// The number of conditions checked. 0 if the history has nothing for this checker.
+        checked: u64,
     },
-    /// It did not hold.
+    /// The property was violated.
     Violated {
-        /// The first of them, at most [`VIOLATIONS_MAX`].
+        /// The first violations, at most [`VIOLATIONS_MAX`].
         violations: Vec<Violation>,
-        /// All of them.
+        /// The total number of violations.
         count: u64,
     },
-    /// The history does not allow to say.
+    /// The history lacks the information needed to decide.
     Unknown {
         /// What is missing.
-        why: String,
+        reason: String,
     },
 }
 
-/// Violations that a check keeps; the rest is counted.
+/// Maximum number of violations that a checker retains. The rest are only counted.
 pub const VIOLATIONS_MAX: usize = 100;
 
-/// The three verdicts alone.
+/// A verdict without its details, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Everything that was judged held.
+    /// Every checked property held.
     Valid,
-    /// Not enough is known. Never a pass.
+    /// There is not enough information to decide. This is never a pass.
     Unknown,
-    /// A promise was broken.
+    /// A property was violated.
     Violated,
 }
 
 impl Verdict {
-    /// Which of the three.
+    /// Returns the verdict without its details.
     pub fn outcome(&self) -> Outcome {
         match self {
             Verdict::Valid { .. } => Outcome::Valid,
@@ -87,7 +92,7 @@ impl Verdict {
         }
     }
 
-    /// The violations that were kept.
+    /// Returns the retained violations.
     pub fn violations(&self) -> &[Violation] {
         match self {
             Verdict::Violated { violations, .. } => violations,
@@ -96,40 +101,40 @@ impl Verdict {
     }
 }
 
-/// Gathers what a check finds.
+/// Accumulates the checks and violations of one checker.
 #[derive(Debug, Default)]
 pub struct Findings {
-    judged: u64,
+    checked: u64,
     count: u64,
     violations: Vec<Violation>,
 }
 
 impl Findings {
-    /// One fact was compared.
-    pub fn judge(&mut self) {
-        self.judged += 1;
+    /// Counts one checked condition.
+    pub fn count_check(&mut self) {
+        self.checked += 1;
     }
 
-    /// One fact was compared and is a violation.
-    pub fn violate(&mut self, violation: impl FnOnce() -> Violation) {
+    /// Records a violation. The closure is called only if the violation is retained.
+    pub fn report(&mut self, violation: impl FnOnce() -> Violation) {
         self.count += 1;
         if self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(violation());
         }
     }
 
-    /// One fact was compared; it must hold.
-    pub fn hold(&mut self, holds: bool, violation: impl FnOnce() -> Violation) {
-        self.judged += 1;
+    /// Counts one checked condition, and records a violation unless it holds.
+    pub fn check(&mut self, holds: bool, violation: impl FnOnce() -> Violation) {
+        self.checked += 1;
         if !holds {
-            self.violate(violation);
+            self.report(violation);
         }
     }
 
-    /// The verdict over what was gathered.
-    pub fn verdict(self) -> Verdict {
+    /// Returns the resulting verdict.
+    pub fn into_verdict(self) -> Verdict {
         match self.count {
-            0 => Verdict::Valid { judged: self.judged },
+            0 => Verdict::Valid { checked: self.checked },
             count => Verdict::Violated { violations: self.violations, count },
         }
     }

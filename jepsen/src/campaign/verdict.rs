@@ -1,11 +1,12 @@
-//! The verdict that one run of the demonstration prints, and what this room makes of it.
+//! Parses and evaluates the verdict that `synod demo --json` prints.
 //!
-//! A run that says "pass" is believed only when it also shows that something was sent and that faults took hold.
+//! A run that reports "pass" counts as valid only if messages were acknowledged and a node was
+//! killed.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// The schema this room understands.
+/// The supported verdict schema.
 pub const SCHEMA: &str = "synod/demo-verdict/v1";
 
 /// The last line of `synod demo --json`.
@@ -13,84 +14,89 @@ pub const SCHEMA: &str = "synod/demo-verdict/v1";
 pub struct DemoVerdict {
     /// Always [`SCHEMA`].
     pub schema: String,
-    /// Messages that bots tried to send.
+    /// The number of messages that the bots tried to send.
     pub sent: u64,
-    /// Messages that were acknowledged.
+    /// The number of acknowledged messages.
     pub acked: u64,
-    /// Acknowledged, and not found at the end.
+    /// The number of acknowledged messages that were missing at the end.
     pub lost: u64,
-    /// Stored more than once.
+    /// The number of messages stored more than once.
     pub duplicated: u64,
-    /// Not in their sender's order, or not the same order everywhere.
+    /// The number of messages that were out of their sender's order, or ordered differently for
+    /// different observers.
     pub reordered: u64,
-    /// Stored, and missing at a device that should have it.
+    /// The number of stored messages that a device should have received but did not.
     pub undelivered: u64,
-    /// What was broken, and how long sends stood still.
-    pub faults: Vec<Fault>,
-    /// The seed that repeats the schedule.
+    /// The injected faults and the send stalls that they caused.
+    pub faults: Vec<DemoFault>,
+    /// The seed that reproduces the schedule.
     pub seed: u64,
     /// `pass` or `fail`.
     pub verdict: String,
 }
 
-/// One fault of a run.
+/// A fault injected by the demo.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fault {
+pub struct DemoFault {
     /// `kill` or `partition`.
     pub kind: String,
-    /// The node it hit.
+    /// The affected node.
     pub node: u64,
-    /// Milliseconds since the run began.
+    /// The time of the fault, in milliseconds since the run started.
     pub at_ms: u64,
-    /// The longest that a send stood still around it, milliseconds.
+    /// The longest send stall around the fault, in milliseconds.
     pub send_stall_ms: u64,
 }
 
-/// What this room makes of one run.
+/// The harness's evaluation of one demo run, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Judgement {
-    /// Clean, with faults that took hold.
+pub enum DemoOutcome {
+    /// No anomaly occurred, and a node was killed.
     Valid,
-    /// The run shows too little to say anything.
+    /// The run exercised too little to decide.
     Unknown,
-    /// A promise was broken.
+    /// A guarantee was violated.
     Violated,
 }
 
-/// Why a line is not a verdict.
+/// An error while parsing a demo verdict.
 #[derive(Debug, Error)]
-pub enum BadVerdict {
-    /// Not the JSON it should be.
-    #[error("the last line is no verdict: {0}")]
+pub enum ParseVerdictError {
+    /// The line is not JSON of the expected shape.
+    #[error("the last line of output is not a verdict: {0}")]
     Json(#[from] serde_json::Error),
-    /// Another schema.
+    /// The verdict has an unsupported schema.
     #[error("the verdict has schema {0:?}, expected {SCHEMA:?}")]
     Schema(String),
 }
 
 impl DemoVerdict {
-    /// Parses the last line of a run.
+    /// Parses the last line of a demo's output.
     ///
     /// # Errors
-    /// When the line is not a verdict of the known schema.
-    pub fn parse(line: &str) -> Result<Self, BadVerdict> {
+    /// If the line is not a verdict with the supported schema.
+    pub fn parse(line: &str) -> Result<Self, ParseVerdictError> {
         let verdict: Self = serde_json::from_str(line)?;
-        if verdict.schema == SCHEMA { Ok(verdict) } else { Err(BadVerdict::Schema(verdict.schema)) }
+        if verdict.schema == SCHEMA {
+            Ok(verdict)
+        } else {
+            Err(ParseVerdictError::Schema(verdict.schema))
+        }
     }
 
-    /// Judges the run by its numbers, not by its own word alone.
+    /// Evaluates the run from its counts as well as from its self-reported verdict.
     #[must_use]
-    pub fn judge(&self) -> Judgement {
-        let broken = self.lost + self.duplicated + self.reordered + self.undelivered;
-        if broken > 0 || self.verdict != "pass" {
-            return Judgement::Violated;
+    pub fn evaluate(&self) -> DemoOutcome {
+        let anomalies = self.lost + self.duplicated + self.reordered + self.undelivered;
+        if anomalies > 0 || self.verdict != "pass" {
+            return DemoOutcome::Violated;
         }
         let killed = self.faults.iter().any(|fault| fault.kind == "kill");
         if self.acked == 0 || self.acked > self.sent || !killed {
-            return Judgement::Unknown;
+            return DemoOutcome::Unknown;
         }
-        Judgement::Valid
+        DemoOutcome::Valid
     }
 }
 
@@ -98,7 +104,7 @@ impl DemoVerdict {
 mod tests {
     use super::*;
 
-    fn clean() -> DemoVerdict {
+    fn clean_verdict() -> DemoVerdict {
         DemoVerdict {
             schema: SCHEMA.to_owned(),
             sent: 10,
@@ -107,49 +113,57 @@ mod tests {
             duplicated: 0,
             reordered: 0,
             undelivered: 0,
-            faults: vec![Fault { kind: "kill".to_owned(), node: 1, at_ms: 5, send_stall_ms: 300 }],
+            faults: vec![DemoFault {
+                kind: "kill".to_owned(),
+                node: 1,
+                at_ms: 5,
+                send_stall_ms: 300,
+            }],
             seed: 1,
             verdict: "pass".to_owned(),
         }
     }
 
     #[test]
-    fn a_clean_run_with_a_kill_is_valid() {
-        assert_eq!(clean().judge(), Judgement::Valid);
+    fn clean_run_with_a_kill_is_valid() {
+        assert_eq!(clean_verdict().evaluate(), DemoOutcome::Valid);
     }
 
     #[test]
-    fn each_broken_promise_is_a_violation_whatever_the_run_says_of_itself() {
-        for plant in [
+    fn any_anomaly_or_reported_failure_is_a_violation() {
+        for mutate in [
             |v: &mut DemoVerdict| v.lost = 1,
             |v: &mut DemoVerdict| v.duplicated = 1,
             |v: &mut DemoVerdict| v.reordered = 1,
             |v: &mut DemoVerdict| v.undelivered = 1,
             |v: &mut DemoVerdict| v.verdict = "fail".to_owned(),
         ] {
-            let mut verdict = clean();
-            plant(&mut verdict);
-            assert_eq!(verdict.judge(), Judgement::Violated);
+            let mut verdict = clean_verdict();
+            mutate(&mut verdict);
+            assert_eq!(verdict.evaluate(), DemoOutcome::Violated);
         }
     }
 
     #[test]
-    fn a_run_that_shows_nothing_is_unknown_not_a_pass() {
-        for plant in [
+    fn run_without_evidence_is_unknown() {
+        for mutate in [
             |v: &mut DemoVerdict| v.acked = 0,
             |v: &mut DemoVerdict| v.faults.clear(),
             |v: &mut DemoVerdict| v.acked = v.sent + 1,
         ] {
-            let mut verdict = clean();
-            plant(&mut verdict);
-            assert_eq!(verdict.judge(), Judgement::Unknown);
+            let mut verdict = clean_verdict();
+            mutate(&mut verdict);
+            assert_eq!(verdict.evaluate(), DemoOutcome::Unknown);
         }
     }
 
     #[test]
-    fn a_verdict_survives_its_own_line_and_foreign_lines_are_refused() {
-        let line = serde_json::to_string(&clean()).expect("plain data");
-        assert_eq!(DemoVerdict::parse(&line).expect("own line"), clean());
+    fn verdict_round_trips_and_other_lines_are_rejected() {
+        let line = serde_json::to_string(&clean_verdict()).expect("the verdict should serialize");
+        assert_eq!(
+            DemoVerdict::parse(&line).expect("a serialized verdict should parse"),
+            clean_verdict()
+        );
         assert!(DemoVerdict::parse("ready").is_err());
         assert!(DemoVerdict::parse(&line.replace("/v1", "/v9")).is_err());
     }

@@ -1,10 +1,12 @@
-//! Assets: devices upload bytes to any node and read them again from any other while everything goes on; at the end every
-//! acknowledged asset is read from every node. Bytes are text, so that what was damaged on the way still has a hash.
+//! The asset workload: devices upload assets to random nodes and fetch them from random nodes. At
+//! the end, every acknowledged asset is fetched from every node.
+//!
+//! Assets are text, so that `payload_hash` can hash them even if they arrive corrupted.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use checkers::{Conn, F, Kind, payload_hash};
+use checkers::{OpKind, OpTransport, OpValue, payload_hash};
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -13,160 +15,168 @@ use tokio::time::{Instant, sleep, sleep_until};
 use transport::Certainty;
 use transport::http::Method;
 
-use super::reads::send;
-use super::world::World;
-use crate::dice::Dice;
-use crate::record::Spot;
+use super::reads::request_raw;
+use super::shared::SharedState;
+use crate::recorder::OpContext;
+use crate::rng::SeededRng;
 
-/// Those who upload, each one asset at a time.
+/// Number of upload tasks. Each uploads one asset at a time.
 const UPLOADERS: u64 = 4;
-/// Assets that are read at once at the end.
-const FETCHES_AT_ONCE: usize = 8;
-/// Between two attempts to read an asset at the end.
-const AGAIN: Duration = Duration::from_millis(100);
-/// Assets of a run at most: each is read from every node at the end.
+/// Concurrency of the final fetches.
+const CONCURRENT_FETCHES: usize = 8;
+/// Delay between attempts of a final fetch.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of assets per run, since each is fetched from every node at the end.
 const ASSETS_MAX: usize = 2000;
-/// The asset of an upload that was given no name.
-const NAMELESS: &str = "-";
+/// Placeholder id for an upload to which the server has not assigned one.
+const UNASSIGNED_ASSET_ID: &str = "-";
 
-/// An asset that was acknowledged.
+/// An asset whose upload was acknowledged.
 #[derive(Debug, Clone)]
-struct Asset {
+struct UploadedAsset {
     uri: String,
-    number: u32,
+    interned_id: u32,
     owner: usize,
 }
 
-/// All assets of a run that were acknowledged.
+/// All acknowledged assets of a run.
 #[derive(Debug, Default)]
-pub(crate) struct Shelf(Mutex<Vec<Asset>>);
+pub(crate) struct UploadedAssets(Mutex<Vec<UploadedAsset>>);
 
-impl Shelf {
+impl UploadedAssets {
     fn is_full(&self) -> bool {
         self.0.lock().len() >= ASSETS_MAX
     }
 
-    fn put(&self, asset: Asset) {
+    fn push(&self, asset: UploadedAsset) {
         self.0.lock().push(asset);
     }
 
-    fn any(&self, dice: &mut Dice) -> Option<Asset> {
+    fn choose(&self, rng: &mut SeededRng) -> Option<UploadedAsset> {
         let assets = self.0.lock();
-        (!assets.is_empty()).then(|| dice.pick(&assets).clone())
+        (!assets.is_empty()).then(|| rng.pick(&assets).clone())
     }
 }
 
-/// Starts those who upload and read.
-pub(crate) fn start(world: &Arc<World>, seed: u64, talk: &mut JoinSet<()>) {
-    if world.plan.workload.uploads > 0 {
+/// Starts the upload tasks, if the workload has uploads.
+pub(crate) fn start(shared: &Arc<SharedState>, seed: u64, tasks: &mut JoinSet<()>) {
+    if shared.plan.workload.uploads > 0 {
         for uploader in 0..UPLOADERS {
-            let dice = Dice::new(seed, 7000 + uploader);
-            talk.spawn(upload_on(Arc::clone(world), dice));
+            let rng = SeededRng::new(seed, 7000 + uploader);
+            tasks.spawn(upload_loop(Arc::clone(shared), rng));
         }
     }
 }
 
-async fn upload_on(world: Arc<World>, mut dice: Dice) {
-    let per_mille = u64::from(world.plan.workload.uploads);
-    let mut process = world.tape.process();
+async fn upload_loop(shared: Arc<SharedState>, mut rng: SeededRng) {
+    let per_mille = u64::from(shared.plan.workload.uploads);
+    let mut process = shared.recorder.new_process();
     let mut next = Instant::now();
-    while !world.stopping() {
+    while !shared.is_stopping() {
         next += Duration::from_micros(1_000_000_000 * UPLOADERS / per_mille);
         next = next.max(Instant::now());
         sleep_until(next).await;
-        if !world.shelf.is_full() && !upload(&world, process, &mut dice).await {
-            process = world.tape.process();
+        if !shared.assets.is_full() && !upload(&shared, process, &mut rng).await {
+            process = shared.recorder.new_process();
         }
-        let Some(asset) = world.shelf.any(&mut dice) else { continue };
-        let node = dice.index(world.plan.nodes.len());
-        if fetch(&world, process, node, &asset, false).await == Kind::Info {
-            process = world.tape.process();
+        let Some(asset) = shared.assets.choose(&mut rng) else { continue };
+        let node = rng.index(shared.plan.nodes.len());
+        if fetch(&shared, process, node, &asset, false).await == OpKind::Info {
+            process = shared.recorder.new_process();
         }
     }
 }
 
-fn spot(process: u32, node: usize) -> Spot {
-    Spot { process, node: u8::try_from(node + 1).unwrap_or(0), conn: Conn::Rest }
+fn rest_context(process: u32, node: usize) -> OpContext {
+    OpContext { process, node: u8::try_from(node + 1).unwrap_or(0), transport: OpTransport::Rest }
 }
 
-/// Uploads one asset; `false` when nobody answered.
-async fn upload(world: &World, process: u32, dice: &mut Dice) -> bool {
-    let (owner, node) = (dice.index(world.seats.len()), dice.index(world.plan.nodes.len()));
-    let most = u64::from(world.plan.workload.asset_bytes).max(2);
-    let bytes = 1 + dice.below(most);
-    let text = text(dice, bytes);
+/// Uploads one asset. Returns `false` if the outcome is unknown.
+async fn upload(shared: &SharedState, process: u32, rng: &mut SeededRng) -> bool {
+    let (owner, node) = (rng.index(shared.slots.len()), rng.index(shared.plan.nodes.len()));
+    let max_bytes = u64::from(shared.plan.workload.asset_bytes).max(2);
+    let len = 1 + rng.below(max_bytes);
+    let text = random_text(rng, len);
     let hash = payload_hash("asset", &text);
-    let spot = spot(process, node);
-    let nameless = world.tape.asset(NAMELESS);
-    world.tape.note(spot, Kind::Invoke, F::Upload { asset: nameless, h: hash });
-    let answer = send(world, Method::POST, node, owner, "/asset", Some(text.into())).await;
-    let (kind, asset) = match answer {
-        Ok(answer) if answer.status == 201 => match uri(&answer.body) {
+    let context = rest_context(process, node);
+    let unassigned = shared.recorder.asset(UNASSIGNED_ASSET_ID);
+    shared.recorder.record(context, OpKind::Invoke, OpValue::Upload { asset: unassigned, hash });
+    let response =
+        request_raw(shared, Method::POST, node, owner, "/asset", Some(text.into())).await;
+    let (kind, asset) = match response {
+        Ok(response) if response.status == 201 => match parse_uri(&response.body) {
             Some(uri) => {
-                let number = world.tape.asset(&uri);
-                world.shelf.put(Asset { uri, number, owner });
-                (Kind::Ok, number)
+                let interned_id = shared.recorder.asset(&uri);
+                shared.assets.push(UploadedAsset { uri, interned_id, owner });
+                (OpKind::Ok, interned_id)
             }
-            None => (Kind::Info, nameless),
+            None => (OpKind::Info, unassigned),
         },
-        // Refused: whoever refuses may have stored the bytes, and nobody was told a name for them.
-        Ok(_) | Err(Certainty::Definite) => (Kind::Fail, nameless),
-        Err(Certainty::Unknown) => (Kind::Info, nameless),
+        // The node may have stored the bytes before refusing, but no client knows an id for them.
+        Ok(_) | Err(Certainty::Definite) => (OpKind::Fail, unassigned),
+        Err(Certainty::Unknown) => (OpKind::Info, unassigned),
     };
-    world.tape.note(spot, kind, F::Upload { asset, h: hash });
-    kind != Kind::Info
+    shared.recorder.record(context, kind, OpValue::Upload { asset, hash });
+    kind != OpKind::Info
 }
 
-fn text(dice: &mut Dice, bytes: u64) -> String {
+fn random_text(rng: &mut SeededRng, bytes: u64) -> String {
     let mut text = String::new();
     while (text.len() as u64) < bytes {
-        text.push_str(&format!("{:016x}", dice.roll()));
+        text.push_str(&format!("{:016x}", rng.next_u64()));
     }
     text
 }
 
-fn uri(body: &[u8]) -> Option<String> {
+fn parse_uri(body: &[u8]) -> Option<String> {
     let body: Value = serde_json::from_slice(body).ok()?;
     body["uri"].as_str().map(str::to_owned)
 }
 
-/// Reads one asset from one node. What came of it, which is in the history.
-async fn fetch(world: &World, process: u32, node: usize, asset: &Asset, last: bool) -> Kind {
-    let spot = spot(process, node);
-    let said = |h, gone| F::Fetch { asset: asset.number, h, gone, last };
-    world.tape.note(spot, Kind::Invoke, said(0, false));
-    let answer = send(world, Method::GET, node, asset.owner, &asset.uri, None).await;
-    let (kind, said) = match answer {
-        Ok(answer) if answer.status == 200 => {
-            let text = String::from_utf8_lossy(&answer.body);
-            (Kind::Ok, said(payload_hash("asset", &text), false))
+/// Fetches one asset from one node, records the op, and returns its outcome.
+async fn fetch(
+    shared: &SharedState,
+    process: u32,
+    node: usize,
+    asset: &UploadedAsset,
+    is_final: bool,
+) -> OpKind {
+    let context = rest_context(process, node);
+    let value = |hash, gone| OpValue::Fetch { asset: asset.interned_id, hash, gone, is_final };
+    shared.recorder.record(context, OpKind::Invoke, value(0, false));
+    let response = request_raw(shared, Method::GET, node, asset.owner, &asset.uri, None).await;
+    let (kind, value) = match response {
+        Ok(response) if response.status == 200 => {
+            let text = String::from_utf8_lossy(&response.body);
+            (OpKind::Ok, value(payload_hash("asset", &text), false))
         }
-        Ok(answer) => (Kind::Fail, said(0, answer.status == 410)),
-        Err(Certainty::Definite) => (Kind::Fail, said(0, false)),
-        Err(Certainty::Unknown) => (Kind::Info, said(0, false)),
+        Ok(response) => (OpKind::Fail, value(0, response.status == 410)),
+        Err(Certainty::Definite) => (OpKind::Fail, value(0, false)),
+        Err(Certainty::Unknown) => (OpKind::Info, value(0, false)),
     };
-    world.tape.note(spot, kind, said);
+    shared.recorder.record(context, kind, value);
     kind
 }
 
-/// Reads every acknowledged asset from every node, until all came or time is over. Gives what could not be asked at all.
-pub(crate) async fn read_back(world: &World, deadline: Instant) -> Vec<String> {
-    let assets = world.shelf.0.lock().clone();
-    let nodes = world.plan.nodes.len();
+/// Fetches every acknowledged asset from every node, retrying until the deadline. Returns the
+/// fetches that never succeeded.
+pub(crate) async fn final_fetches(shared: &SharedState, deadline: Instant) -> Vec<String> {
+    let assets = shared.assets.0.lock().clone();
+    let nodes = shared.plan.nodes.len();
     let all = assets.iter().flat_map(|asset| (0..nodes).map(move |node| (node, asset)));
     let reads = all.map(|(node, asset)| async move {
         loop {
-            // Attempts before the last are no verdict: the node may still be catching up.
-            let is_last = Instant::now() + AGAIN >= deadline;
-            let process = world.tape.process();
-            match fetch(world, process, node, asset, is_last).await {
-                Kind::Ok => return None,
+            // Only the last attempt counts as final, because the node may still be catching up.
+            let is_last = Instant::now() + RETRY_INTERVAL >= deadline;
+            let process = shared.recorder.new_process();
+            match fetch(shared, process, node, asset, is_last).await {
+                OpKind::Ok => return None,
                 _ if is_last => return Some(format!("asset {} at n{}", asset.uri, node + 1)),
-                _ => sleep(AGAIN).await,
+                _ => sleep(RETRY_INTERVAL).await,
             }
         }
     });
     let missing: Vec<Option<String>> =
-        stream::iter(reads).buffer_unordered(FETCHES_AT_ONCE).collect().await;
+        stream::iter(reads).buffer_unordered(CONCURRENT_FETCHES).collect().await;
     missing.into_iter().flatten().collect()
 }

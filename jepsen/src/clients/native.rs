@@ -1,332 +1,365 @@
-//! A device with the real client, over QUIC, WebTransport or a WebSocket: it sends with several messages under way, notes
-//! what comes in, confirms, goes away and comes back. What the client retries by itself is one operation here.
+//! A workload device that uses the Rust client over QUIC, WebTransport or a WebSocket.
+//!
+//! It keeps several sends in flight, records deliveries, confirms them, and disconnects and
+//! reconnects. A send is one op, however often the client retries it internally.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use chat::{MessageId, Seq};
-use checkers::{Conn, F, Kind, payload_hash};
-use client::store::Memory;
-use client::{AskError, Certainty, Client, Incoming, Outgoing, Receipt, SendError, Sending};
+use checkers::{OpKind, OpTransport, OpValue, payload_hash};
+use client::store::MemoryStore;
+use client::{
+    Certainty, Client, ClientEvent, OutgoingMessage, RequestError, SendError, SendFuture,
+    SendReceipt,
+};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cast::{Tongue, message_id};
-use super::world::{Phase, World};
-use crate::dice::Dice;
-use crate::record::Spot;
+use super::population::{ClientKind, message_id};
+use super::shared::{RunPhase, SharedState};
+use crate::recorder::OpContext;
+use crate::rng::SeededRng;
 
-/// Between two looks at what is to be confirmed.
-const CONFIRM_EVERY: Duration = Duration::from_millis(250);
-/// A device without a session looks for one again.
-const AGAIN: Duration = Duration::from_millis(20);
-/// What a client that keeps its patience may take longer.
-const GRACE: Duration = Duration::from_secs(5);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+/// Poll interval while the device has no session or its outbox is not drained.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for a send beyond the client's own send timeout.
+const SEND_TIMEOUT_GRACE: Duration = Duration::from_secs(5);
 
-/// A device with the real client.
+/// A device that uses the Rust client.
 #[derive(Debug)]
-pub(crate) struct Native {
-    world: Arc<World>,
+pub(crate) struct NativeClient {
+    shared: Arc<SharedState>,
     actor: usize,
-    conn: Conn,
+    transport: OpTransport,
     session: Mutex<Option<Client>>,
-    /// Ends when everything that a session brought is noted.
-    listener: Mutex<Option<JoinHandle<()>>>,
-    /// What it remembers between its sessions: keys are of no use without.
-    memory: Option<Memory>,
-    links: Mutex<u32>,
+    /// Finishes once everything that the session delivered is recorded.
+    inbox_task: Mutex<Option<JoinHandle<()>>>,
+    /// State that persists across sessions. Encryption needs it to retain keys.
+    memory_store: Option<MemoryStore>,
+    session_count: Mutex<u32>,
     node: AtomicU8,
-    /// Messages so far, for each of its conversations.
-    counts: Mutex<Vec<u64>>,
-    /// The last sequence received, for each of its conversations.
+    /// The number of messages sent, per conversation of this device.
+    send_counts: Mutex<Vec<u64>>,
+    /// The last seq received, per conversation of this device.
     received: Vec<AtomicU64>,
 }
 
-/// One message under way.
-struct Flight {
-    spot: Spot,
+/// A send that has been invoked and has not completed.
+struct PendingSend {
+    context: OpContext,
     chat: usize,
-    k: u64,
-    h: u64,
+    order: u64,
+    hash: u64,
 }
 
-impl Native {
-    pub(crate) fn new(world: Arc<World>, actor: usize) -> Arc<Self> {
-        let chats = world.cast.actors[actor].chats.len();
-        let conn = match world.cast.actors[actor].tongue {
-            Tongue::Quic => Conn::Quic,
-            Tongue::WebTransport => Conn::WebTransport,
-            Tongue::WebSocket | Tongue::Text => Conn::WebSocket,
+impl NativeClient {
+    pub(crate) fn new(shared: Arc<SharedState>, actor: usize) -> Arc<Self> {
+        let chats = shared.population.actors[actor].chats.len();
+        let transport = match shared.population.actors[actor].client_kind {
+            ClientKind::Quic => OpTransport::Quic,
+            ClientKind::WebTransport => OpTransport::WebTransport,
+            ClientKind::WebSocket | ClientKind::Text => OpTransport::WebSocket,
         };
-        let memory = world.plan.workload.encrypted.then(Memory::new);
+        let memory_store = shared.plan.workload.encrypted.then(MemoryStore::new);
         Arc::new(Self {
-            world,
+            shared,
             actor,
-            conn,
+            transport,
             session: Mutex::default(),
-            listener: Mutex::default(),
-            memory,
-            links: Mutex::default(),
+            inbox_task: Mutex::default(),
+            memory_store,
+            session_count: Mutex::default(),
             node: AtomicU8::new(0),
-            counts: Mutex::new(vec![0; chats]),
+            send_counts: Mutex::new(vec![0; chats]),
             received: (0..chats).map(|_| AtomicU64::new(0)).collect(),
         })
     }
 
-    /// Who it is.
+    /// Returns the actor's index in the population.
     pub(crate) fn actor(&self) -> usize {
         self.actor
     }
 
-    /// Its client, while it has one.
+    /// Returns the client, or `None` between sessions.
     pub(crate) fn client(&self) -> Option<Client> {
         self.session.lock().clone()
     }
 
-    /// Whether it has a link, which is noted.
-    pub(crate) fn is_there(&self) -> bool {
+    /// Returns whether the device is connected and the connect op has been recorded.
+    pub(crate) fn is_connected(&self) -> bool {
         self.node.load(Ordering::Relaxed) != 0
     }
 
-    /// The number of its last session.
-    pub(crate) fn link(&self) -> u32 {
-        *self.links.lock()
+    /// Returns the number of the latest session, which identifies its connection in the history.
+    pub(crate) fn session_number(&self) -> u32 {
+        *self.session_count.lock()
     }
 
-    /// The last sequence that came in, of the conversation that is its `mine`-th.
-    pub(crate) fn received(&self, mine: usize) -> u64 {
-        self.received[mine].load(Ordering::Relaxed)
+    /// Returns the last seq received in the device's `chat_index`-th conversation.
+    pub(crate) fn received(&self, chat_index: usize) -> u64 {
+        self.received[chat_index].load(Ordering::Relaxed)
     }
 
-    /// Opens a session, beginning at node `first`, and listens to it from then on.
-    pub(crate) fn arrive(self: &Arc<Self>, first: usize) {
-        let tongue = self.world.cast.actors[self.actor].tongue;
-        let config = self.world.config(tongue, first);
-        let seat = &self.world.seats[self.actor];
+    /// Opens a session, trying `first_node` first, and spawns a task that records what it delivers.
+    pub(crate) fn connect(self: &Arc<Self>, first_node: usize) {
+        let client_kind = self.shared.population.actors[self.actor].client_kind;
+        let config = self.shared.client_config(client_kind, first_node);
+        let slot = &self.shared.slots[self.actor];
         let mut session = self.session.lock();
-        // A session whose tokens the client renewed goes on with those.
-        let credentials = session.as_ref().map_or(seat.credentials.clone(), Client::credentials);
-        let (client, mut inbox) = match &self.memory {
-            None => Client::connect(config, credentials).expect("a good plan"),
-            Some(memory) => {
-                let store = Box::new(memory.clone());
-                Client::connect_kept(config, credentials, store).expect("its own memory")
+        // Reuse the existing session's credentials, because the client may have refreshed its
+        // tokens.
+        let credentials = session.as_ref().map_or(slot.credentials.clone(), Client::credentials);
+        let (client, mut inbox) = match &self.memory_store {
+            None => Client::connect(config, credentials)
+                .expect("the plan should give a valid client config"),
+            Some(memory_store) => {
+                let store = Box::new(memory_store.clone());
+                Client::connect_with_store(config, credentials, store)
+                    .expect("the device's own store should open")
             }
         };
         *session = Some(client);
         drop(session);
-        let link = {
-            let mut links = self.links.lock();
-            *links += 1;
-            *links
+        let connection = {
+            let mut session_count = self.session_count.lock();
+            *session_count += 1;
+            *session_count
         };
-        let device = Arc::clone(self);
-        let listener = tokio::spawn(async move {
-            let mut up = false;
+        let this = Arc::clone(self);
+        let inbox_task = tokio::spawn(async move {
+            let mut is_up = false;
             while let Some(item) = inbox.next().await {
-                device.take(link, &mut up, item);
+                this.handle_incoming(connection, &mut is_up, item);
             }
-            if up {
-                device.disconnected(link);
+            if is_up {
+                this.record_disconnect(connection);
             }
         });
-        *self.listener.lock() = Some(listener);
+        *self.inbox_task.lock() = Some(inbox_task);
     }
 
-    /// Ends the session. What is under way is unknown from then on.
-    pub(crate) async fn leave(&self) {
+    /// Ends the session. The outcome of sends in flight becomes unknown.
+    pub(crate) async fn disconnect(&self) {
         let client = self.session.lock().take();
         if let Some(client) = client {
             client.stop().await;
         }
-        let listener = self.listener.lock().take();
-        if let Some(listener) = listener {
-            // Only now its memory is nobody's. A listener that broke has noted what it heard.
-            let _ = listener.await;
+        let inbox_task = self.inbox_task.lock().take();
+        if let Some(inbox_task) = inbox_task {
+            // The store is free only once this task ends. If it panicked, it has still recorded
+            // what it received.
+            let _ = inbox_task.await;
         }
     }
 
-    /// Waits until nothing waits to be sent any more. Gives what still does at the deadline.
-    pub(crate) async fn unsent(&self, deadline: Instant) -> Option<String> {
-        let client = self.client().filter(|_| self.memory.is_some())?;
+    /// Waits until the persistent outbox, if any, is empty. Describes what remains if the deadline
+    /// passes first.
+    pub(crate) async fn wait_for_empty_outbox(&self, deadline: Instant) -> Option<String> {
+        let client = self.client().filter(|_| self.memory_store.is_some())?;
         loop {
-            let waits = match client.pending().await {
+            let status = match client.pending_sends().await {
                 Ok(pending) if pending.is_empty() => return None,
-                Ok(pending) => format!("{} messages wait to be sent", pending.len()),
+                Ok(pending) => format!("{} messages are still in the outbox", pending.len()),
                 Err(error) => error.to_string(),
             };
             if Instant::now() >= deadline {
-                return Some(format!("user {}: {waits}", self.actor));
+                return Some(format!("user {}: {status}", self.actor));
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    fn take(&self, link: u32, up: &mut bool, item: Incoming) {
-        let world = &self.world;
-        let d = world.seats[self.actor].d;
+    fn handle_incoming(&self, connection: u32, is_up: &mut bool, item: ClientEvent) {
+        let shared = &self.shared;
+        let device = shared.slots[self.actor].device;
         let node = self.node.load(Ordering::Relaxed);
         match item {
-            Incoming::Message(message) => {
-                let Some(chat) = world.chat_of(&message.conversation) else { return };
-                let entry = world.entry(&message);
-                let (seq, from, k, h, chain) =
-                    (entry.seq, entry.from, entry.k, entry.h, entry.chain);
-                let c = world.cs[chat];
-                world.tape.saw(node, self.conn, F::Deliver { c, d, link, seq, from, k, h, chain });
-                world.saw(chat, seq);
-                if let Some(mine) = self.mine(chat) {
-                    self.received[mine].fetch_max(seq, Ordering::Relaxed);
+            ClientEvent::Message(message) => {
+                let Some(chat) = shared.chat_index(&message.conversation) else { return };
+                let entry = shared.history_entry(&message);
+                let (seq, from, order, hash, chain) =
+                    (entry.seq, entry.from, entry.order, entry.hash, entry.chain);
+                let conv = shared.conv_refs[chat];
+                shared.recorder.record_observation(
+                    node,
+                    self.transport,
+                    OpValue::Deliver { conv, device, connection, seq, from, order, hash, chain },
+                );
+                shared.observe_seq(chat, seq);
+                if let Some(chat_index) = self.local_chat_index(chat) {
+                    self.received[chat_index].fetch_max(seq, Ordering::Relaxed);
                 }
             }
-            Incoming::Status { conversation, delivered, read } => {
-                let Some(chat) = world.chat_of(conversation.as_bytes()) else { return };
-                let c = world.cs[chat];
-                let tell = |seq, read| {
-                    let f = F::Status { c, d, seq, delivered: true, read };
-                    world.tape.saw(node, self.conn, f);
+            ClientEvent::DeliveryStatus { conversation, delivered, read } => {
+                let Some(chat) = shared.chat_index(conversation.as_bytes()) else { return };
+                let conv = shared.conv_refs[chat];
+                let record_status = |seq, read| {
+                    let value = OpValue::Status { conv, device, seq, delivered: true, read };
+                    shared.recorder.record_observation(node, self.transport, value);
                 };
                 if read.0 > 0 {
-                    tell(read.0, true);
+                    record_status(read.0, true);
                 }
                 if delivered > read {
-                    tell(delivered.0, false);
+                    record_status(delivered.0, false);
                 }
             }
-            // Nobody changes anything in these runs by a client of this kind, or watches, or has a list or a store.
-            Incoming::Change(_)
-            | Incoming::Left { .. }
-            | Incoming::Presence { .. }
-            | Incoming::NotWatching { .. }
-            | Incoming::Rewritten { .. }
-            | Incoming::StoreFailed { .. } => {}
-            Incoming::CaughtUp => {
-                world.tape.saw(node, self.conn, F::CaughtUp { d, link, last: false });
+            // The workloads do not check these events for native clients.
+            ClientEvent::Change(_)
+            | ClientEvent::Left { .. }
+            | ClientEvent::Presence { .. }
+            | ClientEvent::WatchRefused { .. }
+            | ClientEvent::HistoryRewritten { .. }
+            | ClientEvent::StoreFailed { .. } => {}
+            ClientEvent::CaughtUp => {
+                shared.recorder.record_observation(
+                    node,
+                    self.transport,
+                    OpValue::CaughtUp { device, connection, is_final: false },
+                );
             }
-            Incoming::LinkUp { node } => {
+            ClientEvent::Connected { node } => {
                 let node = u8::try_from(node).unwrap_or(0);
-                if !std::mem::replace(up, true) {
-                    world.tape.saw(node, self.conn, F::Connect { d, link });
+                if !std::mem::replace(is_up, true) {
+                    shared.recorder.record_observation(
+                        node,
+                        self.transport,
+                        OpValue::Connect { device, connection },
+                    );
                 }
                 self.node.store(node, Ordering::Relaxed);
             }
-            Incoming::LinkDown { .. } | Incoming::SessionEnded { .. } => {
-                if std::mem::replace(up, false) {
-                    self.disconnected(link);
+            ClientEvent::Disconnected { .. } | ClientEvent::SessionEnded { .. } => {
+                if std::mem::replace(is_up, false) {
+                    self.record_disconnect(connection);
                 }
             }
         }
     }
 
-    fn disconnected(&self, link: u32) {
-        let d = self.world.seats[self.actor].d;
+    fn record_disconnect(&self, connection: u32) {
+        let device = self.shared.slots[self.actor].device;
         let node = self.node.swap(0, Ordering::Relaxed);
-        self.world.tape.saw(node, self.conn, F::Disconnect { d, link });
+        self.shared.recorder.record_observation(
+            node,
+            self.transport,
+            OpValue::Disconnect { device, connection },
+        );
     }
 
-    fn mine(&self, chat: usize) -> Option<usize> {
-        self.world.cast.actors[self.actor].chats.iter().position(|own| *own == chat)
+    fn local_chat_index(&self, chat: usize) -> Option<usize> {
+        self.shared.population.actors[self.actor].chats.iter().position(|own| *own == chat)
     }
 
-    fn spot(&self, process: u32) -> Spot {
-        Spot { process, node: self.node.load(Ordering::Relaxed), conn: self.conn }
+    fn op_context(&self, process: u32) -> OpContext {
+        OpContext { process, node: self.node.load(Ordering::Relaxed), transport: self.transport }
     }
 
-    /// Sends, one after the other, until the run stops.
-    pub(crate) async fn talk(self: Arc<Self>, mut dice: Dice) {
-        let mut process = self.world.tape.process();
-        let chats = self.world.cast.actors[self.actor].chats.len();
-        while !self.world.stopping() {
-            // A device that is away takes nobody's turn.
+    /// Sends messages one at a time until the run stops.
+    pub(crate) async fn send_loop(self: Arc<Self>, mut rng: SeededRng) {
+        let mut process = self.shared.recorder.new_process();
+        let chats = self.shared.population.actors[self.actor].chats.len();
+        while !self.shared.is_stopping() {
+            // An offline device must not consume rate limiter permits.
             if self.client().is_none() {
-                sleep(AGAIN).await;
+                sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            if !self.world.pacer.take().await {
+            if !self.shared.rate_limiter.acquire().await {
                 return;
             }
             let Some(client) = self.client() else { continue };
-            let ended = self.say(&client, &mut process, dice.index(chats)).await;
-            if matches!(ended, Err(SendError::OutboxFull)) {
-                sleep(AGAIN).await;
+            let result = self.send_one(&client, &mut process, rng.index(chats)).await;
+            if matches!(result, Err(SendError::OutboxFull)) {
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
-    /// Says one more thing in a conversation, until it is acknowledged; `false` when it was not in time.
-    pub(crate) async fn last_word(&self, chat: usize, deadline: Instant) -> bool {
-        let mut process = self.world.tape.process();
-        while let (Some(client), Some(mine)) = (self.client(), self.mine(chat)) {
-            if self.say(&client, &mut process, mine).await.is_ok() {
+    /// Sends to `chat` until a message is acknowledged. Returns `false` if none is by the deadline.
+    pub(crate) async fn send_final_message(&self, chat: usize, deadline: Instant) -> bool {
+        let mut process = self.shared.recorder.new_process();
+        while let (Some(client), Some(chat_index)) = (self.client(), self.local_chat_index(chat)) {
+            if self.send_one(&client, &mut process, chat_index).await.is_ok() {
                 return true;
             }
             if Instant::now() >= deadline {
                 break;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
         false
     }
 
-    /// Says one thing and waits for what becomes of it.
-    async fn say(
+    /// Sends one message, waits for its outcome and records it.
+    async fn send_one(
         &self,
         client: &Client,
         process: &mut u32,
-        mine: usize,
-    ) -> Result<Receipt, SendError> {
-        let (flight, sending) = self.submit(client, *process, mine);
-        let ended = match sending {
-            Ok(sending) => self.landed(sending).await,
+        chat_index: usize,
+    ) -> Result<SendReceipt, SendError> {
+        let (pending, sending) = self.submit(client, *process, chat_index);
+        let result = match sending {
+            Ok(sending) => self.wait_for_receipt(sending).await,
             Err(error) => Err(error),
         };
-        if self.settle(&flight, &ended) {
-            *process = self.world.tape.process();
+        if self.record_completion(&pending, &result) {
+            *process = self.shared.recorder.new_process();
         }
-        ended
+        result
     }
 
-    /// Takes the next count and the next place in line at once, so that the order of counts is the order of messages.
+    /// Assigns the next order number and submits the message under one lock, so that messages are
+    /// queued in the order of their numbers.
     fn submit(
         &self,
         client: &Client,
         process: u32,
-        mine: usize,
-    ) -> (Flight, Result<Sending, SendError>) {
-        let world = &self.world;
-        let chat = world.cast.actors[self.actor].chats[mine];
-        let mut counts = self.counts.lock();
-        counts[mine] += 1;
-        let k = counts[mine];
-        let id = message_id(&world.seats[self.actor].credentials, chat, k);
-        let text = world.text(chat, self.actor, k);
-        let h = payload_hash(&id, &text);
-        let mut message = Outgoing::text(world.cast.to(chat, self.actor), text);
-        message.message_id = Some(MessageId::parse(&id).expect("digits and dots"));
-        let flight = Flight { spot: self.spot(process), chat, k, h };
-        self.note(&flight, Kind::Invoke, 0, None);
+        chat_index: usize,
+    ) -> (PendingSend, Result<SendFuture, SendError>) {
+        let shared = &self.shared;
+        let chat = shared.population.actors[self.actor].chats[chat_index];
+        let mut send_counts = self.send_counts.lock();
+        send_counts[chat_index] += 1;
+        let order = send_counts[chat_index];
+        let id = message_id(&shared.slots[self.actor].credentials, chat, order);
+        let text = shared.message_text(chat, self.actor, order);
+        let hash = payload_hash(&id, &text);
+        let mut message =
+            OutgoingMessage::text(shared.population.recipient(chat, self.actor), text);
+        message.message_id =
+            Some(MessageId::parse(&id).expect("a message id of digits and dots is valid"));
+        let pending = PendingSend { context: self.op_context(process), chat, order, hash };
+        self.record_send(&pending, OpKind::Invoke, 0, None);
         let sending = client.submit(message);
-        (flight, sending)
+        (pending, sending)
     }
 
-    async fn landed(&self, sending: Sending) -> Result<Receipt, SendError> {
-        let patience = Duration::from_secs(self.world.plan.workload.patience_seconds) + GRACE;
-        timeout(patience, sending).await.unwrap_or(Err(SendError::Unknown))
+    async fn wait_for_receipt(&self, sending: SendFuture) -> Result<SendReceipt, SendError> {
+        let send_timeout = Duration::from_secs(self.shared.plan.workload.send_timeout_seconds)
+            + SEND_TIMEOUT_GRACE;
+        timeout(send_timeout, sending).await.unwrap_or(Err(SendError::Unknown))
     }
 
-    /// Notes what became of it; `true` when nobody knows.
-    fn settle(&self, flight: &Flight, ended: &Result<Receipt, SendError>) -> bool {
-        match ended {
+    /// Records the send's completion. Returns `true` if the outcome is unknown.
+    fn record_completion(
+        &self,
+        pending: &PendingSend,
+        result: &Result<SendReceipt, SendError>,
+    ) -> bool {
+        match result {
             Ok(receipt) => {
-                self.world.saw(flight.chat, receipt.seq.0);
-                self.note(flight, Kind::Ok, receipt.seq.0, None);
+                self.shared.observe_seq(pending.chat, receipt.seq.0);
+                self.record_send(pending, OpKind::Ok, receipt.seq.0, None);
                 false
             }
             Err(error) => {
                 let unknown = error.certainty() == Certainty::Unknown;
-                let kind = if unknown { Kind::Info } else { Kind::Fail };
+                let kind = if unknown { OpKind::Info } else { OpKind::Fail };
                 let code = match error {
                     SendError::Refused(problem) | SendError::Unavailable(problem) => &problem.code,
                     SendError::Unreachable => "unreachable",
@@ -334,101 +367,115 @@ impl Native {
                     SendError::OutboxFull => "outbox_full",
                     SendError::Stopped => "stopped",
                 };
-                self.note(flight, kind, 0, Some(code));
+                self.record_send(pending, kind, 0, Some(code));
                 unknown
             }
         }
     }
 
-    fn note(&self, flight: &Flight, kind: Kind, seq: u64, error: Option<&str>) {
-        let tape = &self.world.tape;
-        let (c, d) = (self.world.cs[flight.chat], self.world.seats[self.actor].d);
-        let error = error.map(|code| tape.code(code));
-        let (k, h) = (flight.k, flight.h);
-        let spot = Spot { node: self.node.load(Ordering::Relaxed), ..flight.spot };
-        tape.note(spot, kind, F::Send { c, d, k, h, seq, duplicate: false, error });
+    fn record_send(&self, pending: &PendingSend, kind: OpKind, seq: u64, error: Option<&str>) {
+        let recorder = &self.shared.recorder;
+        let (conv, device) =
+            (self.shared.conv_refs[pending.chat], self.shared.slots[self.actor].device);
+        let error = error.map(|code| recorder.error_code(code));
+        let (order, hash) = (pending.order, pending.hash);
+        let context = OpContext { node: self.node.load(Ordering::Relaxed), ..pending.context };
+        recorder.record(
+            context,
+            kind,
+            OpValue::Send { conv, device, order, hash, seq, duplicate: false, error },
+        );
     }
 
-    /// Confirms what came in of one conversation, again and again.
-    pub(crate) async fn confirm(self: Arc<Self>, mine: usize, mut dice: Dice) {
-        let mut process = self.world.tape.process();
+    /// Periodically confirms the messages received in one conversation.
+    pub(crate) async fn confirm_loop(self: Arc<Self>, chat_index: usize, mut rng: SeededRng) {
+        let mut process = self.shared.recorder.new_process();
         let mut confirmed = (0, false);
-        while !self.world.stopping() {
-            sleep(CONFIRM_EVERY).await;
-            let seq = self.received(mine);
-            let read = dice.chance(u64::from(self.world.plan.workload.read_marks));
+        while !self.shared.is_stopping() {
+            sleep(CONFIRM_INTERVAL).await;
+            let seq = self.received(chat_index);
+            let read = rng.chance(u64::from(self.shared.plan.workload.read_marks));
             if seq == 0 || (seq, read) <= confirmed {
                 continue;
             }
-            if self.confirm_once(mine, seq, read, &mut process).await {
+            if self.confirm_once(chat_index, seq, read, &mut process).await {
                 confirmed = (seq, read);
             }
         }
     }
 
-    /// One confirmation; `true` when it was taken.
+    /// Sends one confirmation. Returns `true` if it was acknowledged.
     pub(crate) async fn confirm_once(
         &self,
-        mine: usize,
+        chat_index: usize,
         seq: u64,
         read: bool,
         process: &mut u32,
     ) -> bool {
         let Some(client) = self.client() else { return false };
-        let world = &self.world;
-        let chat = world.cast.actors[self.actor].chats[mine];
-        let (c, d) = (world.cs[chat], world.seats[self.actor].d);
-        let said = |error| F::Confirm { c, d, seq, read, error };
-        world.tape.note(self.spot(*process), Kind::Invoke, said(None));
-        match client.confirm(world.cast.chats[chat].id, Seq(seq), read).await {
-            Ok(standing) => {
-                let spot = self.spot(*process);
-                world.tape.note(spot, Kind::Ok, said(None));
-                let (delivered, read) = (standing.delivered.0, standing.read.0);
-                world.tape.saw(
-                    spot.node,
-                    self.conn,
-                    F::Cursor { c, d, delivered, read, last: false },
+        let shared = &self.shared;
+        let chat = shared.population.actors[self.actor].chats[chat_index];
+        let (conv, device) = (shared.conv_refs[chat], shared.slots[self.actor].device);
+        let value = |error| OpValue::Confirm { conv, device, seq, read, error };
+        shared.recorder.record(self.op_context(*process), OpKind::Invoke, value(None));
+        match client.confirm(shared.population.chats[chat].id, Seq(seq), read).await {
+            Ok(cursors) => {
+                let context = self.op_context(*process);
+                shared.recorder.record(context, OpKind::Ok, value(None));
+                let (delivered, read) = (cursors.delivered.0, cursors.read.0);
+                shared.recorder.record_observation(
+                    context.node,
+                    self.transport,
+                    OpValue::Cursor { conv, device, delivered, read, is_final: false },
                 );
                 true
             }
             Err(error) => {
                 let unknown = error.certainty() == Certainty::Unknown;
-                let kind = if unknown { Kind::Info } else { Kind::Fail };
+                let kind = if unknown { OpKind::Info } else { OpKind::Fail };
                 let code = match &error {
-                    AskError::Refused(problem) => &problem.code,
-                    AskError::Unanswered => "unanswered",
-                    AskError::Busy => "busy",
-                    AskError::Stopped => "stopped",
+                    RequestError::Refused(problem) => &problem.code,
+                    RequestError::Timeout => "unanswered",
+                    RequestError::Busy => "busy",
+                    RequestError::Stopped => "stopped",
                 };
-                world.tape.note(self.spot(*process), kind, said(Some(world.tape.code(code))));
+                shared.recorder.record(
+                    self.op_context(*process),
+                    kind,
+                    value(Some(shared.recorder.error_code(code))),
+                );
                 if unknown {
-                    *process = world.tape.process();
+                    *process = shared.recorder.new_process();
                 }
                 false
             }
         }
     }
 
-    /// Away while nodes are broken, back when they are whole.
-    pub(crate) async fn be_away(self: Arc<Self>) {
-        self.world.reaches(Phase::Faults).await;
-        self.leave().await;
-        self.world.reaches(Phase::Healed).await;
-        self.arrive(self.actor);
+    /// Disconnects when the faults start and reconnects once they are healed.
+    pub(crate) async fn stay_offline_during_faults(self: Arc<Self>) {
+        self.shared.wait_for_phase(RunPhase::Faults).await;
+        self.disconnect().await;
+        self.shared.wait_for_phase(RunPhase::Healed).await;
+        self.connect(self.actor);
     }
 
-    /// Goes and comes, each time at another node, until the run stops.
-    pub(crate) async fn be_restless(self: Arc<Self>, every: Duration, mut dice: Dice) {
-        while !self.world.stopping() {
-            let pause = dice.between(1, 2 * u64::try_from(every.as_millis()).unwrap_or(1));
-            self.world.rest(pause).await;
-            if self.world.stopping() {
+    /// Disconnects and reconnects to a random node at random intervals until the run stops.
+    pub(crate) async fn reconnect_loop(
+        self: Arc<Self>,
+        mean_interval: Duration,
+        mut rng: SeededRng,
+    ) {
+        while !self.shared.is_stopping() {
+            let pause =
+                rng.duration_between(1, 2 * u64::try_from(mean_interval.as_millis()).unwrap_or(1));
+            self.shared.sleep_unless_stopped(pause).await;
+            if self.shared.is_stopping() {
                 return;
             }
-            self.leave().await;
-            sleep(dice.between(0, 400)).await;
-            self.arrive(dice.index(self.world.plan.nodes.len()));
+            self.disconnect().await;
+            sleep(rng.duration_between(0, 400)).await;
+            self.connect(rng.index(self.shared.plan.nodes.len()));
         }
     }
 }

@@ -1,171 +1,195 @@
-//! Reactions: people react to what was said, at any node, and ask again at another one under the same change id until it is
-//! known what became of it. At the end the changes of every conversation are read from every node.
+//! The reaction workload: members react to random messages through random nodes.
+//!
+//! A request is retried on a random node with the same change id until its outcome is known. The
+//! final reads fetch every conversation's changes from every node.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use checkers::{Conn, F, Kind, What, payload_hash};
+use checkers::{ChangeKind, OpKind, OpTransport, OpValue, payload_hash};
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use transport::http::Method;
 
-use super::reads::{self, Told};
-use super::world::World;
-use crate::dice::Dice;
-use crate::record::Spot;
+use super::reads::{self, RestResult};
+use super::shared::SharedState;
+use crate::recorder::OpContext;
+use crate::rng::SeededRng;
 
-/// Those who react, each to one message at a time.
-const REACTORS: u64 = 2;
-/// Between two tries.
-const AGAIN: Duration = Duration::from_millis(100);
-/// Conversations that are read at once at the end.
-const PAGES_AT_ONCE: usize = 8;
+/// Number of reaction tasks. Each has one request in flight.
+const REACTION_TASKS: u64 = 2;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Concurrency of the final reads.
+const CONCURRENT_READS: usize = 8;
 
-/// One wish.
-struct Wish {
+struct ReactionRequest {
     chat: usize,
     actor: usize,
-    /// The message.
+    /// The seq of the target message.
     seq: u64,
-    /// The reaction, which is no other's, and the id of the change.
+    /// The unique reaction text, also used as the change id.
     name: String,
 }
 
-/// What one try came to.
-enum Try {
-    Made(u64),
-    /// Certainly not made, and never will be.
+enum AttemptResult {
+    Applied(u64),
+    /// Definitely not applied, and a retry would be refused too.
     Refused(String),
-    /// Certainly not made now.
-    NotNow(String),
+    /// Definitely not applied, but a retry may succeed.
+    Retryable(String),
     Unknown,
 }
 
-/// Starts those who react.
-pub(crate) fn start(world: &Arc<World>, seed: u64, talk: &mut JoinSet<()>) {
-    if world.plan.workload.reactions > 0 {
-        for reactor in 0..REACTORS {
-            let dice = Dice::new(seed, 8000 + reactor);
-            talk.spawn(react_on(Arc::clone(world), reactor, dice));
+/// Starts the reaction tasks, if the workload has reactions.
+pub(crate) fn start(shared: &Arc<SharedState>, seed: u64, tasks: &mut JoinSet<()>) {
+    if shared.plan.workload.reactions > 0 {
+        for task in 0..REACTION_TASKS {
+            let rng = SeededRng::new(seed, 8000 + task);
+            tasks.spawn(reaction_loop(Arc::clone(shared), task, rng));
         }
     }
 }
 
-async fn react_on(world: Arc<World>, reactor: u64, mut dice: Dice) {
-    let mean_ms = 1_000_000 * REACTORS / u64::from(world.plan.workload.reactions);
-    let (mut process, mut number) = (world.tape.process(), 0);
+async fn reaction_loop(shared: Arc<SharedState>, task: u64, mut rng: SeededRng) {
+    let mean_ms = 1_000_000 * REACTION_TASKS / u64::from(shared.plan.workload.reactions);
+    let (mut process, mut number) = (shared.recorder.new_process(), 0);
     loop {
-        world.rest(dice.between(mean_ms / 2, mean_ms * 3 / 2)).await;
-        if world.stopping() {
+        shared.sleep_unless_stopped(rng.duration_between(mean_ms / 2, mean_ms * 3 / 2)).await;
+        if shared.is_stopping() {
             return;
         }
-        let chat = dice.index(world.cast.chats.len());
-        let (this, head) = (&world.cast.chats[chat], world.head(chat));
-        let actor = *dice.pick(&this.members);
-        // Who is out sees no message, and what is encrypted has its reactions inside.
-        if head == 0 || this.encrypted || this.rover == Some(actor) {
+        let chat = rng.index(shared.population.chats.len());
+        let (spec, head) = (&shared.population.chats[chat], shared.head(chat));
+        let actor = *rng.pick(&spec.members);
+        // A removed member cannot see messages, and encrypted conversations carry reactions inside
+        // their ciphertext.
+        if head == 0 || spec.encrypted || spec.churning_member == Some(actor) {
             continue;
         }
         number += 1;
-        let (seq, name) = (1 + dice.below(head), format!("{reactor}.{number}"));
-        if react(&world, process, &Wish { chat, actor, seq, name }, &mut dice).await {
-            process = world.tape.process();
+        let (seq, name) = (1 + rng.below(head), format!("{task}.{number}"));
+        if react(&shared, process, &ReactionRequest { chat, actor, seq, name }, &mut rng).await {
+            process = shared.recorder.new_process();
         }
     }
 }
 
-/// Asks for one reaction until it is known what became of it; `true` when nobody knows.
-async fn react(world: &World, process: u32, wish: &Wish, dice: &mut Dice) -> bool {
-    let (c, d) = (world.cs[wish.chat], world.seats[wish.actor].d);
-    let h = payload_hash(world.cast.actors[wish.actor].user.as_str(), &wish.name);
-    let spot = Spot { process, node: 0, conn: Conn::Rest };
-    let note = |kind, number, code: Option<&str>| {
-        let error = code.map(|code| world.tape.code(code));
-        world.tape.note(spot, kind, F::Change { c, d, h, number, error });
+/// Retries one reaction until its outcome is known, it times out or the run stops. Returns `true`
+/// if the outcome is unknown.
+async fn react(
+    shared: &SharedState,
+    process: u32,
+    request: &ReactionRequest,
+    rng: &mut SeededRng,
+) -> bool {
+    let (conv, device) = (shared.conv_refs[request.chat], shared.slots[request.actor].device);
+    let hash = payload_hash(shared.population.actors[request.actor].user.as_str(), &request.name);
+    let context = OpContext { process, node: 0, transport: OpTransport::Rest };
+    let record = |kind, number, code: Option<&str>| {
+        let error = code.map(|code| shared.recorder.error_code(code));
+        shared.recorder.record(
+            context,
+            kind,
+            OpValue::Change { conv, device, hash, number, error },
+        );
     };
-    let deadline = Instant::now() + Duration::from_secs(world.plan.workload.patience_seconds);
-    note(Kind::Invoke, 0, None);
-    let mut lost = false;
+    let deadline = Instant::now() + Duration::from_secs(shared.plan.workload.send_timeout_seconds);
+    record(OpKind::Invoke, 0, None);
+    let mut maybe_applied = false;
     loop {
-        let node = dice.index(world.plan.nodes.len());
-        let (is_over, code) = match attempt(world, node, wish).await {
-            Try::Made(number) => {
-                note(Kind::Ok, number, None);
+        let node = rng.index(shared.plan.nodes.len());
+        let (is_final, code) = match attempt(shared, node, request).await {
+            AttemptResult::Applied(number) => {
+                record(OpKind::Ok, number, None);
                 return false;
             }
-            Try::Refused(code) => (true, code),
-            Try::NotNow(code) => (false, code),
-            Try::Unknown => {
-                lost = true;
+            AttemptResult::Refused(code) => (true, code),
+            AttemptResult::Retryable(code) => (false, code),
+            AttemptResult::Unknown => {
+                maybe_applied = true;
                 (false, "unanswered".to_owned())
             }
         };
-        if is_over || world.stopping() || Instant::now() >= deadline {
-            let kind = if lost { Kind::Info } else { Kind::Fail };
-            note(kind, 0, Some(code.as_str()));
-            return lost;
+        if is_final || shared.is_stopping() || Instant::now() >= deadline {
+            let kind = if maybe_applied { OpKind::Info } else { OpKind::Fail };
+            record(kind, 0, Some(code.as_str()));
+            return maybe_applied;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn attempt(world: &World, node: usize, wish: &Wish) -> Try {
-    let id = world.cast.chats[wish.chat].id;
-    let path = format!("/v1/messages/{id}-{}/reaction", wish.seq);
-    let body = Bytes::from(json!({"reaction": wish.name, "changeId": wish.name}).to_string());
-    match reads::request(world, Method::PUT, node, wish.actor, &path, Some(body)).await {
-        Told::Yes(answer) => Try::Made(answer["change"].as_u64().unwrap_or(0)),
-        Told::Nobody => Try::Unknown,
-        Told::No(code) => match code.as_str() {
-            "unknown_outcome" | "internal" => Try::Unknown,
-            "unavailable" | "overloaded" | "rate_limited" | "unreachable" => Try::NotNow(code),
-            _ => Try::Refused(code),
+async fn attempt(shared: &SharedState, node: usize, request: &ReactionRequest) -> AttemptResult {
+    let id = shared.population.chats[request.chat].id;
+    let path = format!("/v1/messages/{id}-{}/reaction", request.seq);
+    let body = Bytes::from(json!({"reaction": request.name, "changeId": request.name}).to_string());
+    match reads::request_json(shared, Method::PUT, node, request.actor, &path, Some(body)).await {
+        RestResult::Success(response) => {
+            AttemptResult::Applied(response["change"].as_u64().unwrap_or(0))
+        }
+        RestResult::NoResponse => AttemptResult::Unknown,
+        RestResult::Failure(code) => match code.as_str() {
+            "unknown_outcome" | "internal" => AttemptResult::Unknown,
+            "unavailable" | "overloaded" | "rate_limited" | "unreachable" => {
+                AttemptResult::Retryable(code)
+            }
+            _ => AttemptResult::Refused(code),
         },
     }
 }
 
-/// Reads all reactions from every node. Gives what could not be read.
-pub(crate) async fn read_back(world: &World, deadline: Instant) -> Vec<String> {
-    if world.plan.workload.reactions == 0 {
+/// Reads all reactions from every node. Returns the reads that failed.
+pub(crate) async fn final_reads(shared: &SharedState, deadline: Instant) -> Vec<String> {
+    if shared.plan.workload.reactions == 0 {
         return Vec::new();
     }
-    let (nodes, chats) = (world.plan.nodes.len(), world.cast.chats.len());
-    let all = (0..nodes).flat_map(|node| (0..chats).map(move |chat| (node, chat)));
-    let reads = all.map(|(node, chat)| changes(world, node, chat, deadline));
+    let (nodes, chats) = (shared.plan.nodes.len(), shared.population.chats.len());
+    let targets = (0..nodes).flat_map(|node| (0..chats).map(move |chat| (node, chat)));
+    let reads = targets.map(|(node, chat)| read_changes(shared, node, chat, deadline));
     let missing: Vec<Option<String>> =
-        stream::iter(reads).buffer_unordered(PAGES_AT_ONCE).collect().await;
+        stream::iter(reads).buffer_unordered(CONCURRENT_READS).collect().await;
     missing.into_iter().flatten().collect()
 }
 
-/// The reactions of one conversation as one node has them, once it has caught up.
-async fn changes(world: &World, node: usize, chat: usize, deadline: Instant) -> Option<String> {
-    let this = &world.cast.chats[chat];
-    let replica = u8::try_from(node + 1).expect("few nodes");
+/// Reads and records one conversation's reactions from one node, retrying until the deadline.
+/// Returns a description on failure.
+async fn read_changes(
+    shared: &SharedState,
+    node: usize,
+    chat: usize,
+    deadline: Instant,
+) -> Option<String> {
+    let spec = &shared.population.chats[chat];
+    let replica = u8::try_from(node + 1).expect("the node count fits in a u8");
     let mut after = 0;
     loop {
-        let path = format!("/v1/conversations/{}/changes?after={after}&limit=100", this.id);
-        let page = match reads::ask(world, node, this.members[0], &path).await {
-            Told::Yes(page) => page,
-            // Nothing was ever said there.
-            Told::No(code) if code == "no_such_conversation" => return None,
+        let path = format!("/v1/conversations/{}/changes?after={after}&limit=100", spec.id);
+        let page = match reads::http_get(shared, node, spec.members[0], &path).await {
+            RestResult::Success(page) => page,
+            // No message was ever sent to this conversation.
+            RestResult::Failure(code) if code == "no_such_conversation" => return None,
             _ if Instant::now() >= deadline => {
                 return Some(format!("the changes of conversation {chat} at n{}", node + 1));
             }
             _ => {
-                sleep(AGAIN).await;
+                sleep(RETRY_INTERVAL).await;
                 continue;
             }
         };
         for change in page["changes"].as_array().into_iter().flatten() {
             let (by, reaction) = (change["by"].as_str(), change["reaction"].as_str());
             let (Some(by), Some(reaction)) = (by, reaction) else { continue };
-            let (c, h) = (world.cs[chat], payload_hash(by, reaction));
+            let (conv, hash) = (shared.conv_refs[chat], payload_hash(by, reaction));
             let number = change["change"].as_u64().unwrap_or(0);
-            let (seq, what) = (change["sequence"].as_u64().unwrap_or(0), What::Reacted);
-            world.tape.saw(replica, Conn::Rest, F::Changed { c, replica, number, seq, what, h });
+            let (seq, what) = (change["sequence"].as_u64().unwrap_or(0), ChangeKind::Reacted);
+            shared.recorder.record_observation(
+                replica,
+                OpTransport::Rest,
+                OpValue::FinalChange { conv, replica, number, seq, kind: what, hash },
+            );
         }
         match page["next_after"].as_u64() {
             Some(next) => after = next,

@@ -1,80 +1,85 @@
-//! Reads of history while everything goes on, at the three levels and on every node, over REST; and the two other
-//! questions that a user asks all the time: who is there, and what is new.
+//! The read workloads, all over REST: message history at the three consistency levels on every
+//! node, presence, and the conversation list.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chat::ConversationId;
-use checkers::{Conn, Entry, F, Kind, Level, payload_hash};
+use checkers::{MessageEntry, OpKind, OpTransport, OpValue, ReadLevel, payload_hash};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 use transport::http::{Method, Response};
 use transport::{Certainty, DialError};
 
-use super::cast::read_id;
-use super::world::World;
-use crate::dice::Dice;
-use crate::record::Spot;
+use super::population::parse_message_id;
+use super::shared::SharedState;
+use crate::recorder::OpContext;
+use crate::rng::SeededRng;
 
-/// A page begins this far before what is known: it is never full, so that it tells the end.
-const BEFORE_HEAD: u64 = 40;
-/// Readers that take turns.
-const READERS: u64 = 6;
-/// Messages of a page.
-const PAGE: usize = 100;
+/// A read starts this many messages before the known head, so that its page is not full and reveals
+/// the end of the log.
+const READ_BEHIND_HEAD: u64 = 40;
+const READER_TASKS: u64 = 6;
+const PAGE_SIZE: usize = 100;
 
-/// What a question came to.
-pub(crate) enum Told {
-    Yes(Value),
-    No(String),
-    Nobody,
+/// The result of a REST request: the JSON body, an error code, or no response (outcome unknown).
+pub(crate) enum RestResult {
+    Success(Value),
+    Failure(String),
+    NoResponse,
 }
 
-/// One authenticated question to one node.
-pub(crate) async fn ask(world: &World, node: usize, actor: usize, path: &str) -> Told {
-    request(world, Method::GET, node, actor, path, None).await
+/// Sends an authenticated GET request to one node.
+pub(crate) async fn http_get(
+    shared: &SharedState,
+    node: usize,
+    actor: usize,
+    path: &str,
+) -> RestResult {
+    request_json(shared, Method::GET, node, actor, path, None).await
 }
 
-/// One authenticated request to one node, and what it says.
-pub(super) async fn request(
-    world: &World,
+/// Sends an authenticated request to one node and parses the JSON response.
+pub(super) async fn request_json(
+    shared: &SharedState,
     method: Method,
     node: usize,
     actor: usize,
     path: &str,
     body: Option<Bytes>,
-) -> Told {
-    match send(world, method, node, actor, path, body).await {
-        Ok(answer) => {
-            let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-            match answer.status {
-                200 => Told::Yes(body),
-                _ => Told::No(body["code"].as_str().unwrap_or("no_code").to_owned()),
+) -> RestResult {
+    match request_raw(shared, method, node, actor, path, body).await {
+        Ok(response) => {
+            let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            match response.status {
+                200 => RestResult::Success(body),
+                _ => RestResult::Failure(body["code"].as_str().unwrap_or("no_code").to_owned()),
             }
         }
-        Err(Certainty::Definite) => Told::No("unreachable".to_owned()),
-        Err(Certainty::Unknown) => Told::Nobody,
+        Err(Certainty::Definite) => RestResult::Failure("unreachable".to_owned()),
+        Err(Certainty::Unknown) => RestResult::NoResponse,
     }
 }
 
-/// The same, with the answer as it is. Without one: whether the request can have taken effect.
-pub(super) async fn send(
-    world: &World,
+/// Sends an authenticated request and returns the raw response. The error says whether the request
+/// may have taken effect.
+pub(super) async fn request_raw(
+    shared: &SharedState,
     method: Method,
     node: usize,
     actor: usize,
     path: &str,
     body: Option<Bytes>,
 ) -> Result<Response, Certainty> {
-    let token = &world.seats[actor].credentials.access;
-    let address = world.plan.nodes[node];
-    let answer = world.http.request(method, address, path, Some(token), body).await;
-    answer.map_err(|error| DialError::certainty(&error))
+    let token = &shared.slots[actor].credentials.access_token;
+    let address = shared.plan.nodes[node];
+    let response = shared.http.request(method, address, path, Some(token), body).await;
+    response.map_err(|error| DialError::certainty(&error))
 }
 
-/// `text` as a part of a path or query: everything but the unreserved is escaped.
-pub(crate) fn escape(text: &str) -> String {
+/// Percent-encodes all but the unreserved characters, for use in a path or query.
+pub(crate) fn percent_encode(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -87,181 +92,201 @@ pub(crate) fn escape(text: &str) -> String {
     out
 }
 
-/// Waits between turns so that `per_mille` of them happen in a thousand seconds, `of` readers together.
-async fn turn(next: &mut Instant, per_mille: u64, of: u64) {
-    *next += Duration::from_micros(1_000_000_000 * of / per_mille.max(1));
+/// Sleeps until the next tick, so that `tasks` tasks together tick `per_mille` times per 1,000
+/// seconds.
+async fn wait_for_tick(next: &mut Instant, per_mille: u64, tasks: u64) {
+    *next += Duration::from_micros(1_000_000_000 * tasks / per_mille.max(1));
     *next = (*next).max(Instant::now());
     sleep_until(*next).await;
 }
 
-/// Starts the readers.
-pub(crate) fn start(world: &Arc<World>, seed: u64) {
-    let work = &world.plan.workload;
-    if work.reads > 0 {
-        for reader in 0..READERS {
-            tokio::spawn(read_on(Arc::clone(world), Dice::new(seed, 1000 + reader)));
+/// Starts the read tasks that the workload enables.
+pub(crate) fn start(shared: &Arc<SharedState>, seed: u64) {
+    let workload = &shared.plan.workload;
+    if workload.reads > 0 {
+        for reader in 0..READER_TASKS {
+            tokio::spawn(read_loop(Arc::clone(shared), SeededRng::new(seed, 1000 + reader)));
         }
     }
-    if work.presence > 0 {
-        tokio::spawn(watch_presence(Arc::clone(world), Dice::new(seed, 2000)));
+    if workload.presence > 0 {
+        tokio::spawn(presence_loop(Arc::clone(shared), SeededRng::new(seed, 2000)));
     }
-    if work.inbox > 0 {
-        tokio::spawn(watch_inboxes(Arc::clone(world), Dice::new(seed, 2001)));
+    if workload.inbox > 0 {
+        tokio::spawn(inbox_loop(Arc::clone(shared), SeededRng::new(seed, 2001)));
     }
 }
 
-async fn read_on(world: Arc<World>, mut dice: Dice) {
-    let mut process = world.tape.process();
+async fn read_loop(shared: Arc<SharedState>, mut rng: SeededRng) {
+    let mut process = shared.recorder.new_process();
     let mut next = Instant::now();
-    while !world.stopping() {
-        turn(&mut next, u64::from(world.plan.workload.reads) * 1000, READERS).await;
-        let chat = dice.index(world.cast.chats.len());
-        // Whoever is out just now asks as well: nobody may answer.
-        let actor = *dice.pick(&world.cast.chats[chat].members);
-        let node = dice.index(world.plan.nodes.len());
-        let head = world.head(chat);
-        let (level, after) = match dice.below(4) {
-            0 => (Level::Local, head.saturating_sub(4 * BEFORE_HEAD)),
-            1 => (Level::AtLeast(head), head.saturating_sub(BEFORE_HEAD)),
-            _ => (Level::Linearizable, head.saturating_sub(BEFORE_HEAD)),
+    while !shared.is_stopping() {
+        wait_for_tick(&mut next, u64::from(shared.plan.workload.reads) * 1000, READER_TASKS).await;
+        let chat = rng.index(shared.population.chats.len());
+        // Members who are currently removed read too, and must be refused.
+        let actor = *rng.pick(&shared.population.chats[chat].members);
+        let node = rng.index(shared.plan.nodes.len());
+        let head = shared.head(chat);
+        let (level, after) = match rng.below(4) {
+            0 => (ReadLevel::Local, head.saturating_sub(4 * READ_BEHIND_HEAD)),
+            1 => (ReadLevel::AtLeast(head), head.saturating_sub(READ_BEHIND_HEAD)),
+            _ => (ReadLevel::Linearizable, head.saturating_sub(READ_BEHIND_HEAD)),
         };
-        if read(&world, &mut process, (chat, actor, node), (level, after)).await {
-            process = world.tape.process();
+        if read_page(&shared, &mut process, (chat, actor, node), (level, after)).await {
+            process = shared.recorder.new_process();
         }
     }
 }
 
-/// One page; `true` when nobody answered.
-async fn read(
-    world: &World,
+/// Reads and records one page. Returns `true` if the op is indeterminate.
+async fn read_page(
+    shared: &SharedState,
     process: &mut u32,
     (chat, actor, node): (usize, usize, usize),
-    (level, after): (Level, u64),
+    (level, after): (ReadLevel, u64),
 ) -> bool {
-    let (c, d) = (world.cs[chat], world.seats[actor].d);
-    let spot =
-        Spot { process: *process, node: u8::try_from(node + 1).unwrap_or(0), conn: Conn::Rest };
-    let said = |entries, head, error| F::Read { c, d, level, after, entries, head, error };
-    let roves = world.cast.chats[chat].rover == Some(actor);
-    let mut path = format!("/messages/{}?limit={PAGE}", escape(world.cast.path_name(chat, actor)));
+    let (conv, device) = (shared.conv_refs[chat], shared.slots[actor].device);
+    let context = OpContext {
+        process: *process,
+        node: u8::try_from(node + 1).unwrap_or(0),
+        transport: OpTransport::Rest,
+    };
+    let value =
+        |entries, head, error| OpValue::Read { conv, device, level, after, entries, head, error };
+    let is_churning = shared.population.chats[chat].churning_member == Some(actor);
+    let mut path = format!(
+        "/messages/{}?limit={PAGE_SIZE}",
+        percent_encode(shared.population.path_name(chat, actor))
+    );
     if after > 0 {
-        path.push_str(&format!("&after_id={}-{after}", world.cast.chats[chat].id));
+        path.push_str(&format!("&after_id={}-{after}", shared.population.chats[chat].id));
     }
     match level {
-        Level::Linearizable => {}
-        Level::Local => path.push_str("&consistency=local"),
-        Level::AtLeast(seq) => {
+        ReadLevel::Linearizable => {}
+        ReadLevel::Local => path.push_str("&consistency=local"),
+        ReadLevel::AtLeast(seq) => {
             path.push_str(&format!("&consistency=at_least&at_least={seq}"));
         }
     }
-    world.tape.note(spot, Kind::Invoke, said(Vec::new(), None, None));
-    let (kind, said, unknown) = match ask(world, node, actor, &path).await {
-        Told::Yes(page) => {
-            let entries = entries(world, &page);
+    shared.recorder.record(context, OpKind::Invoke, value(Vec::new(), None, None));
+    let (kind, value, unknown) = match http_get(shared, node, actor, &path).await {
+        RestResult::Success(page) => {
+            let entries = parse_entries(shared, &page);
             let last = entries.last().map_or(after, |entry| entry.seq);
-            // Nothing after an unwritten place tells nothing about the end, nor what is not shown to whoever came back.
-            let tells = !entries.is_empty() || (after == 0 && !roves);
-            let ends = page["next_after_id"].is_null() && tells;
-            (Kind::Ok, said(entries, ends.then_some(last), None), false)
+            // An empty page does not reveal the head if `after` may be past the end, or if older
+            // messages are hidden from a member who rejoined.
+            let is_conclusive = !entries.is_empty() || (after == 0 && !is_churning);
+            let reached_head = page["next_after_id"].is_null() && is_conclusive;
+            (OpKind::Ok, value(entries, reached_head.then_some(last), None), false)
         }
-        Told::No(code) => {
-            let code = world.tape.code(&code);
-            // A node that may lag turns somebody away who is back by now.
-            let may_lag = roves && level != Level::Linearizable;
-            let kind = if may_lag { Kind::Info } else { Kind::Fail };
-            (kind, said(Vec::new(), None, Some(code)), may_lag)
+        RestResult::Failure(code) => {
+            let code = shared.recorder.error_code(&code);
+            // A lagging replica may refuse a member who has already rejoined.
+            let may_lag = is_churning && level != ReadLevel::Linearizable;
+            let kind = if may_lag { OpKind::Info } else { OpKind::Fail };
+            (kind, value(Vec::new(), None, Some(code)), may_lag)
         }
-        Told::Nobody => {
-            (Kind::Info, said(Vec::new(), None, Some(world.tape.code("unanswered"))), true)
-        }
+        RestResult::NoResponse => (
+            OpKind::Info,
+            value(Vec::new(), None, Some(shared.recorder.error_code("unanswered"))),
+            true,
+        ),
     };
-    world.tape.note(spot, kind, said);
+    shared.recorder.record(context, kind, value);
     unknown
 }
 
-fn entries(world: &World, page: &Value) -> Vec<Entry> {
-    let holders = page["messages"].as_array().into_iter().flatten();
-    let items = holders.flat_map(|holder| holder["payload"].as_array().into_iter().flatten());
+fn parse_entries(shared: &SharedState, page: &Value) -> Vec<MessageEntry> {
+    let envelopes = page["messages"].as_array().into_iter().flatten();
+    let items = envelopes.flat_map(|envelope| envelope["payload"].as_array().into_iter().flatten());
     let entry = |item: &Value| {
         let text = |field: &str| item[field].as_str().unwrap_or_default();
-        let (device, k) = read_id(text("messageId")).unwrap_or(("?", 0));
-        Entry {
+        let (device, order) = parse_message_id(text("messageId")).unwrap_or(("?", 0));
+        MessageEntry {
             seq: item["sequence"].as_u64().unwrap_or(0),
-            from: world.tape.device(text("senderId"), device),
-            k,
-            h: payload_hash(text("messageId"), text("messageText")),
+            from: shared.recorder.device(text("senderId"), device),
+            order,
+            hash: payload_hash(text("messageId"), text("messageText")),
             chain: 0,
-            at: 0,
+            time_ms: 0,
         }
     };
     items.map(entry).collect()
 }
 
-async fn watch_presence(world: Arc<World>, mut dice: Dice) {
+async fn presence_loop(shared: Arc<SharedState>, mut rng: SeededRng) {
     let mut next = Instant::now();
-    while !world.stopping() {
-        turn(&mut next, u64::from(world.plan.workload.presence), 1).await;
-        let chat = &world.cast.chats[dice.index(world.cast.chats.len())];
-        let (observer, user) = (chat.members[0], *dice.pick(&chat.members[1..]));
-        let node = dice.index(world.plan.nodes.len());
-        presence(&world, node, observer, user).await;
+    while !shared.is_stopping() {
+        wait_for_tick(&mut next, u64::from(shared.plan.workload.presence), 1).await;
+        let chat = &shared.population.chats[rng.index(shared.population.chats.len())];
+        let (observer, user) = (chat.members[0], *rng.pick(&chat.members[1..]));
+        let node = rng.index(shared.plan.nodes.len());
+        query_presence(&shared, node, observer, user).await;
     }
 }
 
-/// Whether a user is there, as a node tells one of the user's contacts. Nothing is noted when it does not answer.
-async fn presence(world: &World, node: usize, observer: usize, user: usize) {
-    let path = format!("/v1/presence/{}", escape(world.cast.actors[user].user.as_str()));
-    if let Told::Yes(answer) = ask(world, node, observer, &path).await {
-        let observer = world.seats[observer].d;
-        let (u, online) = (world.seats[user].u, answer["online"] == Value::Bool(true));
+/// Queries a user's presence on one node as one of the user's contacts. Records only successful
+/// responses.
+async fn query_presence(shared: &SharedState, node: usize, observer: usize, user: usize) {
+    let path =
+        format!("/v1/presence/{}", percent_encode(shared.population.actors[user].user.as_str()));
+    if let RestResult::Success(response) = http_get(shared, node, observer, &path).await {
+        let observer = shared.slots[observer].device;
+        let (user_ref, online) = (shared.slots[user].user, response["online"] == Value::Bool(true));
         let node = u8::try_from(node + 1).unwrap_or(0);
-        world.tape.saw(node, Conn::Rest, F::Presence { observer, u, online });
+        shared.recorder.record_observation(
+            node,
+            OpTransport::Rest,
+            OpValue::Presence { observer, user: user_ref, online },
+        );
     }
 }
 
-/// Asks every node for everybody whom somebody knows.
-pub(super) async fn presences(world: &World) {
-    for chat in &world.cast.chats {
+/// Queries every node for the presence of each conversation's members, as its first member.
+pub(super) async fn query_all_presence(shared: &SharedState) {
+    for chat in &shared.population.chats {
         for user in &chat.members[1..] {
-            for node in 0..world.plan.nodes.len() {
-                presence(world, node, chat.members[0], *user).await;
+            for node in 0..shared.plan.nodes.len() {
+                query_presence(shared, node, chat.members[0], *user).await;
             }
         }
     }
 }
 
-async fn watch_inboxes(world: Arc<World>, mut dice: Dice) {
+async fn inbox_loop(shared: Arc<SharedState>, mut rng: SeededRng) {
     let mut next = Instant::now();
-    while !world.stopping() {
-        turn(&mut next, u64::from(world.plan.workload.inbox), 1).await;
-        let actor = dice.index(world.seats.len());
-        let node = dice.index(world.plan.nodes.len());
-        // Only the list at the end is judged; these are questions under fire.
-        let _ = ask(&world, node, actor, "/v1/conversations?limit=100").await;
+    while !shared.is_stopping() {
+        wait_for_tick(&mut next, u64::from(shared.plan.workload.inbox), 1).await;
+        let actor = rng.index(shared.slots.len());
+        let node = rng.index(shared.plan.nodes.len());
+        // These reads only add load during faults. Only the final read of the list is checked.
+        let _ = http_get(&shared, node, actor, "/v1/conversations?limit=100").await;
     }
 }
 
-/// A user's whole list: conversation, last sequence, unread, delivered, read.
-pub(crate) async fn inbox(
-    world: &World,
+/// Reads a user's whole conversation list. Each entry is a conversation and its
+/// `[last seq, unread, delivered, read]`.
+pub(crate) async fn read_inbox(
+    shared: &SharedState,
     node: usize,
     actor: usize,
 ) -> Option<Vec<(usize, [u64; 4])>> {
-    let mut lines = Vec::new();
+    let mut entries = Vec::new();
     let mut after = String::new();
     loop {
         let path = format!("/v1/conversations?limit=100{after}");
-        let Told::Yes(page) = ask(world, node, actor, &path).await else { return None };
-        for line in page["conversations"].as_array()? {
-            let id: ConversationId = line["conversationId"].as_str()?.parse().ok()?;
-            let Some(chat) = world.chat_of(id.as_bytes()) else { continue };
-            let number = |field: &str| line[field].as_u64().unwrap_or(0);
+        let RestResult::Success(page) = http_get(shared, node, actor, &path).await else {
+            return None;
+        };
+        for entry in page["conversations"].as_array()? {
+            let id: ConversationId = entry["conversationId"].as_str()?.parse().ok()?;
+            let Some(chat) = shared.chat_index(id.as_bytes()) else { continue };
+            let number = |field: &str| entry[field].as_u64().unwrap_or(0);
             let numbers = ["lastSequence", "unread", "delivered", "read"].map(number);
-            lines.push((chat, numbers));
+            entries.push((chat, numbers));
         }
         match page["next_after"].as_str() {
-            Some(next) => after = format!("&after={}", escape(next)),
-            None => return Some(lines),
+            Some(next) => after = format!("&after={}", percent_encode(next)),
+            None => return Some(entries),
         }
         sleep(Duration::from_millis(1)).await;
     }

@@ -1,44 +1,53 @@
-//! What a node finds when it starts: its file, its certificates, its name. The same founding as that of the demonstration.
+//! Writes the nodes' config files and certificates. By default the cluster is bootstrapped from a
+//! static member list, as in `synod demo`.
 
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use transport::authority::{Authority, Issued};
+use transport::ca::{CertificateAuthority, IssuedCertificate};
 
-use super::plan::{CLIENT_PORT, Host, OPERATIONS_PORT, PEER_PORT, Plan};
-use super::setback::{Doing as _, Setback};
+use super::error::{ErrorContext as _, HarnessError};
+use super::plan::{CLIENT_PORT, ClusterPlan, Host, OPERATIONS_PORT, PEER_PORT};
 
-/// The cluster's name, part of every certificate.
-const CLUSTER: &str = "jepsen";
+/// The cluster id, which is part of the peer certificates.
+const CLUSTER_ID: &str = "jepsen";
 
-/// Writes the authority, and every node's certificates and file, into `home`; `data` tells where a node keeps its data.
-/// Returns the authority's certificate, PEM.
-pub(crate) fn write(
-    plan: &Plan,
-    home: &Path,
-    data: impl Fn(u8) -> String,
-) -> Result<Vec<u8>, Setback> {
-    let (authority, issued) = Authority::create(CLUSTER).doing("making an authority")?;
-    write_pair(home, "ca", &issued)?;
-    for node in plan.all() {
+/// Writes the CA and every node's certificates and config into `run_dir`. `data_dir` gives a node's
+/// data directory. Returns the CA certificate in PEM format.
+pub(crate) fn write_all(
+    plan: &ClusterPlan,
+    run_dir: &Path,
+    data_dir: impl Fn(u8) -> String,
+) -> Result<Vec<u8>, HarnessError> {
+    let (ca, issued) = CertificateAuthority::create(CLUSTER_ID).context("creating the CA")?;
+    write_cert_and_key(run_dir, "ca", &issued)?;
+    for node in plan.all_nodes() {
         let name = Host::Node(node).name();
         let names = [Host::Node(node).address().to_string()];
-        let client = authority.issue_client_plane(&names).doing("making a certificate")?;
-        let peer = authority.issue_node(CLUSTER, node.into()).doing("making a certificate")?;
-        write_pair(home, &format!("{name}-client"), &client)?;
-        write_pair(home, &format!("{name}-peer"), &peer)?;
-        let path = home.join(format!("{name}.toml"));
-        fs::write(&path, node_file(plan, node, &data(node))).doing(path.display())?;
+        let client =
+            ca.issue_server_certificate(&names).context("issuing a client listener certificate")?;
+        let peer = ca
+            .issue_peer_certificate(CLUSTER_ID, node.into())
+            .context("issuing a peer certificate")?;
+        write_cert_and_key(run_dir, &format!("{name}-client"), &client)?;
+        write_cert_and_key(run_dir, &format!("{name}-peer"), &peer)?;
+        let path = run_dir.join(format!("{name}.toml"));
+        fs::write(&path, static_member_config(plan, node, &data_dir(node)))
+            .context(path.display())?;
     }
     Ok(issued.certificate_pem.into_bytes())
 }
 
-fn write_pair(folder: &Path, name: &str, issued: &Issued) -> Result<(), Setback> {
-    let certificate = folder.join(format!("{name}.pem"));
-    fs::write(&certificate, &issued.certificate_pem).doing(certificate.display())?;
-    let key = folder.join(format!("{name}.key"));
+fn write_cert_and_key(
+    dir: &Path,
+    name: &str,
+    issued: &IssuedCertificate,
+) -> Result<(), HarnessError> {
+    let certificate = dir.join(format!("{name}.pem"));
+    fs::write(&certificate, &issued.certificate_pem).context(certificate.display())?;
+    let key = dir.join(format!("{name}.key"));
     let mut options = fs::OpenOptions::new();
     let mut file = options
         .write(true)
@@ -46,42 +55,43 @@ fn write_pair(folder: &Path, name: &str, issued: &Issued) -> Result<(), Setback>
         .truncate(true)
         .mode(0o600)
         .open(&key)
-        .doing(key.display())?;
-    file.write_all(issued.key_pem.as_bytes()).doing(key.display())
+        .context(key.display())?;
+    file.write_all(issued.key_pem.as_bytes()).context(key.display())
 }
 
-/// Writes the file of a node that comes in by a token where node `node` was.
-pub(super) fn write_newcomer(
-    plan: &Plan,
-    home: &Path,
+/// Writes the config of a node that joins with a token.
+pub(super) fn write_joiner_config(
+    plan: &ClusterPlan,
+    run_dir: &Path,
     node: u8,
-    data: &Path,
-) -> Result<(), Setback> {
-    let path = home.join(format!("{}.toml", Host::Node(node).name()));
-    let file = common(plan, node, &data.display().to_string()) + "\n" + &plan.more;
-    fs::write(&path, file).doing(path.display())
+    data_dir: &Path,
+) -> Result<(), HarnessError> {
+    let path = run_dir.join(format!("{}.toml", Host::Node(node).name()));
+    let file = base_config(plan, node, &data_dir.display().to_string()) + "\n" + &plan.extra_config;
+    fs::write(&path, file).context(path.display())
 }
 
-/// Writes the file of the node that founds a cluster by itself.
-pub(super) fn write_founder(
-    plan: &Plan,
-    home: &Path,
+/// Writes the config of the node that bootstraps a cluster with `synod init`, and returns its path.
+pub(super) fn write_bootstrap_config(
+    plan: &ClusterPlan,
+    run_dir: &Path,
     node: u8,
-    data: &Path,
-) -> Result<PathBuf, Setback> {
-    let path = home.join(format!("{}.toml", Host::Node(node).name()));
+    data_dir: &Path,
+) -> Result<PathBuf, HarnessError> {
+    let path = run_dir.join(format!("{}.toml", Host::Node(node).name()));
     let (shards, replication) = (plan.shards, plan.replication.min(plan.nodes));
     let cluster = format!("\n[cluster]\nshards = {shards}\nreplication = {replication}\n\n");
-    let file = common(plan, node, &data.display().to_string()) + &cluster + &plan.more;
-    fs::write(&path, file).doing(path.display())?;
+    let file =
+        base_config(plan, node, &data_dir.display().to_string()) + &cluster + &plan.extra_config;
+    fs::write(&path, file).context(path.display())?;
     Ok(path)
 }
 
-/// What every node's file says, whoever it is.
-fn common(plan: &Plan, node: u8, data: &str) -> String {
-    let at = |port: u16| Host::Node(node).at(port);
+/// Returns the part of the config that all kinds of node have.
+fn base_config(plan: &ClusterPlan, node: u8, data_dir: &str) -> String {
+    let address = |port: u16| Host::Node(node).socket_addr(port);
     format!(
-        r#"data = "{data}"
+        r#"data = "{data_dir}"
 
 [listen]
 client = "{}"
@@ -98,51 +108,51 @@ raft_threads = 2
 [log]
 filter = "{}"
 "#,
-        at(CLIENT_PORT),
-        at(PEER_PORT),
-        at(OPERATIONS_PORT),
+        address(CLIENT_PORT),
+        address(PEER_PORT),
+        address(OPERATIONS_PORT),
         plan.segment_bytes,
-        plan.short_log.map_or_else(String::new, |entries| {
+        plan.snapshot_entries.map_or_else(String::new, |entries| {
             format!("snapshot_entries = {entries}\nkeep_entries = {}\n", entries / 2)
         }),
         plan.log_filter,
     )
 }
 
-/// The file of a founder.
-fn node_file(plan: &Plan, node: u8, data: &str) -> String {
+/// Returns the config of a node in a cluster with a static member list.
+fn static_member_config(plan: &ClusterPlan, node: u8, data_dir: &str) -> String {
     let name = Host::Node(node).name();
-    let at = |node: u8, port: u16| Host::Node(node).at(port);
-    let mut file = format!("node = {node}\n{}", common(plan, node, data));
+    let address = |node: u8, port: u16| Host::Node(node).socket_addr(port);
+    let mut file = format!("node = {node}\n{}", base_config(plan, node, data_dir));
     file += &format!(
         r#"
 [tls]
-authority = "ca.pem"
-authority_key = "ca.key"
+ca_file = "ca.pem"
+ca_key_file = "ca.key"
 client_certificate = "{name}-client.pem"
 client_key = "{name}-client.key"
 peer_certificate = "{name}-peer.pem"
 peer_key = "{name}-peer.key"
 
 [cluster]
-id = "{CLUSTER}"
+id = "{CLUSTER_ID}"
 shards = {}
 replication = {}
 claim = "{}"
 "#,
         plan.shards,
         plan.replication.min(plan.nodes),
-        super::desk::claim(),
+        super::admin::claim_hash(),
     );
-    for member in plan.all() {
+    for member in plan.all_nodes() {
         file += &format!(
             "\n[[cluster.nodes]]\nid = {member}\nclient = \"{}\"\npeer = \"{}\"\noperations = \"{}\"\n",
-            at(member, CLIENT_PORT),
-            at(member, PEER_PORT),
-            at(member, OPERATIONS_PORT),
+            address(member, CLIENT_PORT),
+            address(member, PEER_PORT),
+            address(member, OPERATIONS_PORT),
         );
     }
-    file + "\n" + &plan.more
+    file + "\n" + &plan.extra_config
 }
 
 #[cfg(test)]
@@ -150,21 +160,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_is_told_the_same_founders_and_its_own_name() {
-        let mut plan = Plan::new("synod", "r1");
+    fn configs_share_the_member_list_and_differ_in_node_id() {
+        let mut plan = ClusterPlan::new("synod", "r1");
         plan.nodes = 5;
-        plan.short_log = Some(100);
-        plan.more = "[faults]\nenabled = true\n".to_owned();
-        let founders = |node| {
-            let text = node_file(&plan, node, "/data");
+        plan.snapshot_entries = Some(100);
+        plan.extra_config = "[faults]\nenabled = true\n".to_owned();
+        let cluster_section = |node| {
+            let text = static_member_config(&plan, node, "/data");
             let value: toml::Value = toml::from_str(&text).expect("TOML");
             assert_eq!(value["node"].as_integer(), Some(node.into()));
             assert_eq!(value["storage"]["keep_entries"].as_integer(), Some(50));
             assert_eq!(value["faults"]["enabled"].as_bool(), Some(true));
             value["cluster"].clone()
         };
-        let first = founders(1);
+        let first = cluster_section(1);
         assert_eq!(first["nodes"].as_array().map(Vec::len), Some(5));
-        assert!((2..=5).all(|node| founders(node) == first));
+        assert!((2..=5).all(|node| cluster_section(node) == first));
     }
 }

@@ -1,22 +1,24 @@
-//! Ctrl-C and SIGTERM as a flag: whoever breaks a cluster looks at it, and takes everything down in order.
+//! Turns Ctrl-C and SIGTERM into a flag that the nemesis polls, so that the cluster is torn down
+//! cleanly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::setback::{Doing as _, Setback};
+use super::error::{ErrorContext as _, HarnessError};
 
-/// From now on Ctrl-C and SIGTERM do not end this process, but raise the flag.
+/// Installs handlers for Ctrl-C and SIGTERM that set the returned flag instead of terminating the
+/// process.
 ///
 /// # Errors
-/// When signals cannot be listened to.
-#[expect(clippy::disallowed_methods, reason = "signals are waited for by a thread of their own")]
-pub fn interrupts() -> Result<Arc<AtomicBool>, Setback> {
-    let raised = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&raised);
+/// If the handlers cannot be installed.
+#[expect(clippy::disallowed_methods, reason = "signals are handled on a dedicated thread")]
+pub fn install_interrupt_flag() -> Result<Arc<AtomicBool>, HarnessError> {
+    let interrupted = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&interrupted);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.doing("starting a runtime for signals")?;
+    let runtime = runtime.context("starting a runtime for signals")?;
     let (mut interrupt, mut terminate) = runtime
         .block_on(async {
             Ok::<_, std::io::Error>((
@@ -24,7 +26,7 @@ pub fn interrupts() -> Result<Arc<AtomicBool>, Setback> {
                 signal(SignalKind::terminate())?,
             ))
         })
-        .doing("listening for signals")?;
+        .context("listening for signals")?;
     std::thread::spawn(move || {
         runtime.block_on(async {
             loop {
@@ -36,5 +38,5 @@ pub fn interrupts() -> Result<Arc<AtomicBool>, Setback> {
             }
         });
     });
-    Ok(raised)
+    Ok(interrupted)
 }

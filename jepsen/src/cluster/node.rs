@@ -1,148 +1,146 @@
-//! One node of a cluster: its disk, its limits, its shim, its process, and how its processes ended.
+//! One node of the test cluster: its disk, cgroups, shim and process.
 
 use std::path::{Path, PathBuf};
 
-use super::groups::Groups;
-use super::plan::{Host, Plan, REHEARSE};
-use super::process::{Process, Recipe};
-use super::setback::{Doing as _, Setback};
+use super::cgroups::NodeCgroups;
+use super::error::{ErrorContext as _, HarnessError};
+use super::plan::{ClusterPlan, Host, NEXT_RELEASE_ENV};
+use super::process::{LaunchConfig, NodeProcess};
 use super::shell;
 use super::time::now_ns;
-use crate::disk::{Dials, Disk, Shim};
+use crate::disk::{Disk, Shim, ShimSettings};
 use crate::net::{Namespace, Network};
 
-/// Lines of a node's log that go with its end.
-const LAST_LINES: usize = 8;
+/// Number of log lines recorded with an exit.
+const EXIT_LOG_LINES: usize = 8;
 
-/// A node's process that ended by itself.
+/// A node process that exited on its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct End {
-    /// The node.
+pub struct NodeExit {
+    /// The node number.
     pub node: u8,
-    /// When it was noticed, nanoseconds of the machine's monotonic clock.
+    /// When the exit was noticed, in nanoseconds of the monotonic clock.
     pub at_ns: u64,
-    /// How it ended.
+    /// The exit status.
     pub status: String,
-    /// The last lines of its log.
-    pub last: String,
+    /// The last lines of the node's log.
+    pub log_tail: String,
 }
 
-/// A node and everything that is its own.
+/// A node and its resources.
 #[derive(Debug)]
 pub struct Node {
-    /// Its number.
+    /// The node number, which may differ from the id that the cluster assigns.
     pub(crate) id: u8,
-    /// Its disk.
     pub(crate) disk: Disk,
-    /// Its limits.
-    pub(crate) groups: Groups,
-    /// Its shim, if the plan wants one.
+    pub(crate) cgroups: NodeCgroups,
+    /// `None` if the plan disables the shim.
     pub(crate) shim: Option<Shim>,
-    /// Its process, while there is one.
-    pub(crate) process: Option<Process>,
-    recipe: Recipe,
-    /// The open files that it may have, when somebody limited them.
-    files_before: Option<String>,
+    pub(crate) process: Option<NodeProcess>,
+    launch: LaunchConfig,
+    /// The soft limit on open files to restore, while a fault has lowered it.
+    original_file_limit: Option<String>,
 }
 
 impl Node {
-    /// The node before its first start.
+    /// Creates the node's resources without starting it.
     pub(super) fn create(
-        plan: &Plan,
+        plan: &ClusterPlan,
         id: u8,
         namespace: Namespace,
-        library: Option<&Path>,
-    ) -> Result<Self, Setback> {
-        let (home, name) = (plan.home(), Host::Node(id).name());
-        let shim =
-            library.map(|library| Shim::open(&home, &name, library.to_owned())).transpose()?;
+        shim_library: Option<&Path>,
+    ) -> Result<Self, HarnessError> {
+        let (run_dir, name) = (plan.run_dir(), Host::Node(id).name());
+        let shim = shim_library
+            .map(|shim_library| Shim::open(&run_dir, &name, shim_library.to_owned()))
+            .transpose()?;
         let environment = shim.iter().flat_map(|shim| shim.environment());
-        let recipe = Recipe {
+        let launch = LaunchConfig {
             namespace,
             synod: plan.synod.clone(),
-            config: home.join(format!("{name}.toml")),
-            log: home.join(format!("{name}.log")),
+            config: run_dir.join(format!("{name}.toml")),
+            log: run_dir.join(format!("{name}.log")),
             environment: environment.map(|(name, path)| (name, path.to_owned())).collect(),
-            join: None,
+            join_token: None,
         };
-        let disk = Disk::create(&home, &name, plan.disk)?;
-        let groups = Groups::create(&format!("{}{name}", Network::prefix(&plan.run_id)));
-        Ok(Self { id, disk, groups, shim, process: None, recipe, files_before: None })
+        let disk = Disk::create(&run_dir, &name, plan.disk)?;
+        let cgroups = NodeCgroups::create(&format!("{}{name}", Network::prefix(&plan.run_id)));
+        Ok(Self { id, disk, cgroups, shim, process: None, launch, original_file_limit: None })
     }
 
-    /// Starts it, unless it runs.
-    pub(crate) fn start(&mut self) -> Result<(), Setback> {
+    /// Starts the node unless it is running.
+    pub(crate) fn start(&mut self) -> Result<(), HarnessError> {
         if self.process.is_none() {
-            self.files_before = None;
-            let process = self.recipe.start()?;
-            // A process that ended at once cannot be taken in; whoever waits for it will see that it ended.
-            let _ = self.groups.take_in(process.pid());
+            self.original_file_limit = None;
+            let process = self.launch.start()?;
+            // This fails if the process exited immediately, which the readiness wait detects.
+            let _ = self.cgroups.add_process(process.pid());
             self.process = Some(process);
         }
         Ok(())
     }
 
-    /// It comes in with this token from its next start on.
-    pub(super) fn join_with(&mut self, token: String) {
-        self.recipe.join = Some(token);
+    /// Sets the join token for all future starts.
+    pub(super) fn set_join_token(&mut self, token: String) {
+        self.launch.join_token = Some(token);
     }
 
-    /// It is of the next release from its next start on, and for good.
-    pub(super) fn become_next(&mut self, binary: PathBuf) {
-        self.recipe.synod = binary;
-        self.recipe.environment.push((REHEARSE, "1".into()));
+    /// Switches to the next release for all future starts.
+    pub(super) fn use_next_release(&mut self, binary: PathBuf) {
+        self.launch.synod = binary;
+        self.launch.environment.push((NEXT_RELEASE_ENV, "1".into()));
     }
 
-    /// Whether it is of the next release, or will be.
-    pub(crate) fn is_next(&self) -> bool {
-        self.recipe.environment.iter().any(|(name, _)| *name == REHEARSE)
+    /// Returns whether the node runs the next release, or will after a restart.
+    pub(crate) fn runs_next_release(&self) -> bool {
+        self.launch.environment.iter().any(|(name, _)| *name == NEXT_RELEASE_ENV)
     }
 
-    /// Whether its process ended by itself since somebody looked last.
-    pub(crate) fn notice(&mut self) -> Option<End> {
-        let status = self.process.as_mut()?.ended()?;
+    /// Returns the exit of the process if it has exited on its own since the last call.
+    pub(crate) fn collect_exit(&mut self) -> Option<NodeExit> {
+        let status = self.process.as_mut()?.exit_status()?;
         self.process = None;
-        Some(End {
+        Some(NodeExit {
             node: self.id,
             at_ns: now_ns(),
             status: status.to_string(),
-            last: self.log_tail(LAST_LINES),
+            log_tail: self.log_tail(EXIT_LOG_LINES),
         })
     }
 
-    /// The last lines of its log.
+    /// Returns the last `lines` lines of the node's log.
     pub(crate) fn log_tail(&self, lines: usize) -> String {
-        let text = std::fs::read(&self.recipe.log).unwrap_or_default();
+        let text = std::fs::read(&self.launch.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let all: Vec<&str> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 
-    /// How many threads of its process are in this state, and how many there are.
-    pub(crate) fn threads_in(&self, state: char) -> (usize, usize) {
-        let states = self.process.as_ref().map(Process::states).unwrap_or_default();
+    /// Returns the number of threads in the given `/proc` state, and the total number of threads.
+    pub(crate) fn count_threads_in_state(&self, state: char) -> (usize, usize) {
+        let states = self.process.as_ref().map(NodeProcess::thread_states).unwrap_or_default();
         (states.iter().filter(|other| **other == state).count(), states.len())
     }
 
-    /// Its shim.
-    pub(crate) fn shim(&self) -> Result<&Shim, Setback> {
-        self.shim.as_ref().ok_or_else(|| Setback::new("the plan has no shim"))
+    /// Returns the shim, or an error if the plan disables it.
+    pub(crate) fn shim(&self) -> Result<&Shim, HarnessError> {
+        self.shim.as_ref().ok_or_else(|| HarnessError::new("the plan has no shim"))
     }
 
-    /// Lets its process open so many files; `None`: as many as before.
-    pub(crate) fn limit_files(&mut self, files: Option<usize>) -> Result<(), Setback> {
+    /// Sets the process's soft limit on open files. `None` restores the original limit.
+    pub(crate) fn limit_open_files(&mut self, files: Option<usize>) -> Result<(), HarnessError> {
         let Some(process) = &self.process else { return Ok(()) };
         let pid = process.pid().to_string();
         let limit = match files {
             Some(files) => {
-                let now = shell::run(
+                let current = shell::run(
                     "prlimit",
                     &["--pid", &pid, "--nofile", "-o", "SOFT", "--noheadings"],
                 )?;
-                self.files_before.get_or_insert(now.trim().to_owned());
+                self.original_file_limit.get_or_insert(current.trim().to_owned());
                 files.to_string()
             }
-            None => match self.files_before.take() {
+            None => match self.original_file_limit.take() {
                 Some(before) => before,
                 None => return Ok(()),
             },
@@ -150,47 +148,48 @@ impl Node {
         shell::run("prlimit", &["--pid", &pid, &format!("--nofile={limit}:")]).map(drop)
     }
 
-    /// How many files its process has open.
-    pub(crate) fn open_files(&self) -> Result<usize, Setback> {
-        let process = self.process.as_ref().ok_or_else(|| Setback::new("it does not run"))?;
-        let folder = format!("/proc/{}/fd", process.pid());
-        Ok(std::fs::read_dir(&folder).doing(&folder)?.count())
+    pub(crate) fn open_file_count(&self) -> Result<usize, HarnessError> {
+        let process =
+            self.process.as_ref().ok_or_else(|| HarnessError::new("the node is not running"))?;
+        let dir = format!("/proc/{}/fd", process.pid());
+        Ok(std::fs::read_dir(&dir).context(&dir)?.count())
     }
 
-    /// Lifts every limit and turns every dial back. The disk is whole and mounted afterwards.
-    pub(super) fn heal(&mut self) -> Result<(), Setback> {
-        self.groups.heal(self.disk.device_numbers().as_deref());
-        self.limit_files(None)?;
+    /// Removes all limits, resumes the process and resets the shim. Leaves the disk mounted, thawed
+    /// and not filled.
+    pub(super) fn heal(&mut self) -> Result<(), HarnessError> {
+        self.cgroups.remove_limits(self.disk.device_numbers().as_deref());
+        self.limit_open_files(None)?;
         if let Some(process) = &mut self.process {
-            process.proceed()?;
+            process.resume()?;
         }
         if let Some(shim) = &self.shim {
-            shim.calm()?;
+            shim.reset()?;
         }
         self.disk.thaw()?;
         self.disk.mount()?;
-        self.disk.empty()
+        self.disk.unfill()
     }
 
-    /// What is still wrong with it.
-    pub(super) fn wounds(&self) -> Vec<String> {
-        let mut wounds: Vec<String> =
-            self.disk.wound().into_iter().chain(self.groups.wound()).collect();
+    /// Describes each fault that still affects the node.
+    pub(super) fn unhealed_faults(&self) -> Vec<String> {
+        let mut unhealed: Vec<String> =
+            self.disk.unhealed_fault().into_iter().chain(self.cgroups.unhealed_fault()).collect();
         match &self.process {
-            None => wounds.push("does not run".to_owned()),
-            Some(process) if process.paused() || process.states().contains(&'T') => {
-                wounds.push("stands still".to_owned());
+            None => unhealed.push("is not running".to_owned()),
+            Some(process) if process.is_paused() || process.thread_states().contains(&'T') => {
+                unhealed.push("is paused".to_owned());
             }
             Some(_) => {}
         }
-        if let Some(dials) = self.shim.as_ref().and_then(|shim| shim.dials().ok())
-            && (Dials { mono_gained_ns: 0, ..dials }) != Dials::default()
+        if let Some(settings) = self.shim.as_ref().and_then(|shim| shim.settings().ok())
+            && (ShimSettings { mono_gained_ns: 0, ..settings }) != ShimSettings::default()
         {
-            wounds.push(format!("has turned dials: {dials:?}"));
+            unhealed.push(format!("has active shim settings: {settings:?}"));
         }
-        if self.files_before.is_some() {
-            wounds.push("may not open files".to_owned());
+        if self.original_file_limit.is_some() {
+            unhealed.push("has a lowered limit on open files".to_owned());
         }
-        wounds.into_iter().map(|wound| format!("n{}: {wound}", self.id)).collect()
+        unhealed.into_iter().map(|fault| format!("n{}: {fault}", self.id)).collect()
     }
 }

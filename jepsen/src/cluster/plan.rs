@@ -1,144 +1,149 @@
-//! What cluster to raise: pure values, and the names and addresses that follow from them.
+//! The configuration of a test cluster, and the names and addresses derived from it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// Most nodes of a cluster: more would only wait for each other on one machine.
+/// The maximum cluster size. More nodes on one machine would only compete for resources.
 pub const NODES_MAX: u8 = 7;
-/// Port of the client plane, TCP and UDP, in each node's own network namespace.
+/// The client listener's TCP and UDP port. Each node has its own network namespace, so all use the
+/// same ports.
 pub const CLIENT_PORT: u16 = 9300;
-/// Port of the peer plane.
+/// The peer transport's port.
 pub const PEER_PORT: u16 = 9301;
-/// Port of the operations plane.
+/// The operations port.
 pub const OPERATIONS_PORT: u16 = 9302;
-/// Everything a run leaves on the machine is called after this and its run id.
-pub const PREFIX: &str = "sj";
-/// Says to a build for tests that it is the next release; a real one does not know it.
-pub const REHEARSE: &str = "SYNOD_REHEARSE_NEXT";
-/// Longest run id: it is part of names of network namespaces and folders.
+/// The prefix, followed by the run id, of every resource that a run creates on the machine.
+pub const RESOURCE_PREFIX: &str = "sj";
+/// The environment variable that makes a test build act as the next release. Regular builds ignore
+/// it.
+pub const NEXT_RELEASE_ENV: &str = "SYNOD_REHEARSE_NEXT";
+/// The maximum length of a run id, which is part of namespace and directory names.
 pub const RUN_ID_CHARS_MAX: usize = 16;
 
-/// Where a node keeps its data.
+/// The kind of storage for a node's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskKind {
-    /// An ext4 image of its own, loop-mounted: can lose power, be filled, frozen and throttled.
+    /// A loop-mounted ext4 image, which can lose power and be filled, frozen or throttled.
     LoopExt4 {
-        /// Size of the image.
+        /// The size of the image in MiB.
         mib: u32,
     },
-    /// A plain folder: for machines without loop devices; the faults of a disk are skipped.
-    Folder,
+    /// A plain directory, for machines without loop devices. Faults that need an image are skipped.
+    Directory,
 }
 
-/// A cluster to raise.
+/// The configuration of a test cluster.
 #[derive(Debug, Clone)]
-pub struct Plan {
-    /// Nodes, 1 to [`NODES_MAX`] with the newcomers.
+pub struct ClusterPlan {
+    /// The number of nodes: at least 1, and at most [`NODES_MAX`] together with `joining_nodes`.
     pub nodes: u8,
-    /// Nodes that are still to come: the network has a place for each.
-    pub newcomers: u8,
-    /// Shards of the cluster.
+    /// The number of nodes that will join later. The network reserves a namespace for each.
+    pub joining_nodes: u8,
+    /// The number of shards.
     pub shards: u32,
-    /// Nodes that vote in each shard.
+    /// The number of voters per shard.
     pub replication: u8,
-    /// Where nodes keep their data.
+    /// The kind of storage for the nodes' data.
     pub disk: DiskKind,
-    /// Part of every name on this machine: lower-case letters and digits.
+    /// A unique id of lower-case letters and digits, used in all resource names.
     pub run_id: String,
-    /// The binary to break.
+    /// The binary under test.
     pub synod: PathBuf,
-    /// The binary of the release after it, if there is one: [`REHEARSE`] tells a build for tests that it is that.
-    pub next: Option<PathBuf>,
-    /// Where images, logs and configuration files go; a folder of the run is made inside.
-    pub folder: PathBuf,
-    /// Size of a journal segment. Small ones make purges frequent.
+    /// The binary of the next release, for upgrade faults. It runs with [`NEXT_RELEASE_ENV`] set.
+    pub next_release: Option<PathBuf>,
+    /// The directory in which the run directory, with images, logs and configs, is created.
+    pub parent_dir: PathBuf,
+    /// The size of a journal segment. Small segments cause frequent log purges.
     pub segment_bytes: u64,
-    /// A shard makes a snapshot after so many entries and keeps half as many behind it; `None`: as the product does.
-    pub short_log: Option<u32>,
+    /// The number of log entries between a shard's snapshots, half of which are retained after a
+    /// snapshot. `None` uses the product's default.
+    pub snapshot_entries: Option<u32>,
     /// The nodes' log filter.
     pub log_filter: String,
-    /// Whether nodes run with the shim of clocks and disk errors in front of the C library.
+    /// Whether nodes run with the `LD_PRELOAD` shim that injects clock and disk faults.
     pub shim: bool,
-    /// An operator forms it: the first node founds it and has an authority of its own, the others are let in. Else every node's
-    /// file names them all.
-    pub formed: bool,
-    /// More lines for every node's file, at its end: whole TOML tables.
-    pub more: String,
+    /// Whether the first node is bootstrapped with `synod init`, which creates the cluster's own
+    /// CA, and the others join with a token. Otherwise every config lists all nodes.
+    pub use_init: bool,
+    /// Complete TOML tables to append to every node's config.
+    pub extra_config: String,
 }
 
-impl Plan {
-    /// Three nodes of `synod` with images of 1 GiB below the system's folder for temporary files.
+impl ClusterPlan {
+    /// Returns a plan for three nodes with 1 GiB disk images in the system's temporary directory.
     #[must_use]
     pub fn new(synod: impl Into<PathBuf>, run_id: impl Into<String>) -> Self {
         Self {
             nodes: 3,
-            newcomers: 0,
+            joining_nodes: 0,
             shards: 16,
             replication: 3,
             disk: DiskKind::LoopExt4 { mib: 1024 },
             run_id: run_id.into(),
             synod: synod.into(),
-            next: None,
-            folder: std::env::temp_dir(),
+            next_release: None,
+            parent_dir: std::env::temp_dir(),
             segment_bytes: 4 << 20,
-            short_log: None,
+            snapshot_entries: None,
             log_filter: "info,openraft=warn".to_owned(),
             shim: true,
-            formed: false,
-            more: String::new(),
+            use_init: false,
+            extra_config: String::new(),
         }
     }
 
-    /// What is wrong with this plan, if anything.
+    /// Describes why the plan is invalid, or returns `None` if it is valid.
     #[must_use]
-    pub fn problem(&self) -> Option<String> {
-        let legal = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-        if self.nodes == 0 || self.nodes.saturating_add(self.newcomers) > NODES_MAX {
-            return Some(format!("nodes: 1 to {NODES_MAX}"));
+    pub fn validation_error(&self) -> Option<String> {
+        let is_valid_char = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+        if self.nodes == 0 || self.nodes.saturating_add(self.joining_nodes) > NODES_MAX {
+            return Some(format!("the number of nodes must be between 1 and {NODES_MAX}"));
         }
         let id = &self.run_id;
-        if id.is_empty() || id.len() > RUN_ID_CHARS_MAX || !id.bytes().all(legal) {
-            return Some(format!("run id: 1 to {RUN_ID_CHARS_MAX} of a-z and 0-9"));
+        if id.is_empty() || id.len() > RUN_ID_CHARS_MAX || !id.bytes().all(is_valid_char) {
+            return Some(format!(
+                "the run id must be 1 to {RUN_ID_CHARS_MAX} characters of a-z and 0-9"
+            ));
         }
-        let mut binaries = [Some(&self.synod), self.next.as_ref()].into_iter().flatten();
-        let gone = binaries.find(|binary| !binary.is_file());
-        gone.map(|binary| format!("{} is not there", binary.display()))
+        let mut binaries = [Some(&self.synod), self.next_release.as_ref()].into_iter().flatten();
+        let missing = binaries.find(|binary| !binary.is_file());
+        missing.map(|binary| format!("binary {} does not exist", binary.display()))
     }
 
-    /// The folder of this run.
+    /// Returns the run directory.
     #[must_use]
-    pub fn home(&self) -> PathBuf {
-        self.folder.join(format!("{PREFIX}-{}", self.run_id))
+    pub fn run_dir(&self) -> PathBuf {
+        self.parent_dir.join(format!("{RESOURCE_PREFIX}-{}", self.run_id))
     }
 
-    /// All nodes, counted from 1.
-    pub fn all(&self) -> impl Iterator<Item = u8> + use<> {
+    /// Returns the current node numbers, starting at 1.
+    pub fn all_nodes(&self) -> impl Iterator<Item = u8> + use<> {
         1..=self.nodes
     }
 
-    /// The nodes, and after them those that are still to come.
-    pub fn places(&self) -> impl Iterator<Item = u8> + use<> {
-        1..=self.nodes + self.newcomers
+    /// Returns the numbers of the current nodes and of those that will join later.
+    pub fn all_planned_nodes(&self) -> impl Iterator<Item = u8> + use<> {
+        1..=self.nodes + self.joining_nodes
     }
 
-    /// The most nodes that can be missing while the others are a quorum.
+    /// Returns the number of nodes that can fail without losing the quorum.
     #[must_use]
-    pub fn minority(&self) -> u8 {
+    pub fn max_failures(&self) -> u8 {
         (self.nodes - 1) / 2
     }
 }
 
-/// Who has an interface on the bridge.
+/// A host on the test network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
-    /// A node, from 1.
+    /// A node, numbered from 1.
     Node(u8),
-    /// All clients together.
+    /// The host that all clients share.
     Client,
 }
 
 impl Host {
-    /// Short name, in namespaces and interfaces.
+    /// Returns the short name used in namespace and interface names.
     #[must_use]
     pub fn name(self) -> String {
         match self {
@@ -147,8 +152,8 @@ impl Host {
         }
     }
 
-    /// Its address, the same in every run: the networks of two runs do not know each other. From the range
-    /// that is kept for measurements (RFC 2544).
+    /// Returns the host's IP address, from the benchmarking range (RFC 2544). All runs use the same
+    /// addresses, because their networks are isolated.
     #[must_use]
     pub const fn address(self) -> Ipv4Addr {
         match self {
@@ -157,9 +162,9 @@ impl Host {
         }
     }
 
-    /// A socket address of this host.
+    /// Returns the host's socket address for `port`.
     #[must_use]
-    pub const fn at(self, port: u16) -> SocketAddr {
+    pub const fn socket_addr(self, port: u16) -> SocketAddr {
         SocketAddr::new(std::net::IpAddr::V4(self.address()), port)
     }
 }
@@ -169,33 +174,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_id_that_could_name_something_else_is_refused() {
-        let exe = std::env::current_exe().expect("a test has a file");
+    fn unsafe_run_id_or_missing_binary_is_rejected() {
+        let exe = std::env::current_exe().expect("the test binary should have a path");
         for bad in ["", "../x", "a b", "UPPER", "a-b", "abcdefghijklmnopq"] {
-            assert!(Plan::new(&exe, bad).problem().is_some(), "{bad}");
+            assert!(ClusterPlan::new(&exe, bad).validation_error().is_some(), "{bad}");
         }
-        assert_eq!(Plan::new(&exe, "r7").problem(), None);
-        assert!(Plan::new("/nowhere/synod", "r7").problem().is_some());
+        assert_eq!(ClusterPlan::new(&exe, "r7").validation_error(), None);
+        assert!(ClusterPlan::new("/nowhere/synod", "r7").validation_error().is_some());
     }
 
     #[test]
-    fn whoever_is_still_to_come_has_a_place_and_is_no_node_yet() {
-        let exe = std::env::current_exe().expect("a test has a file");
-        let mut plan = Plan::new(exe, "r1");
-        plan.newcomers = 2;
-        assert!(plan.all().eq(1..=3) && plan.places().eq(1..=5));
-        assert_eq!(plan.problem(), None);
-        plan.newcomers = NODES_MAX - 2;
-        assert!(plan.problem().is_some());
+    fn joining_nodes_are_planned_but_not_yet_members() {
+        let exe = std::env::current_exe().expect("the test binary should have a path");
+        let mut plan = ClusterPlan::new(exe, "r1");
+        plan.joining_nodes = 2;
+        assert!(plan.all_nodes().eq(1..=3) && plan.all_planned_nodes().eq(1..=5));
+        assert_eq!(plan.validation_error(), None);
+        plan.joining_nodes = NODES_MAX - 2;
+        assert!(plan.validation_error().is_some());
     }
 
     #[test]
-    fn a_minority_leaves_a_quorum() {
-        let mut plan = Plan::new("x", "r1");
-        for (nodes, minority) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
+    fn max_failures_leaves_a_quorum() {
+        let mut plan = ClusterPlan::new("x", "r1");
+        for (nodes, max_failures) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
             plan.nodes = nodes;
-            assert_eq!(plan.minority(), minority);
-            assert!((nodes - minority) * 2 > nodes);
+            assert_eq!(plan.max_failures(), max_failures);
+            assert!((nodes - max_failures) * 2 > nodes);
         }
     }
 }

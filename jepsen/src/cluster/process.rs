@@ -1,7 +1,7 @@
-//! One node as a process: in its namespace, with its log, and never left behind.
+//! A node's OS process, started in its network namespace with output appended to its log.
 //!
-//! The node holds the reading end of a pipe whose writing end lives here: when the harness ends in any way, even by
-//! SIGKILL, the pipe ends and the node stops.
+//! The harness holds the write end of the node's stdin pipe. If the harness dies, even by SIGKILL,
+//! the pipe closes and the node stops, so no process is orphaned.
 
 use std::fs::OpenOptions;
 use std::os::unix::process::CommandExt as _;
@@ -11,42 +11,40 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::setback::{Doing as _, Setback};
-use super::time::within;
+use super::error::{ErrorContext as _, HarnessError};
+use super::time::poll_until;
 use crate::net::Namespace;
 
-/// A killed process is gone within this, unless the kernel holds it.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
-/// A node has this long to stop in order.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// How often it is asked whether it is gone.
-const LOOK: Duration = Duration::from_millis(10);
+/// A killed process exits within this time unless it is stuck in the kernel.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time allowed for a graceful shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a node is started with.
+/// Everything needed to start a node.
 #[derive(Debug, Clone)]
-pub(crate) struct Recipe {
+pub(crate) struct LaunchConfig {
     pub(crate) namespace: Namespace,
     pub(crate) synod: PathBuf,
     pub(crate) config: PathBuf,
     pub(crate) log: PathBuf,
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
-    /// The token with which it comes in, if it is no founder.
-    pub(crate) join: Option<String>,
+    /// `None` for a node that bootstraps the cluster.
+    pub(crate) join_token: Option<String>,
 }
 
-/// A running node.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct NodeProcess {
     child: Child,
-    leash: Option<ChildStdin>,
+    stdin: Option<ChildStdin>,
     stopped: bool,
 }
 
-impl Recipe {
-    /// Starts the node. Its log is appended to.
-    pub(crate) fn start(&self) -> Result<Process, Setback> {
+impl LaunchConfig {
+    /// Starts the node, appending its output to the log.
+    pub(crate) fn start(&self) -> Result<NodeProcess, HarnessError> {
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
-        let log = log.doing(self.log.display())?;
+        let log = log.context(self.log.display())?;
         let mut command = self.namespace.command("env");
         for (name, value) in &self.environment {
             command.arg(format!("{name}={}", value.display()));
@@ -55,96 +53,96 @@ impl Recipe {
             .arg(&self.synod)
             .args(["start", "--until-stdin-ends", "--config"])
             .arg(&self.config)
-            .args(self.join.iter().flat_map(|token| ["--join", token]));
-        let errors = log.try_clone().doing(self.log.display())?;
-        command.stdin(Stdio::piped()).stdout(log).stderr(errors).process_group(0);
-        let mut child = command.spawn().doing(self.synod.display())?;
-        let leash = child.stdin.take();
-        Ok(Process { child, leash, stopped: false })
+            .args(self.join_token.iter().flat_map(|token| ["--join", token]));
+        let stderr = log.try_clone().context(self.log.display())?;
+        command.stdin(Stdio::piped()).stdout(log).stderr(stderr).process_group(0);
+        let mut child = command.spawn().context(self.synod.display())?;
+        let stdin = child.stdin.take();
+        Ok(NodeProcess { child, stdin, stopped: false })
     }
 }
 
-impl Process {
-    /// Its number on this machine.
+impl NodeProcess {
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// A process that ended already gets no signal: its number may be another's by now.
-    fn signal(&mut self, signal: Signal) -> Result<(), Setback> {
-        if self.ended().is_some() {
+    /// Sends `signal` unless the process has exited, because its pid may have been reused.
+    fn signal(&mut self, signal: Signal) -> Result<(), HarnessError> {
+        if self.exit_status().is_some() {
             return Ok(());
         }
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
-        kill_process(pid.expect("a child has a number"), signal).doing("signalling a node")
+        kill_process(pid.expect("a child process has a valid pid"), signal)
+            .context("signalling a node")
     }
 
-    /// SIGKILL; returns when the process is gone.
-    pub(crate) fn kill(mut self) -> Result<ExitStatus, Setback> {
+    /// Sends SIGKILL and waits for the process to exit.
+    pub(crate) fn kill(mut self) -> Result<ExitStatus, HarnessError> {
         self.signal(Signal::KILL)?;
-        self.gone(GONE_WITHIN).ok_or_else(|| Setback::new("a killed node is still there"))
+        self.wait_for_exit(KILL_TIMEOUT)
+            .ok_or_else(|| HarnessError::new("the node did not exit after SIGKILL"))
     }
 
-    /// SIGKILL without waiting.
-    pub(crate) fn strike(&mut self) -> Result<(), Setback> {
+    /// Sends SIGKILL without waiting.
+    pub(crate) fn send_kill(&mut self) -> Result<(), HarnessError> {
         self.signal(Signal::KILL)
     }
 
-    /// Asks the node to stop in order and makes sure that it does. Whether it did by itself.
-    pub(crate) fn stop(mut self) -> Result<bool, Setback> {
-        self.proceed()?;
+    /// Sends SIGTERM, then SIGKILL after a timeout. Returns whether the shutdown was graceful.
+    pub(crate) fn stop(mut self) -> Result<bool, HarnessError> {
+        self.resume()?;
         self.signal(Signal::TERM)?;
-        match self.gone(STOP_WITHIN) {
+        match self.wait_for_exit(STOP_TIMEOUT) {
             Some(_) => Ok(true),
             None => self.kill().map(|_| false),
         }
     }
 
-    /// SIGSTOP.
-    pub(crate) fn pause(&mut self) -> Result<(), Setback> {
+    /// Sends SIGSTOP.
+    pub(crate) fn pause(&mut self) -> Result<(), HarnessError> {
         self.stopped = true;
         self.signal(Signal::STOP)
     }
 
-    /// SIGCONT.
-    pub(crate) fn proceed(&mut self) -> Result<(), Setback> {
+    /// Sends SIGCONT if the process is paused.
+    pub(crate) fn resume(&mut self) -> Result<(), HarnessError> {
         if std::mem::take(&mut self.stopped) { self.signal(Signal::CONT) } else { Ok(()) }
     }
 
-    /// Whether it stands still.
-    pub(crate) fn paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.stopped
     }
 
-    /// How it ended, if it did.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
+    /// Returns the exit status if the process has exited.
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    fn gone(&mut self, patience: Duration) -> Option<ExitStatus> {
-        within(patience, LOOK, || self.ended())
+    fn wait_for_exit(&mut self, timeout: Duration) -> Option<ExitStatus> {
+        poll_until(timeout, POLL_INTERVAL, || self.exit_status())
     }
 
-    /// The states of its threads, as `/proc` has them: `T` is stopped, `D` waits for a disk.
-    pub(crate) fn states(&self) -> Vec<char> {
+    /// Returns the state of each thread from `/proc`: `T` is stopped, `D` is waiting for I/O.
+    pub(crate) fn thread_states(&self) -> Vec<char> {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid()));
         let stats = threads.into_iter().flatten().flatten();
         let stats =
             stats.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
-        stats.filter_map(|stat| state(&stat)).collect()
+        stats.filter_map(|stat| parse_state(&stat)).collect()
     }
 }
 
-/// The state in the text of `/proc/<pid>/stat`.
-fn state(stat: &str) -> Option<char> {
+/// Extracts the state from the contents of `/proc/<pid>/stat`.
+fn parse_state(stat: &str) -> Option<char> {
     stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
 
-impl Drop for Process {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
-        drop(self.leash.take());
-        if self.ended().is_none() && self.strike().is_ok() {
-            self.gone(GONE_WITHIN);
+        drop(self.stdin.take());
+        if self.exit_status().is_none() && self.send_kill().is_ok() {
+            self.wait_for_exit(KILL_TIMEOUT);
         }
     }
 }
@@ -154,8 +152,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_is_found_behind_a_name_with_brackets() {
-        assert_eq!(state("7 (a) b)) D 1 7 7"), Some('D'));
-        assert_eq!(state("7"), None);
+    fn parses_state_after_name_containing_parentheses() {
+        assert_eq!(parse_state("7 (a) b)) D 1 7 7"), Some('D'));
+        assert_eq!(parse_state("7"), None);
     }
 }

@@ -1,38 +1,39 @@
-//! The harness' only clock: the machine's monotonic one, in nanoseconds, the same for all processes of a run.
+//! Time helpers based on the machine's monotonic clock, which all processes of a run share.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds of the machine's monotonic clock.
+/// Returns the monotonic clock in nanoseconds.
 #[must_use]
 pub fn now_ns() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
-    let seconds = u64::try_from(now.tv_sec).expect("the monotonic clock begins at 0");
-    seconds * 1_000_000_000 + u64::try_from(now.tv_nsec).expect("a part of a second")
+    let seconds = u64::try_from(now.tv_sec).expect("the monotonic clock is not negative");
+    seconds * 1_000_000_000 + u64::try_from(now.tv_nsec).expect("nanoseconds are not negative")
 }
 
-/// Does nothing for a while.
-#[expect(clippy::disallowed_methods, reason = "the harness waits for processes of the machine")]
-pub(crate) fn rest(time: Duration) {
-    std::thread::sleep(time);
+/// Blocks the current thread.
+#[expect(clippy::disallowed_methods, reason = "the harness waits for real OS processes")]
+pub(crate) fn sleep(duration: Duration) {
+    std::thread::sleep(duration);
 }
 
-/// Asks every `every` until there is an answer, at most `patience` long.
-pub(crate) fn within<T>(
-    patience: Duration,
-    every: Duration,
-    mut ask: impl FnMut() -> Option<T>,
+/// Calls `poll` every `interval` until it returns a value or `timeout` has passed. Calls it at
+/// least once.
+pub(crate) fn poll_until<T>(
+    timeout: Duration,
+    interval: Duration,
+    mut poll: impl FnMut() -> Option<T>,
 ) -> Option<T> {
-    let end = now_ns() + u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX / 2);
+    let deadline = now_ns() + u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX / 2);
     loop {
-        if let Some(answer) = ask() {
-            return Some(answer);
+        if let Some(value) = poll() {
+            return Some(value);
         }
-        if now_ns() >= end {
+        if now_ns() >= deadline {
             return None;
         }
-        rest(every);
+        sleep(interval);
     }
 }
 
@@ -41,18 +42,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_waits_asks_at_least_once_and_at_last_gives_up() {
-        let mut asked = 0;
-        let answer = within(Duration::ZERO, Duration::ZERO, || {
-            asked += 1;
-            (asked == 2).then_some(asked)
+    fn poll_until_polls_at_least_once_and_times_out() {
+        let mut polls = 0;
+        let value = poll_until(Duration::ZERO, Duration::ZERO, || {
+            polls += 1;
+            (polls == 2).then_some(polls)
         });
-        assert!(answer.is_none() && asked == 1);
+        assert!(value.is_none() && polls == 1);
         let long = Duration::from_secs(60);
         assert_eq!(
-            within(long, Duration::from_millis(1), || {
-                asked += 1;
-                (asked > 4).then_some(asked)
+            poll_until(long, Duration::from_millis(1), || {
+                polls += 1;
+                (polls > 4).then_some(polls)
             }),
             Some(5)
         );

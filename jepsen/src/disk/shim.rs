@@ -1,75 +1,76 @@
-//! A library in front of a node's C library: turns its clocks, and lets its disk calls fail or dawdle.
+//! An `LD_PRELOAD` library that skews a node's clocks and makes its disk calls fail or slow down.
 //!
-//! Built from `shim.c` with the machine's `cc` when a cluster is raised. The harness turns dials in a page that it shares
-//! with the process, so that a running node can be harmed and healed at any moment, and reads there what was done. A
-//! binary that calls the kernel itself, or is linked statically, is not reached: `tallies` then stay 0.
+//! It is compiled from `shim.c` with the system's `cc` when a cluster is launched. The harness and
+//! the node share a memory-mapped page: the harness writes settings to it at any time, and the shim
+//! counts the injected faults in it. The shim has no effect on a binary that makes raw system calls
+//! or is statically linked, and its counters then stay 0.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::cluster::{Doing as _, Setback, now_ns, shell};
+use crate::cluster::{ErrorContext as _, HarnessError, now_ns, shell};
 
-/// The library's source.
+/// The C source of the library.
 pub const SHIM_SOURCE: &str = include_str!("shim.c");
-/// Dials on the page, spare ones included.
-const DIALS: usize = 16;
-/// Tallies after them.
-const TALLIES: usize = 8;
-/// Size of the page.
+/// Number of 64-bit settings on the page, including spares.
+const SETTING_SLOTS: usize = 16;
+/// Number of 64-bit counters that follow the settings.
+const COUNTER_SLOTS: usize = 8;
 const PAGE_BYTES: u64 = 4096;
 
-/// What is wrong with a node's clocks and disk calls; all 0: nothing. The order is that of `struct page`.
+/// The clock and disk faults to inject. All zeros means none. The field order matches `struct page`
+/// in `shim.c`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Dials {
-    /// Added to the wall clock, nanoseconds.
+pub struct ShimSettings {
+    /// Offset added to the wall clock, in nanoseconds.
     pub wall_offset_ns: i64,
-    /// Added to the wall clock and taken away in turn, nanoseconds.
+    /// Offset alternately added to and subtracted from the wall clock, in nanoseconds.
     pub wall_strobe_ns: i64,
-    /// How long each turn is, nanoseconds.
+    /// Time between two strobe flips, in nanoseconds.
     pub strobe_period_ns: i64,
-    /// The wall clock runs so much too fast, millionths.
+    /// Drift of the wall clock, in parts per million. Positive is fast.
     pub wall_drift_ppm: i64,
-    /// Since this time of the true monotonic clock, nanoseconds.
+    /// Start of the drift on the real monotonic clock, in nanoseconds.
     pub drift_from_ns: i64,
-    /// The monotonic clock runs so much too fast, millionths.
+    /// Drift of the monotonic clock, in parts per million.
     pub mono_drift_ppm: i64,
-    /// What the monotonic clock has gained in earlier drifts, nanoseconds.
+    /// Offset that the monotonic clock accumulated in earlier drifts, in nanoseconds.
     pub mono_gained_ns: i64,
-    /// So many of the next syncs fail; below 0: all.
+    /// Number of upcoming fsyncs that fail. Negative means all.
     pub sync_errors: i64,
-    /// Every sync takes so much longer, microseconds.
+    /// Delay added to every fsync, in microseconds.
     pub sync_delay_us: i64,
-    /// So many of the next writes fail; below 0: all.
+    /// Number of upcoming writes that fail. Negative means all.
     pub write_errors: i64,
-    /// With this error number.
+    /// The `errno` of failed writes.
     pub write_errno: i64,
-    /// So many of the next reads fail; below 0: all.
+    /// Number of upcoming reads that fail. Negative means all.
     pub read_errors: i64,
 }
 
-/// What the shim has done so far, over all starts of the node.
+/// The shim's counters, accumulated over all restarts of the node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tallies {
-    /// Reads of a clock that was wrong.
+pub struct ShimCounters {
+    /// Clock reads that returned a skewed time.
     pub clock_reads: i64,
-    /// Syncs that failed.
+    /// Failed fsyncs.
     pub syncs_failed: i64,
-    /// Syncs that took longer.
+    /// Delayed fsyncs.
     pub syncs_delayed: i64,
-    /// Writes that failed.
+    /// Failed writes.
     pub writes_failed: i64,
-    /// Reads that failed.
+    /// Failed reads.
     pub reads_failed: i64,
-    /// All syncs that were begun.
-    pub syncs_begun: i64,
-    /// All syncs that have ended; those of a killed process never do.
+    /// Started fsyncs.
+    pub syncs_started: i64,
+    /// Finished fsyncs. An fsync of a killed process never finishes.
     pub syncs: i64,
-    /// Time that they took, all together, nanoseconds.
+    /// Total duration of the finished fsyncs, in nanoseconds.
     pub sync_ns: i64,
 }
 
-/// The shim of one node.
+/// The harness's handle to one node's shim.
 #[derive(Debug)]
 pub struct Shim {
     library: PathBuf,
@@ -78,45 +79,45 @@ pub struct Shim {
 }
 
 impl Shim {
-    /// Builds the library in `home`, once for all nodes of a run.
+    /// Compiles the library in `run_dir` and returns its path. All nodes of a run share it.
     ///
     /// # Errors
-    /// When there is no C compiler, with what to install.
-    pub fn build(home: &Path) -> Result<PathBuf, Setback> {
-        let (source, library) = (home.join("shim.c"), home.join("shim.so"));
-        std::fs::write(&source, SHIM_SOURCE).doing(source.display())?;
+    /// If compilation fails, for example because no C compiler is installed.
+    pub fn build(run_dir: &Path) -> Result<PathBuf, HarnessError> {
+        let (source, library) = (run_dir.join("shim.c"), run_dir.join("shim.so"));
+        std::fs::write(&source, SHIM_SOURCE).context(source.display())?;
         let (from, to) = (source.to_string_lossy(), library.to_string_lossy());
         shell::run("cc", &["-O2", "-shared", "-fPIC", "-o", &*to, &*from, "-ldl"])
-            .map_err(|error| error.while_doing("building the shim (install a C compiler: gcc)"))?;
+            .map_err(|error| error.with_context("building the shim (install a C compiler: gcc)"))?;
         Ok(library)
     }
 
-    /// The page of the node called `name`, all dials at 0.
+    /// Creates the shared page for the node called `name`, with no faults set.
     ///
     /// # Errors
-    /// When the file cannot be made.
-    pub fn open(home: &Path, name: &str, library: PathBuf) -> Result<Self, Setback> {
-        let page = home.join(format!("{name}.dials"));
+    /// If the file cannot be created.
+    pub fn open(run_dir: &Path, name: &str, library: PathBuf) -> Result<Self, HarnessError> {
+        let page = run_dir.join(format!("{name}.shim"));
         let mut options = OpenOptions::new();
         options.create(true).truncate(true).read(true).write(true);
-        let file = options.open(&page).doing(page.display())?;
-        file.set_len(PAGE_BYTES).doing(page.display())?;
+        let file = options.open(&page).context(page.display())?;
+        file.set_len(PAGE_BYTES).context(page.display())?;
         Ok(Self { library, page, file })
     }
 
-    /// What a process must have in its environment.
+    /// Returns the environment variables that load the shim into a process.
     #[must_use]
     pub fn environment(&self) -> [(&'static str, &Path); 2] {
         [("LD_PRELOAD", &self.library), ("SYNOD_SHIM", &self.page)]
     }
 
-    /// What is wrong now.
+    /// Returns the current settings.
     ///
     /// # Errors
-    /// When the page cannot be read.
-    pub fn dials(&self) -> Result<Dials, Setback> {
-        let n = self.numbers()?;
-        Ok(Dials {
+    /// If the page cannot be read.
+    pub fn settings(&self) -> Result<ShimSettings, HarnessError> {
+        let n = self.read_page()?;
+        Ok(ShimSettings {
             wall_offset_ns: n[0],
             wall_strobe_ns: n[1],
             strobe_period_ns: n[2],
@@ -132,86 +133,87 @@ impl Shim {
         })
     }
 
-    /// Turns all dials.
+    /// Replaces all settings.
     ///
     /// # Errors
-    /// When the page cannot be written.
-    pub fn turn(&self, dials: Dials) -> Result<(), Setback> {
+    /// If the page cannot be written.
+    pub fn set(&self, settings: ShimSettings) -> Result<(), HarnessError> {
         let numbers = [
-            dials.wall_offset_ns,
-            dials.wall_strobe_ns,
-            dials.strobe_period_ns,
-            dials.wall_drift_ppm,
-            dials.drift_from_ns,
-            dials.mono_drift_ppm,
-            dials.mono_gained_ns,
-            dials.sync_errors,
-            dials.sync_delay_us,
-            dials.write_errors,
-            dials.write_errno,
-            dials.read_errors,
+            settings.wall_offset_ns,
+            settings.wall_strobe_ns,
+            settings.strobe_period_ns,
+            settings.wall_drift_ppm,
+            settings.drift_from_ns,
+            settings.mono_drift_ppm,
+            settings.mono_gained_ns,
+            settings.sync_errors,
+            settings.sync_delay_us,
+            settings.write_errors,
+            settings.write_errno,
+            settings.read_errors,
         ];
         let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
-        self.file.write_all_at(&bytes, 0).doing(self.page.display())
+        self.file.write_all_at(&bytes, 0).context(self.page.display())
     }
 
-    /// Turns some dials and leaves the others.
+    /// Reads the settings, applies `update` to them and writes them back.
     ///
     /// # Errors
-    /// When the page cannot be read or written.
-    pub fn change(&self, change: impl FnOnce(&mut Dials)) -> Result<(), Setback> {
-        let mut dials = self.dials()?;
-        change(&mut dials);
-        self.turn(dials)
+    /// If the page cannot be read or written.
+    pub fn update(&self, update: impl FnOnce(&mut ShimSettings)) -> Result<(), HarnessError> {
+        let mut settings = self.settings()?;
+        update(&mut settings);
+        self.set(settings)
     }
 
-    /// Turns all dials back. A monotonic clock keeps what it has gained: it never runs backwards.
+    /// Clears all faults. The monotonic clock retains its accumulated offset, so that it never runs
+    /// backwards.
     ///
     /// # Errors
-    /// When the page cannot be read or written.
-    pub fn calm(&self) -> Result<(), Setback> {
+    /// If the page cannot be read or written.
+    pub fn reset(&self) -> Result<(), HarnessError> {
         self.stop_drift()?;
-        let mono_gained_ns = self.dials()?.mono_gained_ns;
-        self.turn(Dials { mono_gained_ns, ..Dials::default() })
+        let mono_gained_ns = self.settings()?.mono_gained_ns;
+        self.set(ShimSettings { mono_gained_ns, ..ShimSettings::default() })
     }
 
-    /// Ends the drift of the monotonic clock; what it has gained it keeps.
+    /// Stops the drift of the monotonic clock, retaining the accumulated offset.
     ///
     /// # Errors
-    /// When the page cannot be read or written.
-    pub fn stop_drift(&self) -> Result<(), Setback> {
-        self.change(|dials| {
-            let since = i64::try_from(now_ns()).unwrap_or(i64::MAX) - dials.drift_from_ns;
-            let gained = i128::from(since) * i128::from(dials.mono_drift_ppm) / 1_000_000;
-            dials.mono_gained_ns += i64::try_from(gained).unwrap_or(0);
-            (dials.mono_drift_ppm, dials.drift_from_ns) = (0, 0);
+    /// If the page cannot be read or written.
+    pub fn stop_drift(&self) -> Result<(), HarnessError> {
+        self.update(|settings| {
+            let since = i64::try_from(now_ns()).unwrap_or(i64::MAX) - settings.drift_from_ns;
+            let gained = i128::from(since) * i128::from(settings.mono_drift_ppm) / 1_000_000;
+            settings.mono_gained_ns += i64::try_from(gained).unwrap_or(0);
+            (settings.mono_drift_ppm, settings.drift_from_ns) = (0, 0);
         })
     }
 
-    /// What was done so far.
+    /// Returns the current counters.
     ///
     /// # Errors
-    /// When the page cannot be read.
-    pub fn tallies(&self) -> Result<Tallies, Setback> {
-        let n = self.numbers()?;
-        Ok(Tallies {
-            clock_reads: n[DIALS],
-            syncs_failed: n[DIALS + 1],
-            syncs_delayed: n[DIALS + 2],
-            writes_failed: n[DIALS + 3],
-            reads_failed: n[DIALS + 4],
-            syncs_begun: n[DIALS + 5],
-            syncs: n[DIALS + 6],
-            sync_ns: n[DIALS + 7],
+    /// If the page cannot be read.
+    pub fn counters(&self) -> Result<ShimCounters, HarnessError> {
+        let n = self.read_page()?;
+        Ok(ShimCounters {
+            clock_reads: n[SETTING_SLOTS],
+            syncs_failed: n[SETTING_SLOTS + 1],
+            syncs_delayed: n[SETTING_SLOTS + 2],
+            writes_failed: n[SETTING_SLOTS + 3],
+            reads_failed: n[SETTING_SLOTS + 4],
+            syncs_started: n[SETTING_SLOTS + 5],
+            syncs: n[SETTING_SLOTS + 6],
+            sync_ns: n[SETTING_SLOTS + 7],
         })
     }
 
-    fn numbers(&self) -> Result<[i64; DIALS + TALLIES], Setback> {
-        let mut bytes = [0; (DIALS + TALLIES) * 8];
-        self.file.read_exact_at(&mut bytes, 0).doing(self.page.display())?;
-        let mut numbers = [0; DIALS + TALLIES];
+    fn read_page(&self) -> Result<[i64; SETTING_SLOTS + COUNTER_SLOTS], HarnessError> {
+        let mut bytes = [0; (SETTING_SLOTS + COUNTER_SLOTS) * 8];
+        self.file.read_exact_at(&mut bytes, 0).context(self.page.display())?;
+        let mut numbers = [0; SETTING_SLOTS + COUNTER_SLOTS];
         for (number, bytes) in numbers.iter_mut().zip(bytes.chunks_exact(8)) {
-            *number = i64::from_ne_bytes(bytes.try_into().expect("chunks of eight"));
+            *number = i64::from_ne_bytes(bytes.try_into().expect("each chunk has eight bytes"));
         }
         Ok(numbers)
     }
@@ -222,56 +224,63 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    fn shim(home: &Path) -> Shim {
-        let library = Shim::build(home).expect("tests need a C compiler, as the build does");
-        Shim::open(home, "n1", library).expect("a page")
+    fn shim(run_dir: &Path) -> Shim {
+        let library = Shim::build(run_dir).expect("tests need a C compiler, as the build does");
+        Shim::open(run_dir, "n1", library).expect("the shared page should be accessible")
     }
 
     fn output(shim: &Shim, program: &str, arguments: &[&str]) -> std::process::Output {
         let mut command = Command::new(program);
         command.args(arguments).envs(shim.environment());
-        command.output().expect("every machine has it")
+        command.output().expect("the standard tool should be installed")
     }
 
     #[test]
-    fn a_process_reads_the_clock_that_was_turned() {
-        let home = tempfile::tempdir().expect("a folder");
-        let shim = shim(home.path());
+    fn process_sees_wall_clock_offset() {
+        let run_dir = tempfile::tempdir().expect("the directory should be created");
+        let shim = shim(run_dir.path());
         let year = || {
             String::from_utf8_lossy(&output(&shim, "date", &["-u", "+%Y"]).stdout)
                 .trim()
                 .parse::<u32>()
         };
-        let now = year().expect("a year");
+        let now = year().expect("date should print a year");
         let ten_years_ns = 10 * 365 * 86_400 * 1_000_000_000;
-        shim.turn(Dials { wall_offset_ns: ten_years_ns, ..Dials::default() }).expect("a page");
-        assert!(year().expect("a year") >= now + 9);
-        assert!(shim.tallies().expect("a page").clock_reads > 0);
-        shim.turn(Dials::default()).expect("a page");
+        shim.set(ShimSettings { wall_offset_ns: ten_years_ns, ..ShimSettings::default() })
+            .expect("the shared page should be accessible");
+        assert!(year().expect("date should print a year") >= now + 9);
+        assert!(shim.counters().expect("the shared page should be accessible").clock_reads > 0);
+        shim.set(ShimSettings::default()).expect("the shared page should be accessible");
         assert_eq!(year(), Ok(now));
     }
 
     #[test]
-    fn a_sync_fails_as_often_as_ordered_and_the_next_one_succeeds() {
-        let home = tempfile::tempdir().expect("a folder");
-        let shim = shim(home.path());
-        let file = home.path().join("f");
-        std::fs::write(&file, "x").expect("a file");
+    fn fsync_fails_the_configured_number_of_times() {
+        let run_dir = tempfile::tempdir().expect("the directory should be created");
+        let shim = shim(run_dir.path());
+        let file = run_dir.path().join("f");
+        std::fs::write(&file, "x").expect("the file should be written");
         let path = file.to_string_lossy().into_owned();
-        shim.turn(Dials { sync_errors: 1, ..Dials::default() }).expect("a page");
+        shim.set(ShimSettings { sync_errors: 1, ..ShimSettings::default() })
+            .expect("the shared page should be accessible");
         assert!(!output(&shim, "sync", &["-d", &path]).status.success());
         assert!(output(&shim, "sync", &["-d", &path]).status.success());
-        let tallies = shim.tallies().expect("a page");
-        assert_eq!((tallies.syncs_failed, tallies.syncs), (1, 2));
+        let counters = shim.counters().expect("the shared page should be accessible");
+        assert_eq!((counters.syncs_failed, counters.syncs), (1, 2));
     }
 
     #[test]
-    fn dials_are_read_as_they_were_turned() {
-        let home = tempfile::tempdir().expect("a folder");
-        let shim = Shim::open(home.path(), "n1", PathBuf::new()).expect("a page");
-        let dials =
-            Dials { wall_offset_ns: -1, read_errors: 12, write_errno: 28, ..Dials::default() };
-        shim.turn(dials).expect("a page");
-        assert_eq!(shim.dials().expect("a page"), dials);
+    fn settings_round_trip_through_the_page() {
+        let run_dir = tempfile::tempdir().expect("the directory should be created");
+        let shim = Shim::open(run_dir.path(), "n1", PathBuf::new())
+            .expect("the shared page should be accessible");
+        let settings = ShimSettings {
+            wall_offset_ns: -1,
+            read_errors: 12,
+            write_errno: 28,
+            ..ShimSettings::default()
+        };
+        shim.set(settings).expect("the shared page should be accessible");
+        assert_eq!(shim.settings().expect("the shared page should be accessible"), settings);
     }
 }

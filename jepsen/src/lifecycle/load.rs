@@ -1,4 +1,5 @@
-//! Clients that send at a steady rate whatever happens, and remember what they were told.
+//! The open-loop load of the lifecycle test. Clients send at a fixed rate regardless of responses,
+//! and record acknowledgements for latency statistics and the final reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,8 +9,8 @@ use std::time::Duration;
 
 use chat::{Seq, UserId};
 use client::{
-    Client, Config, Consistency, Credentials, HistoryQuery, Outgoing, Receipt, SendError, To,
-    Transport, login, register,
+    Client, Config, Consistency, Credentials, HistoryQuery, OutgoingMessage, Recipient, SendError,
+    SendReceipt, Transport, login, register,
 };
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -18,241 +19,240 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::site::Cluster;
-use crate::cluster::time::rest;
+use super::local_cluster::LocalCluster;
+use crate::cluster::time::sleep;
 
-/// Clients. Each conversation has one of them as its only sender.
+/// Number of clients. Each is the only sender in its conversation.
 const CLIENTS: usize = 64;
-/// Of the readers of `bench send` one in so many is connected.
-const BENCH_SAMPLE: usize = 16;
-/// Bytes of its messages.
+/// One in this many recipients is connected, as in `synod bench send`.
+const ONLINE_RECIPIENT_ONE_IN: usize = 16;
+/// The message size of `synod bench send`.
 pub(super) const BENCH_BYTES: usize = 300;
 pub(super) const PASSWORD: &str = "correct horse battery";
-/// Messages in a page that is read back.
-const PAGE: u32 = 100;
-/// How long an answer may be out: what a client waits before it gives up, and some time.
-const ANSWERED_MAX: Duration = Duration::from_secs(40);
-/// How often it is looked whether all is answered.
-const LOOK: Duration = Duration::from_millis(20);
-/// Differences that are told in words.
+const PAGE_SIZE: u32 = 100;
+/// The client's own send timeout plus a margin.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of differences to report.
 const DIFFERENCES_MAX: usize = 10;
 
-/// What clients send, and to whom.
+/// The size and recipients of the clients' messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Traffic {
-    /// As `synod bench send`, which measures the capacity: 300 bytes, and one reader in 16 is connected.
+pub enum TrafficPattern {
+    /// Send 300-byte messages with one recipient in 16 connected, like `synod bench send`, which
+    /// measures the capacity.
     Bench,
-    /// A few bytes, and every message is delivered and confirmed. That is twice the commands: at the same rate, nearly all that a
-    /// cluster takes.
+    /// Send short messages that are all delivered and confirmed. This doubles the commands, so the
+    /// default rate nearly saturates the cluster.
     Confirmed,
 }
 
-impl Traffic {
-    /// Whom this client writes to: the next one, or somebody whose device is off.
-    fn reader(self, number: usize) -> UserId {
-        let is_away = self == Self::Bench && !number.is_multiple_of(BENCH_SAMPLE);
-        if is_away { absent() } else { name((number + 1) % CLIENTS) }
+impl TrafficPattern {
+    /// Returns the recipient for client `number`: the next client, or an offline user.
+    fn recipient(self, number: usize) -> UserId {
+        let is_offline = self == Self::Bench && !number.is_multiple_of(ONLINE_RECIPIENT_ONE_IN);
+        if is_offline { offline_user() } else { user_id((number + 1) % CLIENTS) }
     }
 
-    /// Bytes that a text is filled up to.
-    fn bytes(self) -> usize {
+    /// Returns the length to which texts are padded.
+    fn text_bytes(self) -> usize {
         if self == Self::Bench { BENCH_BYTES } else { 0 }
     }
 }
 
-/// One acknowledged message: when it was due and how long after that it was acknowledged.
+/// An acknowledged message: when it was due, and its latency measured from then.
 #[derive(Debug, Clone, Copy)]
-struct Acked {
+struct AckSample {
     due: Instant,
     took: Duration,
 }
 
 #[derive(Default)]
-struct Figures {
-    acked: Vec<Acked>,
-    /// What is due next or unanswered: when it was due, and who sends it.
-    waiting: BTreeSet<(Instant, UserId)>,
+struct LoadStats {
+    acked: Vec<AckSample>,
+    /// The due time and sender of each message that is scheduled next or in flight.
+    pending: BTreeSet<(Instant, UserId)>,
     failed: Vec<String>,
 }
 
-/// The clients at work.
-pub(super) struct Load {
+/// The running clients.
+pub(super) struct LoadGenerator {
     runtime: Runtime,
     stop: Arc<AtomicBool>,
-    figures: Arc<Mutex<Figures>>,
-    senders: JoinSet<Result<Sender, String>>,
+    stats: Arc<Mutex<LoadStats>>,
+    senders: JoinSet<Result<SenderLog, String>>,
 }
 
-/// One who sends, and what was acknowledged to it: the text by sequence number.
-struct Sender {
+/// One client and the texts acknowledged to it, by seq.
+struct SenderLog {
     credentials: Credentials,
     to: UserId,
     bytes: usize,
     acked: BTreeMap<Seq, String>,
-    /// Nobody knows whether these were stored.
+    /// Texts whose send failed and that may or may not be stored.
     unknown: Vec<String>,
 }
 
-/// What all of them were told.
-pub(super) struct Said {
+/// What all clients sent, after the load has stopped.
+pub(super) struct LoadResult {
     runtime: Runtime,
-    senders: Vec<Sender>,
+    senders: Vec<SenderLog>,
     failures: Vec<String>,
     acked: usize,
 }
 
-/// What clients saw in a stretch of time.
-pub(super) struct Seen {
+/// Acknowledgement latencies in a time window.
+pub(super) struct LatencyStats {
     pub(super) acknowledged: usize,
     pub(super) p99_ms: f64,
-    pub(super) longest_ms: u64,
-    /// When the message was due that took longest.
-    pub(super) longest_at: Instant,
+    pub(super) max_ms: u64,
+    /// When the slowest message was due.
+    pub(super) slowest_due_at: Instant,
 }
 
-impl Load {
-    /// Opens the accounts and begins.
-    pub(super) fn begin(
+impl LoadGenerator {
+    /// Registers the accounts and starts sending `rate` messages per second in total.
+    pub(super) fn start(
         nodes: Vec<SocketAddr>,
         ca: Vec<u8>,
         rate: f64,
-        traffic: Traffic,
+        traffic: TrafficPattern,
     ) -> Result<Self, String> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|e| e.to_string())?;
-        let (stop, figures) = (Arc::new(AtomicBool::new(false)), Arc::default());
+        let (stop, stats) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let config = Config { transport: Transport::WebSocket, ..Config::new(nodes, ca) };
-        let opened: Vec<Credentials> = runtime.block_on(async {
-            let mut opened = Vec::new();
+        let accounts: Vec<Credentials> = runtime.block_on(async {
+            let mut accounts = Vec::new();
             for number in 0..CLIENTS {
-                opened.push(open(&config, number).await?);
+                accounts.push(register_and_login(&config, number).await?);
             }
-            open(&config, CLIENTS).await?;
-            Ok::<_, String>(opened)
+            register_and_login(&config, CLIENTS).await?;
+            Ok::<_, String>(accounts)
         })?;
-        let pause = Duration::from_secs_f64(CLIENTS as f64 / rate);
+        let interval = Duration::from_secs_f64(CLIENTS as f64 / rate);
         let mut senders = JoinSet::new();
-        for (number, credentials) in opened.into_iter().enumerate() {
+        for (number, credentials) in accounts.into_iter().enumerate() {
             let mut config = config.clone();
             let nodes = config.nodes.len();
             config.nodes.rotate_left(number % nodes);
-            let sender = Sender::new(credentials, traffic.reader(number), traffic.bytes());
-            let begin = pause.mul_f64(number as f64 / CLIENTS as f64);
-            let task = send(config, sender, (begin, pause), &stop, &figures);
+            let sender =
+                SenderLog::new(credentials, traffic.recipient(number), traffic.text_bytes());
+            let offset = interval.mul_f64(number as f64 / CLIENTS as f64);
+            let task = send_loop(config, sender, (offset, interval), &stop, &stats);
             senders.spawn_on(task, runtime.handle());
         }
-        Ok(Self { runtime, stop, figures, senders })
+        Ok(Self { runtime, stop, stats, senders })
     }
 
-    /// What was seen of messages that were due in between.
-    pub(super) fn seen(&self, from: Instant, to: Instant) -> Seen {
-        let figures = self.figures.lock();
-        let due = figures.acked.iter().filter(|acked| acked.due >= from && acked.due < to);
+    /// Returns the latencies of the messages that were due in `from..to`.
+    pub(super) fn latency_between(&self, from: Instant, to: Instant) -> LatencyStats {
+        let stats = self.stats.lock();
+        let due = stats.acked.iter().filter(|acked| acked.due >= from && acked.due < to);
         let mut took: Vec<(Duration, Instant)> = due.map(|acked| (acked.took, acked.due)).collect();
-        drop(figures);
+        drop(stats);
         took.sort_unstable();
-        let place = (took.len() * 99).div_ceil(100).saturating_sub(1);
-        let at = |place: usize| took.get(place).copied().unwrap_or((Duration::ZERO, from));
-        let (longest, longest_at) = at(took.len().saturating_sub(1));
-        Seen {
+        let rank = (took.len() * 99).div_ceil(100).saturating_sub(1);
+        let sample_at = |rank: usize| took.get(rank).copied().unwrap_or((Duration::ZERO, from));
+        let (longest, slowest_due_at) = sample_at(took.len().saturating_sub(1));
+        LatencyStats {
             acknowledged: took.len(),
-            p99_ms: at(place).0.as_secs_f64() * 1000.0,
-            longest_ms: longest.as_millis() as u64,
-            longest_at,
+            p99_ms: sample_at(rank).0.as_secs_f64() * 1000.0,
+            max_ms: longest.as_millis() as u64,
+            slowest_due_at,
         }
     }
 
-    /// Waits until everything that was due before `time` is acknowledged or given up.
+    /// Waits until every message due before `time` is acknowledged or has failed.
     ///
     /// # Errors
-    /// Who still waits long after a client should have given up.
-    pub(super) fn answered(&self, time: Instant) -> Result<(), String> {
-        let deadline = Instant::now() + ANSWERED_MAX;
+    /// If a send is still pending well after the client's timeout.
+    pub(super) fn wait_for_responses(&self, time: Instant) -> Result<(), String> {
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
-            let oldest = self.figures.lock().waiting.first().cloned();
-            let waits = oldest
-                .filter(|(due, _)| *due < time)
-                .map(|(due, user)| format!("{user} has waited for {} s", due.elapsed().as_secs()));
-            match waits {
+            let oldest = self.stats.lock().pending.first().cloned();
+            let overdue = oldest.filter(|(due, _)| *due < time).map(|(due, user)| {
+                format!("a send by {user} has been pending for {} s", due.elapsed().as_secs())
+            });
+            match overdue {
                 None => return Ok(()),
-                Some(who) if Instant::now() >= deadline => return Err(who),
-                Some(_) => rest(LOOK),
+                Some(message) if Instant::now() >= deadline => return Err(message),
+                Some(_) => sleep(POLL_INTERVAL),
             }
         }
     }
 
-    /// Stops them and waits for what is under way.
-    pub(super) fn end(mut self) -> Said {
+    /// Stops the clients and waits for the sends in flight.
+    pub(super) fn stop(mut self) -> LoadResult {
         self.stop.store(true, Ordering::Relaxed);
         let (mut senders, mut failures) = (Vec::new(), Vec::new());
         self.runtime.block_on(async {
-            while let Some(ended) = self.senders.join_next().await {
-                match ended {
+            while let Some(result) = self.senders.join_next().await {
+                match result {
                     Ok(Ok(sender)) => senders.push(sender),
-                    Ok(Err(why)) => failures.push(why),
-                    Err(why) => failures.push(why.to_string()),
+                    Ok(Err(error)) => failures.push(error),
+                    Err(error) => failures.push(error.to_string()),
                 }
             }
         });
-        let mut figures = self.figures.lock();
-        failures.append(&mut figures.failed);
-        let acked = figures.acked.len();
-        drop(figures);
-        Said { runtime: self.runtime, senders, failures, acked }
+        let mut stats = self.stats.lock();
+        failures.append(&mut stats.failed);
+        let acked = stats.acked.len();
+        drop(stats);
+        LoadResult { runtime: self.runtime, senders, failures, acked }
     }
 }
 
-/// Who sends.
-fn name(number: usize) -> UserId {
-    UserId::parse(&format!("life-{number}")).expect("a legal name")
+fn user_id(number: usize) -> UserId {
+    UserId::parse(&format!("life-{number}")).expect("the generated user id is valid")
 }
 
-/// All who send.
-pub(super) fn everybody() -> impl Iterator<Item = UserId> {
-    (0..CLIENTS).map(name)
+pub(super) fn all_senders() -> impl Iterator<Item = UserId> {
+    (0..CLIENTS).map(user_id)
 }
 
-/// Somebody whose device is off.
-pub(super) fn absent() -> UserId {
-    name(CLIENTS)
+/// Returns a registered user who never connects.
+pub(super) fn offline_user() -> UserId {
+    user_id(CLIENTS)
 }
 
-async fn open(config: &Config, number: usize) -> Result<Credentials, String> {
-    let user = name(number);
+async fn register_and_login(config: &Config, number: usize) -> Result<Credentials, String> {
+    let user = user_id(number);
     register(config, &user, PASSWORD).await.map_err(|e| e.to_string())?;
     login(config, &user, PASSWORD, "lifecycle").await.map_err(|e| e.to_string())
 }
 
-/// What came of one message.
-struct Answer {
+struct SendResult {
     due: Instant,
     took: Duration,
     text: String,
-    stored: Result<Receipt, SendError>,
+    outcome: Result<SendReceipt, SendError>,
 }
 
-impl Sender {
+impl SenderLog {
     fn new(credentials: Credentials, to: UserId, bytes: usize) -> Self {
         Self { credentials, to, bytes, acked: BTreeMap::new(), unknown: Vec::new() }
     }
 
-    /// Notes an answer.
+    /// Records the result of a send.
     ///
     /// # Errors
-    /// When another message was said to have the same number.
-    fn hear(&mut self, answer: Answer, figures: &Mutex<Figures>) -> Result<(), String> {
-        let Answer { due, took, text, stored } = answer;
-        let mut figures = figures.lock();
-        figures.waiting.remove(&(due, self.credentials.user.clone()));
-        match stored {
+    /// If another message was acknowledged with the same seq.
+    fn record(&mut self, result: SendResult, stats: &Mutex<LoadStats>) -> Result<(), String> {
+        let SendResult { due, took, text, outcome } = result;
+        let mut stats = stats.lock();
+        stats.pending.remove(&(due, self.credentials.user.clone()));
+        match outcome {
             Ok(receipt) => {
-                figures.acked.push(Acked { due, took });
+                stats.acked.push(AckSample { due, took });
                 if let Some(before) = self.acked.insert(receipt.seq, text) {
-                    return Err(format!("two messages have one number: {before}"));
+                    return Err(format!(
+                        "two messages were acknowledged with the same seq; the first was {before}"
+                    ));
                 }
             }
             Err(error) => {
-                figures.failed.push(format!("{text}: {error}"));
+                stats.failed.push(format!("{text}: {error}"));
                 self.unknown.push(text);
             }
         }
@@ -260,43 +260,44 @@ impl Sender {
     }
 }
 
-/// Sends at its pace, however slow the answers are.
-fn send(
+/// Sends a message every `interval`, starting after `offset`, regardless of response times.
+fn send_loop(
     config: Config,
-    mut sender: Sender,
-    (begin, pause): (Duration, Duration),
+    mut sender: SenderLog,
+    (offset, interval): (Duration, Duration),
     stop: &Arc<AtomicBool>,
-    figures: &Arc<Mutex<Figures>>,
-) -> impl Future<Output = Result<Sender, String>> + use<> {
-    let (stop, figures) = (Arc::clone(stop), Arc::clone(figures));
+    stats: &Arc<Mutex<LoadStats>>,
+) -> impl Future<Output = Result<SenderLog, String>> + use<> {
+    let (stop, stats) = (Arc::clone(stop), Arc::clone(stats));
     async move {
         let connected = Client::connect(config, sender.credentials.clone());
         let (client, mut inbox) = connected.map_err(|e| e.to_string())?;
         tokio::spawn(async move { while inbox.next().await.is_some() {} });
         let user = sender.credentials.user.clone();
-        let mut due = Instant::now() + begin;
-        let mut answers = FuturesUnordered::new();
+        let mut due = Instant::now() + offset;
+        let mut in_flight = FuturesUnordered::new();
         for number in 0.. {
-            figures.lock().waiting.insert((due, user.clone()));
-            while let Ok(Some(answer)) = timeout_at(due, next(&mut answers)).await {
-                sender.hear(answer, &figures)?;
+            stats.lock().pending.insert((due, user.clone()));
+            while let Ok(Some(result)) = timeout_at(due, next_or_pending(&mut in_flight)).await {
+                sender.record(result, &stats)?;
             }
             if stop.load(Ordering::Relaxed) {
                 break;
             }
             let text = format!("{:-<1$}", format!("{user}.{number}"), sender.bytes);
-            let sending = client.submit(Outgoing::text(To::User(sender.to.clone()), text.clone()));
-            answers.push(async move {
-                let stored = match sending {
+            let sending = client
+                .submit(OutgoingMessage::text(Recipient::User(sender.to.clone()), text.clone()));
+            in_flight.push(async move {
+                let outcome = match sending {
                     Ok(sending) => sending.await,
                     Err(error) => Err(error),
                 };
-                Answer { due, took: due.elapsed(), text, stored }
+                SendResult { due, took: due.elapsed(), text, outcome }
             });
-            due += pause;
+            due += interval;
         }
-        while let Some(answer) = answers.next().await {
-            sender.hear(answer, &figures)?;
+        while let Some(result) = in_flight.next().await {
+            sender.record(result, &stats)?;
         }
         sender.credentials = client.credentials();
         client.stop().await;
@@ -304,15 +305,15 @@ fn send(
     }
 }
 
-/// The next answer; never, while nothing is asked.
-async fn next<F: Future>(answers: &mut FuturesUnordered<F>) -> Option<F::Output> {
-    match answers.is_empty() {
+/// Returns the next result, or stays pending if nothing is in flight.
+async fn next_or_pending<F: Future>(in_flight: &mut FuturesUnordered<F>) -> Option<F::Output> {
+    match in_flight.is_empty() {
         true => std::future::pending().await,
-        false => answers.next().await,
+        false => in_flight.next().await,
     }
 }
 
-impl Said {
+impl LoadResult {
     pub(super) fn acknowledged(&self) -> usize {
         self.acked
     }
@@ -321,27 +322,30 @@ impl Said {
         self.failures.len()
     }
 
-    /// Reads every conversation from every node. Returns how many messages that were, and what is not as it was
-    /// acknowledged.
-    pub(super) fn read_back(&self, cluster: &Cluster) -> Result<(usize, Vec<String>), String> {
+    /// Reads every conversation from every node. Returns the number of messages read and the
+    /// differences from what was acknowledged.
+    pub(super) fn final_reads(
+        &self,
+        cluster: &LocalCluster,
+    ) -> Result<(usize, Vec<String>), String> {
         let mut differences: Vec<String> = self
             .failures
             .iter()
             .take(DIFFERENCES_MAX)
-            .map(|why| format!("failed: {why}"))
+            .map(|error| format!("failed: {error}"))
             .collect();
         let mut count = 0;
-        let ca = cluster.authority()?;
+        let ca = cluster.ca_pem()?;
         for node in cluster.addresses() {
-            let config = Config { follow: false, ..Config::new(vec![node], ca.clone()) };
+            let config = Config { discover_nodes: false, ..Config::new(vec![node], ca.clone()) };
             for sender in &self.senders {
-                let read = self.runtime.block_on(read(&config, sender));
-                let read = read.map_err(|why| format!("{node}: {why}"))?;
-                count += read.len();
-                if let Some(what) = difference(sender, &read)
+                let log = self.runtime.block_on(read_log(&config, sender));
+                let log = log.map_err(|error| format!("{node}: {error}"))?;
+                count += log.len();
+                if let Some(difference) = find_difference(sender, &log)
                     && differences.len() < DIFFERENCES_MAX
                 {
-                    differences.push(format!("{node}, {}: {what}", sender.credentials.user));
+                    differences.push(format!("{node}, {}: {difference}", sender.credentials.user));
                 }
             }
         }
@@ -349,17 +353,17 @@ impl Said {
     }
 }
 
-/// What is lost, altered, doubled or out of place, if anything is.
-fn difference(sender: &Sender, read: &[(Seq, String)]) -> Option<String> {
+/// Describes the first lost, altered, duplicated or misplaced message, if any.
+fn find_difference(sender: &SenderLog, log: &[(Seq, String)]) -> Option<String> {
     let mut next = 1;
     let mut texts = BTreeSet::new();
-    for (seq, text) in read {
+    for (seq, text) in log {
         if seq.0 != next {
-            return Some(format!("{seq} stands where {next} was due"));
+            return Some(format!("found seq {seq} where {next} was expected"));
         }
         next += 1;
         if !texts.insert(text) {
-            return Some(format!("{text:?} is there twice"));
+            return Some(format!("{text:?} is stored twice"));
         }
         match sender.acked.get(seq) {
             Some(acked) if acked != text => {
@@ -372,19 +376,20 @@ fn difference(sender: &Sender, read: &[(Seq, String)]) -> Option<String> {
         }
     }
     let last = sender.acked.keys().next_back()?;
-    (last.0 >= next).then(|| format!("{last} was acknowledged and {} is the last", next - 1))
+    (last.0 >= next)
+        .then(|| format!("seq {last} was acknowledged, but the log ends at {}", next - 1))
 }
 
-async fn read(config: &Config, sender: &Sender) -> Result<Vec<(Seq, String)>, String> {
+async fn read_log(config: &Config, sender: &SenderLog) -> Result<Vec<(Seq, String)>, String> {
     let connected = Client::connect(config.clone(), sender.credentials.clone());
     let (client, _inbox) = connected.map_err(|e| e.to_string())?;
     let mut all: Vec<(Seq, String)> = Vec::new();
     loop {
         let query = HistoryQuery {
-            of: To::User(sender.to.clone()),
+            conversation: Recipient::User(sender.to.clone()),
             after: all.last().map_or(Seq(0), |(seq, _)| *seq),
             before: None,
-            limit: PAGE,
+            limit: PAGE_SIZE,
             consistency: Consistency::Linearizable,
         };
         let page = client.history(query).await.map_err(|e| e.to_string())?;

@@ -1,4 +1,4 @@
-//! What happens to the cluster, in order. Each step ends when the cluster is at rest again.
+//! The steps of the lifecycle test, in order. Each step ends when the cluster is stable again.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -6,368 +6,410 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::load::Load;
-use super::site::Cluster;
-use super::{FILL_SECONDS, Hostile, Kind, Lifecycle, Only, Step, looks};
-use crate::cluster::time::rest;
+use super::load::LoadGenerator;
+use super::local_cluster::LocalCluster;
+use super::{AttackPlan, FILL_SECONDS, LifecycleArgs, LifecycleMode, StepKind, StepResult, checks};
+use crate::cluster::time::sleep;
 
-/// How long after a kill sends are watched, and the shortest that any step is.
-const AFTERMATH: Duration = Duration::from_secs(3);
-/// How long a node stays cut off once a step has begun: what can be done without it is, and the rest has to go on when it is back.
-const CUT_FOR: Duration = Duration::from_secs(3);
-/// What a node has whose replacement is a large one, mebibytes.
+/// Minimum time for which latency is measured after a step starts.
+const MEASUREMENT_TIME_MIN: Duration = Duration::from_secs(3);
+/// How long a node stays isolated after a step starts. The step must progress without the node and
+/// finish once it is back.
+const PARTITION_OVERLAP: Duration = Duration::from_secs(3);
+/// Data per node for the large replacement, in MiB.
 const LARGE_MIB: u64 = 2048;
-/// How long after a change leaderships have gone where they stay.
-const QUIET_AFTER: Duration = Duration::from_secs(12);
-/// Rounds of restarts when nothing else is done.
-const ROUNDS: u32 = 3;
-/// Times that somebody hostile comes: the median of an odd number is one of them, and that of five differs by more than is asked.
-const ATTACKS: u32 = 15;
-/// In which somebody hostile makes connections and begins to spend a fair share: until then a node cannot tell them from anybody else.
-const ONSET: Duration = Duration::from_secs(2);
-/// In which the connections of somebody who has gone are closed: that is no calm yet.
-const EBB: Duration = Duration::from_secs(1);
+/// Time for leadership to stop moving after a change.
+const LEADER_SETTLE_TIME: Duration = Duration::from_secs(12);
+/// Number of rolling restarts with `--only restarts`.
+const RESTART_ROUNDS: u32 = 3;
+/// Number of attacks. It is odd so that the median is a sample, and five proved too noisy for the
+/// limit.
+const ATTACK_ROUNDS: u32 = 15;
+/// The time in which the attacker connects and starts to spend its fair share. Until then a node
+/// cannot tell it from other clients.
+const ATTACK_ONSET: Duration = Duration::from_secs(2);
+/// Time for the previous attacker's connections to close before the baseline starts.
+const ATTACK_COOLDOWN: Duration = Duration::from_secs(1);
 
-/// Measures one step after the other.
-struct Watch<'a, T: FnMut(Step)> {
-    load: &'a Load,
-    calm: Duration,
-    tell: T,
-    /// Nodes that were cut off so far: all have their turn.
-    cuts: usize,
+/// Runs steps and measures their effect on latency.
+struct StepRunner<'a, T: FnMut(StepResult)> {
+    load: &'a LoadGenerator,
+    baseline: Duration,
+    on_step: T,
+    /// The number of partitions so far, used to isolate the nodes round-robin.
+    partitions: usize,
 }
 
-impl<T: FnMut(Step)> Watch<'_, T> {
-    /// A change that is `about` these nodes.
-    fn step(
+impl<T: FnMut(StepResult)> StepRunner<'_, T> {
+    /// Measures a planned change that affects the `involved` nodes.
+    fn measure_change(
         &mut self,
-        cluster: &mut Cluster,
-        (name, about): (&str, &[u64]),
-        act: impl FnOnce(&mut Cluster) -> Result<(), String>,
+        cluster: &mut LocalCluster,
+        (name, involved): (&str, &[u64]),
+        action: impl FnOnce(&mut LocalCluster) -> Result<(), String>,
     ) -> Result<(), String> {
-        self.measure(cluster, (name, about), Kind::Change, act)
+        self.measure(cluster, (name, involved), StepKind::Change, action)
     }
 
-    /// Waits as long as a step will be compared with, then takes it. Where there are wires, a node that it is not `about` is cut off
-    /// before, which has a measure of its own, and is heard again [`CUT_FOR`] after the step began, be that over or not.
+    /// Waits for the baseline period, then runs and measures `action`.
+    ///
+    /// With partitions, a node that is not `involved` is isolated first, which is measured as a
+    /// step of its own. It is reconnected [`PARTITION_OVERLAP`] after the action starts, whether or
+    /// not the action has finished.
     fn measure(
         &mut self,
-        cluster: &mut Cluster,
-        (name, about): (&str, &[u64]),
-        kind: Kind,
-        act: impl FnOnce(&mut Cluster) -> Result<(), String>,
+        cluster: &mut LocalCluster,
+        (name, involved): (&str, &[u64]),
+        kind: StepKind,
+        action: impl FnOnce(&mut LocalCluster) -> Result<(), String>,
     ) -> Result<(), String> {
-        let Some(wires) = cluster.wires.clone() else {
-            rest(self.calm);
-            return self.at_once(name, kind, || act(cluster));
+        let Some(network) = cluster.network.clone() else {
+            sleep(self.baseline);
+            return self.measure_now(name, kind, || action(cluster));
         };
         let others: Vec<u64> =
-            cluster.numbers().into_iter().filter(|n| !about.contains(n)).collect();
-        let node = others[self.cuts % others.len()];
-        self.cuts += 1;
-        self.at_once(format!("  node {node} is cut off"), Kind::Cut, || cluster.cut(node))?;
-        looks::cut_off(cluster, node)?;
-        rest(self.calm);
+            cluster.node_ids().into_iter().filter(|n| !involved.contains(n)).collect();
+        let node = others[self.partitions % others.len()];
+        self.partitions += 1;
+        self.measure_now(format!("  node {node} is isolated"), StepKind::Partition, || {
+            cluster.isolate(node)
+        })?;
+        checks::check_partition_reported(cluster, node)?;
+        sleep(self.baseline);
         std::thread::scope(|scope| {
             let healed = scope.spawn(|| {
-                rest(CUT_FOR);
-                wires.heal()
+                sleep(PARTITION_OVERLAP);
+                network.heal()
             });
-            self.at_once(name, kind, || act(cluster))?;
-            healed.join().expect("healing does not panic")
+            self.measure_now(name, kind, || action(cluster))?;
+            healed.join().expect("the healing thread should not panic")
         })?;
-        self.at_once(format!("  node {node} is heard again"), Kind::Cut, || back(cluster, node))
+        self.measure_now(format!("  node {node} is reconnected"), StepKind::Partition, || {
+            wait_until_reachable(cluster, node)
+        })
     }
 
-    fn at_once(
+    fn measure_now(
         &mut self,
         name: impl Into<String>,
-        kind: Kind,
-        act: impl FnOnce() -> Result<(), String>,
+        kind: StepKind,
+        action: impl FnOnce() -> Result<(), String>,
     ) -> Result<(), String> {
-        let begun = Instant::now();
-        act()?;
-        let took = begun.elapsed();
-        rest(AFTERMATH.saturating_sub(took));
-        self.compare((name.into(), kind), (begun, took), begun..begun + took.max(AFTERMATH))
-    }
-
-    /// Somebody hostile comes, and stays after the onset for as long as it was calm.
-    fn attack(&mut self, cluster: &Cluster, who: &Hostile) -> Result<(), String> {
-        rest(EBB + self.calm);
-        let begun = Instant::now();
-        cluster.attack(who)?;
-        let stays = begun + ONSET;
-        self.compare(("somebody hostile comes".into(), Kind::Onset), (begun, ONSET), begun..stays)?;
-        let lasting = stays..stays + self.calm;
-        self.compare(("  and stays".into(), Kind::Attack), (begun, self.calm), lasting)?;
-        let whole = ONSET + self.calm;
-        self.compare(
-            ("  from first to last".into(), Kind::Visit),
-            (begun, whole),
-            begun..begun + whole,
+        let started = Instant::now();
+        action()?;
+        let took = started.elapsed();
+        sleep(MEASUREMENT_TIME_MIN.saturating_sub(took));
+        self.report_latencies(
+            (name.into(), kind),
+            (started, took),
+            started..started + took.max(MEASUREMENT_TIME_MIN),
         )
     }
 
-    /// Tells how messages fared that were due `during` a step, beside those of the calm before it had `begun`.
-    fn compare(
+    /// Runs one attack, which lasts for the onset plus the length of the baseline, and reports both
+    /// parts and the total.
+    fn measure_attack(&mut self, cluster: &LocalCluster, plan: &AttackPlan) -> Result<(), String> {
+        sleep(ATTACK_COOLDOWN + self.baseline);
+        let started = Instant::now();
+        cluster.run_attack(plan)?;
+        let onset_end = started + ATTACK_ONSET;
+        self.report_latencies(
+            ("attack onset".into(), StepKind::AttackOnset),
+            (started, ATTACK_ONSET),
+            started..onset_end,
+        )?;
+        let sustained = onset_end..onset_end + self.baseline;
+        self.report_latencies(
+            ("  sustained attack".into(), StepKind::SustainedAttack),
+            (started, self.baseline),
+            sustained,
+        )?;
+        let total = ATTACK_ONSET + self.baseline;
+        self.report_latencies(
+            ("  whole attack".into(), StepKind::WholeAttack),
+            (started, total),
+            started..started + total,
+        )
+    }
+
+    /// Reports the latencies of the messages due `during` a step, next to those of the baseline
+    /// before it `started`.
+    fn report_latencies(
         &mut self,
-        (name, kind): (String, Kind),
-        (begun, took): (Instant, Duration),
+        (name, kind): (String, StepKind),
+        (started, took): (Instant, Duration),
         during: Range<Instant>,
     ) -> Result<(), String> {
-        let before = self.load.seen(begun - self.calm, begun);
-        self.load.answered(during.end)?;
-        let during = self.load.seen(during.start, during.end);
-        (self.tell)(Step {
+        let before = self.load.latency_between(started - self.baseline, started);
+        self.load.wait_for_responses(during.end)?;
+        let during = self.load.latency_between(during.start, during.end);
+        (self.on_step)(StepResult {
             name,
             took,
             acknowledged: during.acknowledged,
-            before_ms: before.p99_ms,
-            before_longest_ms: before.longest_ms,
-            during_ms: during.p99_ms,
-            longest_ms: during.longest_ms,
-            longest_after: during.longest_at - begun,
+            baseline_p99_ms: before.p99_ms,
+            baseline_max_ms: before.max_ms,
+            p99_ms: during.p99_ms,
+            max_ms: during.max_ms,
+            slowest_due_after: during.slowest_due_at - started,
             kind,
         });
         Ok(())
     }
 }
 
-/// The whole life. `tell` is given each step when it is over.
+/// Runs the steps that `args` selects. Calls `on_step` with the result of each.
 pub(super) fn run(
-    plan: &Lifecycle,
-    cluster: &mut Cluster,
-    load: &Load,
-    tell: impl FnMut(Step),
+    args: &LifecycleArgs,
+    cluster: &mut LocalCluster,
+    load: &LoadGenerator,
+    on_step: impl FnMut(StepResult),
 ) -> Result<(), String> {
-    let calm = Duration::from_secs(plan.seconds);
-    let mut watch = Watch { load, calm, tell, cuts: 0 };
-    match plan.only {
+    let baseline = Duration::from_secs(args.seconds);
+    let mut runner = StepRunner { load, baseline, on_step, partitions: 0 };
+    match args.only {
         None => {}
-        Some(Only::Handovers) => return hand_over(plan, cluster, &mut watch),
-        Some(Only::Replacements) => {
-            fill(cluster)?;
+        Some(LifecycleMode::LeaderTransfers) => {
+            return transfer_leadership(args, cluster, &mut runner);
+        }
+        Some(LifecycleMode::Replacements) => {
+            grow_and_fill(cluster)?;
             return [3, 2]
                 .into_iter()
-                .try_for_each(|node| replace(cluster, &mut watch, node, Kind::Change));
+                .try_for_each(|node| replace(cluster, &mut runner, node, StepKind::Change));
         }
-        Some(Only::LargeReplacement) => {
+        Some(LifecycleMode::LargeReplacement) => {
             cluster.grow()?;
-            cluster.store(LARGE_MIB)?;
-            return replace(cluster, &mut watch, 3, Kind::Large);
+            cluster.fill(LARGE_MIB)?;
+            return replace(cluster, &mut runner, 3, StepKind::LargeReplacement);
         }
-        Some(Only::Restarts) => {
-            fill(cluster)?;
-            return (0..ROUNDS).try_for_each(|_| restart_all(cluster, &mut watch));
+        Some(LifecycleMode::Restarts) => {
+            grow_and_fill(cluster)?;
+            return (0..RESTART_ROUNDS).try_for_each(|_| rolling_restart(cluster, &mut runner));
         }
-        Some(Only::Idle) => {
-            rest(calm);
+        Some(LifecycleMode::Idle) => {
+            sleep(baseline);
             return Ok(());
         }
-        Some(Only::Attacks) => {
-            let plot = |number| cluster.plot(number, &plan.attacks, ONSET + calm);
-            let attackers = if plan.afresh { ATTACKS } else { 1 };
-            let all: Vec<Hostile> = (0..attackers).map(plot).collect::<Result<_, _>>()?;
-            let mut turns = all.iter().cycle().zip(0..ATTACKS);
-            return turns.try_for_each(|(who, _)| watch.attack(cluster, who));
+        Some(LifecycleMode::Attacks) => {
+            let prepare =
+                |number| cluster.prepare_attack(number, &args.attacks, ATTACK_ONSET + baseline);
+            let attackers = if args.new_attackers { ATTACK_ROUNDS } else { 1 };
+            let plans: Vec<AttackPlan> = (0..attackers).map(prepare).collect::<Result<_, _>>()?;
+            let mut rounds = plans.iter().cycle().zip(0..ATTACK_ROUNDS);
+            return rounds.try_for_each(|(plan, _)| runner.measure_attack(cluster, plan));
         }
     }
-    watch.step(cluster, ("grow from three to five", &[]), Cluster::grow)?;
-    hand_over(plan, cluster, &mut watch)?;
-    watch.step(cluster, ("drain node 1", &[1]), |cluster| drain(cluster))?;
-    watch.step(cluster, ("undrain node 1", &[1]), |cluster| {
-        cluster.ask(&["node", "undrain", "1"])?;
-        cluster.settle()
+    runner.measure_change(cluster, ("grow from three to five", &[]), LocalCluster::grow)?;
+    transfer_leadership(args, cluster, &mut runner)?;
+    runner.measure_change(cluster, ("drain node 1", &[1]), |cluster| drain(cluster))?;
+    runner.measure_change(cluster, ("undrain node 1", &[1]), |cluster| {
+        cluster.admin(&["node", "undrain", "1"])?;
+        cluster.wait_for_rebalance()
     })?;
-    replace(cluster, &mut watch, 3, Kind::Change)?;
-    // Four nodes do not survive that one is cut off while another one is away.
-    if !plan.partitions {
-        decommission(cluster, &mut watch)?;
+    replace(cluster, &mut runner, 3, StepKind::Change)?;
+    // Decommission later: four nodes would lose their quorum with one isolated and another down.
+    if !args.partitions {
+        decommission(cluster, &mut runner)?;
     }
-    watch.step(cluster, ("split shard 1", &[]), |cluster| {
-        cluster.ask(&["shard", "split", "1"])?;
-        cluster.until("the halves are led", |cluster| {
-            let groups = cluster.ask(&["shard", "show", "5"])?;
-            Ok(groups["leader"].is_u64())
+    runner.measure_change(cluster, ("split shard 1", &[]), |cluster| {
+        cluster.admin(&["shard", "split", "1"])?;
+        cluster.wait_until("the new shard has a leader", |cluster| {
+            let shard = cluster.admin(&["shard", "show", "5"])?;
+            Ok(shard["leader"].is_u64())
         })?;
-        cluster.settle()
+        cluster.wait_for_rebalance()
     })?;
-    watch.step(cluster, ("another authority signs", &[]), |cluster| rotate(cluster))?;
-    restart_all(cluster, &mut watch)?;
-    kill_in_turn(plan, cluster, &mut watch)?;
-    if plan.partitions {
-        decommission(cluster, &mut watch)?;
+    runner.measure_change(cluster, ("rotate the CA", &[]), |cluster| rotate_ca(cluster))?;
+    rolling_restart(cluster, &mut runner)?;
+    kill_each_node(args, cluster, &mut runner)?;
+    if args.partitions {
+        decommission(cluster, &mut runner)?;
     }
     Ok(())
 }
 
-/// Five nodes that nobody asks for anything; where there are wires, also while one is cut off. The most of a core that one took.
-pub(super) fn idle(cluster: &mut Cluster, mut tell: impl FnMut(&str)) -> Result<f64, String> {
+/// Measures five idle nodes, and with partitions also while one is isolated. Returns the highest
+/// CPU use as a fraction of a core.
+pub(super) fn measure_idle_cpu(
+    cluster: &mut LocalCluster,
+    mut print_line: impl FnMut(&str),
+) -> Result<f64, String> {
     cluster.grow()?;
-    let mut watch = |cluster: &Cluster, how: &str| {
-        rest(QUIET_AFTER);
-        let busiest = looks::busiest(cluster)?;
-        tell(&format!("five idle nodes, {how}: {:.1} % of a core at most", busiest * 100.0));
-        Ok::<_, String>(busiest)
+    let mut measure = |cluster: &LocalCluster, label: &str| {
+        sleep(LEADER_SETTLE_TIME);
+        let max_cpu = checks::max_cpu_usage(cluster)?;
+        print_line(&format!(
+            "five idle nodes, {label}: {:.1} % of a core at most",
+            max_cpu * 100.0
+        ));
+        Ok::<_, String>(max_cpu)
     };
-    let whole = watch(cluster, "all heard")?;
-    let Some(wires) = cluster.wires.clone() else { return Ok(whole) };
-    cluster.cut(1)?;
-    let apart = watch(cluster, "one cut off")?;
-    wires.heal()?;
-    back(cluster, 1)?;
-    Ok(whole.max(apart))
+    let connected = measure(cluster, "all connected")?;
+    let Some(network) = cluster.network.clone() else { return Ok(connected) };
+    cluster.isolate(1)?;
+    let partitioned = measure(cluster, "one isolated")?;
+    network.heal()?;
+    wait_until_reachable(cluster, 1)?;
+    Ok(connected.max(partitioned))
 }
 
-/// Each node that is killed is started again, and catches up by log before the next fault.
-fn kill_in_turn<T: FnMut(Step)>(
-    plan: &Lifecycle,
-    cluster: &mut Cluster,
-    watch: &mut Watch<'_, T>,
+/// Kills the nodes round-robin. Each is restarted and must catch up from the log before the next
+/// kill.
+fn kill_each_node<T: FnMut(StepResult)>(
+    args: &LifecycleArgs,
+    cluster: &mut LocalCluster,
+    runner: &mut StepRunner<'_, T>,
 ) -> Result<(), String> {
-    for node in cluster.numbers().into_iter().cycle().take(plan.kills as usize) {
-        looks::caught_up_by_log(cluster, node)?;
+    for node in cluster.node_ids().into_iter().cycle().take(args.kills as usize) {
+        checks::check_no_snapshot_received(cluster, node)?;
         let name = format!("kill node {node}");
-        watch.measure(cluster, (&name, &[node]), Kind::Kill, |cluster| cluster.kill(node))?;
-        cluster.revive(node)?;
-        back(cluster, node)?;
-        looks::caught_up(cluster, node)?;
-        cluster.settle()?;
+        runner.measure(cluster, (&name, &[node]), StepKind::Kill, |cluster| cluster.kill(node))?;
+        cluster.start_again(node)?;
+        wait_until_reachable(cluster, node)?;
+        checks::wait_until_caught_up(cluster, node)?;
+        cluster.wait_for_rebalance()?;
     }
-    cluster.numbers().into_iter().try_for_each(|node| looks::caught_up_by_log(cluster, node))
+    cluster
+        .node_ids()
+        .into_iter()
+        .try_for_each(|node| checks::check_no_snapshot_received(cluster, node))
 }
 
-fn decommission<T: FnMut(Step)>(
-    cluster: &mut Cluster,
-    watch: &mut Watch<'_, T>,
+fn decommission<T: FnMut(StepResult)>(
+    cluster: &mut LocalCluster,
+    runner: &mut StepRunner<'_, T>,
 ) -> Result<(), String> {
-    watch.step(cluster, ("decommission node 2: four are left", &[2]), |cluster| {
-        cluster.ask(&["node", "decommission", "2"])?;
-        gone(cluster, 2)
+    runner.measure_change(cluster, ("decommission node 2: four are left", &[2]), |cluster| {
+        cluster.admin(&["node", "decommission", "2"])?;
+        wait_until_removed(cluster, 2)
     })?;
     cluster.stop(2)?;
-    cluster.sites.retain(|site| site.node != 2);
+    cluster.instances.retain(|site| site.node != 2);
     Ok(())
 }
 
-fn rotate(cluster: &Cluster) -> Result<(), String> {
-    let mut done = Value::Null;
-    // It is refused while a node is not heard.
-    cluster.until("another authority comes", |cluster| {
-        done = cluster.ask(&["cert", "rotate-ca"])?;
+fn rotate_ca(cluster: &LocalCluster) -> Result<(), String> {
+    let mut output = Value::Null;
+    // Rotation is refused while a node is unreachable, so retry.
+    cluster.wait_until("the CA rotation is accepted", |cluster| {
+        output = cluster.admin(&["cert", "rotate-ca"])?;
         Ok(true)
     })?;
-    match done["rotation"].is_null() {
-        true => cluster.settle(),
-        false => Err(format!("the authority has not changed: {done}")),
+    match output["rotation"].is_null() {
+        true => cluster.wait_for_rebalance(),
+        false => Err(format!("the CA rotation did not finish: {output}")),
     }
 }
 
-/// Five nodes that have much stored: what changes then has something to send, and to write before it stops.
-fn fill(cluster: &mut Cluster) -> Result<(), String> {
+/// Grows to five nodes and fills them with data, so that later changes have something to transfer
+/// and flush.
+fn grow_and_fill(cluster: &mut LocalCluster) -> Result<(), String> {
     cluster.grow()?;
-    cluster.capacity(FILL_SECONDS).map(drop)
+    cluster.measure_throughput(FILL_SECONDS).map(drop)
 }
 
-/// A node and its disk are lost, and another one takes its place.
-fn replace<T: FnMut(Step)>(
-    cluster: &mut Cluster,
-    watch: &mut Watch<'_, T>,
+/// Destroys a node and its disk, then replaces it with a new node.
+fn replace<T: FnMut(StepResult)>(
+    cluster: &mut LocalCluster,
+    runner: &mut StepRunner<'_, T>,
     node: u64,
-    kind: Kind,
+    kind: StepKind,
 ) -> Result<(), String> {
-    // The kill has a measure of its own; the replacement is compared with the time after it.
-    let lost = format!("node {node} and its disk are gone");
-    watch.at_once(lost, Kind::Kill, || cluster.destroy(node))?;
-    watch.measure(cluster, (&format!("replace node {node}"), &[]), kind, |cluster| {
-        let token = cluster.token(&["node", "replace", &node.to_string()])?;
+    // The kill is measured separately. The replacement's baseline is the time after it.
+    let name = format!("destroy node {node} and its disk");
+    runner.measure_now(name, StepKind::Kill, || cluster.destroy(node))?;
+    runner.measure(cluster, (&format!("replace node {node}"), &[]), kind, |cluster| {
+        let token = cluster.create_token(&["node", "replace", &node.to_string()])?;
         cluster.join(&token)?;
-        gone(cluster, node)
+        wait_until_removed(cluster, node)
     })
 }
 
-fn restart_all<T: FnMut(Step)>(
-    cluster: &mut Cluster,
-    watch: &mut Watch<'_, T>,
+fn rolling_restart<T: FnMut(StepResult)>(
+    cluster: &mut LocalCluster,
+    runner: &mut StepRunner<'_, T>,
 ) -> Result<(), String> {
-    let name = match cluster.upgrade() {
-        true => "upgrade every node in turn",
-        false => "restart every node in turn",
+    let name = match cluster.switch_to_current_release() {
+        true => "rolling upgrade",
+        false => "rolling restart",
     };
-    let all = cluster.numbers();
-    watch.step(cluster, (name, &all[..1]), |cluster| {
+    let all = cluster.node_ids();
+    runner.measure_change(cluster, (name, &all[..1]), |cluster| {
         for node in all.iter().copied() {
-            cluster.ask(&["node", "drain", &node.to_string()])?;
-            leads_nothing(cluster, node)?;
+            cluster.admin(&["node", "drain", &node.to_string()])?;
+            wait_until_leads_nothing(cluster, node)?;
             cluster.stop(node)?;
-            cluster.revive(node)?;
-            back(cluster, node)?;
-            cluster.ask(&["node", "undrain", &node.to_string()])?;
-            cluster.settle()?;
-            // The clients of the next one go to the others.
-            all.iter().try_for_each(|node| looks::caught_up(cluster, *node))?;
+            cluster.start_again(node)?;
+            wait_until_reachable(cluster, node)?;
+            cluster.admin(&["node", "undrain", &node.to_string()])?;
+            cluster.wait_for_rebalance()?;
+            // The next node's clients will fail over to the others, so these must be up to date.
+            all.iter().try_for_each(|node| checks::wait_until_caught_up(cluster, *node))?;
         }
         Ok(())
     })
 }
 
-/// Waits until the cluster has forgotten a node and is at rest.
-fn gone(cluster: &Cluster, node: u64) -> Result<(), String> {
-    cluster.until("the node is forgotten", |cluster| {
-        Ok(cluster.nodes()?.iter().all(|listed| listed["node"] != node))
+/// Waits until a node is no longer a member and rebalancing is done.
+fn wait_until_removed(cluster: &LocalCluster, node: u64) -> Result<(), String> {
+    cluster.wait_until("the node is removed", |cluster| {
+        Ok(cluster.list_nodes()?.iter().all(|listed| listed["node"] != node))
     })?;
-    cluster.settle()
+    cluster.wait_for_rebalance()
 }
 
-/// Waits until a node that was started again serves.
-fn back(cluster: &Cluster, node: u64) -> Result<(), String> {
-    cluster.until("the node is heard again", |cluster| {
-        let listed = cluster.nodes()?;
+/// Waits until the cluster reports a node as alive.
+fn wait_until_reachable(cluster: &LocalCluster, node: u64) -> Result<(), String> {
+    cluster.wait_until("the node is reachable again", |cluster| {
+        let listed = cluster.list_nodes()?;
         let found = listed.iter().find(|listed| listed["node"] == node);
         Ok(found.is_some_and(|found| found["alive"] == true))
     })
 }
 
-fn leader(cluster: &Cluster, shard: &str) -> Result<u64, String> {
-    let shown = cluster.ask(&["shard", "show", shard])?;
-    shown["leader"].as_u64().ok_or_else(|| format!("nobody leads shard {shard}"))
+fn leader(cluster: &LocalCluster, shard: &str) -> Result<u64, String> {
+    let output = cluster.admin(&["shard", "show", shard])?;
+    output["leader"].as_u64().ok_or_else(|| format!("shard {shard} has no leader"))
 }
 
-/// Hands shard 1 over from voter to voter, as often as is planned.
-fn hand_over<T: FnMut(Step)>(
-    plan: &Lifecycle,
-    cluster: &mut Cluster,
-    watch: &mut Watch<'_, T>,
+/// Transfers the leadership of shard 1 from voter to voter, as often as configured.
+fn transfer_leadership<T: FnMut(StepResult)>(
+    args: &LifecycleArgs,
+    cluster: &mut LocalCluster,
+    runner: &mut StepRunner<'_, T>,
 ) -> Result<(), String> {
-    cluster.ask(&["shard", "freeze", "1"])?;
-    for _ in 0..plan.handovers {
-        let shown = cluster.ask(&["shard", "show", "1"])?;
-        let voters: Vec<u64> = shown["votersInForce"]
+    cluster.admin(&["shard", "freeze", "1"])?;
+    for _ in 0..args.transfers {
+        let output = cluster.admin(&["shard", "show", "1"])?;
+        let voters: Vec<u64> = output["votersInForce"]
             .as_array()
             .map(|voters| voters.iter().filter_map(Value::as_u64).collect())
             .unwrap_or_default();
-        let now = leader(cluster, "1")?;
-        // In turn, so that each hands over to each other one.
-        let next = voters.iter().find(|voter| **voter > now).or(voters.first());
-        let to = *next.filter(|to| **to != now).ok_or("nobody to hand over to")?;
-        let name = format!("node {now} hands over to node {to}");
-        watch.measure(cluster, (&name, &[now, to]), Kind::Handover, |cluster| {
-            cluster.ask(&["shard", "transfer", "1", "--to", &to.to_string()])?;
-            cluster.until("it leads", |cluster| Ok(leader(cluster, "1")? == to))
+        let current = leader(cluster, "1")?;
+        // Go round-robin, so that every voter takes part.
+        let next = voters.iter().find(|voter| **voter > current).or(voters.first());
+        let to =
+            *next.filter(|to| **to != current).ok_or("no other voter to transfer leadership to")?;
+        let name = format!("transfer from node {current} to node {to}");
+        runner.measure(cluster, (&name, &[current, to]), StepKind::LeaderTransfer, |cluster| {
+            cluster.admin(&["shard", "transfer", "1", "--to", &to.to_string()])?;
+            cluster.wait_until("the target node is the leader", |cluster| {
+                Ok(leader(cluster, "1")? == to)
+            })
         })?;
     }
-    cluster.ask(&["shard", "freeze", "1", "--off"])?;
-    cluster.settle()
+    cluster.admin(&["shard", "freeze", "1", "--off"])?;
+    cluster.wait_for_rebalance()
 }
 
-fn drain(cluster: &Cluster) -> Result<(), String> {
-    cluster.ask(&["node", "drain", "1"])?;
-    leads_nothing(cluster, 1)
+fn drain(cluster: &LocalCluster) -> Result<(), String> {
+    cluster.admin(&["node", "drain", "1"])?;
+    wait_until_leads_nothing(cluster, 1)
 }
 
-fn leads_nothing(cluster: &Cluster, node: u64) -> Result<(), String> {
-    cluster.until("it leads nothing", |cluster| {
+fn wait_until_leads_nothing(cluster: &LocalCluster, node: u64) -> Result<(), String> {
+    cluster.wait_until("the node leads no group", |cluster| {
         for shard in 0..=4 {
             if leader(cluster, &shard.to_string())? == node {
                 return Ok(false);

@@ -1,160 +1,164 @@
-//! Every fault there is, by name.
+//! The catalogue of all faults, by name.
 
-use crate::disk::Damage;
+use crate::disk::CorruptionKind;
 
 use super::Fault;
-use super::faults::Who;
-use super::faults::authority::Authority;
-use super::faults::crash::{Crash, How};
-use super::faults::growth::Growth;
-use super::faults::membership::{Operator, Work};
-use super::faults::newcomer::{Going, Newcomer};
-use super::faults::partition::{Partition, Shape};
-use super::faults::resources::{Thing, Want};
-use super::faults::rot::{Rot, Where};
-use super::faults::split::Split;
-use super::faults::storage::{Ailment, IllDisk};
-use super::faults::storms::{Again, Storm};
-use super::faults::time::{Clock, WrongClock};
-use super::faults::traffic::{Mishap, Mishaps};
-use super::faults::unbuilt::Unbuilt;
-use super::faults::upgrade::Upgrade;
+use super::faults::Target;
+use super::faults::ca_rotation::CaRotation;
+use super::faults::clock::{ClockFault, ClockFaultKind};
+use super::faults::corruption::{CorruptionFault, CorruptionTarget};
+use super::faults::crash::{CrashFault, CrashKind};
+use super::faults::growth::GrowthFault;
+use super::faults::membership::{OperatorAction, OperatorFault};
+use super::faults::partition::{PartitionFault, PartitionShape};
+use super::faults::replacement::{Departure, ReplacementFault};
+use super::faults::resources::{Resource, ResourceFault};
+use super::faults::split::SplitFault;
+use super::faults::storage::{DiskFault, DiskFaultKind};
+use super::faults::storms::{StormFault, StormKind};
+use super::faults::traffic::{NetworkFault, NetworkFaultKind};
+use super::faults::unimplemented::UnimplementedFault;
+use super::faults::upgrade::UpgradeFault;
 
-/// All faults, in the order of what they break.
+/// Returns all faults, grouped by what they affect.
 #[must_use]
 pub fn catalogue() -> Vec<Box<dyn Fault>> {
     let mut all: Vec<Box<dyn Fault>> = Vec::new();
-    for (name, how, who) in [
-        ("kill-one", How::Kill, Who::One),
-        ("kill-minority", How::Kill, Who::Minority),
-        ("kill-leader", How::Kill, Who::Leader),
-        ("kill-majority", How::Kill, Who::Majority),
-        ("kill-all", How::Kill, Who::All),
-        ("power-one", How::Power, Who::One),
-        ("power-minority", How::Power, Who::Minority),
-        ("power-leader", How::Power, Who::Leader),
-        ("power-majority", How::Power, Who::Majority),
-        ("power-all", How::Power, Who::All),
-        ("pause-one", How::Pause, Who::One),
-        ("pause-leader", How::Pause, Who::Leader),
-        ("pause-majority", How::Pause, Who::Majority),
-        ("pause-all", How::Pause, Who::All),
-        ("freeze-one", How::Freeze, Who::One),
+    for (name, kind, target) in [
+        ("kill-one", CrashKind::Kill, Target::One),
+        ("kill-minority", CrashKind::Kill, Target::Minority),
+        ("kill-leader", CrashKind::Kill, Target::Leader),
+        ("kill-majority", CrashKind::Kill, Target::Majority),
+        ("kill-all", CrashKind::Kill, Target::All),
+        ("power-one", CrashKind::PowerLoss, Target::One),
+        ("power-minority", CrashKind::PowerLoss, Target::Minority),
+        ("power-leader", CrashKind::PowerLoss, Target::Leader),
+        ("power-majority", CrashKind::PowerLoss, Target::Majority),
+        ("power-all", CrashKind::PowerLoss, Target::All),
+        ("pause-one", CrashKind::Pause, Target::One),
+        ("pause-leader", CrashKind::Pause, Target::Leader),
+        ("pause-majority", CrashKind::Pause, Target::Majority),
+        ("pause-all", CrashKind::Pause, Target::All),
+        ("freeze-one", CrashKind::Freeze, Target::One),
     ] {
-        all.push(Box::new(Crash::new(name, how, who)));
+        all.push(Box::new(CrashFault::new(name, kind, target)));
     }
     for (name, shape) in [
-        ("isolate-one", Shape::Isolate),
-        ("isolate-leader", Shape::IsolateLeader),
-        ("halves", Shape::Halves),
-        ("bridge", Shape::Bridge),
-        ("ring", Shape::Ring),
-        ("deaf-one", Shape::Deaf),
-        ("mute-one", Shape::Mute),
-        ("clients-cut", Shape::Clients),
-        ("clients-reset", Shape::ClientsReset),
-        ("clients-cut-all", Shape::ClientsAll),
+        ("isolate-one", PartitionShape::Isolate),
+        ("isolate-leader", PartitionShape::IsolateLeader),
+        ("halves", PartitionShape::Halves),
+        ("bridge", PartitionShape::Bridge),
+        ("ring", PartitionShape::Ring),
+        ("deaf-one", PartitionShape::DropInbound),
+        ("mute-one", PartitionShape::DropOutbound),
+        ("clients-cut", PartitionShape::ClientsToOne),
+        ("clients-reset", PartitionShape::ClientsReset),
+        ("clients-cut-all", PartitionShape::ClientsToAll),
     ] {
-        all.push(Box::new(Partition::new(name, shape)));
+        all.push(Box::new(PartitionFault::new(name, shape)));
     }
-    network(&mut all);
-    disks(&mut all);
-    machine(&mut all);
-    for (name, work) in [
-        ("drain-leader", Work::Drain),
-        ("leader-transfer", Work::Transfer),
-        ("membership-change", Work::Move),
+    add_network_faults(&mut all);
+    add_disk_faults(&mut all);
+    add_host_faults(&mut all);
+    for (name, action) in [
+        ("drain-leader", OperatorAction::Drain),
+        ("leader-transfer", OperatorAction::Transfer),
+        ("membership-change", OperatorAction::MoveVoters),
     ] {
-        all.push(Box::new(Operator::new(name, work)));
+        all.push(Box::new(OperatorFault::new(name, action)));
     }
-    for (name, going) in [("disk-lost", Going::Lost), ("leave-and-join", Going::Told)] {
-        all.push(Box::new(Newcomer::new(name, going)));
+    for (name, departure) in
+        [("disk-lost", Departure::DiskLost), ("leave-and-join", Departure::Decommissioned)]
+    {
+        all.push(Box::new(ReplacementFault::new(name, departure)));
     }
-    all.push(Box::new(Growth::new()));
-    all.push(Box::new(Split::new()));
-    for (name, cuts) in [("rolling-upgrade", false), ("upgrade-partition", true)] {
-        all.push(Box::new(Upgrade::new(name, cuts)));
+    all.push(Box::new(GrowthFault::new()));
+    all.push(Box::new(SplitFault::new()));
+    for (name, with_partitions) in [("rolling-upgrade", false), ("upgrade-partition", true)] {
+        all.push(Box::new(UpgradeFault::new(name, with_partitions)));
     }
-    all.push(Box::new(Authority::new()));
-    all.push(Box::new(Unbuilt {
+    all.push(Box::new(CaRotation::new()));
+    all.push(Box::new(UnimplementedFault {
         name: "torn-writes",
-        reason: "not built: blocks of one write that arrive in part need a disk of our own (FUSE)",
+        reason: "not implemented: torn writes need a custom file system (FUSE)",
     }));
     all
 }
 
-fn network(all: &mut Vec<Box<dyn Fault>>) {
-    for (name, mishap) in [
-        ("loss", Mishap::Loss),
-        ("delay", Mishap::Delay),
-        ("reorder", Mishap::Overtake),
-        ("duplicate", Mishap::Twice),
-        ("damage", Mishap::Damage),
-        ("slow-link", Mishap::Slow),
-        ("link-flap", Mishap::Flap),
-        ("small-packets", Mishap::Small),
-        ("large-packets-lost", Mishap::Swallow),
+fn add_network_faults(all: &mut Vec<Box<dyn Fault>>) {
+    for (name, kind) in [
+        ("loss", NetworkFaultKind::Loss),
+        ("delay", NetworkFaultKind::Delay),
+        ("reorder", NetworkFaultKind::Reorder),
+        ("duplicate", NetworkFaultKind::Duplicate),
+        ("corrupt-packets", NetworkFaultKind::Corrupt),
+        ("slow-link", NetworkFaultKind::LowBandwidth),
+        ("link-flap", NetworkFaultKind::Flap),
+        ("small-packets", NetworkFaultKind::SmallMtu),
+        ("large-packets-lost", NetworkFaultKind::MtuBlackHole),
     ] {
-        all.push(Box::new(Mishaps::new(name, mishap)));
+        all.push(Box::new(NetworkFault::new(name, kind)));
     }
 }
 
-fn disks(all: &mut Vec<Box<dyn Fault>>) {
-    for (name, ailment) in [
-        ("slow-disk", Ailment::Slow),
-        ("stalled-disk", Ailment::Stalled),
-        ("slow-sync", Ailment::SlowSync),
-        ("disk-full", Ailment::Full),
-        ("disk-gone", Ailment::Gone),
-        ("sync-error-once", Ailment::SyncErrorOnce),
-        ("sync-errors", Ailment::SyncErrors),
-        ("write-errors", Ailment::WriteErrors),
-        ("write-no-space", Ailment::WriteFull),
-        ("read-errors", Ailment::ReadErrors),
+fn add_disk_faults(all: &mut Vec<Box<dyn Fault>>) {
+    for (name, kind) in [
+        ("slow-disk", DiskFaultKind::Slow),
+        ("stalled-disk", DiskFaultKind::Stalled),
+        ("slow-sync", DiskFaultKind::SlowSync),
+        ("disk-full", DiskFaultKind::Full),
+        ("disk-gone", DiskFaultKind::Detached),
+        ("sync-error-once", DiskFaultKind::SyncErrorOnce),
+        ("sync-errors", DiskFaultKind::SyncErrors),
+        ("write-errors", DiskFaultKind::WriteErrors),
+        ("write-no-space", DiskFaultKind::WriteNoSpace),
+        ("read-errors", DiskFaultKind::ReadErrors),
     ] {
-        all.push(Box::new(IllDisk::new(name, ailment)));
+        all.push(Box::new(DiskFault::new(name, kind)));
     }
-    for (name, place, damage) in [
-        ("journal-bit", Where::Journal, Damage::Bit),
-        ("journal-tail", Where::Journal, Damage::Tail),
-        ("journal-file-gone", Where::Journal, Damage::Gone),
-        ("tables-bit", Where::Tables, Damage::Bit),
-        ("tables-tail", Where::Tables, Damage::Tail),
+    for (name, target, kind) in [
+        ("journal-bit", CorruptionTarget::Journal, CorruptionKind::BitFlip),
+        ("journal-tail", CorruptionTarget::Journal, CorruptionKind::Truncate),
+        ("journal-file-gone", CorruptionTarget::Journal, CorruptionKind::Delete),
+        ("tables-bit", CorruptionTarget::Tables, CorruptionKind::BitFlip),
+        ("tables-tail", CorruptionTarget::Tables, CorruptionKind::Truncate),
     ] {
-        all.push(Box::new(Rot::new(name, place, damage)));
+        all.push(Box::new(CorruptionFault::new(name, target, kind)));
     }
 }
 
-fn machine(all: &mut Vec<Box<dyn Fault>>) {
-    for (name, clock) in [
-        ("clock-ahead", Clock::Ahead),
-        ("clock-behind", Clock::Behind),
-        ("clock-strobe", Clock::Strobe),
-        ("clock-drift", Clock::Drift),
-        ("monotonic-drift", Clock::MonotonicDrift),
+fn add_host_faults(all: &mut Vec<Box<dyn Fault>>) {
+    for (name, kind) in [
+        ("clock-ahead", ClockFaultKind::Ahead),
+        ("clock-behind", ClockFaultKind::Behind),
+        ("clock-strobe", ClockFaultKind::Strobe),
+        ("clock-drift", ClockFaultKind::Drift),
+        ("monotonic-drift", ClockFaultKind::MonotonicDrift),
     ] {
-        all.push(Box::new(WrongClock::new(name, clock)));
+        all.push(Box::new(ClockFault::new(name, kind)));
     }
-    for (name, thing) in
-        [("little-cpu", Thing::Cpu), ("little-memory", Thing::Memory), ("few-files", Thing::Files)]
-    {
-        all.push(Box::new(Want::new(name, thing)));
-    }
-    for (name, again) in [
-        ("rolling-restart", Again::Restart),
-        ("leader-storm", Again::Leader),
-        ("reconnect-storm", Again::Reconnect),
-        ("address-change", Again::Address),
-        ("snapshot-storm", Again::Snapshot),
+    for (name, resource) in [
+        ("cpu-limit", Resource::Cpu),
+        ("memory-limit", Resource::Memory),
+        ("fd-limit", Resource::Files),
     ] {
-        all.push(Box::new(Storm::new(name, again)));
+        all.push(Box::new(ResourceFault::new(name, resource)));
+    }
+    for (name, kind) in [
+        ("rolling-restart", StormKind::RollingRestart),
+        ("leader-storm", StormKind::KillLeader),
+        ("reconnect-storm", StormKind::Reconnect),
+        ("address-change", StormKind::AddressChange),
+        ("snapshot-storm", StormKind::Snapshot),
+    ] {
+        all.push(Box::new(StormFault::new(name, kind)));
     }
 }
 
-/// The fault of this name.
+/// Returns the fault called `name`, if any.
 #[must_use]
-pub fn named(name: &str) -> Option<Box<dyn Fault>> {
-    catalogue().into_iter().find(|fault| fault.kind().name == name)
+pub fn find_fault(name: &str) -> Option<Box<dyn Fault>> {
+    catalogue().into_iter().find(|fault| fault.spec().name == name)
 }
 
 #[cfg(test)]
@@ -163,13 +167,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_fault_has_a_name_of_its_own_and_is_found_by_it() {
-        let names: Vec<&str> = catalogue().iter().map(|fault| fault.kind().name).collect();
-        let different: BTreeSet<&str> = names.iter().copied().collect();
-        assert_eq!(different.len(), names.len());
+    fn fault_names_are_unique_and_can_be_looked_up() {
+        let names: Vec<&str> = catalogue().iter().map(|fault| fault.spec().name).collect();
+        let unique: BTreeSet<&str> = names.iter().copied().collect();
+        assert_eq!(unique.len(), names.len());
         for name in names {
-            assert_eq!(named(name).map(|fault| fault.kind().name), Some(name));
+            assert_eq!(find_fault(name).map(|fault| fault.spec().name), Some(name));
         }
-        assert!(named("no-such").is_none());
+        assert!(find_fault("no-such").is_none());
     }
 }

@@ -1,57 +1,60 @@
-//! Which mechanism works on this machine, and what is missing where one does not.
+//! Reports which fault injection mechanisms this machine supports, and what is missing for the
+//! others.
 //!
-//! Looks at tools, kernel and rights; it changes nothing. That a fault bites is seen by trying it (`trial`).
+//! It only inspects tools, kernel features and privileges. `trial` verifies that the faults really
+//! take effect.
 
 use std::path::Path;
 
-use crate::cluster::{Controller, shell};
+use crate::cluster::{CgroupController, shell};
 
-/// What was found of one mechanism.
+/// The availability of one fault injection mechanism.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    /// The mechanism.
+pub struct MechanismStatus {
+    /// The mechanism's name.
     pub mechanism: &'static str,
     /// The faults that need it.
     pub faults: &'static str,
-    /// Nothing when it works; else what is missing and how it is had.
+    /// What is missing and how to get it, or `None` if the mechanism is available.
     pub missing: Option<String>,
 }
 
-/// Whether this process may make namespaces and mount disks.
+/// Returns whether this process is root, which it needs to create namespaces and mount disks.
 #[must_use]
 pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// All mechanisms.
+/// Checks all mechanisms.
 #[must_use]
-pub fn doctor() -> Vec<Finding> {
-    let find = |mechanism, faults, missing: Option<String>| Finding { mechanism, faults, missing };
+pub fn doctor() -> Vec<MechanismStatus> {
+    let status =
+        |mechanism, faults, missing: Option<String>| MechanismStatus { mechanism, faults, missing };
     let root = (!is_root()).then(|| "run as root".to_owned());
     let device =
-        |path: &str, how: &str| (!Path::new(path).exists()).then(|| format!("no {path}: {how}"));
+        |path: &str, hint: &str| (!Path::new(path).exists()).then(|| format!("no {path}: {hint}"));
     vec![
-        find("root", "all", root),
-        find(
+        status("root", "all", root),
+        status(
             "network namespaces (ip, nsenter)",
             "all",
-            tools(&[("ip", "iproute2"), ("nsenter", "util-linux")]),
+            missing_tool(&[("ip", "iproute2"), ("nsenter", "util-linux")]),
         ),
-        find(
+        status(
             "packet filter (nft)",
             "partitions, loss, large packets, storms, addresses",
-            tools(&[("nft", "nftables")]),
+            missing_tool(&[("nft", "nftables")]),
         ),
-        find(
+        status(
             "TAP interfaces",
             "delay, reorder, duplicate, damage",
             device("/dev/net/tun", "the kernel needs CONFIG_TUN (modprobe tun)"),
         ),
-        find("token bucket (tc)", "slow-link", tools(&[("tc", "iproute2")])),
-        find(
+        status("token bucket (tc)", "slow-link", missing_tool(&[("tc", "iproute2")])),
+        status(
             "loop-mounted ext4",
             "power, disk-full, disk-gone, stalled and slow disk",
-            tools(&[
+            missing_tool(&[
                 ("mkfs.ext4", "e2fsprogs"),
                 ("losetup", "mount"),
                 ("mount", "mount"),
@@ -60,36 +63,37 @@ pub fn doctor() -> Vec<Finding> {
             .or_else(|| {
                 device("/dev/loop-control", "the kernel needs CONFIG_BLK_DEV_LOOP (modprobe loop)")
             })
-            .or_else(|| file_system("ext4")),
+            .or_else(|| missing_file_system("ext4")),
         ),
-        find(
+        status(
             "C compiler for the shim",
             "clocks, failing and slow syncs, reads, writes",
-            tools(&[("cc", "gcc libc6-dev")]),
+            missing_tool(&[("cc", "gcc libc6-dev")]),
         ),
-        find("cgroup v1: freezer", "freeze-one", controller(Controller::Freezer)),
-        find("cgroup v1: cpu", "little-cpu", controller(Controller::Cpu)),
-        find("cgroup v1: memory", "little-memory", controller(Controller::Memory)),
-        find("cgroup v1: blkio", "slow-disk", controller(Controller::Disk)),
-        find("prlimit", "few-files", tools(&[("prlimit", "util-linux")])),
+        status("cgroup v1: freezer", "freeze-one", controller(CgroupController::Freezer)),
+        status("cgroup v1: cpu", "cpu-limit", controller(CgroupController::Cpu)),
+        status("cgroup v1: memory", "memory-limit", controller(CgroupController::Memory)),
+        status("cgroup v1: blkio", "slow-disk", controller(CgroupController::BlockIo)),
+        status("prlimit", "fd-limit", missing_tool(&[("prlimit", "util-linux")])),
     ]
 }
 
-/// The first of these tools that is missing, with the Debian package that has it.
-fn tools(needed: &[(&str, &str)]) -> Option<String> {
-    let missing = needed.iter().find(|(tool, _)| !shell::there_is(tool));
+/// Describes the first missing tool and the Debian package that provides it.
+fn missing_tool(needed: &[(&str, &str)]) -> Option<String> {
+    let missing = needed.iter().find(|(tool, _)| !shell::is_installed(tool));
     missing.map(|(tool, package)| format!("no {tool}: apt-get install {package}"))
 }
 
-fn controller(controller: Controller) -> Option<String> {
-    let none = "no such hierarchy: boot with systemd.unified_cgroup_hierarchy=0, or mount it below /sys/fs/cgroup";
-    controller.own().is_none().then(|| none.to_owned())
+fn controller(controller: CgroupController) -> Option<String> {
+    let hint = "the hierarchy is not mounted: boot with systemd.unified_cgroup_hierarchy=0, or mount \
+         it under /sys/fs/cgroup";
+    controller.current_dir().is_none().then(|| hint.to_owned())
 }
 
-fn file_system(name: &str) -> Option<String> {
+fn missing_file_system(name: &str) -> Option<String> {
     let known = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
-    let there = known.lines().any(|line| line.split_whitespace().last() == Some(name));
-    (!there).then(|| format!("the kernel does not know {name} (modprobe {name})"))
+    let is_supported = known.lines().any(|line| line.split_whitespace().last() == Some(name));
+    (!is_supported).then(|| format!("the kernel does not support {name} (modprobe {name})"))
 }
 
 #[cfg(test)]
@@ -97,14 +101,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_tool_is_named_with_its_package() {
-        assert_eq!(tools(&[("sh", "dash")]), None);
-        let missing = tools(&[("sh", "dash"), ("no-such-tool", "a-package")]);
+    fn missing_tool_is_reported_with_its_package() {
+        assert_eq!(missing_tool(&[("sh", "dash")]), None);
+        let missing = missing_tool(&[("sh", "dash"), ("no-such-tool", "a-package")]);
         assert_eq!(missing.as_deref(), Some("no no-such-tool: apt-get install a-package"));
     }
 
     #[test]
-    fn every_mechanism_is_looked_at_without_being_root() {
+    fn doctor_checks_all_mechanisms_without_root() {
         let found = doctor();
         assert!(found.len() >= 10);
         assert_eq!(found[0].missing.is_none(), is_root());

@@ -1,104 +1,118 @@
-//! The faults themselves, by what they break.
+//! The fault implementations and their shared helpers.
 
-pub(super) mod authority;
+pub(super) mod ca_rotation;
+pub(super) mod clock;
+pub(super) mod corruption;
 pub(super) mod crash;
 pub(super) mod growth;
 pub(super) mod membership;
-pub(super) mod newcomer;
 pub(super) mod partition;
+pub(super) mod replacement;
 pub(super) mod resources;
-pub(super) mod rot;
 pub(super) mod split;
 pub(super) mod storage;
 pub(super) mod storms;
-pub(super) mod time;
 pub(super) mod traffic;
-pub(super) mod unbuilt;
+pub(super) mod unimplemented;
 pub(super) mod upgrade;
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Setback, within};
-use crate::dice::Dice;
+use crate::cluster::{Cluster, HarnessError, poll_until};
+use crate::rng::SeededRng;
 
-use super::schedule::{Kind, Toll};
-use super::{Scope, Skipped};
+use super::schedule::{FaultImpact, FaultSpec};
+use super::{FaultScope, SkippedFault};
 
-/// A node that was started again lives within this.
-const BACK_WITHIN: Duration = Duration::from_secs(45);
-/// And serves within this, unless another fault keeps every leader from it: then things go on without it.
-const SERVES_WITHIN: Duration = Duration::from_secs(8);
-/// How often it is looked at.
-const LOOK: Duration = Duration::from_millis(50);
+/// A restarted node must be live within this time.
+const RESTART_LIVE_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long to wait for a restarted node to be ready. Another fault may cut it off from the
+/// leaders, in which case liveness is enough.
+const RESTART_READY_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many a fault is for.
+/// The nodes that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Who {
+pub(super) enum Target {
     /// One of the victims.
     One,
     /// All victims.
     Minority,
-    /// Whoever leads most: the first of the victims.
+    /// The node that leads the most groups, which is the first victim.
     Leader,
-    /// One more than half of all nodes.
+    /// A random smallest majority of all nodes.
     Majority,
     /// Every node.
     All,
 }
 
-impl Who {
-    /// What a fault takes that takes these away.
-    fn toll(self) -> Toll {
+impl Target {
+    /// Returns the impact of taking these nodes down.
+    fn impact(self) -> FaultImpact {
         match self {
-            Self::One | Self::Minority | Self::Leader => Toll::Victims,
-            Self::Majority | Self::All => Toll::Quorum,
+            Self::One | Self::Minority | Self::Leader => FaultImpact::Victims,
+            Self::Majority | Self::All => FaultImpact::QuorumLoss,
         }
     }
 
-    /// A kind of this name that takes these away.
-    fn kind(self, name: &'static str) -> Kind {
-        Kind { name, toll: self.toll(), leader: self == Self::Leader }
+    /// Returns the spec of a fault called `name` that takes these nodes down.
+    fn spec(self, name: &'static str) -> FaultSpec {
+        FaultSpec { name, impact: self.impact(), targets_leader: self == Self::Leader }
     }
 
-    /// The running nodes that are meant.
-    fn choose(self, cluster: &Cluster, dice: &mut Dice, scope: &Scope) -> Result<Vec<u8>, Skipped> {
+    /// Selects the target nodes, leaving out those that are not running.
+    fn choose(
+        self,
+        cluster: &Cluster,
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<Vec<u8>, SkippedFault> {
         let mut chosen = match self {
-            Self::One => vec![*dice.pick(&scope.victims)],
+            Self::One => vec![*rng.pick(&scope.victims)],
             Self::Leader => vec![scope.victims[0]],
             Self::Minority => scope.victims.clone(),
-            Self::All => cluster.all(),
+            Self::All => cluster.all_nodes(),
             Self::Majority => {
-                let mut all = cluster.all();
-                while all.len() > usize::from(cluster.nodes() / 2 + 1) {
-                    all.swap_remove(dice.index(all.len()));
+                let mut all = cluster.all_nodes();
+                while all.len() > usize::from(cluster.node_count() / 2 + 1) {
+                    all.swap_remove(rng.index(all.len()));
                 }
                 all
             }
         };
-        chosen.retain(|node| cluster.running(*node));
+        chosen.retain(|node| cluster.is_running(*node));
         if chosen.is_empty() {
-            return Err(Skipped::new("whoever is meant does not run"));
+            return Err(SkippedFault::new("no target node is running"));
         }
         Ok(chosen)
     }
 }
 
-/// Stops a node in order if it runs, starts it, and waits until it is back. Whether it stopped by itself.
-fn restart(cluster: &mut Cluster, node: u8) -> Result<bool, Setback> {
-    let in_order = cluster.stop(node)?;
+/// Stops a node gracefully if it is running, starts it, and waits until it is back. Returns whether
+/// the shutdown was graceful.
+fn restart(cluster: &mut Cluster, node: u8) -> Result<bool, HarnessError> {
+    let graceful = cluster.stop(node)?;
     cluster.start(node)?;
-    let eyes = cluster.eyes();
-    within(SERVES_WITHIN, LOOK, || eyes.ready(node).then_some(in_order))
-        .or_else(|| within(BACK_WITHIN, LOOK, || eyes.alive(node).then_some(in_order)))
-        .ok_or_else(|| Setback::new(format!("n{node} does not come back")))
+    let probe = cluster.probe();
+    poll_until(RESTART_READY_TIMEOUT, POLL_INTERVAL, || probe.is_ready(node).then_some(graceful))
+        .or_else(|| {
+            poll_until(RESTART_LIVE_TIMEOUT, POLL_INTERVAL, || {
+                probe.is_alive(node).then_some(graceful)
+            })
+        })
+        .ok_or_else(|| HarnessError::new(format!("n{node} did not come back after a restart")))
 }
 
-/// `n1, n3`.
-fn names(nodes: &[u8]) -> String {
+/// Formats nodes as `n1, n3`.
+fn format_nodes(nodes: &[u8]) -> String {
     nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(", ")
 }
 
-/// The one victim of a fault that hits one running node.
-fn one(cluster: &Cluster, dice: &mut Dice, scope: &Scope) -> Result<u8, Skipped> {
-    Who::One.choose(cluster, dice, scope).map(|nodes| nodes[0])
+/// Picks one victim at random. Skips the fault if that node is not running.
+fn pick_victim(
+    cluster: &Cluster,
+    rng: &mut SeededRng,
+    scope: &FaultScope,
+) -> Result<u8, SkippedFault> {
+    Target::One.choose(cluster, rng, scope).map(|nodes| nodes[0])
 }

@@ -1,246 +1,270 @@
-//! Carries out a schedule against a cluster and tells what became of every fault.
+//! Executes a fault schedule against a cluster and reports the progress of every fault.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Setback, now_ns, rest, within};
-use crate::dice::Dice;
+use crate::cluster::{Cluster, HarnessError, now_ns, poll_until, sleep};
+use crate::rng::SeededRng;
 
-use super::schedule::{Act, Mode, Schedule, Terms, Victims};
-use super::{Fault, Scope};
+use super::schedule::{Schedule, ScheduleAction, ScheduleMode, ScheduleOptions, Victims};
+use super::{Fault, FaultScope};
 
-/// A fault is looked at so long after it was installed before the schedule goes on; it is looked at again before it heals.
-const BITES_WITHIN: Duration = Duration::from_secs(2);
-/// How often it is looked at.
-const LOOK: Duration = Duration::from_millis(100);
-/// After a period every node serves again within this, or it is told that it does not.
-const SETTLES_WITHIN: Duration = Duration::from_secs(45);
-/// How long the nemesis rests at most before it hears that it should stop.
-const NAP: Duration = Duration::from_millis(100);
+/// How long to wait for a fault to take effect before the schedule continues. It is verified again
+/// before healing.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time allowed for all nodes to be ready between periods. A timeout is reported as an event.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(45);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What became of a fault, for the history.
+/// The progress of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
-    /// It is being installed.
+pub enum NemesisPhase {
+    /// The fault is being installed.
     Install,
-    /// It is in place and was seen to bite.
+    /// The fault is installed and its effect was observed.
     Installed,
-    /// It was in place, but nobody saw it bite.
+    /// The fault was installed, but no effect was observed.
     Indeterminate,
-    /// It is not in place.
+    /// The fault could not be installed.
     Skipped,
-    /// It is being taken away.
+    /// The fault is being healed.
     Heal,
-    /// It is gone.
+    /// The fault is healed.
     Healed,
 }
 
-/// One line of what the nemesis did.
+/// An event reported by the nemesis.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deed {
-    /// Nanoseconds of the machine's monotonic clock.
+pub struct NemesisEvent {
+    /// The time in nanoseconds of the monotonic clock.
     pub at_ns: u64,
-    /// The fault; `settle` for the wait between periods, `heal-all` for the end, `end` for a process that ended by itself.
+    /// The fault's name, or `settle` for the wait between periods, `heal-all` for the final
+    /// healing, or `end` for a node that exited on its own.
     pub fault: &'static str,
-    /// How far it is.
-    pub phase: Phase,
-    /// Whom, how much, why not.
+    /// The phase that the fault entered.
+    pub phase: NemesisPhase,
+    /// The targets, parameters, evidence or reason for skipping.
     pub detail: String,
 }
 
-/// How often each fault got how far.
+/// How often each fault reached each phase.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sum {
-    /// By fault and phase.
-    pub counts: BTreeMap<(&'static str, Phase), u32>,
+pub struct NemesisSummary {
+    /// The counts by fault name and phase.
+    pub counts: BTreeMap<(&'static str, NemesisPhase), u32>,
 }
 
-impl Sum {
-    /// Faults of all kinds that were seen to bite.
+impl NemesisSummary {
+    /// Returns the total number of faults that took effect.
     #[must_use]
-    pub fn bitten(&self) -> u32 {
+    pub fn effective_count(&self) -> u32 {
         self.counts
             .iter()
-            .filter(|((_, phase), _)| *phase == Phase::Installed)
+            .filter(|((_, phase), _)| *phase == NemesisPhase::Installed)
             .map(|(_, n)| n)
             .sum()
     }
 }
 
-/// A schedule with the faults that it speaks of.
+/// Injects and heals faults according to a schedule.
 pub struct Nemesis {
     faults: Vec<Box<dyn Fault>>,
     schedule: Schedule,
-    /// Of the faults in place: what was done, and whether it was seen to bite.
+    /// For each installed fault, its description and whether its effect was observed.
     active: BTreeMap<usize, (String, bool)>,
-    aim: Aim,
-    sum: Sum,
+    period_victims: PeriodVictims,
+    summary: NemesisSummary,
 }
 
 impl Nemesis {
-    /// Draws the schedule of a seed.
+    /// Creates a nemesis with the schedule that `seed` determines.
     #[must_use]
-    pub fn schedule(seed: u64, faults: Vec<Box<dyn Fault>>, mode: Mode, terms: &Terms) -> Self {
-        let kinds: Vec<_> = faults.iter().map(|fault| fault.kind()).collect();
-        let schedule = Schedule::draw(seed, &kinds, mode, terms);
-        Self { faults, schedule, active: BTreeMap::new(), aim: Aim::default(), sum: Sum::default() }
+    pub fn new(
+        seed: u64,
+        faults: Vec<Box<dyn Fault>>,
+        mode: ScheduleMode,
+        options: &ScheduleOptions,
+    ) -> Self {
+        let specs: Vec<_> = faults.iter().map(|fault| fault.spec()).collect();
+        let schedule = Schedule::generate(seed, &specs, mode, options);
+        Self {
+            faults,
+            schedule,
+            active: BTreeMap::new(),
+            period_victims: PeriodVictims::default(),
+            summary: NemesisSummary::default(),
+        }
     }
 
-    /// What will be done when.
+    /// Returns the schedule.
     #[must_use]
-    pub fn steps(&self) -> &Schedule {
+    pub fn schedule(&self) -> &Schedule {
         &self.schedule
     }
 
-    /// Carries it out, until its end or until `stop`; then heals everything and looks whether everything is healed.
-    /// Faults that could not be installed, and nodes that end by themselves, are told and do not stop it.
+    /// Executes the schedule until it ends or `stop` is set, then heals all faults and verifies
+    /// that none remains. Skipped faults and node exits are reported to `on_event` and do not stop
+    /// the run.
     ///
     /// # Errors
-    /// When something could not be healed.
+    /// If a fault cannot be healed.
     pub fn run(
         mut self,
         cluster: &mut Cluster,
         stop: &AtomicBool,
-        tell: &mut dyn FnMut(Deed),
-    ) -> Result<Sum, Setback> {
-        let begin = now_ns();
-        let mut late = Duration::ZERO;
-        for (at, act) in std::mem::take(&mut self.schedule.steps) {
-            while Duration::from_nanos(now_ns() - begin) < at + late
+        on_event: &mut dyn FnMut(NemesisEvent),
+    ) -> Result<NemesisSummary, HarnessError> {
+        let started = now_ns();
+        let mut delay = Duration::ZERO;
+        for (at, action) in std::mem::take(&mut self.schedule.steps) {
+            while Duration::from_nanos(now_ns() - started) < at + delay
                 && !stop.load(Ordering::Relaxed)
             {
-                rest(NAP);
+                sleep(STOP_POLL_INTERVAL);
             }
             if stop.load(Ordering::Relaxed) {
                 break;
             }
             let before = now_ns();
-            self.carry_out(act, cluster, tell)?;
-            // What took long moves all that follows: a period is never cut short.
-            late += Duration::from_nanos(now_ns() - before).saturating_sub(BITES_WITHIN);
+            self.execute(action, cluster, on_event)?;
+            // A slow step delays all later steps, so that no period is cut short.
+            delay += Duration::from_nanos(now_ns() - before).saturating_sub(VERIFY_TIMEOUT);
         }
-        self.end(cluster, tell)
+        self.heal_all(cluster, on_event)
     }
 
-    fn carry_out(
+    fn execute(
         &mut self,
-        act: Act,
+        action: ScheduleAction,
         cluster: &mut Cluster,
-        tell: &mut dyn FnMut(Deed),
-    ) -> Result<(), Setback> {
-        match act {
-            Act::Settle => {
-                self.aim = Aim::default();
-                self.settle(cluster, tell);
+        on_event: &mut dyn FnMut(NemesisEvent),
+    ) -> Result<(), HarnessError> {
+        match action {
+            ScheduleAction::Settle => {
+                self.period_victims = PeriodVictims::default();
+                self.settle(cluster, on_event);
             }
-            Act::Install { fault, victims, seed } => {
-                self.install(fault, &victims, seed, cluster, tell);
+            ScheduleAction::Install { fault, victims, seed } => {
+                self.install(fault, &victims, seed, cluster, on_event);
             }
-            Act::Heal { fault } => self.heal(fault, cluster, tell)?,
+            ScheduleAction::Heal { fault } => self.heal(fault, cluster, on_event)?,
         }
-        for end in cluster.notice_ends() {
-            let detail = format!("n{} ended by itself, {}: {}", end.node, end.status, end.last);
-            self.tell(tell, "end", Phase::Installed, detail);
+        for exit in cluster.collect_exits() {
+            let detail =
+                format!("n{} exited on its own, {}: {}", exit.node, exit.status, exit.log_tail);
+            self.emit(on_event, "end", NemesisPhase::Installed, detail);
         }
         Ok(())
     }
 
-    fn tell(
+    fn emit(
         &mut self,
-        tell: &mut dyn FnMut(Deed),
+        on_event: &mut dyn FnMut(NemesisEvent),
         fault: &'static str,
-        phase: Phase,
+        phase: NemesisPhase,
         detail: String,
     ) {
         if !matches!(fault, "end" | "settle" | "heal-all") {
-            *self.sum.counts.entry((fault, phase)).or_default() += 1;
+            *self.summary.counts.entry((fault, phase)).or_default() += 1;
         }
-        tell(Deed { at_ns: now_ns(), fault, phase, detail });
+        on_event(NemesisEvent { at_ns: now_ns(), fault, phase, detail });
     }
 
-    fn settle(&mut self, cluster: &mut Cluster, tell: &mut dyn FnMut(Deed)) {
+    fn settle(&mut self, cluster: &mut Cluster, on_event: &mut dyn FnMut(NemesisEvent)) {
         if !self.active.is_empty() {
             return;
         }
-        if let Err(error) = cluster.wait_ready(SETTLES_WITHIN) {
-            self.tell(tell, "settle", Phase::Indeterminate, error.to_string());
+        if let Err(error) = cluster.wait_ready(SETTLE_TIMEOUT) {
+            self.emit(on_event, "settle", NemesisPhase::Indeterminate, error.to_string());
         }
     }
 
     fn install(
         &mut self,
-        number: usize,
+        index: usize,
         victims: &Victims,
         seed: u64,
         cluster: &mut Cluster,
-        tell: &mut dyn FnMut(Deed),
+        on_event: &mut dyn FnMut(NemesisEvent),
     ) {
-        let name = self.faults[number].kind().name;
-        let scope = Scope { victims: self.aim.take(victims, || cluster.busiest()) };
-        self.tell(tell, name, Phase::Install, format!("{:?}", scope.victims));
-        let fault = &mut self.faults[number];
-        match fault.install(cluster, &mut Dice::new(seed, 1), &scope) {
-            Err(skipped) => self.tell(tell, name, Phase::Skipped, skipped.reason),
+        let name = self.faults[index].spec().name;
+        let scope = FaultScope {
+            victims: self.period_victims.resolve(victims, || cluster.busiest_leader()),
+        };
+        self.emit(on_event, name, NemesisPhase::Install, format!("{:?}", scope.victims));
+        let fault = &mut self.faults[index];
+        match fault.install(cluster, &mut SeededRng::new(seed, 1), &scope) {
+            Err(skipped) => self.emit(on_event, name, NemesisPhase::Skipped, skipped.reason),
             Ok(installed) => {
-                let seen = within(BITES_WITHIN, LOOK, || fault.verify(cluster).ok());
-                if let Some(seen) = &seen {
-                    let detail = format!("{}: {seen}", installed.detail);
-                    self.tell(tell, name, Phase::Installed, detail);
+                let evidence =
+                    poll_until(VERIFY_TIMEOUT, POLL_INTERVAL, || fault.verify(cluster).ok());
+                if let Some(evidence) = &evidence {
+                    let detail = format!("{}: {evidence}", installed.detail);
+                    self.emit(on_event, name, NemesisPhase::Installed, detail);
                 }
-                self.active.insert(number, (installed.detail, seen.is_some()));
+                self.active.insert(index, (installed.detail, evidence.is_some()));
             }
         }
     }
 
     fn heal(
         &mut self,
-        number: usize,
+        index: usize,
         cluster: &mut Cluster,
-        tell: &mut dyn FnMut(Deed),
-    ) -> Result<(), Setback> {
-        let Some((detail, seen)) = self.active.remove(&number) else { return Ok(()) };
-        let fault = &mut self.faults[number];
-        let name = fault.kind().name;
-        if !seen {
-            let (phase, why) = match fault.verify(cluster) {
-                Ok(seen) => (Phase::Installed, seen),
-                Err(why) => (Phase::Indeterminate, why),
+        on_event: &mut dyn FnMut(NemesisEvent),
+    ) -> Result<(), HarnessError> {
+        let Some((detail, verified)) = self.active.remove(&index) else { return Ok(()) };
+        let fault = &mut self.faults[index];
+        let name = fault.spec().name;
+        if !verified {
+            let (phase, reason) = match fault.verify(cluster) {
+                Ok(verified) => (NemesisPhase::Installed, verified),
+                Err(reason) => (NemesisPhase::Indeterminate, reason),
             };
-            self.tell(tell, name, phase, format!("{detail}: {why}"));
+            self.emit(on_event, name, phase, format!("{detail}: {reason}"));
         }
-        self.tell(tell, name, Phase::Heal, String::new());
-        self.faults[number].heal(cluster).map_err(|error| error.while_doing(name))?;
-        self.tell(tell, name, Phase::Healed, String::new());
+        self.emit(on_event, name, NemesisPhase::Heal, String::new());
+        self.faults[index].heal(cluster).map_err(|error| error.with_context(name))?;
+        self.emit(on_event, name, NemesisPhase::Healed, String::new());
         Ok(())
     }
 
-    fn end(mut self, cluster: &mut Cluster, tell: &mut dyn FnMut(Deed)) -> Result<Sum, Setback> {
+    fn heal_all(
+        mut self,
+        cluster: &mut Cluster,
+        on_event: &mut dyn FnMut(NemesisEvent),
+    ) -> Result<NemesisSummary, HarnessError> {
         let active: Vec<usize> = self.active.keys().copied().collect();
-        for number in active {
-            self.heal(number, cluster, tell)?;
+        for index in active {
+            self.heal(index, cluster, on_event)?;
         }
-        self.tell(tell, "heal-all", Phase::Heal, String::new());
+        self.emit(on_event, "heal-all", NemesisPhase::Heal, String::new());
         cluster.heal()?;
-        self.tell(tell, "heal-all", Phase::Healed, String::new());
-        Ok(self.sum)
+        self.emit(on_event, "heal-all", NemesisPhase::Healed, String::new());
+        Ok(self.summary)
     }
 }
 
-/// Whom a period's faults mean. The leader is found out once: whoever leads after a first fault is somebody else, and two
-/// of three would be missing.
+/// The victims of the current period. The leader is resolved only once: after the first fault
+/// another node leads, and targeting that one too would take down two of three nodes.
 #[derive(Debug, Default)]
-struct Aim(Option<Vec<u8>>);
+struct PeriodVictims(Option<Vec<u8>>);
 
-impl Aim {
-    fn take(&mut self, victims: &Victims, busiest: impl FnOnce() -> Option<u8>) -> Vec<u8> {
+impl PeriodVictims {
+    fn resolve(
+        &mut self,
+        victims: &Victims,
+        busiest_leader: impl FnOnce() -> Option<u8>,
+    ) -> Vec<u8> {
         let find = || {
             let mut nodes = victims.nodes.clone();
-            if victims.leader
-                && let Some(leader) = busiest()
+            if victims.targets_leader
+                && let Some(leader) = busiest_leader()
             {
                 match nodes.iter().position(|node| *node == leader) {
-                    Some(place) => nodes.swap(0, place),
+                    Some(position) => nodes.swap(0, position),
                     None => nodes[0] = leader,
                 }
             }
@@ -255,12 +279,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_of_one_period_mean_one_leader_though_another_leads_meanwhile() {
-        let victims = Victims { nodes: vec![2], leader: true };
-        let mut aim = Aim::default();
-        assert_eq!(aim.take(&victims, || Some(1)), [1]);
-        assert_eq!(aim.take(&victims, || Some(3)), [1]);
-        assert_eq!(Aim::default().take(&victims, || Some(3)), [3], "another period");
-        assert_eq!(Aim::default().take(&victims, || None), [2], "nobody leads");
+    fn leader_is_resolved_once_per_period() {
+        let victims = Victims { nodes: vec![2], targets_leader: true };
+        let mut period = PeriodVictims::default();
+        assert_eq!(period.resolve(&victims, || Some(1)), [1]);
+        assert_eq!(period.resolve(&victims, || Some(3)), [1]);
+        assert_eq!(
+            PeriodVictims::default().resolve(&victims, || Some(3)),
+            [3],
+            "a new period resolves the leader again"
+        );
+        assert_eq!(
+            PeriodVictims::default().resolve(&victims, || None),
+            [2],
+            "without a leader the scheduled victim is used"
+        );
     }
 }

@@ -1,250 +1,263 @@
-//! When which fault comes and goes: a pure function of the seed and the terms.
+//! Generates fault schedules as a pure function of the seed and the options.
 //!
-//! Where a quorum is to be kept, all faults of a period that can take a node away share the same few victims, and what
-//! takes more than that is left out.
+//! If the quorum must be preserved, all faults of a period that can take nodes down share the same
+//! minority of victims, and faults that affect more nodes are excluded.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::dice::Dice;
+use crate::rng::SeededRng;
 
-/// How faults follow each other.
+/// How faults are chosen for each period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Mode {
-    /// One fault a period.
+pub enum ScheduleMode {
+    /// One random fault per period.
     Single,
-    /// One fault a period, all in turn: the periods of a seed go on where those of the seed before ended.
+    /// One fault per period, round-robin. Each seed continues where the previous seed ended.
     Each,
-    /// Two at once.
+    /// Two random faults at once.
     Pair,
-    /// A new random subset every period, a quarter of the periods quiet.
+    /// Up to three random faults per period. A quarter of the periods have none.
     Mix,
-    /// One after the other without healing, then healed in another order.
+    /// Three faults, installed one after another and then healed in random order.
     Swizzle,
-    /// One fault a period, always at whoever leads most.
+    /// One random fault per period, always aimed at the node that leads the most groups.
     Targeted,
-    /// Two at once, all pairs in turn, as with [`Mode::Each`].
+    /// Two faults at once, going through all pairs round-robin as in [`ScheduleMode::Each`].
     EveryPair,
 }
 
-/// What a fault takes from the cluster while it lasts.
+/// The effect of a fault on availability.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Toll {
-    /// All nodes go on, if slower or confused.
-    Nothing,
-    /// Its victims may be missing.
+pub enum FaultImpact {
+    /// All nodes stay available, though possibly degraded.
+    Degraded,
+    /// The victims may be unavailable.
     Victims,
-    /// Its victims change while it lasts: nothing else may be missing at the same time.
-    Alone,
-    /// There may be no quorum.
-    Quorum,
+    /// The fault chooses or changes its own victims, so no other fault may take a node down at the
+    /// same time.
+    Exclusive,
+    /// The cluster may lose its quorum.
+    QuorumLoss,
 }
 
-/// A fault as a schedule sees it.
+/// The properties of a fault that scheduling depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Kind {
-    /// Its name.
+pub struct FaultSpec {
+    /// The fault's name.
     pub name: &'static str,
-    /// What it takes.
-    pub toll: Toll,
-    /// Whether it means whoever leads most when it comes.
-    pub leader: bool,
+    /// The fault's effect on availability.
+    pub impact: FaultImpact,
+    /// Whether the fault targets the node that leads the most groups at installation time.
+    pub targets_leader: bool,
 }
 
-/// What a schedule must keep to.
+/// The constraints on a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
-    /// Nodes of the cluster.
+pub struct ScheduleOptions {
+    /// The number of nodes.
     pub nodes: u8,
-    /// Whether a quorum must be connected and alive at every moment.
+    /// Whether a quorum must be alive and connected at all times.
     pub keep_quorum: bool,
-    /// Time from one choice of faults to the next.
+    /// The time from one choice of faults to the next.
     pub period: Duration,
-    /// Time of the whole schedule; whole periods only.
+    /// The total duration, rounded down to whole periods.
     pub length: Duration,
 }
 
-/// Whom a period's faults may hit.
+/// The nodes that a period's faults may target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Victims {
-    /// The nodes.
+    /// The node numbers.
     pub nodes: Vec<u8>,
-    /// Whether the first is to be replaced by whoever leads most.
-    pub leader: bool,
+    /// Whether the first node is replaced at run time by the node that leads the most groups.
+    pub targets_leader: bool,
 }
 
-/// One thing to do.
+/// One step of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Act {
-    /// Wait until every node that is not harmed serves.
+pub enum ScheduleAction {
+    /// Waits until all nodes are ready. Starts each period.
     Settle,
-    /// Install the fault of this number.
+    /// Installs a fault.
     Install {
-        /// Its place in the list of kinds.
+        /// The fault's index in the list of specs.
         fault: usize,
-        /// Whom it may hit.
+        /// The nodes that it may target.
         victims: Victims,
-        /// Seed of its own choices.
+        /// The seed for its own random choices.
         seed: u64,
     },
-    /// Heal the fault of this number.
+    /// Heals a fault.
     Heal {
-        /// Its place in the list of kinds.
+        /// The fault's index in the list of specs.
         fault: usize,
     },
 }
 
-/// What to do when, in the order of time.
+/// A timed sequence of nemesis actions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
-    /// Time since the beginning, and what to do then.
-    pub steps: Vec<(Duration, Act)>,
+    /// The actions in order, each with its offset from the start.
+    pub steps: Vec<(Duration, ScheduleAction)>,
 }
 
 impl Schedule {
-    /// How many pairs of so many faults there are.
+    /// Returns the number of unordered pairs among `faults` faults.
     #[must_use]
-    pub fn pairs(faults: usize) -> usize {
+    pub fn pair_count(faults: usize) -> usize {
         faults * faults.saturating_sub(1) / 2
     }
 
-    /// Draws a schedule. Without a kind that the terms admit it is empty.
+    /// Generates a schedule. It is empty if the options allow none of the faults.
     #[must_use]
-    pub fn draw(seed: u64, kinds: &[Kind], mode: Mode, terms: &Terms) -> Self {
-        let mut drawing = Drawing {
-            dice: Dice::new(seed, 0x6e65_6d65),
-            kinds,
-            terms,
+    pub fn generate(
+        seed: u64,
+        specs: &[FaultSpec],
+        mode: ScheduleMode,
+        options: &ScheduleOptions,
+    ) -> Self {
+        let mut builder = ScheduleBuilder {
+            rng: SeededRng::new(seed, 0x6e65_6d65),
+            specs,
+            options,
             mode,
-            turn: 0,
+            period_number: 0,
             steps: Vec::new(),
         };
-        let admitted: Vec<usize> = (0..kinds.len()).filter(|n| drawing.admits(*n)).collect();
-        let periods = terms.length.as_millis() / terms.period.as_millis().max(1);
+        let allowed: Vec<usize> = (0..specs.len()).filter(|n| builder.is_allowed(*n)).collect();
+        let periods = options.length.as_millis() / options.period.as_millis().max(1);
         let periods = u32::try_from(periods).unwrap_or(0);
-        let before = seed.wrapping_sub(1).wrapping_mul(u64::from(periods));
+        let first_period = seed.wrapping_sub(1).wrapping_mul(u64::from(periods));
         for period in 0..periods {
-            if !admitted.is_empty() {
-                drawing.turn = before.wrapping_add(u64::from(period));
-                drawing.period(terms.period * period, &admitted);
+            if !allowed.is_empty() {
+                builder.period_number = first_period.wrapping_add(u64::from(period));
+                builder.add_period(options.period * period, &allowed);
             }
         }
-        Self { steps: drawing.steps }
+        Self { steps: builder.steps }
     }
 
-    /// Time until the last step.
+    /// Returns the offset of the last step.
     #[must_use]
     pub fn length(&self) -> Duration {
         self.steps.last().map_or(Duration::ZERO, |(at, _)| *at)
     }
 }
 
-struct Drawing<'a> {
-    dice: Dice,
-    kinds: &'a [Kind],
-    terms: &'a Terms,
-    mode: Mode,
-    /// The number of the period, over all seeds.
-    turn: u64,
-    steps: Vec<(Duration, Act)>,
+struct ScheduleBuilder<'a> {
+    rng: SeededRng,
+    specs: &'a [FaultSpec],
+    options: &'a ScheduleOptions,
+    mode: ScheduleMode,
+    /// The number of the current period, counted across consecutive seeds.
+    period_number: u64,
+    steps: Vec<(Duration, ScheduleAction)>,
 }
 
-impl Drawing<'_> {
-    fn admits(&self, fault: usize) -> bool {
-        !self.terms.keep_quorum || self.kinds[fault].toll != Toll::Quorum
+impl ScheduleBuilder<'_> {
+    fn is_allowed(&self, fault: usize) -> bool {
+        !self.options.keep_quorum || self.specs[fault].impact != FaultImpact::QuorumLoss
     }
 
-    fn period(&mut self, begin: Duration, admitted: &[usize]) {
-        self.steps.push((begin, Act::Settle));
+    fn add_period(&mut self, start: Duration, allowed: &[usize]) {
+        self.steps.push((start, ScheduleAction::Settle));
         let wanted = match self.mode {
-            Mode::Single | Mode::Each | Mode::Targeted => 1,
-            Mode::Pair | Mode::EveryPair => 2,
-            Mode::Mix if self.dice.chance(250) => 0,
-            Mode::Mix => 1 + self.dice.index(3),
-            Mode::Swizzle => 3,
+            ScheduleMode::Single | ScheduleMode::Each | ScheduleMode::Targeted => 1,
+            ScheduleMode::Pair | ScheduleMode::EveryPair => 2,
+            ScheduleMode::Mix if self.rng.chance(250) => 0,
+            ScheduleMode::Mix => 1 + self.rng.index(3),
+            ScheduleMode::Swizzle => 3,
         };
         let chosen = match self.mode {
-            Mode::Each => vec![admitted[self.place(admitted.len())]],
-            Mode::EveryPair if admitted.len() > 1 => self.pair(admitted),
-            _ => self.choose(wanted, admitted),
+            ScheduleMode::Each => vec![allowed[self.round_robin_index(allowed.len())]],
+            ScheduleMode::EveryPair if allowed.len() > 1 => self.next_pair(allowed),
+            _ => self.choose(wanted, allowed),
         };
-        let victims = self.victims(&chosen);
-        let period = self.terms.period;
+        let victims = self.choose_victims(&chosen);
+        let period = self.options.period;
         let mut heals = Vec::new();
-        for (place, fault) in chosen.iter().enumerate() {
-            // Swizzle: one by one over the first half; else all at the beginning.
-            let nth = u32::try_from(place).unwrap_or(0);
-            let later = if self.mode == Mode::Swizzle { period * nth / 6 } else { Duration::ZERO };
-            let seed = self.dice.roll();
-            let act = Act::Install { fault: *fault, victims: victims.clone(), seed };
-            self.steps.push((begin + later, act));
+        for (position, fault) in chosen.iter().enumerate() {
+            // A swizzle staggers its faults over the first half of the period. Other modes install
+            // them at the start.
+            let nth = u32::try_from(position).unwrap_or(0);
+            let delay =
+                if self.mode == ScheduleMode::Swizzle { period * nth / 6 } else { Duration::ZERO };
+            let seed = self.rng.next_u64();
+            let action = ScheduleAction::Install { fault: *fault, victims: victims.clone(), seed };
+            self.steps.push((start + delay, action));
             heals.push(*fault);
         }
-        self.heal(begin, heals);
+        self.add_heals(start, heals);
     }
 
-    /// Heals at two thirds of the period; swizzled, one by one in another order over the second half.
-    fn heal(&mut self, begin: Duration, mut faults: Vec<usize>) {
-        let period = self.terms.period;
-        let mut at = begin + period * 2 / 3;
-        if self.mode == Mode::Swizzle {
-            at = begin + period / 2;
+    /// Heals the faults at two thirds of the period. A swizzle staggers them in random order over
+    /// the second half.
+    fn add_heals(&mut self, start: Duration, mut faults: Vec<usize>) {
+        let period = self.options.period;
+        let mut at = start + period * 2 / 3;
+        if self.mode == ScheduleMode::Swizzle {
+            at = start + period / 2;
         }
         while !faults.is_empty() {
-            let fault = faults.swap_remove(self.dice.index(faults.len()));
-            self.steps.push((at, Act::Heal { fault }));
-            if self.mode == Mode::Swizzle {
+            let fault = faults.swap_remove(self.rng.index(faults.len()));
+            self.steps.push((at, ScheduleAction::Heal { fault }));
+            if self.mode == ScheduleMode::Swizzle {
                 at += period / 8;
             }
         }
     }
 
-    /// Whose turn it is of so many.
-    fn place(&self, length: usize) -> usize {
-        usize::try_from(self.turn % length as u64).expect("below a length")
+    /// Returns the current period's index into a list of `length` items.
+    fn round_robin_index(&self, length: usize) -> usize {
+        usize::try_from(self.period_number % length as u64)
+            .expect("a value below a length fits in a usize")
     }
 
-    /// The pair whose turn it is; only the first of both where they may not come together.
-    fn pair(&self, admitted: &[usize]) -> Vec<usize> {
-        let seconds = |first: usize| (first + 1..admitted.len()).map(move |second| [first, second]);
-        let pairs: Vec<[usize; 2]> = (0..admitted.len()).flat_map(seconds).collect();
-        let pair = pairs[self.place(pairs.len())].map(|place| admitted[place]);
-        if self.clash(pair[0], pair[1]) { vec![pair[0]] } else { pair.to_vec() }
+    /// Returns the current period's pair of faults, or only the first if the two conflict.
+    fn next_pair(&self, allowed: &[usize]) -> Vec<usize> {
+        let pairs_with =
+            |first: usize| (first + 1..allowed.len()).map(move |second| [first, second]);
+        let pairs: Vec<[usize; 2]> = (0..allowed.len()).flat_map(pairs_with).collect();
+        let pair = pairs[self.round_robin_index(pairs.len())].map(|position| allowed[position]);
+        if self.conflicts(pair[0], pair[1]) { vec![pair[0]] } else { pair.to_vec() }
     }
 
-    /// Whether a quorum might be lost if both came together.
-    fn clash(&self, one: usize, other: usize) -> bool {
-        let lonely = |n: usize| self.terms.keep_quorum && self.kinds[n].toll == Toll::Alone;
-        let harmful = |n: usize| self.kinds[n].toll != Toll::Nothing;
-        lonely(one) && harmful(other) || lonely(other) && harmful(one)
+    /// Returns whether the two faults together could break a quorum that must be preserved.
+    fn conflicts(&self, one: usize, other: usize) -> bool {
+        let exclusive =
+            |n: usize| self.options.keep_quorum && self.specs[n].impact == FaultImpact::Exclusive;
+        let takes_nodes_down = |n: usize| self.specs[n].impact != FaultImpact::Degraded;
+        exclusive(one) && takes_nodes_down(other) || exclusive(other) && takes_nodes_down(one)
     }
 
-    /// So many different faults that may come together.
-    fn choose(&mut self, wanted: usize, admitted: &[usize]) -> Vec<usize> {
-        let mut left = admitted.to_vec();
+    /// Chooses up to `wanted` distinct faults that do not conflict.
+    fn choose(&mut self, wanted: usize, allowed: &[usize]) -> Vec<usize> {
+        let mut remaining = allowed.to_vec();
         let mut chosen: Vec<usize> = Vec::new();
-        while chosen.len() < wanted && !left.is_empty() {
-            let fault = left.swap_remove(self.dice.index(left.len()));
-            if !chosen.iter().any(|other| self.clash(fault, *other)) {
+        while chosen.len() < wanted && !remaining.is_empty() {
+            let fault = remaining.swap_remove(self.rng.index(remaining.len()));
+            if !chosen.iter().any(|other| self.conflicts(fault, *other)) {
                 chosen.push(fault);
             }
         }
         chosen
     }
 
-    /// A random minority, at least one node where there is a minority.
-    fn victims(&mut self, chosen: &[usize]) -> Victims {
-        let minority = usize::from((self.terms.nodes - 1) / 2);
-        let mut nodes: Vec<u8> = (1..=self.terms.nodes).collect();
-        for place in (1..nodes.len()).rev() {
-            nodes.swap(place, self.dice.index(place + 1));
+    /// Chooses a random minority of the nodes, but at least one node.
+    fn choose_victims(&mut self, chosen: &[usize]) -> Victims {
+        let minority = usize::from((self.options.nodes - 1) / 2);
+        let mut nodes: Vec<u8> = (1..=self.options.nodes).collect();
+        for position in (1..nodes.len()).rev() {
+            nodes.swap(position, self.rng.index(position + 1));
         }
-        let count = if minority > 1 { 1 + self.dice.index(minority) } else { 1 };
+        let count = if minority > 1 { 1 + self.rng.index(minority) } else { 1 };
         nodes.truncate(count);
-        let leader = self.mode == Mode::Targeted || chosen.iter().any(|n| self.kinds[*n].leader);
-        Victims { nodes, leader }
+        let targets_leader = self.mode == ScheduleMode::Targeted
+            || chosen.iter().any(|n| self.specs[*n].targets_leader);
+        Victims { nodes, targets_leader }
     }
 }
 
@@ -253,71 +266,75 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    const KINDS: [Kind; 6] = [
-        Kind { name: "loss", toll: Toll::Nothing, leader: false },
-        Kind { name: "kill-one", toll: Toll::Victims, leader: false },
-        Kind { name: "kill-leader", toll: Toll::Victims, leader: true },
-        Kind { name: "rolling", toll: Toll::Alone, leader: false },
-        Kind { name: "kill-all", toll: Toll::Quorum, leader: false },
-        Kind { name: "pause", toll: Toll::Victims, leader: false },
+    const SPECS: [FaultSpec; 6] = [
+        FaultSpec { name: "loss", impact: FaultImpact::Degraded, targets_leader: false },
+        FaultSpec { name: "kill-one", impact: FaultImpact::Victims, targets_leader: false },
+        FaultSpec { name: "kill-leader", impact: FaultImpact::Victims, targets_leader: true },
+        FaultSpec { name: "rolling", impact: FaultImpact::Exclusive, targets_leader: false },
+        FaultSpec { name: "kill-all", impact: FaultImpact::QuorumLoss, targets_leader: false },
+        FaultSpec { name: "pause", impact: FaultImpact::Victims, targets_leader: false },
     ];
-    const MODES: [Mode; 7] = [
-        Mode::Single,
-        Mode::Each,
-        Mode::Pair,
-        Mode::Mix,
-        Mode::Swizzle,
-        Mode::Targeted,
-        Mode::EveryPair,
+    const MODES: [ScheduleMode; 7] = [
+        ScheduleMode::Single,
+        ScheduleMode::Each,
+        ScheduleMode::Pair,
+        ScheduleMode::Mix,
+        ScheduleMode::Swizzle,
+        ScheduleMode::Targeted,
+        ScheduleMode::EveryPair,
     ];
 
-    fn terms(nodes: u8, keep_quorum: bool) -> Terms {
+    fn options(nodes: u8, keep_quorum: bool) -> ScheduleOptions {
         let period = Duration::from_secs(12);
-        Terms { nodes, keep_quorum, period, length: period * 20 }
+        ScheduleOptions { nodes, keep_quorum, period, length: period * 20 }
     }
 
     #[test]
-    fn the_same_seed_draws_the_same_schedule_and_another_does_not() {
+    fn schedule_is_determined_by_seed() {
         for mode in MODES {
-            let draw = |seed| Schedule::draw(seed, &KINDS, mode, &terms(3, true));
-            assert_eq!(draw(7), draw(7));
-            assert_ne!(draw(7), draw(8), "{mode:?}");
+            let generate = |seed| Schedule::generate(seed, &SPECS, mode, &options(3, true));
+            assert_eq!(generate(7), generate(7));
+            assert_ne!(generate(7), generate(8), "{mode:?}");
         }
     }
 
-    /// What is active after every step: the faults, and the nodes that may be missing.
-    fn replay(schedule: &Schedule, mut look: impl FnMut(&[(usize, Victims)])) {
+    /// Calls `check` after every step with the active faults and their victims.
+    fn replay(schedule: &Schedule, mut check: impl FnMut(&[(usize, Victims)])) {
         let mut active: Vec<(usize, Victims)> = Vec::new();
-        for (_, act) in &schedule.steps {
-            match act {
-                Act::Settle => {}
-                Act::Install { fault, victims, .. } => active.push((*fault, victims.clone())),
-                Act::Heal { fault } => active.retain(|(other, _)| other != fault),
+        for (_, action) in &schedule.steps {
+            match action {
+                ScheduleAction::Settle => {}
+                ScheduleAction::Install { fault, victims, .. } => {
+                    active.push((*fault, victims.clone()))
+                }
+                ScheduleAction::Heal { fault } => active.retain(|(other, _)| other != fault),
             }
-            look(&active);
+            check(&active);
         }
-        assert!(active.is_empty(), "everything is healed at the end");
+        assert!(active.is_empty(), "all faults should be healed at the end");
     }
 
     #[test]
-    fn a_quorum_is_kept_at_every_moment() {
+    fn keep_quorum_preserves_a_quorum_at_every_step() {
         for (mode, nodes) in MODES.into_iter().flat_map(|mode| [3, 5, 7].map(|nodes| (mode, nodes)))
         {
             for seed in 0..200 {
-                let schedule = Schedule::draw(seed, &KINDS, mode, &terms(nodes, true));
+                let schedule = Schedule::generate(seed, &SPECS, mode, &options(nodes, true));
                 replay(&schedule, |active| {
-                    let toll = |n: &usize| KINDS[*n].toll;
-                    let missing: BTreeSet<u8> = active
+                    let impact = |n: &usize| SPECS[*n].impact;
+                    let down: BTreeSet<u8> = active
                         .iter()
-                        .filter(|(fault, _)| toll(fault) == Toll::Victims)
+                        .filter(|(fault, _)| impact(fault) == FaultImpact::Victims)
                         .flat_map(|(_, victims)| victims.nodes.clone())
                         .collect();
-                    assert!(missing.len() * 2 < usize::from(nodes), "{mode:?} {seed} {missing:?}");
-                    let lonely = active.iter().filter(|(n, _)| toll(n) == Toll::Alone).count();
-                    let harm = active.iter().filter(|(n, _)| toll(n) != Toll::Nothing).count();
-                    assert!(lonely == 0 || harm == 1, "{mode:?} {seed}");
-                    assert!(active.iter().all(|(n, _)| toll(n) != Toll::Quorum));
-                    // One leader a period: all of its faults mean the same one.
+                    assert!(down.len() * 2 < usize::from(nodes), "{mode:?} {seed} {down:?}");
+                    let exclusive =
+                        active.iter().filter(|(n, _)| impact(n) == FaultImpact::Exclusive).count();
+                    let disruptive =
+                        active.iter().filter(|(n, _)| impact(n) != FaultImpact::Degraded).count();
+                    assert!(exclusive == 0 || disruptive == 1, "{mode:?} {seed}");
+                    assert!(active.iter().all(|(n, _)| impact(n) != FaultImpact::QuorumLoss));
+                    // All faults of a period have the same victims.
                     assert!(active.windows(2).all(|two| two[0].1 == two[1].1));
                 });
             }
@@ -325,79 +342,85 @@ mod tests {
     }
 
     #[test]
-    fn without_the_duty_to_keep_a_quorum_it_is_broken_sometimes() {
-        let quorum = |act: &Act| matches!(act, Act::Install { fault: 4, .. });
-        let broken = (0..20).filter(|seed| {
-            let schedule = Schedule::draw(*seed, &KINDS, Mode::Single, &terms(3, false));
+    fn quorum_is_sometimes_lost_without_keep_quorum() {
+        let loses_quorum =
+            |action: &ScheduleAction| matches!(action, ScheduleAction::Install { fault: 4, .. });
+        let with_quorum_loss = (0..20).filter(|seed| {
+            let schedule =
+                Schedule::generate(*seed, &SPECS, ScheduleMode::Single, &options(3, false));
             replay(&schedule, |_| {});
-            schedule.steps.iter().any(|(_, act)| quorum(act))
+            schedule.steps.iter().any(|(_, action)| loses_quorum(action))
         });
-        assert!(broken.count() > 10);
+        assert!(with_quorum_loss.count() > 10);
     }
 
     #[test]
-    fn consecutive_seeds_go_through_each_fault() {
+    fn consecutive_seeds_cover_each_fault() {
         let period = Duration::from_secs(10);
-        let terms = Terms { nodes: 3, keep_quorum: true, period, length: period * 3 };
+        let options = ScheduleOptions { nodes: 3, keep_quorum: true, period, length: period * 3 };
         let mut seen = BTreeSet::new();
         for seed in 1..=2 {
-            let schedule = Schedule::draw(seed, &KINDS, Mode::Each, &terms);
+            let schedule = Schedule::generate(seed, &SPECS, ScheduleMode::Each, &options);
             replay(&schedule, |active| seen.extend(active.iter().map(|(fault, _)| *fault)));
         }
-        assert_eq!(seen.len(), KINDS.len() - 1, "all but the one that takes a quorum");
+        assert_eq!(seen.len(), SPECS.len() - 1, "all faults except the one that breaks the quorum");
     }
 
     #[test]
-    fn consecutive_seeds_go_through_all_pairs_where_no_quorum_is_owed() {
+    fn consecutive_seeds_cover_all_pairs_without_keep_quorum() {
         let period = Duration::from_secs(10);
-        let terms = Terms { nodes: 3, keep_quorum: false, period, length: period * 5 };
+        let options = ScheduleOptions { nodes: 3, keep_quorum: false, period, length: period * 5 };
         let mut pairs = BTreeSet::new();
         for seed in 1..=3 {
-            let schedule = Schedule::draw(seed, &KINDS, Mode::EveryPair, &terms);
+            let schedule = Schedule::generate(seed, &SPECS, ScheduleMode::EveryPair, &options);
             replay(&schedule, |active| {
                 if let [(one, _), (other, _)] = active {
                     pairs.insert((*one.min(other), *one.max(other)));
                 }
             });
         }
-        assert_eq!(pairs.len(), Schedule::pairs(KINDS.len()));
+        assert_eq!(pairs.len(), Schedule::pair_count(SPECS.len()));
     }
 
     #[test]
-    fn a_mix_has_quiet_periods_and_time_never_runs_backwards() {
+    fn mix_has_quiet_periods_and_sorted_steps() {
         let (mut quiet, mut all) = (0, 0);
         for seed in 0..50 {
-            let schedule = Schedule::draw(seed, &KINDS, Mode::Mix, &terms(3, true));
+            let schedule = Schedule::generate(seed, &SPECS, ScheduleMode::Mix, &options(3, true));
             assert!(schedule.steps.is_sorted_by_key(|(at, _)| *at));
-            let acts: Vec<&Act> = schedule.steps.iter().map(|(_, act)| act).collect();
-            quiet +=
-                acts.windows(2).filter(|two| two.iter().all(|act| **act == Act::Settle)).count();
-            all += acts.iter().filter(|act| ***act == Act::Settle).count();
+            let actions: Vec<&ScheduleAction> =
+                schedule.steps.iter().map(|(_, action)| action).collect();
+            quiet += actions
+                .windows(2)
+                .filter(|two| two.iter().all(|action| **action == ScheduleAction::Settle))
+                .count();
+            all += actions.iter().filter(|action| ***action == ScheduleAction::Settle).count();
         }
         assert!((all / 6..all / 3).contains(&quiet), "{quiet} of {all}");
     }
 
     #[test]
-    fn a_swizzle_heals_in_another_order_than_it_harms() {
+    fn swizzle_heals_in_a_different_order_than_it_installs() {
         let reordered = (0..20).any(|seed| {
-            let schedule = Schedule::draw(seed, &KINDS, Mode::Swizzle, &terms(5, true));
-            let harmed: Vec<usize> = schedule
+            let schedule =
+                Schedule::generate(seed, &SPECS, ScheduleMode::Swizzle, &options(5, true));
+            let installed: Vec<usize> = schedule
                 .steps
                 .iter()
-                .filter_map(|(_, act)| match act {
-                    Act::Install { fault, .. } => Some(*fault),
+                .filter_map(|(_, action)| match action {
+                    ScheduleAction::Install { fault, .. } => Some(*fault),
                     _ => None,
                 })
                 .collect();
             let healed: Vec<usize> = schedule
                 .steps
                 .iter()
-                .filter_map(|(_, act)| match act {
-                    Act::Heal { fault } => Some(*fault),
+                .filter_map(|(_, action)| match action {
+                    ScheduleAction::Heal { fault } => Some(*fault),
                     _ => None,
                 })
                 .collect();
-            harmed != healed
+            installed != healed
         });
         assert!(reordered);
     }

@@ -1,8 +1,8 @@
-//! One network namespace by name: made, entered, removed.
+//! Creates, enters and removes named network namespaces.
 //!
-//! Only the network is separate: mounts stay shared, so that unmounting a disk unmounts it for everybody. `ip -n` and `tc -n`
-//! are not used for that reason: each takes a copy of all mounts along for as long as it runs, and a disk whose power was cut
-//! meanwhile comes back as it was cut.
+//! Mounts stay shared, so that unmounting a disk takes effect for all processes. For this reason
+//! `ip -n` and `tc -n` are avoided: they hold a copy of all mounts while they run, and a disk whose
+//! power is cut meanwhile would still be shut down when remounted.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -12,78 +12,79 @@ use std::process::Command;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::cluster::{Doing as _, Setback, shell};
+use crate::cluster::{ErrorContext as _, HarnessError, shell};
 
-/// Where `ip netns` keeps its names.
-const NAMES: &str = "/run/netns";
+/// The directory in which `ip netns` keeps named namespaces.
+const NETNS_DIR: &str = "/run/netns";
 
-/// A network namespace with a name.
+/// A named network namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Namespace {
     name: String,
 }
 
 impl Namespace {
-    /// The namespace of this name, whether it exists or not.
+    /// Returns a handle to the namespace called `name`, which need not exist.
     #[must_use]
-    pub fn named(name: impl Into<String>) -> Self {
+    pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into() }
     }
 
-    /// Makes it, with a loopback interface that is up.
+    /// Creates the namespace and brings up its loopback interface.
     ///
     /// # Errors
-    /// When it exists, or this process may not.
-    pub fn create(&self) -> Result<(), Setback> {
-        shell::words(&format!("ip netns add {}", self.name))?;
+    /// If it already exists, or this process lacks the privileges.
+    pub fn create(&self) -> Result<(), HarnessError> {
+        shell::run_line(&format!("ip netns add {}", self.name))?;
         self.ip("link set lo up").map(drop)
     }
 
-    /// Removes the name; what is inside goes with the last process.
+    /// Deletes the namespace's name. The kernel frees the namespace when its last process exits.
     ///
     /// # Errors
-    /// When there is no such name.
-    pub fn remove(&self) -> Result<(), Setback> {
-        shell::words(&format!("ip netns del {}", self.name)).map(drop)
+    /// If it does not exist.
+    pub fn remove(&self) -> Result<(), HarnessError> {
+        shell::run_line(&format!("ip netns del {}", self.name)).map(drop)
     }
 
-    /// Its name.
+    /// Returns the name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The file that stands for it.
+    /// Returns the path of the namespace's file.
     #[must_use]
     pub fn path(&self) -> PathBuf {
-        PathBuf::from(NAMES).join(&self.name)
+        PathBuf::from(NETNS_DIR).join(&self.name)
     }
 
-    /// `ip` inside.
-    pub(crate) fn ip(&self, arguments: &str) -> Result<String, Setback> {
-        self.words("ip", arguments)
+    /// Runs `ip` in the namespace.
+    pub(crate) fn ip(&self, arguments: &str) -> Result<String, HarnessError> {
+        self.run_tool("ip", arguments)
     }
 
-    /// `tc` inside.
-    pub(crate) fn tc(&self, arguments: &str) -> Result<String, Setback> {
-        self.words("tc", arguments)
+    /// Runs `tc` in the namespace.
+    pub(crate) fn tc(&self, arguments: &str) -> Result<String, HarnessError> {
+        self.run_tool("tc", arguments)
     }
 
-    /// `program` inside, with arguments that have no spaces in them.
-    fn words(&self, program: &str, arguments: &str) -> Result<String, Setback> {
+    /// Runs `program` in the namespace, splitting `arguments` at whitespace.
+    fn run_tool(&self, program: &str, arguments: &str) -> Result<String, HarnessError> {
         let mut command = self.command(program);
         command.args(arguments.split_whitespace());
-        shell::finish(command, None)
+        shell::run_command(command, None)
     }
 
-    /// Feeds a script to `nft` inside: all of it or nothing happens.
-    pub(crate) fn nft(&self, script: &str) -> Result<String, Setback> {
+    /// Applies an `nft` script atomically in the namespace.
+    pub(crate) fn nft(&self, script: &str) -> Result<String, HarnessError> {
         let mut command = self.command("nft");
         command.args(["-f", "-"]);
-        shell::finish(command, Some(script)).map_err(|e| e.while_doing(script.trim()))
+        shell::run_command(command, Some(script)).map_err(|e| e.with_context(script.trim()))
     }
 
-    /// A command that will run inside; its process is the one that is asked for, no shell in between.
+    /// Returns a command that runs `program` in the namespace. The child process is `program`
+    /// itself, with no shell in between.
     #[must_use]
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
@@ -93,27 +94,27 @@ impl Namespace {
         command
     }
 
-    /// Runs `what` on a thread that is inside. Sockets that it opens stay inside.
+    /// Runs `task` on a thread in the namespace. Sockets that it opens remain in the namespace.
     ///
     /// # Errors
-    /// When the namespace cannot be entered.
-    pub fn inside<T: Send>(&self, what: impl FnOnce() -> T + Send) -> Result<T, Setback> {
-        let file = File::open(self.path()).doing(self.path().display())?;
+    /// If the namespace cannot be entered.
+    pub fn run_inside<T: Send>(&self, task: impl FnOnce() -> T + Send) -> Result<T, HarnessError> {
+        let file = File::open(self.path()).context(self.path().display())?;
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
                 move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
-                    .doing(format_args!("entering {}", self.name))?;
-                Ok(what())
+                    .context(format_args!("entering {}", self.name))?;
+                Ok(task())
             });
-            thread.join().expect("what runs inside does not panic")
+            thread.join().expect("the task in the namespace should not panic")
         })
     }
 
-    /// All names on this machine that begin with `prefix`.
+    /// Returns all namespaces on this machine whose name starts with `prefix`.
     #[must_use]
-    pub fn all(prefix: &str) -> Vec<Self> {
-        let names = std::fs::read_dir(NAMES).into_iter().flatten().flatten();
+    pub fn list(prefix: &str) -> Vec<Self> {
+        let names = std::fs::read_dir(NETNS_DIR).into_iter().flatten().flatten();
         let names = names.filter_map(|entry| entry.file_name().into_string().ok());
-        names.filter(|name| name.starts_with(prefix)).map(Self::named).collect()
+        names.filter(|name| name.starts_with(prefix)).map(Self::new).collect()
     }
 }

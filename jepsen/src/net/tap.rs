@@ -1,6 +1,5 @@
-//! One end of a wire that this process holds: a TAP interface, frames in, frames out.
-//!
-//! The interface is gone when this is dropped.
+//! A TAP interface through which this process reads and writes Ethernet frames. Dropping it removes
+//! the interface.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -9,25 +8,25 @@ use std::os::unix::fs::OpenOptionsExt as _;
 
 use rustix::io::{read, write};
 
-use crate::cluster::{Doing as _, Setback};
+use crate::cluster::{ErrorContext as _, HarnessError};
 
 use super::namespace::Namespace;
 
-/// `TUNSETIFF`, `_IOW('T', 202, int)`.
-const SET_INTERFACE: libc::c_ulong = 0x4004_54ca;
-/// Ethernet frames, with nothing in front of them: `IFF_TAP | IFF_NO_PI`.
-const FRAMES_ONLY: u16 = 0x0002 | 0x1000;
-/// Longest name of an interface, its end included.
+/// `_IOW('T', 202, int)`.
+const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
+/// `IFF_TAP | IFF_NO_PI`: raw Ethernet frames without a packet info header.
+const TAP_FLAGS: u16 = 0x0002 | 0x1000;
+/// The maximum length of an interface name, including the terminating NUL.
 const NAME_BYTES: usize = 16;
-/// Larger than any frame on a wire without offloading.
+/// Larger than any frame on a link without offloading.
 pub(super) const FRAME_BYTES_MAX: usize = 2048;
 
-/// `struct ifreq` as far as it is used here.
+/// The part of `struct ifreq` that is used here, padded to its full size.
 #[repr(C)]
-struct Request {
+struct InterfaceRequest {
     name: [u8; NAME_BYTES],
     flags: u16,
-    rest: [u8; 22],
+    padding: [u8; 22],
 }
 
 /// A TAP interface that this process reads and writes.
@@ -35,34 +34,35 @@ struct Request {
 pub(super) struct Tap(File);
 
 impl Tap {
-    /// Makes the interface in a namespace.
-    pub(super) fn open(namespace: &Namespace, name: &str) -> Result<Self, Setback> {
-        namespace.inside(|| Self::open_here(name))?
+    /// Creates the interface in `namespace`.
+    pub(super) fn open(namespace: &Namespace, name: &str) -> Result<Self, HarnessError> {
+        namespace.run_inside(|| Self::open_in_current_namespace(name))?
     }
 
-    fn open_here(name: &str) -> Result<Self, Setback> {
+    fn open_in_current_namespace(name: &str) -> Result<Self, HarnessError> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
             .custom_flags(libc::O_NONBLOCK)
             .open("/dev/net/tun")
-            .doing("/dev/net/tun")?;
-        let mut request = Request { name: [0; NAME_BYTES], flags: FRAMES_ONLY, rest: [0; 22] };
+            .context("/dev/net/tun")?;
+        let mut request =
+            InterfaceRequest { name: [0; NAME_BYTES], flags: TAP_FLAGS, padding: [0; 22] };
         if name.len() >= NAME_BYTES {
-            return Err(Setback::new(format!("{name} is too long for an interface")));
+            return Err(HarnessError::new(format!("interface name {name} is too long")));
         }
         request.name[..name.len()].copy_from_slice(name.as_bytes());
-        attach(&file, &mut request).doing(format_args!("making the interface {name}"))?;
+        attach(&file, &mut request).context(format_args!("creating interface {name}"))?;
         Ok(Self(file))
     }
 
-    /// The next frame, if there is one.
+    /// Reads the next frame without blocking and returns its length, or `None` if there is none.
     pub(super) fn read(&self, buffer: &mut [u8; FRAME_BYTES_MAX]) -> Option<usize> {
-        // An interface that is going down says so by an error; there is no frame then either.
+        // An interface that is going down returns an error, which also means no frame.
         read(&self.0, &mut buffer[..]).ok().filter(|length| *length > 0)
     }
 
-    /// Puts a frame on the wire; a full wire loses it, as wires do.
+    /// Writes a frame, dropping it if the interface's queue is full.
     pub(super) fn write(&self, frame: &[u8]) {
         let _ = write(&self.0, frame);
     }
@@ -74,12 +74,11 @@ impl AsFd for Tap {
     }
 }
 
-#[expect(unsafe_code, reason = "there is no safe call for this request")]
-fn attach(file: &File, request: &mut Request) -> io::Result<()> {
-    // SAFETY: the kernel reads and writes a `struct ifreq` of 40 bytes, which `request` is a whole one of.
-    let result =
-        unsafe { libc::ioctl(file.as_raw_fd(), SET_INTERFACE, std::ptr::from_mut(request)) };
+#[expect(unsafe_code, reason = "this ioctl has no safe wrapper")]
+fn attach(file: &File, request: &mut InterfaceRequest) -> io::Result<()> {
+    // SAFETY: the kernel reads and writes a 40-byte `struct ifreq`, and `request` has that size.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), TUNSETIFF, std::ptr::from_mut(request)) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-const _: () = assert!(size_of::<Request>() == 40);
+const _: () = assert!(size_of::<InterfaceRequest>() == 40);

@@ -1,128 +1,135 @@
-//! Looks at every row of a restored state: that it decodes, that each conversation is whole and its chain unbroken, that
-//! what refers has what it refers to. Also sets back what is later than the conversations it speaks of, see `take`.
+//! Consistency check of stored state, used by restore and by the scrubber. It verifies that every
+//! row decodes, that each conversation has no gaps and an unbroken hash chain, and that references
+//! resolve. After a restore it also reconciles user rows that are newer than the conversations they
+//! refer to, see `capture`.
 //!
-//! Rows come in the order of their keys: in each slot first what conversations are, then their messages, then the rest. So
-//! only the conversations of one slot are held in memory.
+//! Rows are read in key order: within a slot, conversation heads come first, then messages, then
+//! the rest. Only one slot's conversations are therefore held in memory.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use bytes::Bytes;
-use chat::{Chain, ChangeNumber, ConversationId, Head, Kind, Link, LinkTo, Seq, UserId};
+use chat::{
+    Chain, ChangeNumber, ConversationHead, ConversationId, ConversationKind, ConversationLink,
+    LinkTarget, Seq, UserId,
+};
 use proto::keys::{self, Key};
 use proto::{DecodeError, row};
 use store::StoreError;
 use store::tables::{Batch, KeyRange, Tables};
 
-/// Problems that are told; more say nothing more.
+/// Maximum number of problems in a report.
 const PROBLEMS_MAX: usize = 50;
-/// Rows that are set back in one batch.
+/// Reconciled rows written per batch.
 const BATCH_ROWS: usize = 1024;
 
-/// What was found.
+/// The result of a consistency check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Found {
-    /// Rows that were looked at.
+pub struct CheckReport {
+    /// Number of rows checked.
     pub rows: u64,
-    /// Conversations.
+    /// Number of conversations.
     pub conversations: u64,
-    /// Messages, each of which continues its conversation's chain.
+    /// Number of messages, each checked against its conversation's hash chain.
     pub messages: u64,
-    /// Users.
+    /// Number of users.
     pub users: u64,
-    /// Assets.
+    /// Number of assets.
     pub assets: u64,
-    /// Rows that were later than the conversations they speak of and are set back.
-    pub set_back: u64,
-    /// What is wrong, at most so many sentences; none: nothing.
+    /// Number of user rows that were ahead of the conversations they refer to and were reconciled
+    /// with them.
+    pub reconciled: u64,
+    /// Descriptions of the first 50 problems. Empty if the state is consistent.
     pub problems: Vec<String>,
 }
 
-/// A conversation as far as it has been read.
-struct Reached {
-    head: Head,
+/// A conversation's head and how far its messages and changes have been checked.
+struct ConversationProgress {
+    head: ConversationHead,
     seq: Seq,
     chain: Chain,
     change: ChangeNumber,
 }
 
-/// One look over a state.
-struct Check<'a> {
+/// The state of one pass over the rows.
+struct StateChecker<'a> {
     tables: &'a dyn Tables,
-    found: Found,
+    report: CheckReport,
     slot: u16,
-    conversations: BTreeMap<ConversationId, Reached>,
-    /// The last account that was read: its rows follow it.
+    conversations: BTreeMap<ConversationId, ConversationProgress>,
+    /// The most recently read account. Its other rows follow it.
     user: Option<UserId>,
-    back: Batch,
+    fixes: Batch,
 }
 
-/// Looks at every row of every slot.
+/// Checks every row of every slot and durably writes the reconciled rows.
 ///
 /// # Errors
-/// When the tables cannot be read or written.
-pub(super) fn check(tables: &dyn Tables) -> Result<Found, StoreError> {
-    let mut check = Check::of(tables);
-    check.slots(0, chat::SLOTS, true)?;
-    tables.write(std::mem::take(&mut check.back))?;
+/// If the tables cannot be read or written.
+pub(super) fn check_and_reconcile(tables: &dyn Tables) -> Result<CheckReport, StoreError> {
+    let mut checker = StateChecker::new(tables);
+    checker.check_slots(0, chat::SLOTS, true)?;
+    tables.write(std::mem::take(&mut checker.fixes))?;
     tables.flush()?;
-    Ok(check.found)
+    Ok(checker.report)
 }
 
-/// Looks at the rows of one slot and changes nothing.
+/// Checks the rows of one slot without writing anything.
 ///
 /// # Errors
-/// When the tables cannot be read.
-pub(super) fn check_slot(tables: &dyn Tables, slot: u16) -> Result<Found, StoreError> {
-    let mut check = Check::of(tables);
-    check.slots(slot, slot + 1, false)?;
-    Ok(check.found)
+/// If the tables cannot be read.
+pub(super) fn check_slot(tables: &dyn Tables, slot: u16) -> Result<CheckReport, StoreError> {
+    let mut checker = StateChecker::new(tables);
+    checker.check_slots(slot, slot + 1, false)?;
+    Ok(checker.report)
 }
 
-impl<'a> Check<'a> {
-    fn of(tables: &'a dyn Tables) -> Self {
-        let (conversations, back) = (BTreeMap::new(), Batch::new());
-        Self { tables, found: Found::default(), slot: 0, conversations, user: None, back }
+impl<'a> StateChecker<'a> {
+    fn new(tables: &'a dyn Tables) -> Self {
+        let (conversations, fixes) = (BTreeMap::new(), Batch::new());
+        Self { tables, report: CheckReport::default(), slot: 0, conversations, user: None, fixes }
     }
 
-    /// Rows of these slots in one view; `mends`: what is to be set back is.
-    fn slots(&mut self, from: u16, to: u16, mends: bool) -> Result<(), StoreError> {
+    /// Checks the slots `from..to` in one consistent view. Full batches of reconciled rows are
+    /// written only if `write_fixes` is set.
+    fn check_slots(&mut self, from: u16, to: u16, write_fixes: bool) -> Result<(), StoreError> {
         let range = keys::slot_range(from, to);
         let mut view = self.tables.view(KeyRange::new(range.start, range.end))?;
         while let Some((key, value)) = view.next()? {
             let slot = key.first_chunk().map_or(0, |slot| u16::from_be_bytes(*slot));
             if slot != self.slot {
-                self.end_of_slot();
+                self.finish_slot();
                 self.slot = slot;
             }
-            self.found.rows += 1;
-            self.row(key, &value)?;
-            if self.back.len() >= BATCH_ROWS {
-                let back = std::mem::take(&mut self.back);
-                if mends {
-                    self.tables.write(back)?;
+            self.report.rows += 1;
+            self.check_row(key, &value)?;
+            if self.fixes.len() >= BATCH_ROWS {
+                let fixes = std::mem::take(&mut self.fixes);
+                if write_fixes {
+                    self.tables.write(fixes)?;
                 }
             }
         }
-        self.end_of_slot();
+        self.finish_slot();
         Ok(())
     }
 }
 
-impl Check<'_> {
-    fn row(&mut self, key: Bytes, value: &[u8]) -> Result<(), StoreError> {
-        let looked = match keys::parse(&key) {
-            Ok(parsed) => self.parsed(&key, parsed, value)?,
+impl StateChecker<'_> {
+    fn check_row(&mut self, key: Bytes, value: &[u8]) -> Result<(), StoreError> {
+        let decoded = match keys::parse(&key) {
+            Ok(parsed) => self.check_parsed_row(&key, parsed, value)?,
             Err(error) => Err(error),
         };
-        if let Err(error) = looked {
+        if let Err(error) = decoded {
             let slot = self.slot;
-            self.problem(format_args!("a row of slot {slot} does not decode: {error}"));
+            self.add_problem(format_args!("a row of slot {slot} does not decode: {error}"));
         }
         Ok(())
     }
 
-    fn parsed(
+    fn check_parsed_row(
         &mut self,
         key: &Bytes,
         parsed: Key,
@@ -134,169 +141,188 @@ impl Check<'_> {
             | Key::Cursor(..)
             | Key::Message(..)
             | Key::MessageRef(..)
+            | Key::Attachment(..)
             | Key::Change(..)
             | Key::Overlay(..)
             | Key::ChangeRef(..)
-            | Key::Retained(_)
-            | Key::GroupInfo(_) => self.of_conversation(parsed, value),
+            | Key::Retention(_)
+            | Key::GroupInfo(_) => self.check_conversation_row(parsed, value),
             Key::Member(id, user) => {
                 let decoded = row::decode_member(value).map(drop);
-                self.known(id, "a member");
+                self.require_conversation(id, "a member");
                 if self.tables.get(&keys::user(&user))?.is_none() {
-                    self.problem(format_args!("conversation {id} has a member without an account"));
+                    self.add_problem(format_args!(
+                        "conversation {id} has a member without an account"
+                    ));
                 }
-                self.listed(id, &user)?;
+                self.ensure_listed(id, &user)?;
                 decoded
             }
             Key::Device(user, _) => {
-                self.belongs(&user, "a device");
-                self.device(key, value)?
+                self.require_account(&user, "a device");
+                self.reconcile_device(key, value)?
             }
             Key::PushMark(user, _, id) => {
-                self.belongs(&user, "a mark");
-                self.mark(key, id, value)?
+                self.require_account(&user, "a push mark");
+                self.reconcile_push_mark(key, id, value)?
             }
-            other => self.of_user(other, value),
+            other => self.check_user_row(other, value),
         })
     }
 
-    fn of_conversation(&mut self, key: Key, value: &[u8]) -> Result<(), DecodeError> {
+    fn check_conversation_row(&mut self, key: Key, value: &[u8]) -> Result<(), DecodeError> {
         match key {
             Key::Head(id) => {
                 let head = row::decode_head(value)?;
                 let (seq, change) = (Seq(0), ChangeNumber(0));
-                let begun = Reached { head, seq, chain: Chain::default(), change };
-                self.conversations.insert(id, begun);
-                self.found.conversations += 1;
+                let progress = ConversationProgress { head, seq, chain: Chain::default(), change };
+                self.conversations.insert(id, progress);
+                self.report.conversations += 1;
             }
-            Key::Message(id, seq) => self.message(id, seq, value)?,
-            Key::Change(id, number) => self.change(id, number, value)?,
+            Key::Message(id, seq) => self.check_message(id, seq, value)?,
+            Key::Change(id, number) => self.check_change(id, number, value)?,
             Key::Producer(id, _) => {
                 row::decode_producer(value)?;
-                self.known(id, "a producer");
+                self.require_conversation(id, "a producer");
             }
             Key::Cursor(id, _) => {
                 let cursor = row::decode_cursor(value)?;
-                self.within(id, cursor.delivered, "a cursor");
+                self.require_seq_exists(id, cursor.delivered, "a cursor");
             }
             Key::MessageRef(id, ..) => {
-                let place = row::decode_earlier(value)?.seq;
-                self.within(id, place, "the place of a message id");
+                let message_seq = row::decode_message_ref(value)?.seq;
+                self.require_seq_exists(id, message_seq, "a message id index entry");
             }
+            Key::Attachment(id, _, seq) => self.require_seq_exists(id, seq, "an attachment"),
             Key::Overlay(id, seq) => {
                 row::decode_overlay(value)?;
-                self.within(id, seq, "what lies over a message");
+                self.require_seq_exists(id, seq, "a message overlay");
             }
             Key::ChangeRef(id, ..) => {
-                row::decode_earlier_change(value)?;
-                self.known(id, "the place of a change id");
+                row::decode_change_ref(value)?;
+                self.require_conversation(id, "a change id index entry");
             }
-            Key::Retained(id) => {
-                row::decode_retained(value)?;
-                self.known(id, "a time of keeping");
+            Key::Retention(id) => {
+                row::decode_retention(value)?;
+                self.require_conversation(id, "a retention entry");
             }
             Key::GroupInfo(id) => {
                 let seq = row::decode_group_info(value)?.seq;
-                self.within(id, seq, "what joins its encryption");
+                self.require_seq_exists(id, seq, "an MLS group info");
             }
-            _ => unreachable!("called for rows of conversations"),
+            _ => unreachable!("only called for conversation rows"),
         }
         Ok(())
     }
 
-    fn of_user(&mut self, key: Key, value: &[u8]) -> Result<(), DecodeError> {
+    fn check_user_row(&mut self, key: Key, value: &[u8]) -> Result<(), DecodeError> {
         match key {
             Key::User(user) => {
                 row::decode_account(value)?;
-                self.found.users += 1;
+                self.report.users += 1;
                 self.user = Some(user);
             }
             Key::Link(user, _) => {
                 row::decode_link(value)?;
-                self.belongs(&user, "a link");
+                self.require_account(&user, "a conversation list entry");
             }
             Key::Settings(user) => {
                 row::decode_settings(value)?;
-                self.belongs(&user, "a setting");
+                self.require_account(&user, "a setting");
             }
             Key::Asset(_) => {
                 row::decode_asset(value)?;
-                self.found.assets += 1;
+                self.report.assets += 1;
             }
-            // Of a conversation that may not exist yet.
+            // A fence may exist before its conversation does.
             Key::Fence(_) => drop(row::decode_fence(value)?),
-            Key::Storage(_) => drop(row::decode_storage(value)?),
-            Key::Kept(..) => drop(row::decode_kept(value)?),
-            Key::Registered(_) => drop(row::decode_registered(value)?),
-            Key::Registration(user, _) => {
-                row::decode_registration(value)?;
-                self.belongs(&user, "a registration");
+            Key::StorageUsage(_) => drop(row::decode_storage_usage(value)?),
+            Key::StorageCharge(..) => drop(row::decode_storage_charge(value)?),
+            Key::PushUser(_) => drop(row::decode_push_user(value)?),
+            Key::PushRegistration(user, _) => {
+                row::decode_push_registration(value)?;
+                self.require_account(&user, "a push registration");
             }
-            Key::Notice(..) => drop(row::decode_notice(value)?),
+            Key::PushNotification(..) => drop(row::decode_push_notification(value)?),
             Key::DeadLetter(..) => drop(row::decode_dead_letter(value)?),
-            other => self.problem(format_args!("{other:?} lies in a slot")),
+            other => self.add_problem(format_args!("unexpected key {other:?} in a slot")),
         }
         Ok(())
     }
 
-    fn message(&mut self, id: ConversationId, seq: Seq, value: &[u8]) -> Result<(), DecodeError> {
+    fn check_message(
+        &mut self,
+        id: ConversationId,
+        seq: Seq,
+        value: &[u8],
+    ) -> Result<(), DecodeError> {
         let message = row::decode_message(id, seq, value)?;
-        self.found.messages += 1;
-        let Some(reached) = self.conversations.get_mut(&id) else {
-            self.known(id, "a message");
+        self.report.messages += 1;
+        let Some(progress) = self.conversations.get_mut(&id) else {
+            self.require_conversation(id, "a message");
             return Ok(());
         };
-        let due = reached.seq.next();
-        let before = std::mem::replace(&mut reached.chain, message.chain);
-        reached.seq = seq;
-        if seq != due {
-            self.problem(format_args!(
-                "conversation {id}: message {due} is missing, {seq} follows"
+        let expected = progress.seq.next();
+        let previous = std::mem::replace(&mut progress.chain, message.chain);
+        progress.seq = seq;
+        if seq != expected {
+            self.add_problem(format_args!(
+                "conversation {id}: message {expected} is missing, {seq} follows"
             ));
-        } else if before.extend(&message) != message.chain {
-            self.problem(format_args!("conversation {id}: the chain is broken at message {seq}"));
+        } else if previous.extend(&message) != message.chain {
+            self.add_problem(format_args!(
+                "conversation {id}: the chain is broken at message {seq}"
+            ));
         }
         Ok(())
     }
 
-    fn change(
+    fn check_change(
         &mut self,
         id: ConversationId,
         number: ChangeNumber,
         value: &[u8],
     ) -> Result<(), DecodeError> {
         row::decode_change(id, number, value)?;
-        let Some(reached) = self.conversations.get_mut(&id) else {
-            self.known(id, "a change");
+        let Some(progress) = self.conversations.get_mut(&id) else {
+            self.require_conversation(id, "a change");
             return Ok(());
         };
-        let before = std::mem::replace(&mut reached.change, number);
-        if number.0 != before.0 + 1 {
-            self.problem(format_args!("conversation {id}: change {} is missing", before.0 + 1));
+        let previous = std::mem::replace(&mut progress.change, number);
+        if number.0 != previous.0 + 1 {
+            self.add_problem(format_args!(
+                "conversation {id}: change {} is missing",
+                previous.0 + 1
+            ));
         }
         Ok(())
     }
 
-    /// A device begins after messages that are here.
-    fn device(&mut self, key: &Bytes, value: &[u8]) -> Result<Result<(), DecodeError>, StoreError> {
+    /// Lowers each of a device's start positions to the conversation's last seq if it is beyond it.
+    fn reconcile_device(
+        &mut self,
+        key: &Bytes,
+        value: &[u8],
+    ) -> Result<Result<(), DecodeError>, StoreError> {
         let mut device = match row::decode_device(value) {
             Ok(device) => device,
             Err(error) => return Ok(Err(error)),
         };
-        let mut later = false;
-        for (id, start) in &mut device.starts {
+        let mut is_ahead = false;
+        for (id, start) in &mut device.start_seqs {
             let last = self.last_seq(*id)?;
-            later |= *start > last;
+            is_ahead |= *start > last;
             *start = last.min(*start);
         }
-        if later {
-            self.set_back(key, row::encode_device(&device));
+        if is_ahead {
+            self.queue_fix(key, row::encode_device(&device));
         }
         Ok(Ok(()))
     }
 
-    /// Nothing that is yet to be said has become a notice.
-    fn mark(
+    /// Lowers a push mark to the conversation's last seq, so that future messages do not count as
+    /// already notified.
+    fn reconcile_push_mark(
         &mut self,
         key: &Bytes,
         id: ConversationId,
@@ -308,83 +334,91 @@ impl Check<'_> {
         };
         let last = self.last_seq(id)?;
         if mark > last {
-            self.set_back(key, row::encode_push_mark(last));
+            self.queue_fix(key, row::encode_push_mark(last));
         }
         Ok(Ok(()))
     }
 
-    /// A group is on the list of each member, also of those who left it only after what is here.
-    fn listed(&mut self, id: ConversationId, user: &UserId) -> Result<(), StoreError> {
-        let Some(Reached { head, .. }) = self.conversations.get(&id) else { return Ok(()) };
-        let Kind::Group { group, .. } = &head.kind else { return Ok(()) };
-        let (to, at) = (LinkTo::Group(group.clone()), head.created_at);
-        let link = Link { to, at, joined: ChangeNumber(0) };
+    /// Ensures that a group is in its member's conversation list. The entry is missing if the user
+    /// left the group after the conversation was backed up.
+    fn ensure_listed(&mut self, id: ConversationId, user: &UserId) -> Result<(), StoreError> {
+        let Some(ConversationProgress { head, .. }) = self.conversations.get(&id) else {
+            return Ok(());
+        };
+        let ConversationKind::Group { group, .. } = &head.kind else { return Ok(()) };
+        let (to, at) = (LinkTarget::Group(group.clone()), head.created_at);
+        let link = ConversationLink { to, at, joined: ChangeNumber(0) };
         let key = keys::link(user, id);
         if self.tables.get(&key)?.is_none() {
-            self.set_back(&key, row::encode_link(&link));
+            self.queue_fix(&key, row::encode_link(&link));
         }
         Ok(())
     }
 
-    fn set_back(&mut self, key: &Bytes, value: Bytes) {
-        self.back.put(key.clone(), value);
-        self.found.set_back += 1;
+    fn queue_fix(&mut self, key: &Bytes, value: Bytes) {
+        self.fixes.put(key.clone(), value);
+        self.report.reconciled += 1;
     }
 
     fn last_seq(&self, id: ConversationId) -> Result<Seq, StoreError> {
         let head = self.tables.get(&keys::head(id))?;
-        // One that does not decode is told where it lies.
+        // A head that does not decode is reported when its own slot is checked.
         let head = head.and_then(|head| row::decode_head(&head).ok());
         Ok(head.map_or(Seq(0), |head| head.last_seq))
     }
 
-    /// All conversations of the slot have been read to their end.
-    fn end_of_slot(&mut self) {
+    /// Checks that each conversation of the slot ended where its head says, and resets the per-slot
+    /// state.
+    fn finish_slot(&mut self) {
         self.user = None;
-        for (id, reached) in std::mem::take(&mut self.conversations) {
-            let head = &reached.head;
-            if reached.seq != head.last_seq {
-                self.problem(format_args!(
-                    "conversation {id}: it ends at message {} instead of {}",
-                    reached.seq, head.last_seq
+        for (id, progress) in std::mem::take(&mut self.conversations) {
+            let head = &progress.head;
+            if progress.seq != head.last_seq {
+                self.add_problem(format_args!(
+                    "conversation {id}: ends at message {} instead of {}",
+                    progress.seq, head.last_seq
                 ));
-            } else if reached.chain != head.chain {
-                self.problem(format_args!("conversation {id}: its chain ends in another value"));
+            } else if progress.chain != head.chain {
+                self.add_problem(format_args!(
+                    "conversation {id}: the final chain hash does not match the head"
+                ));
             }
-            if reached.change != head.last_change {
-                self.problem(format_args!(
-                    "conversation {id}: it ends at change {} instead of {}",
-                    reached.change, head.last_change
+            if progress.change != head.last_change {
+                self.add_problem(format_args!(
+                    "conversation {id}: ends at change {} instead of {}",
+                    progress.change, head.last_change
                 ));
             }
         }
     }
 
-    fn known(&mut self, id: ConversationId, what: &str) {
+    fn require_conversation(&mut self, id: ConversationId, what: &str) {
         if !self.conversations.contains_key(&id) {
-            self.problem(format_args!("{what} of conversation {id}, which does not exist"));
+            self.add_problem(format_args!("{what} of conversation {id}, which does not exist"));
         }
     }
 
-    fn within(&mut self, id: ConversationId, seq: Seq, what: &str) {
+    fn require_seq_exists(&mut self, id: ConversationId, seq: Seq, what: &str) {
         match self.conversations.get(&id) {
-            None => self.known(id, what),
-            Some(reached) if seq > reached.head.last_seq => {
-                self.problem(format_args!("{what} of conversation {id} lies beyond its end"));
+            None => self.require_conversation(id, what),
+            Some(progress) if seq > progress.head.last_seq => {
+                self.add_problem(format_args!(
+                    "{what} of conversation {id} points past its last message"
+                ));
             }
             Some(_) => {}
         }
     }
 
-    fn belongs(&mut self, user: &UserId, what: &str) {
+    fn require_account(&mut self, user: &UserId, what: &str) {
         if self.user.as_ref() != Some(user) {
-            self.problem(format_args!("{what} of a user without an account"));
+            self.add_problem(format_args!("{what} of a user without an account"));
         }
     }
 
-    fn problem(&mut self, what: impl Display) {
-        if self.found.problems.len() < PROBLEMS_MAX {
-            self.found.problems.push(what.to_string());
+    fn add_problem(&mut self, description: impl Display) {
+        if self.report.problems.len() < PROBLEMS_MAX {
+            self.report.problems.push(description.to_string());
         }
     }
 }

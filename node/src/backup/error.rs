@@ -1,94 +1,97 @@
-//! What can go wrong with backups, with what to do about it.
+//! Errors of backup and restore. The messages tell the operator what to do.
 
 use std::path::{Path, PathBuf};
 
 use proto::DecodeError;
-use raft::{Fatal, GroupId};
+use raft::{FatalError, GroupId};
 use store::StoreError;
 
-/// Why a backup was not made, read or restored.
+/// An error from taking, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// This node does not carry everything.
-    #[error("this node does not carry group {0}: ask a node that carries all")]
-    NotHere(GroupId),
-    /// A group cannot say what it has acknowledged.
-    #[error("{0}; nothing was written over, try again when the cluster serves")]
+    /// This node has no replica of the group.
+    #[error("this node has no replica of group {0}: use a node that hosts all groups")]
+    GroupNotHosted(GroupId),
+    /// The cluster or the object store is temporarily unavailable.
+    #[error("{0}; nothing was overwritten, retry when the cluster is available")]
     Unavailable(String),
-    /// One backup at a time.
-    #[error("a backup is being made in this folder already: wait for it")]
+    /// Another backup is running in this directory.
+    #[error("a backup is already running in this directory: wait for it to finish")]
     Busy,
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// File or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// No room for more.
+    /// The backup disk is too full.
     #[error(
-        "the disk of {} has neither a tenth nor 2 GiB free: free space, keep fewer backups (backup.keep) or name \
-         another folder (backup.folder)", path.display()
+        "the disk of {} has less than 10% and less than 2 GiB free: free up space, keep fewer \
+         backups (backup.keep) or use another directory (backup.dir)", path.display()
     )]
-    NoRoom {
-        /// The backup folder.
+    DiskFull {
+        /// The backup directory.
         path: PathBuf,
     },
-    /// There is no such backup.
-    #[error("{} holds no backup {wanted}: see `synod backup ls --folder`", folder.display())]
-    NoBackup {
-        /// The backup folder.
-        folder: PathBuf,
-        /// What was asked for.
+    /// The requested backup does not exist.
+    #[error("{} contains no backup {wanted}: see `synod backup ls --dir`", dir.display())]
+    NotFound {
+        /// The backup directory.
+        dir: PathBuf,
+        /// A description of the requested backup.
         wanted: String,
     },
-    /// The key is not the one.
+    /// The backup was encrypted with a different key.
     #[error(
-        "backup {backup} was made with backup key {wanted}, and this is key {found}: name its file with --key"
+        "backup {backup} was encrypted with backup key {wanted}, but the given key is \
+         {found}: pass the right key file with --key"
     )]
     WrongKey {
-        /// Which backup.
+        /// The backup's id.
         backup: String,
-        /// The key it was made with, by its id.
+        /// The id of the key that the backup was encrypted with.
         wanted: String,
-        /// The key at hand, by its id.
+        /// The id of the given key.
         found: String,
     },
-    /// Written by another release.
+    /// The backup has a format version that this release cannot read.
     #[error("{what}: use the release that wrote it")]
-    Version {
-        /// What it is and what would be read.
+    UnsupportedVersion {
+        /// The file and the version mismatch.
         what: String,
     },
-    /// Bytes are not what was written.
+    /// A file is corrupt or missing, or the restored state is inconsistent.
     #[error(
-        "{what}: restore an older backup or an earlier moment, or take this file from another copy of the folder"
+        "{what}: restore an older backup or an earlier point in time, or replace this file \
+         from another copy of the backup directory"
     )]
     Damaged {
-        /// Which file and what is wrong with it.
+        /// The file and what is wrong with it.
         what: String,
     },
-    /// What a restore would write over.
-    #[error("{} is not empty: a restore prepares a new node and writes over nothing", path.display())]
+    /// The target directory already has content.
+    #[error("{} is not empty: a restore prepares a new node and never overwrites data", path.display())]
     NotEmpty {
-        /// The folder.
+        /// The target directory.
         path: PathBuf,
     },
-    /// The new cluster cannot be.
+    /// The request or the configuration is invalid, for example the new cluster's name.
     #[error("{0}")]
     Refused(String),
-    /// The backup is in its folder, and not in the store.
+    /// The backup succeeded locally, but copying it to the object store failed.
     #[error(
-        "it is in its folder, and its copy in the object store failed (the next backup copies both): {0}"
+        "the backup was written locally, but copying it to the object store failed (the next \
+         backup copies both): {0}"
     )]
-    NotCopied(Box<Error>),
-    /// A data folder failed.
+    MirrorFailed(Box<Error>),
+    /// A storage operation failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Something broke that nobody handles.
+    /// An unrecoverable error.
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
 }
 
 impl Error {
@@ -101,11 +104,11 @@ impl Error {
         Self::Damaged { what: format!("{} is damaged: {what}", file.as_ref().display()) }
     }
 
-    /// Of a manifest: another version is no damage.
-    pub(super) fn of_manifest(file: &Path) -> impl FnOnce(DecodeError) -> Self {
+    /// Maps a manifest decode error, distinguishing an unsupported version from corruption.
+    pub(super) fn from_manifest_decode(file: &Path) -> impl FnOnce(DecodeError) -> Self {
         move |error| match error.field {
             "manifest.version" => {
-                Self::Version { what: format!("{}: {}", file.display(), error.reason) }
+                Self::UnsupportedVersion { what: format!("{}: {}", file.display(), error.reason) }
             }
             _ => Self::damaged(file, error),
         }

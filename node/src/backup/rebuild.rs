@@ -1,140 +1,156 @@
-//! From a backup to a node's data: rows into tables, assets into blobs, the beginning of each group. Nothing is decided by
-//! chance or by the clock, so every founder rebuilds the same.
+//! Rebuilds a node's data from a backup: rows go into the tables, assets into blobs, and each group
+//! gets its initial Raft state. The process uses no clock or randomness, so every bootstrap node
+//! gets the same result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{Digest, Holder};
-use cluster_config::{ClusterConfig, GroupId, NodeId, Refounding};
-use proto::backup::{Chunk, ChunkRef, GroupPart, Manifest, PieceRef, StoredAsset};
+use cluster_config::{ClusterConfig, GroupId, NodeId, RestoreSpec};
+use proto::backup::{Chunk, ChunkRef, DataChunkRef, GroupSection, Manifest, StoredAsset};
 use proto::keys::{self, Key};
 use proto::row;
 use raft::AppliedState;
 use ring::digest::{Context, SHA256};
-use store::Blobs;
+use store::BlobStore;
 use store::tables::{Batch, Tables};
 
 use super::Error;
-use super::replay::Replay;
-use super::vault::Vault;
-use crate::shard;
-use crate::upgrade::Spoken;
+use super::replay::LogReplay;
+use super::repository::BackupRepository;
+use crate::runtime::upgrade::SupportedLevels;
+use crate::shard::state;
 
-/// Rows in one batch.
+/// Rows written per batch.
 const BATCH_ROWS: usize = 1024;
 
-/// A backup, or a stretch of the log, on its way into a data folder.
+/// Reads one backup or archive segment into a data directory.
 #[derive(Clone, Copy)]
-pub(super) struct Rebuild<'a> {
-    pub(super) vault: &'a Vault,
+pub(super) struct BackupReader<'a> {
+    pub(super) repo: &'a BackupRepository,
     pub(super) manifest: &'a Manifest,
 }
 
-/// What the rows begin with.
-pub(super) struct Rebuilt {
-    /// The cluster.
+/// The initial state of the restored cluster.
+pub(super) struct RebuiltState {
+    /// The new cluster config.
     pub(super) config: ClusterConfig,
-    /// Where each group's log begins.
+    /// The applied state from which each group's log starts.
     pub(super) groups: BTreeMap<GroupId, AppliedState>,
 }
 
-impl Rebuild<'_> {
-    /// Writes all rows into empty tables, as the state that the founders of `by` begin with, after what was said since. Durable
-    /// on return.
-    pub(super) fn rows(
+impl BackupReader<'_> {
+    /// Writes all rows into empty tables and applies `replay`, which yields the initial state of
+    /// the cluster described by `bootstrap`. The rows are durable on return.
+    pub(super) fn restore_rows(
         &self,
         tables: &Arc<dyn Tables>,
-        by: &Refounding,
-        since: &Replay,
-    ) -> Result<Rebuilt, Error> {
-        let config = self.cluster_after(since)?.refounded(by);
+        bootstrap: &RestoreSpec,
+        replay: &LogReplay,
+    ) -> Result<RebuiltState, Error> {
+        let config = self.config_after_replay(replay)?.restored_as(bootstrap);
         let config = config.map_err(|refusal| Error::Refused(refusal.to_string()))?;
         let mut groups = BTreeMap::new();
         for id in config.groups() {
             let members: BTreeSet<NodeId> = config.replicas(id).iter().copied().collect();
-            // Above all that was ever said in the old group, so that no index means two things.
-            let had = self.manifest.group(id.0).map_or(0, |part| part.users_index);
-            let state = raft::founding_state(&members, had.max(since.last_index(id.0)) + 1);
+            // Start above every index of the old group, so that no index is reused.
+            let backup_index = self.manifest.group(id.0).map_or(0, |section| section.users_index);
+            let state =
+                raft::bootstrap_state(&members, backup_index.max(replay.last_index(id.0)) + 1);
             let state = state.map_err(|error| Error::Refused(error.to_string()))?;
             groups.insert(id, state);
         }
-        let then = self.cluster()?;
-        if let Some(missing) = then.shards.keys().find(|id| self.manifest.group(id.0).is_none()) {
-            return Err(self.damaged(format!("group {missing} is not in it")));
+        let backup_config = self.cluster_config()?;
+        if let Some(missing) =
+            backup_config.shards.keys().find(|id| self.manifest.group(id.0).is_none())
+        {
+            return Err(self.damaged(format!("group {missing} is missing")));
         }
-        let mut shards = self.manifest.groups.iter().filter(|part| part.group != 0);
+        let mut shards = self.manifest.groups.iter().filter(|section| section.group != 0);
         let holders: BTreeSet<Holder> = config.nodes.keys().map(|node| Holder(node.0)).collect();
-        shards.try_for_each(|part| self.shard(part, &**tables, &then, &holders))?;
-        since.apply(self.manifest, tables, &holders)?;
+        shards.try_for_each(|section| {
+            self.restore_shard(section, &**tables, &backup_config, &holders)
+        })?;
+        replay.apply(self.manifest, tables, &holders)?;
         let mut batch = Batch::new();
         for id in config.shards.keys().copied() {
             let key = keys::applied(id);
             let value = tables.get(&key)?;
-            let value = value.ok_or_else(|| self.damaged(format!("group {id} has no index")))?;
-            batch.put(key, shard::refounded(&value, &groups[&id])?);
+            let value =
+                value.ok_or_else(|| self.damaged(format!("group {id} has no applied index")))?;
+            batch.put(key, state::rebase_applied_row(&value, &groups[&id])?);
         }
         batch.put(keys::cluster_config(), proto::cluster::encode_cluster_config(&config));
-        let applied = shard::encode_applied(&groups[&GroupId::CLUSTER]);
-        batch.put(keys::applied(GroupId::CLUSTER), applied);
+        let applied = state::encode_applied(&groups[&GroupId::META]);
+        batch.put(keys::applied(GroupId::META), applied);
         tables.write(batch)?;
         tables.flush()?;
-        Ok(Rebuilt { config, groups })
+        Ok(RebuiltState { config, groups })
     }
 
-    /// The state of group 0 at the moment or shortly before, with the shards that there are when `since` was gone along.
-    fn cluster_after(&self, since: &Replay) -> Result<ClusterConfig, Error> {
-        let mut config = since.council().unwrap_or(*self).cluster()?;
-        let last = since.last().unwrap_or(*self).cluster()?;
+    /// Returns the cluster config at or shortly before the restore point, with the shards that
+    /// exist after `replay`.
+    fn config_after_replay(&self, replay: &LogReplay) -> Result<ClusterConfig, Error> {
+        let mut config = replay.config_source().unwrap_or(*self).cluster_config()?;
+        let last = replay.last_segment().unwrap_or(*self).cluster_config()?;
         if last.shards.len() > config.shards.len() {
-            // A split is only known to nodes of the level that it was made at.
+            // A split requires the feature level at which it was made.
             (config.shards, config.raised) = (last.shards, last.raised);
         }
         Ok(config)
     }
 
-    /// The state of group 0 as it was.
-    pub(super) fn cluster(&self) -> Result<ClusterConfig, Error> {
-        let part = self.manifest.group(0).expect("checked when it was decoded");
-        let rows =
-            part.chunks.iter().map(|chunk| self.chunk(chunk)).collect::<Result<Vec<_>, _>>()?;
+    /// Returns the cluster config stored in this backup or segment.
+    pub(super) fn cluster_config(&self) -> Result<ClusterConfig, Error> {
+        let section =
+            self.manifest.group(0).expect("decoding the manifest checked that group 0 exists");
+        let rows = section
+            .chunks
+            .iter()
+            .map(|chunk| self.read_rows(chunk))
+            .collect::<Result<Vec<_>, _>>()?;
         match &rows.concat()[..] {
             [(key, value)] if *key == keys::cluster_config() => {
                 let level = proto::cluster::decode_cluster_level(value);
                 let level = level.map_err(|error| self.damaged(error))?;
-                let read = Spoken::here().must_read(level.as_ref());
-                read.map_err(|unspoken| Error::Refused(unspoken.to_string()))?;
+                let supported = SupportedLevels::local().ensure_supported(level.as_ref());
+                supported.map_err(|unsupported| Error::Refused(unsupported.to_string()))?;
                 proto::cluster::decode_cluster_config(value).map_err(|error| self.damaged(error))
             }
-            _ => Err(self.damaged("group 0 has other rows than its one")),
+            _ => Err(self.damaged("group 0 must have exactly one row, the cluster config")),
         }
     }
 
-    fn shard(
+    fn restore_shard(
         &self,
-        part: &GroupPart,
+        section: &GroupSection,
         tables: &dyn Tables,
         config: &ClusterConfig,
         holders: &BTreeSet<Holder>,
     ) -> Result<(), Error> {
-        let id = GroupId(part.group);
+        let id = GroupId(section.group);
         let slots = config.shards.get(&id).map(|shard| &shard.slots);
-        if slots != Some(&(part.first_slot..part.end_slot)) {
+        if slots != Some(&(section.first_slot..section.end_slot)) {
             return Err(
-                self.damaged(format!("group {id} has other slots than the cluster's map says"))
+                self.damaged(format!("the slots of group {id} do not match the cluster config"))
             );
         }
         let mut rows = 0;
-        for chunk in &part.chunks {
+        for chunk in &section.chunks {
             let mut batch = Batch::new();
-            for (key, value) in self.chunk(chunk)? {
+            for (key, value) in self.read_rows(chunk)? {
                 rows += 1;
                 let parsed = keys::parse(&key).map_err(|error| self.damaged(error))?;
                 let value = match parsed {
-                    Key::Applied(of) | Key::Outbox(of, _) if of == id => value,
-                    Key::Asset(_) => self.held_by(&value, holders)?,
-                    _ if is_within(&key, part) => value,
-                    _ => return Err(self.damaged(format!("group {id} holds a foreign row"))),
+                    Key::Applied(owner) | Key::Outbox(owner, _) if owner == id => value,
+                    Key::Asset(_) => self.with_holders(&value, holders)?,
+                    _ if is_in_group_slots(&key, section) => value,
+                    _ => {
+                        return Err(
+                            self.damaged(format!("group {id} contains a row outside its slots"))
+                        );
+                    }
                 };
                 batch.put(key, value);
                 if batch.len() >= BATCH_ROWS {
@@ -143,40 +159,47 @@ impl Rebuild<'_> {
             }
             tables.write(batch)?;
         }
-        if rows != part.rows {
-            return Err(self.damaged(format!("group {id} has {rows} rows of {}", part.rows)));
+        if rows != section.rows {
+            return Err(
+                self.damaged(format!("group {id} has {rows} rows instead of {}", section.rows))
+            );
         }
         Ok(())
     }
 
-    /// The record of an asset whose bytes every founder has.
-    fn held_by(&self, value: &[u8], holders: &BTreeSet<Holder>) -> Result<Bytes, Error> {
+    /// Re-encodes an asset record with the bootstrap nodes as its holders.
+    fn with_holders(&self, value: &[u8], holders: &BTreeSet<Holder>) -> Result<Bytes, Error> {
         let mut asset = row::decode_asset(value).map_err(|error| self.damaged(error))?;
         asset.holders.clone_from(holders);
         Ok(row::encode_asset(&asset))
     }
 
-    /// Goes through all assets, and writes their bytes into `blobs` if there are any. Every byte is read and compared.
-    pub(super) fn assets(&self, blobs: Option<&Blobs>) -> Result<(), Error> {
+    /// Reads and verifies the data of every asset, and writes it to `blobs` if given.
+    pub(super) fn restore_assets(&self, blobs: Option<&BlobStore>) -> Result<(), Error> {
         for chunk in &self.manifest.assets.chunks {
-            let Chunk::Assets(assets) = self.vault.get(chunk)? else {
-                return Err(self.damaged("a list of assets is none"));
+            let Chunk::Assets(assets) = self.repo.get(chunk)? else {
+                return Err(
+                    self.damaged("a chunk that should hold an asset list holds something else")
+                );
             };
-            assets.iter().try_for_each(|stored| self.asset(stored, blobs))?;
+            assets.iter().try_for_each(|stored| self.restore_asset(stored, blobs))?;
         }
         Ok(())
     }
 
-    fn asset(&self, stored: &StoredAsset, blobs: Option<&Blobs>) -> Result<(), Error> {
-        let Some(pieces) = &stored.pieces else { return Ok(()) };
+    fn restore_asset(&self, stored: &StoredAsset, blobs: Option<&BlobStore>) -> Result<(), Error> {
+        let Some(data_chunks) = &stored.chunks else { return Ok(()) };
         let mut draft = blobs.map(|blobs| blobs.create(&stored.asset.to_string())).transpose()?;
         let mut size = 0;
-        let digest = self.pieces(pieces, |bytes| {
+        let digest = self.read_and_hash(data_chunks, |bytes| {
             size += bytes.len() as u64;
             draft.as_mut().map_or(Ok(()), |draft| draft.append(bytes))
         })?;
         if size != stored.size || digest != stored.sha256 {
-            return Err(self.damaged(format!("asset {} is not what it was", stored.asset)));
+            return Err(self.damaged(format!(
+                "asset {} does not match its recorded size or digest",
+                stored.asset
+            )));
         }
         if let Some(draft) = draft {
             draft.finish()?;
@@ -184,23 +207,23 @@ impl Rebuild<'_> {
         Ok(())
     }
 
-    fn pieces(
+    fn read_and_hash(
         &self,
-        pieces: &[PieceRef],
-        mut each: impl FnMut(&[u8]) -> Result<(), store::StoreError>,
+        data_chunks: &[DataChunkRef],
+        mut on_data: impl FnMut(&[u8]) -> Result<(), store::StoreError>,
     ) -> Result<Digest, Error> {
         let mut hash = Context::new(&SHA256);
-        for piece in pieces {
-            let bytes = self.vault.piece(piece)?;
+        for data_chunk in data_chunks {
+            let bytes = self.repo.read_data_chunk(data_chunk)?;
             hash.update(&bytes);
-            each(&bytes)?;
+            on_data(&bytes)?;
         }
         let digest = hash.finish();
         Ok(Digest(digest.as_ref().try_into().expect("SHA-256 has 32 bytes")))
     }
 
-    fn chunk(&self, chunk: &ChunkRef) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        match self.vault.get(chunk)? {
+    fn read_rows(&self, read_rows: &ChunkRef) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        match self.repo.get(read_rows)? {
             Chunk::Rows(rows) => Ok(rows),
             _ => Err(self.damaged("a chunk that should hold rows holds something else")),
         }
@@ -211,8 +234,7 @@ impl Rebuild<'_> {
     }
 }
 
-/// Whether a row lies in a slot of this group.
-fn is_within(key: &[u8], part: &GroupPart) -> bool {
+fn is_in_group_slots(key: &[u8], section: &GroupSection) -> bool {
     let slot = key.first_chunk().map(|slot| u16::from_be_bytes(*slot));
-    slot.is_some_and(|slot| (part.first_slot..part.end_slot).contains(&slot))
+    slot.is_some_and(|slot| (section.first_slot..section.end_slot).contains(&slot))
 }

@@ -1,22 +1,27 @@
-//! Goes on from a backup along the log that was kept behind it, to any moment: the shards' own machines apply what they had
-//! applied by then.
+//! Point-in-time restore: replays the log archive on top of a backup, through the shards' own state
+//! machines.
 //!
-//! A backup has the conversations of a shard as they were at one index, its users and assets as they were at a later one; each go on
-//! from their own. They end where entries bear a later time. Clocks differ, so such a cut alone could leave somebody in a
-//! conversation who has no account yet. It is made between two ends of stretches, which are sound whatever clocks say:
+//! A backup has a shard's conversations at one log index and its users and assets at a later one,
+//! and replay continues each from its own index. It stops where entries are stamped later than the
+//! target time. Leaders' clocks differ, so that cut alone could leave a conversation with a member
+//! who has no account yet. The cut is therefore made between two segment ends, which are consistent
+//! whatever the clocks say:
 //!
-//! * up to the end before the moment everything is applied;
-//! * from there to the end after it, what bears a later time is not, except that accounts and assets come to be, because
-//!   something that was said before may rely on them;
-//! * nothing counts as carried out that shards owed each other, and no asset is taken away, because either may be later than
-//!   the cut. It is done again, which does no harm;
-//! * a shard is split whenever that was, because the new group's entries are in a log of their own. Nobody can tell by what is said.
+//! * Everything up to the segment end before the target is applied.
+//! * From there to the next segment end, commands stamped after the target are skipped. Accounts,
+//!   assets, grants and quota reservations are still created, because an earlier command may depend
+//!   on them.
+//! * In that range no outbox entry is marked as done and no asset is deleted, because either may
+//!   depend on something after the cut. The work is repeated after the restore, which is harmless.
+//! * Splits are applied regardless of their time, because the new group's entries are in a separate
+//!   log. Users cannot observe this.
 //!
-//! The moment at which a stretch was begun means all that it has. So the end of the log has a name, by which other founders go
-//! there too, whatever was added to the folder meanwhile.
+//! A target equal to a segment's start time selects the whole segment. This gives the end of the
+//! archive a fixed time, with which other bootstrap nodes reach the same state even if segments
+//! were added since.
 //!
-//! Places of a backup that took long may be later than a stretch in some shards and earlier in others. Whichever is later
-//! counts in each: what either of them speaks of is there.
+//! A slow backup may be ahead of a segment in some shards and behind it in others. Each shard uses
+//! the later position, so the references of both resolve.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Range;
@@ -25,248 +30,280 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chat::{AssetCommand, Holder, StorageCommand, UserCommand};
 use cluster_config::GroupId;
-use proto::backup::{Chunk, ChunkRef, Entry, GroupPart, Manifest};
+use proto::backup::{ArchivedEntry, Chunk, ChunkRef, GroupSection, Manifest};
 use proto::{Command, DecodeError};
-use raft::{CommittedEntry, Machine as _, Payload, Position};
+use raft::{CommittedEntry, CommittedPayload, Position, StateMachine as _};
 use store::tables::Tables;
 
-use super::rebuild::Rebuild;
-use super::time::exactly;
-use super::vault::Vault;
-use super::{Error, log};
-use crate::shard::ShardMachine;
-use crate::upgrade::is_rehearsed;
+use super::rebuild::BackupReader;
+use super::repository::BackupRepository;
+use super::time::rfc3339_millis;
+use super::{Error, archive};
+use crate::runtime::upgrade::is_rehearsed;
+use crate::shard::state::ShardStateMachine;
 
-/// How the log goes on behind a backup, as far as it is needed.
-pub(super) struct Replay {
-    vault: Vault,
-    /// Oldest first. The last one was begun after the moment, if there is such a one.
-    stretches: Vec<Manifest>,
-    /// The last one that had ended by then.
-    sure: Option<usize>,
+/// The archive segments needed to roll a backup forward to a target time.
+pub(super) struct LogReplay {
+    repo: BackupRepository,
+    /// Oldest first. The last one started at or after the target, if such a segment exists.
+    segments: Vec<Manifest>,
+    /// Index of the last segment that is applied in full.
+    last_full: Option<usize>,
     to_ms: u64,
-    /// The end of the backup.
-    had_ended_ms: u64,
+    backup_ended_at_ms: u64,
 }
 
-/// Places in the log of a shard: how far its conversations are, and its users and assets.
+/// A shard's log index for its conversations, and the one for its users and assets.
 #[derive(Clone, Copy)]
-struct Place {
-    talks: u64,
-    people: u64,
+struct ShardIndexes {
+    conversations: u64,
+    users: u64,
 }
 
-/// Which entries of a shard's log are applied.
-struct Cut {
-    /// What is in the backup.
-    had: Place,
-    /// Everything is applied up to here.
-    sure: Place,
-    /// Nothing is applied behind this.
-    last: Place,
+/// Determines which entries of a shard's log are applied.
+struct ReplayBounds {
+    /// Entries up to here are already in the backup.
+    base: ShardIndexes,
+    /// Entries up to here are applied regardless of their timestamps.
+    consistent: ShardIndexes,
+    /// Entries after this are never applied.
+    last: ShardIndexes,
 }
 
-/// A shard on its way.
-struct Shard {
-    machine: ShardMachine,
-    cut: Cut,
-    /// The entry that is due.
-    next: u64,
-    /// One of them bore a later time than the moment.
-    is_late: bool,
+/// The replay state of one shard.
+struct ShardReplay {
+    machine: ShardStateMachine,
+    bounds: ReplayBounds,
+    /// The index of the next expected entry.
+    next_index: u64,
+    /// Set once an entry is stamped later than the target time.
+    past_target: bool,
     entries: Vec<CommittedEntry>,
-    /// Groups that the last of them splits off, with their slots.
+    /// The groups that the last buffered entry splits off, with their slots.
     splits: Vec<(GroupId, Range<u16>)>,
 }
 
-/// All shards on their way, and where they lie.
-struct Shards<'a> {
-    all: BTreeMap<u32, Shard>,
+/// The replay state of all shards.
+struct ShardReplays<'a> {
+    all: BTreeMap<u32, ShardReplay>,
     tables: &'a Arc<dyn Tables>,
-    /// All assets are with these from now on.
+    /// The holders to record for every asset.
     holders: &'a BTreeSet<Holder>,
 }
 
-impl Replay {
-    /// What leads from a backup to the state at `to_ms`, or as far as there is anything. Nothing, if none was kept, or the backup
-    /// was not begun before.
-    pub(super) fn behind(vault: &Vault, backup: &Manifest, to_ms: u64) -> Result<Self, Error> {
-        let all = log::stretches(vault.root())?;
-        let vault = vault.log();
-        let begun_at_ms = backup.begun_at_ms;
-        let behind = if begun_at_ms < to_ms { log::behind(&all, begun_at_ms) } else { &[] };
-        let mut stretches: Vec<Manifest> = Vec::new();
-        for one in behind {
-            let whole = match vault.manifest(&one.id) {
-                // Its process died before it was whole. The next one has what was to be in it.
-                Err(Error::NoBackup { .. }) => continue,
-                read => read.map_err(|error| but_before(stretches.last(), error))?,
+impl LogReplay {
+    /// Selects the segments that lead from `backup` to the state at `to_ms`, or as far as the
+    /// archive reaches. Selects none if there is no archive or the backup did not start before
+    /// `to_ms`.
+    pub(super) fn plan(
+        repo: &BackupRepository,
+        backup: &Manifest,
+        to_ms: u64,
+    ) -> Result<Self, Error> {
+        let all = archive::list_segments(repo.root())?;
+        let repo = repo.archive();
+        let started_at_ms = backup.started_at_ms;
+        let candidates =
+            if started_at_ms < to_ms { archive::segments_after(&all, started_at_ms) } else { &[] };
+        let mut segments: Vec<Manifest> = Vec::new();
+        for segment in candidates {
+            let manifest = match repo.read_manifest(&segment.id) {
+                // The segment is incomplete because its writer crashed. The next segment contains
+                // its entries.
+                Err(Error::NotFound { .. }) => continue,
+                result => result.map_err(|error| with_restore_hint(segments.last(), error))?,
             };
-            stretches.push(whole);
-            if one.at_ms >= to_ms {
+            segments.push(manifest);
+            if segment.at_ms >= to_ms {
                 break;
             }
         }
-        let to_ms = stretches.last().map_or(to_ms, |last| last.begun_at_ms.min(to_ms));
-        // A clock may have gone back while one was made.
-        let is_sure = |one: &Manifest| {
-            one.begun_at_ms == to_ms || one.begun_at_ms.max(one.ended_at_ms) <= to_ms
+        let to_ms = segments.last().map_or(to_ms, |last| last.started_at_ms.min(to_ms));
+        // The clock may have jumped back while a segment was being written.
+        let is_before_target = |segment: &Manifest| {
+            segment.started_at_ms == to_ms
+                || segment.started_at_ms.max(segment.ended_at_ms) <= to_ms
         };
-        let sure = stretches.iter().rposition(is_sure);
-        Ok(Self { vault, stretches, sure, to_ms, had_ended_ms: backup.ended_at_ms })
+        let last_full = segments.iter().rposition(is_before_target);
+        Ok(Self { repo, segments, last_full, to_ms, backup_ended_at_ms: backup.ended_at_ms })
     }
 
-    /// The moment to which it leads; `None`: not beyond the backup.
+    /// Returns the time that the replay reaches, or `None` if it does not go beyond the backup.
     pub(super) fn until_ms(&self) -> Option<u64> {
-        (!self.stretches.is_empty()).then_some(self.to_ms)
+        (!self.segments.is_empty()).then_some(self.to_ms)
     }
 
-    /// Where group 0 is as it was at the moment or shortly before; `None`: in the backup.
-    pub(super) fn council(&self) -> Option<Rebuild<'_>> {
-        let manifest = self.sure().filter(|sure| sure.begun_at_ms >= self.had_ended_ms)?;
-        Some(Rebuild { vault: &self.vault, manifest })
+    /// Returns the segment that has the cluster config at or shortly before the target, or `None`
+    /// to use the backup's.
+    pub(super) fn config_source(&self) -> Option<BackupReader<'_>> {
+        let manifest = self
+            .last_full_segment()
+            .filter(|segment| segment.started_at_ms >= self.backup_ended_at_ms)?;
+        Some(BackupReader { repo: &self.repo, manifest })
     }
 
-    /// Where group 0 is with the shards that there are in the end; `None`: in the backup.
-    pub(super) fn last(&self) -> Option<Rebuild<'_>> {
-        self.stretches().last()
+    /// Returns the last segment, whose cluster config has the final set of shards, or `None` to use
+    /// the backup's.
+    pub(super) fn last_segment(&self) -> Option<BackupReader<'_>> {
+        self.segments().last()
     }
 
-    fn sure(&self) -> Option<&Manifest> {
-        self.stretches.get(self.sure?)
+    fn last_full_segment(&self) -> Option<&Manifest> {
+        self.segments.get(self.last_full?)
     }
 
-    /// Where the bytes are of the assets that came to be.
-    pub(super) fn stretches(&self) -> impl Iterator<Item = Rebuild<'_>> {
-        self.stretches.iter().map(|manifest| Rebuild { vault: &self.vault, manifest })
+    /// Returns a reader for each segment. Segments hold the data of the assets created in them.
+    pub(super) fn segments(&self) -> impl Iterator<Item = BackupReader<'_>> {
+        self.segments.iter().map(|manifest| BackupReader { repo: &self.repo, manifest })
     }
 
-    /// No entry of this group had a higher index; 0: there is none.
+    /// Returns the group's highest log index in the selected segments, or 0 if they do not have the
+    /// group.
     pub(super) fn last_index(&self, group: u32) -> u64 {
-        let last = self.stretches.last().and_then(|last| last.group(group));
-        last.map_or(0, |part| part.users_index)
+        let last = self.segments.last().and_then(|last| last.group(group));
+        last.map_or(0, |section| section.users_index)
     }
 
-    /// Has the shards of `backup` go on, whose rows are in `tables`. All assets are with `holders` from now on.
+    /// Replays the segments on top of `backup`, whose rows must already be in `tables`. New assets
+    /// are recorded as held by `holders`.
     pub(super) fn apply(
         &self,
         backup: &Manifest,
         tables: &Arc<dyn Tables>,
         holders: &BTreeSet<Holder>,
     ) -> Result<(), Error> {
-        if self.stretches.is_empty() {
+        if self.segments.is_empty() {
             return Ok(());
         }
-        let mut shards = Shards { all: BTreeMap::new(), tables, holders };
-        for part in backup.groups.iter().filter(|part| part.group != 0) {
-            let (group, slots) = (GroupId(part.group), part.first_slot..part.end_slot);
-            let cut = self.cut(group, Place::of(part))?;
-            shards.all.insert(group.0, Shard::open(group, slots, cut, Arc::clone(tables))?);
+        let mut shards = ShardReplays { all: BTreeMap::new(), tables, holders };
+        for section in backup.groups.iter().filter(|section| section.group != 0) {
+            let (group, slots) = (GroupId(section.group), section.first_slot..section.end_slot);
+            let bounds = self.bounds(group, ShardIndexes::from_section(section))?;
+            shards
+                .all
+                .insert(group.0, ShardReplay::open(group, slots, bounds, Arc::clone(tables))?);
         }
-        let mut before = None;
-        for stretch in &self.stretches {
-            for chunk in &stretch.log {
-                self.take(chunk, &mut shards).map_err(|error| but_before(before, error))?;
+        let mut previous = None;
+        for segment in &self.segments {
+            for chunk in &segment.log {
+                self.apply_chunk(chunk, &mut shards)
+                    .map_err(|error| with_restore_hint(previous, error))?;
             }
-            before = Some(stretch);
+            previous = Some(segment);
         }
-        match shards.all.iter().find(|(_, shard)| shard.next <= shard.cut.last.people) {
-            Some((group, _)) => Err(self.damaged(format!("the end of group {group} is missing"))),
+        match shards.all.iter().find(|(_, shard)| shard.next_index <= shard.bounds.last.users) {
+            Some((group, _)) => {
+                Err(self.damaged(format!("the last entries of group {group} are missing")))
+            }
             None => Ok(()),
         }
     }
 
-    /// Which entries of a group are applied whose rows are at `had`.
-    fn cut(&self, group: GroupId, had: Place) -> Result<Cut, Error> {
-        let place = |stretch: Option<&Manifest>| Some(Place::of(stretch?.group(group.0)?));
-        let last = place(self.stretches.last());
-        let last = last.ok_or_else(|| self.damaged(format!("group {group} is not in it")))?;
-        Ok(Cut { had, sure: place(self.sure()).unwrap_or(had), last })
+    /// Returns the replay bounds for a group whose rows are at `base`.
+    fn bounds(&self, group: GroupId, base: ShardIndexes) -> Result<ReplayBounds, Error> {
+        let indexes_in =
+            |segment: Option<&Manifest>| Some(ShardIndexes::from_section(segment?.group(group.0)?));
+        let last = indexes_in(self.segments.last());
+        let last = last.ok_or_else(|| {
+            self.damaged(format!("group {group} is missing from the last segment"))
+        })?;
+        Ok(ReplayBounds {
+            base,
+            consistent: indexes_in(self.last_full_segment()).unwrap_or(base),
+            last,
+        })
     }
 
-    /// Has the shards apply the entries of a chunk.
-    fn take(&self, chunk: &ChunkRef, shards: &mut Shards<'_>) -> Result<(), Error> {
-        let Chunk::Entries(entries) = self.vault.get(chunk)? else {
+    /// Applies the entries of one chunk to their shards.
+    fn apply_chunk(&self, chunk: &ChunkRef, shards: &mut ShardReplays<'_>) -> Result<(), Error> {
+        let Chunk::Entries(entries) = self.repo.get(chunk)? else {
             return Err(self.damaged("a chunk that should hold entries holds something else"));
         };
         for entry in entries {
             let (group, index) = (entry.group, entry.index);
-            let lacks = || self.damaged(format!("group {group}: entry {index} has none before it"));
-            let shard = shards.all.get_mut(&group).ok_or_else(lacks)?;
-            let taken = shard.take(entry, self.to_ms, shards.holders);
-            if !taken.map_err(|error| self.damaged(error))? {
-                return Err(lacks());
+            let gap_error = || {
+                self.damaged(format!("group {group}: the entries before index {index} are missing"))
+            };
+            let shard = shards.all.get_mut(&group).ok_or_else(gap_error)?;
+            let accepted = shard.push(entry, self.to_ms, shards.holders);
+            if !accepted.map_err(|error| self.damaged(error))? {
+                return Err(gap_error());
             }
             if !shard.splits.is_empty() {
                 shard.apply()?;
-                let (splits, is_late) = (std::mem::take(&mut shard.splits), shard.is_late);
-                self.split_off(splits, (index, is_late), shards)?;
+                let (splits, past_target) = (std::mem::take(&mut shard.splits), shard.past_target);
+                self.open_split_groups(splits, (index, past_target), shards)?;
             }
         }
-        shards.all.values_mut().try_for_each(Shard::apply)
+        shards.all.values_mut().try_for_each(ShardReplay::apply)
     }
 
-    /// Begins the groups that the entry at `index` has split off. Behind a late one all is late, there too.
-    fn split_off(
+    /// Starts replaying the groups that the entry at `index` split off. They inherit `past_target`
+    /// from their parent.
+    fn open_split_groups(
         &self,
         splits: Vec<(GroupId, Range<u16>)>,
-        (index, is_late): (u64, bool),
-        shards: &mut Shards<'_>,
+        (index, past_target): (u64, bool),
+        shards: &mut ShardReplays<'_>,
     ) -> Result<(), Error> {
         for (group, slots) in splits {
             // A split may be proposed twice.
-            if let btree_map::Entry::Vacant(new) = shards.all.entry(group.0) {
-                let cut = self.cut(group, Place { talks: index, people: index })?;
-                let shard = Shard::open(group, slots, cut, Arc::clone(shards.tables))?;
-                new.insert(Shard { is_late, ..shard });
+            if let btree_map::Entry::Vacant(vacant) = shards.all.entry(group.0) {
+                let bounds =
+                    self.bounds(group, ShardIndexes { conversations: index, users: index })?;
+                let shard = ShardReplay::open(group, slots, bounds, Arc::clone(shards.tables))?;
+                vacant.insert(ShardReplay { past_target, ..shard });
             }
         }
         Ok(())
     }
 
     fn damaged(&self, what: impl std::fmt::Display) -> Error {
-        Error::damaged(self.vault.root(), what)
+        Error::damaged(self.repo.root(), what)
     }
 }
 
-/// Says how far one gets without what is damaged: to the end of the stretch before it.
-fn but_before(whole: Option<&Manifest>, error: Error) -> Error {
-    match (error, whole) {
-        (Error::Damaged { what }, Some(whole)) => {
-            let to = exactly(whole.begun_at_ms);
-            Error::Damaged { what: format!("{what}; `--to {to}` does without it") }
+/// Adds a hint to a corruption error: the `--to` time that stops at the last `intact` segment.
+fn with_restore_hint(intact: Option<&Manifest>, error: Error) -> Error {
+    match (error, intact) {
+        (Error::Damaged { what }, Some(intact)) => {
+            let to = rfc3339_millis(intact.started_at_ms);
+            Error::Damaged { what: format!("{what}; `--to {to}` restores without it") }
         }
         (error, _) => error,
     }
 }
 
-impl Place {
-    fn of(part: &GroupPart) -> Self {
-        Self { talks: part.index, people: part.users_index }
+impl ShardIndexes {
+    fn from_section(section: &GroupSection) -> Self {
+        Self { conversations: section.index, users: section.users_index }
     }
 }
 
-impl Cut {
-    /// Whether a command of the entry at `index` is applied.
-    fn takes(&self, command: &Command, index: u64, is_late: bool) -> bool {
+impl ReplayBounds {
+    /// Returns whether a command of the entry at `index` is applied.
+    fn includes(&self, command: &Command, index: u64, past_target: bool) -> bool {
         match command {
             Command::User { .. } | Command::Asset { .. } | Command::Storage { .. } => {
-                let is_between = self.had.people < index && index <= self.last.people;
-                let in_time = !is_late && !matches!(command, Command::Asset { .. });
-                is_between && (index <= self.sure.people || in_time || is_relied_on(command))
+                let in_range = self.base.users < index && index <= self.last.users;
+                let in_time = !past_target && !matches!(command, Command::Asset { .. });
+                in_range && (index <= self.consistent.users || in_time || is_dependency(command))
             }
-            Command::Split { .. } => self.had.talks < index && index <= self.last.talks,
+            Command::Split { .. } => {
+                self.base.conversations < index && index <= self.last.conversations
+            }
             Command::Conversation { .. } | Command::RaiseFence { .. } | Command::OutboxDone(_) => {
-                let is_between = self.had.talks < index && index <= self.last.talks;
-                let settles = matches!(command, Command::OutboxDone(_));
-                is_between && (index <= self.sure.talks || !is_late && !settles)
+                let in_range = self.base.conversations < index && index <= self.last.conversations;
+                let is_outbox_done = matches!(command, Command::OutboxDone(_));
+                in_range
+                    && (index <= self.consistent.conversations || !past_target && !is_outbox_done)
             }
         }
     }
 }
 
-/// Whether something that was said before this command may rely on it.
-fn is_relied_on(command: &Command) -> bool {
+/// Returns whether a command with an earlier timestamp may depend on this one.
+fn is_dependency(command: &Command) -> bool {
     match command {
         Command::User { command, .. } => matches!(command, UserCommand::Create { .. }),
         Command::Asset { command, .. } => {
@@ -277,31 +314,45 @@ fn is_relied_on(command: &Command) -> bool {
     }
 }
 
-impl Shard {
+impl ShardReplay {
     fn open(
         group: GroupId,
         slots: Range<u16>,
-        cut: Cut,
+        bounds: ReplayBounds,
         tables: Arc<dyn Tables>,
     ) -> Result<Self, Error> {
-        let (machine, next) = (ShardMachine::unheard(group, slots, tables)?, cut.had.talks + 1);
-        Ok(Self { machine, cut, next, is_late: false, entries: Vec::new(), splits: Vec::new() })
+        let (machine, next_index) =
+            (ShardStateMachine::open_offline(group, slots, tables)?, bounds.base.conversations + 1);
+        Ok(Self {
+            machine,
+            bounds,
+            next_index,
+            past_target: false,
+            entries: Vec::new(),
+            splits: Vec::new(),
+        })
     }
 
-    /// Takes the entry that is due, or one from before. `false`: it is neither.
-    fn take(
+    /// Buffers the next expected entry and ignores an earlier one. Returns `false` if there is a
+    /// gap before `entry`.
+    fn push(
         &mut self,
-        entry: Entry,
+        entry: ArchivedEntry,
         to_ms: u64,
         holders: &BTreeSet<Holder>,
     ) -> Result<bool, DecodeError> {
-        if entry.index != self.next {
-            return Ok(entry.index < self.next);
+        if entry.index != self.next_index {
+            return Ok(entry.index < self.next_index);
         }
-        self.next += 1;
-        let payload = match entry.said.is_empty() {
-            true => Payload::Blank,
-            false => Payload::Entry(self.heeded(entry.said, entry.index, to_ms, holders)?),
+        self.next_index += 1;
+        let payload = match entry.payload.is_empty() {
+            true => CommittedPayload::Blank,
+            false => CommittedPayload::Commands(self.filter_commands(
+                entry.payload,
+                entry.index,
+                to_ms,
+                holders,
+            )?),
         };
         self.entries.push(CommittedEntry {
             position: Position { term: 0, node: 0, index: entry.index },
@@ -312,27 +363,28 @@ impl Shard {
         Ok(true)
     }
 
-    /// An entry with the commands that are applied.
-    fn heeded(
+    /// Re-encodes an entry with only the commands that are to be applied.
+    fn filter_commands(
         &mut self,
-        said: Bytes,
+        payload: Bytes,
         index: u64,
         to_ms: u64,
         holders: &BTreeSet<Holder>,
     ) -> Result<Bytes, DecodeError> {
-        let entry = proto::decode_entry(said)?;
-        // Before that a clock that was ahead says nothing.
-        self.is_late |= index > self.cut.sure.talks && entry.at_ms > to_ms;
+        let entry = proto::decode_entry(payload)?;
+        // Timestamps are ignored in fully applied segments, where a leader's clock may have been
+        // ahead.
+        self.past_target |= index > self.bounds.consistent.conversations && entry.at_ms > to_ms;
         let mut commands = Vec::with_capacity(entry.commands.len());
         for bytes in entry.commands.into_iter().filter(|command| !is_rehearsed(command)) {
             let command = proto::decode_command(&bytes)?;
-            if !self.cut.takes(&command, index, self.is_late) {
+            if !self.bounds.includes(&command, index, self.past_target) {
                 continue;
             }
             if let Command::Split { to, slots } = &command {
                 self.splits.push((*to, slots.clone()));
             }
-            commands.extend(held_by(holders, command, bytes));
+            commands.extend(with_holders(holders, command, bytes));
         }
         Ok(proto::encode_entry(entry.at_ms, &commands))
     }
@@ -343,12 +395,13 @@ impl Shard {
     }
 }
 
-/// A command as it is where all assets are with `holders`.
-fn held_by(holders: &BTreeSet<Holder>, mut command: Command, bytes: Bytes) -> Option<Bytes> {
+/// Rewrites an asset creation to have `holders`, and drops `AddHolder` commands. Other commands are
+/// unchanged.
+fn with_holders(holders: &BTreeSet<Holder>, mut command: Command, bytes: Bytes) -> Option<Bytes> {
     match &mut command {
         Command::Asset { command: AssetCommand::AddHolder { .. }, .. } => None,
-        Command::Asset { command: AssetCommand::Create { holders: others, .. }, .. } => {
-            others.clone_from(holders);
+        Command::Asset { command: AssetCommand::Create { holders: old_holders, .. }, .. } => {
+            old_holders.clone_from(holders);
             Some(command.encode())
         }
         _ => Some(bytes),

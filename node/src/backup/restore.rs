@@ -1,351 +1,403 @@
-//! `verify` and `restore`: from a folder of backups to a checked state, without a cluster.
+//! Offline `verify` and `restore`: rebuilds and checks the state in a backup directory without a
+//! running cluster.
 //!
-//! Law: a node can start in a data folder only when everything in it was checked and is durable; until then it lies in a folder
-//! of its own in there (`stage`). Both verbs walk the same way: what `verify` accepts is what `restore` would have prepared.
+//! Invariant: a node can start in a restored data directory only once everything in it is checked
+//! and durable. Until then the data is in a staging subdirectory, see `staging`. Both operations
+//! share one code path, so `verify` accepts exactly what `restore` would prepare.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::iter;
 use std::path::{Path, PathBuf};
 
-use cluster_config::{Addresses, ClusterId, Door, Founder, GroupId, NodeId, Refounding};
+use cluster_config::{
+    Addresses, AdmissionState, ClusterId, GroupId, NodeId, NodeSpec, RestoreSpec,
+};
 use proto::backup::{BackupId, Manifest};
 use store::NodeKey;
-use store::disk::leaving_to_owner;
+use store::disk::run_and_restore_ownership;
 
-use super::check::{Found, check};
-use super::rebuild::{Rebuild, Rebuilt};
-use super::replay::Replay;
-use super::time::exactly;
-use super::vault::{self, Vault};
-use super::{Error, rfc3339, stage};
-use crate::boot;
-use crate::clock::{SystemClock, SystemEntropy};
-use crate::config::{self, Config};
-use crate::disk::{self, Home, Opened};
-use crate::identity::{self, Founded};
+use super::check::{CheckReport, check_and_reconcile};
+use super::rebuild::{BackupReader, RebuiltState};
+use super::replay::LogReplay;
+use super::repository::{self, BackupRepository};
+use super::time::rfc3339_millis;
+use super::{Error, rfc3339, staging};
+use crate::control::boot;
+use crate::control::identity::{self, NewCluster};
+use crate::runtime::clock::{SystemClock, SystemEntropy};
+use crate::runtime::config::{self, Config};
+use crate::runtime::disk::{self, DataDir, NodeStorage};
 
-/// How many nodes may join a restored cluster by its first token.
-pub const JOINERS_MAX: u32 = 16;
-/// The name that a verified state has for a moment.
+/// Maximum number of nodes that may join a restored cluster with its first join token.
+pub const JOIN_TOKEN_USES_MAX: u32 = 16;
+/// The temporary cluster name used while verifying.
 const SCRATCH_CLUSTER: &str = "verify";
 
-/// Which backup.
+/// Selects the backup or point in time to restore.
 #[derive(Debug, Clone)]
-pub struct Source {
-    /// The folder.
-    pub folder: PathBuf,
-    /// The backup key's file.
+pub struct RestoreSource {
+    /// The backup directory.
+    pub dir: PathBuf,
+    /// The path of the backup key file.
     pub key: PathBuf,
-    /// Its name: this one and nothing later. `None`: the newest, and what was kept of the log since.
+    /// Restores exactly this backup, without log replay. `None` selects the newest backup plus the
+    /// log archived since.
     pub backup: Option<BackupId>,
-    /// The state at this time, milliseconds since 1970, as far back as the log was kept; else the newest backup that was begun by
-    /// then.
+    /// The target time in milliseconds since the Unix epoch. If the log archive does not cover it,
+    /// the newest backup that started by then is used.
     pub to_ms: Option<u64>,
 }
 
-/// A backup that was looked at.
+/// The result of [`verify`].
 #[derive(Debug)]
-pub struct Verified {
-    /// Which.
+pub struct VerifyResult {
+    /// The manifest of the verified backup.
     pub manifest: Manifest,
-    /// Of when the state is.
+    /// The time of the verified state, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What is in it, and what is wrong.
-    pub found: Found,
+    /// Row counts and any problems found.
+    pub report: CheckReport,
 }
 
-/// A data folder that was prepared.
+/// The result of [`restore`].
 #[derive(Debug)]
-pub struct Restored {
-    /// From which backup.
+pub struct RestoreResult {
+    /// The manifest of the restored backup.
     pub manifest: Manifest,
-    /// Of when the state is: what was acknowledged by then is in it.
+    /// The time of the restored state, in milliseconds since the Unix epoch. It includes everything
+    /// acknowledged by then.
     pub at_ms: u64,
-    /// What is in it.
-    pub found: Found,
-    /// What lets other nodes and the first operator in; `None` for a founder that its file names, and where it was only foreseen.
-    pub founded: Option<Founded>,
-    /// Where it is.
+    /// Row counts of the restored state.
+    pub report: CheckReport,
+    /// The credentials with which other nodes join and the first operator signs in. `None` in a dry
+    /// run, or if `cluster.nodes` lists the bootstrap nodes.
+    pub credentials: Option<NewCluster>,
+    /// The prepared data directory.
     pub data: PathBuf,
-    /// The new cluster.
+    /// The new cluster's name.
     pub cluster: String,
-    /// Its history epoch.
+    /// The new cluster's history epoch.
     pub history_epoch: u64,
 }
 
-impl Restored {
-    /// The arguments by which other founders get the same state, whatever was added to the folder meanwhile.
+impl RestoreResult {
+    /// Returns the CLI arguments with which other bootstrap nodes restore the same state, even if
+    /// the backup directory has grown since.
     #[must_use]
-    pub fn same(&self) -> String {
-        match self.at_ms > self.manifest.begun_at_ms {
-            true => format!("--to {}", exactly(self.at_ms)),
+    pub fn repeat_args(&self) -> String {
+        match self.at_ms > self.manifest.started_at_ms {
+            true => format!("--to {}", rfc3339_millis(self.at_ms)),
             false => format!("--backup {}", self.manifest.id),
         }
     }
 }
 
-/// What is asked for: a backup, and the log that goes on behind it.
-struct Wanted {
-    vault: Vault,
+/// A backup and the archive segments to replay on top of it.
+struct RestorePlan {
+    repo: BackupRepository,
     manifest: Manifest,
-    since: Replay,
+    replay: LogReplay,
+    /// The backup key's file. The new cluster keeps this key, so the operator's copy stays valid.
+    key_file: PathBuf,
 }
 
-impl Wanted {
+impl RestorePlan {
     fn at_ms(&self) -> u64 {
-        self.since.until_ms().unwrap_or(self.manifest.begun_at_ms)
+        self.replay.until_ms().unwrap_or(self.manifest.started_at_ms)
     }
 
-    /// The time for the audit log, later than all that it has.
-    fn refounded_at_ms(&self) -> u64 {
+    /// Returns the time of the restore's audit log entry, which is not before any entry in the
+    /// restored state.
+    fn bootstrap_at_ms(&self) -> u64 {
         self.at_ms().max(self.manifest.ended_at_ms)
     }
 }
 
-/// Rebuilds a backup in a folder of its own below `scratch`, looks at every row, and removes it again. What is wrong with
-/// the state is in the answer.
+/// Rebuilds a backup in a temporary directory under `scratch`, checks every row and removes the
+/// directory. Inconsistencies in the state are reported in the result, not as an error.
 ///
 /// # Errors
-/// When the backup cannot be read, is damaged, or there is no room for it.
-pub fn verify(source: &Source, scratch: &Path) -> Result<Verified, Error> {
-    let wanted = open(source)?;
-    let manifest = &wanted.manifest;
+/// If the backup is unreadable or damaged, or `scratch` has too little space.
+pub fn verify(source: &RestoreSource, scratch: &Path) -> Result<VerifyResult, Error> {
+    let plan = plan_restore(source)?;
+    let manifest = &plan.manifest;
     let address = "127.0.0.1:1".to_owned();
     let addresses =
         Addresses { client: address.clone(), peer: address.clone(), operations: address };
-    let founder = Founder { addresses, zone: None, weight: 1 };
-    // The one name that may be taken is the backup's own.
+    let bootstrap_node = NodeSpec { addresses, zone: None, weight: 1 };
+    // The name only has to differ from that of the backed-up cluster.
     let name = if manifest.cluster == SCRATCH_CLUSTER { "verified" } else { SCRATCH_CLUSTER };
-    let by = Refounding {
-        cluster: named(name, manifest)?,
-        nodes: BTreeMap::from([(NodeId(1), founder)]),
+    let bootstrap = RestoreSpec {
+        cluster: new_cluster_id(name, manifest)?,
+        nodes: BTreeMap::from([(NodeId(1), bootstrap_node)]),
         replication: 1,
-        door: Door::default(),
-        at_ms: wanted.refounded_at_ms(),
+        admission: AdmissionState::default(),
+        at_ms: plan.bootstrap_at_ms(),
     };
-    let storage = config::Storage::default();
-    let folder = scratch.join(format!("synod-verify-{}", std::process::id()));
-    let home = Home {
-        folder: &folder,
+    let storage = config::StorageConfig::default();
+    let dir = scratch.join(format!("synod-verify-{}", std::process::id()));
+    let home = DataDir {
+        path: &dir,
         storage: &storage,
         cluster: name,
         node: 1,
-        has_others: false,
-        begun: Vec::new(),
+        has_peers: false,
+        started_markers: Vec::new(),
     };
-    stage::empty(&folder)?;
-    let found = (|| {
-        let opened = disk::open_home(&home)?;
-        let rebuilt = prepare(&wanted, &opened, &by, false);
+    staging::ensure_empty(&dir)?;
+    let report = (|| {
+        let opened = disk::open_data_dir(&home)?;
+        let rebuilt = rebuild_and_check(&plan, &opened, &bootstrap, false);
         opened.journal.close();
-        rebuilt.map(|(_, found)| found)
+        rebuilt.map(|(_, report)| report)
     })();
-    fs::remove_dir_all(&folder).map_err(Error::io(&folder))?;
-    Ok(Verified { found: found?, at_ms: wanted.at_ms(), manifest: wanted.manifest })
+    fs::remove_dir_all(&dir).map_err(Error::io(&dir))?;
+    Ok(VerifyResult { report: report?, at_ms: plan.at_ms(), manifest: plan.manifest })
 }
 
-/// Prepares the data folder that `config` names with the state of a backup, for a new cluster. Without `cluster.nodes` it
-/// is one of this node alone, which others then join, as `synod init` makes one. With them it is one of the founders that
-/// they name: each of these restores the same backup with its own file; one that did not must join the others instead.
-/// `cluster` is the new cluster's name, if `config` is not to say it.
+/// Restores a backup into the data directory of `config`, as the initial state of a new cluster.
+/// `cluster` overrides the cluster name in `config`.
+///
+/// Without `cluster.nodes`, the result is a single-node cluster that other nodes can join, as after
+/// `synod init`. With it, this node is one of the listed bootstrap nodes. Each of them restores the
+/// same backup with its own config file, and a node that did not must join the others instead.
 ///
 /// # Errors
-/// When the backup cannot be read or is damaged, its state is not sound, the folder is not empty, or the new cluster
-/// cannot be. The folder has nothing then but what was there.
-pub fn restore(source: &Source, config: &Config, cluster: Option<&str>) -> Result<Restored, Error> {
-    carry_out(source, config, cluster, false)
+/// If the backup is unreadable, damaged or inconsistent, the directory is not empty, or the new
+/// cluster's configuration is invalid. The directory then keeps only its previous content.
+pub fn restore(
+    source: &RestoreSource,
+    config: &Config,
+    cluster: Option<&str>,
+) -> Result<RestoreResult, Error> {
+    run_restore(source, config, cluster, false)
 }
 
-/// Does all that [`restore`] does but the last step, which takes as long and as much room, and removes it again: what comes is
-/// what it would have come to. Nobody is let in by it.
+/// Performs every step of [`restore`] except moving the data into place, then removes the data. It
+/// needs the same time and disk space, and returns the same result without credentials.
 ///
 /// # Errors
 /// As [`restore`].
-pub fn foresee(source: &Source, config: &Config, cluster: Option<&str>) -> Result<Restored, Error> {
-    carry_out(source, config, cluster, true)
+pub fn restore_dry_run(
+    source: &RestoreSource,
+    config: &Config,
+    cluster: Option<&str>,
+) -> Result<RestoreResult, Error> {
+    run_restore(source, config, cluster, true)
 }
 
-fn carry_out(
-    source: &Source,
+fn run_restore(
+    source: &RestoreSource,
     config: &Config,
     cluster: Option<&str>,
     dry_run: bool,
-) -> Result<Restored, Error> {
-    let wanted = open(source)?;
+) -> Result<RestoreResult, Error> {
+    let plan = plan_restore(source)?;
     let name = cluster.unwrap_or(&config.cluster.id);
-    if config.is_formed_by_file() && config.cluster.id != name {
-        let said = &config.cluster.id;
-        return Err(Error::Refused(format!("the file says cluster.id = {said:?}, not {name:?}")));
+    if config.is_static_cluster() && config.cluster.id != name {
+        let configured = &config.cluster.id;
+        return Err(Error::Refused(format!(
+            "the config file sets cluster.id = {configured:?}, which differs from {name:?}"
+        )));
     }
-    named(name, &wanted.manifest)?;
+    new_cluster_id(name, &plan.manifest)?;
     let mut config = config.clone();
     config.cluster.id = name.to_owned();
-    let was_there = config.data.exists();
-    let (folder, _alone) = stage::begin(&config.data)?;
-    let data = std::mem::replace(&mut config.data, folder);
-    // It is prepared for a node that is perhaps another user.
-    let prepared = leaving_to_owner(&data, || restored(&wanted, &config));
-    let (rebuilt, found, mut founded) = prepared.inspect_err(|_| {
-        // What is left of it no node starts with, and the next restore removes.
-        let _ = stage::undo(&data);
+    let existed = config.data.exists();
+    let (dir, _lock) = staging::create(&config.data)?;
+    let data = std::mem::replace(&mut config.data, dir);
+    // The node may run as a different user than the restore.
+    let prepared = run_and_restore_ownership(&data, || restore_into_staging(&plan, &config));
+    let (rebuilt, report, mut credentials) = prepared.inspect_err(|_| {
+        // If this fails, no node starts from the leftovers and the next restore removes them.
+        let _ = staging::roll_back(&data);
     })?;
     if dry_run {
-        stage::undo(&data).map_err(Error::io(&data))?;
-        if !was_there {
+        staging::roll_back(&data).map_err(Error::io(&data))?;
+        if !existed {
             fs::remove_dir(&data).map_err(Error::io(&data))?;
         }
-        founded = None;
+        credentials = None;
     } else {
-        stage::settle(&data).map_err(Error::io(&data))?;
+        staging::commit(&data).map_err(Error::io(&data))?;
     }
-    if let Some(founded) = &mut founded {
-        founded.authority = data.join("identity").join("ca.pem");
+    if let Some(credentials) = &mut credentials {
+        credentials.ca_file = data.join("identity").join("ca.pem");
     }
-    Ok(Restored {
-        at_ms: wanted.at_ms(),
-        manifest: wanted.manifest,
-        found,
-        founded,
+    Ok(RestoreResult {
+        at_ms: plan.at_ms(),
+        manifest: plan.manifest,
+        report,
+        credentials,
         data,
         cluster: name.to_owned(),
         history_epoch: rebuilt.config.history_epoch,
     })
 }
 
-/// Everything of a restore but the last step, in the folder that `config` names.
-fn restored(wanted: &Wanted, config: &Config) -> Result<(Rebuilt, Found, Option<Founded>), Error> {
-    let (by, node, founded) = founding(config, wanted)?;
-    let home = Home {
-        folder: &config.data,
+/// Builds and checks the state in `config.data`, which is the staging directory.
+fn restore_into_staging(
+    plan: &RestorePlan,
+    config: &Config,
+) -> Result<(RebuiltState, CheckReport, Option<NewCluster>), Error> {
+    let (bootstrap, node, credentials) = bootstrap_params(config, plan)?;
+    let home = DataDir {
+        path: &config.data,
         storage: &config.storage,
         cluster: &config.cluster.id,
         node,
-        has_others: false,
-        begun: Vec::new(),
+        has_peers: false,
+        started_markers: Vec::new(),
     };
-    let opened = disk::open_home(&home)?;
-    let prepared = prepare(wanted, &opened, &by, true);
+    let opened = disk::open_data_dir(&home)?;
+    let prepared = rebuild_and_check(plan, &opened, &bootstrap, true);
     opened.journal.close();
-    let (rebuilt, found) = prepared?;
-    if !found.problems.is_empty() {
-        return Err(Error::Damaged { what: found.problems.join("; ") });
+    let (rebuilt, report) = prepared?;
+    if !report.problems.is_empty() {
+        return Err(Error::Damaged { what: report.problems.join("; ") });
     }
-    // The cluster is founded, and holds its authority's key itself.
-    identity::Founding::forget(config);
-    Ok((rebuilt, found, founded))
+    // The cluster is bootstrapped, and its state now holds the CA key.
+    identity::BootstrapState::remove(config);
+    Ok((rebuilt, report, credentials))
 }
 
-/// Who founds, and as which node this folder does.
-fn founding(config: &Config, wanted: &Wanted) -> Result<(Refounding, u64, Option<Founded>), Error> {
+/// Returns the new cluster's bootstrap parameters, this node's id and any generated credentials.
+fn bootstrap_params(
+    config: &Config,
+    plan: &RestorePlan,
+) -> Result<(RestoreSpec, u64, Option<NewCluster>), Error> {
     let refused = |error: &dyn std::fmt::Display| Error::Refused(error.to_string());
-    let cluster = named(&config.cluster.id, &wanted.manifest)?;
-    let at_ms = wanted.refounded_at_ms();
-    if config.is_formed_by_file() {
-        let nodes = config.cluster.nodes.iter().map(boot::founder).collect();
-        // No claim: when it ends would be another on each founder. Operators go on, and can invite.
-        let authority = boot::authority(config).map_err(|error| refused(&error))?;
-        let door = Door { authority, ..Door::default() };
+    let cluster = new_cluster_id(&config.cluster.id, &plan.manifest)?;
+    let at_ms = plan.bootstrap_at_ms();
+    if config.is_static_cluster() {
+        let nodes = config.cluster.nodes.iter().map(identity::bootstrap_node).collect();
+        // No operator claim, because its expiry would differ between the bootstrap nodes. The
+        // existing operators are restored and can invite others.
+        let ca = boot::load_ca_key(config).map_err(|error| refused(&error))?;
+        let key = identity::backup_key::read(&plan.key_file).map_err(|error| refused(&error))?;
+        let admission = AdmissionState { ca, backup_key: Some(key), ..AdmissionState::default() };
         let replication = config.cluster.replication;
-        let by = Refounding { cluster, nodes, replication, door, at_ms };
-        return Ok((by, config.node, None));
+        let bootstrap = RestoreSpec { cluster, nodes, replication, admission, at_ms };
+        return Ok((bootstrap, config.node, None));
     }
-    let founded = identity::found(config, JOINERS_MAX, &SystemClock, &SystemEntropy);
-    let founded = founded.map_err(|error| refused(&error))?;
-    let load = identity::Founding::load(config).map_err(|error| refused(&error))?;
-    let identity::Founding { replication, node, door, .. } = load.expect("it was just written");
-    let first = NodeId(identity::FIRST);
-    let by = Refounding { cluster, nodes: [(first, node)].into(), replication, door, at_ms };
-    Ok((by, first.0, Some(founded)))
+    let key_file = Some(plan.key_file.as_path());
+    let credentials = identity::init_cluster_with_key(
+        config,
+        JOIN_TOKEN_USES_MAX,
+        key_file,
+        &SystemClock,
+        &SystemEntropy,
+    );
+    let credentials = credentials.map_err(|error| refused(&error))?;
+    let loaded = identity::BootstrapState::load(config).map_err(|error| refused(&error))?;
+    let identity::BootstrapState { replication, node, admission, .. } =
+        loaded.expect("the bootstrap file was just written");
+    let first = NodeId(identity::FIRST_NODE_ID);
+    let bootstrap =
+        RestoreSpec { cluster, nodes: [(first, node)].into(), replication, admission, at_ms };
+    Ok((bootstrap, first.0, Some(credentials)))
 }
 
-/// Rows, assets, a look at all of it, and the beginning of each log: in this order, because a log that begins somewhere
-/// says that the state before is durable.
-fn prepare(
-    wanted: &Wanted,
-    opened: &Opened,
-    by: &Refounding,
-    keep_assets: bool,
-) -> Result<(Rebuilt, Found), Error> {
-    let Wanted { vault, manifest, since } = wanted;
-    let backup = Rebuild { vault, manifest };
-    let rebuilt = backup.rows(&opened.tables, by, since)?;
-    let blobs = keep_assets.then_some(&opened.blobs);
-    iter::once(backup).chain(since.stretches()).try_for_each(|part| part.assets(blobs))?;
-    let found = check(&*opened.tables)?;
+/// Restores rows and assets, checks the state and then initializes each group's log. The logs come
+/// last, because a log that starts at an index implies that the state before it is durable.
+fn rebuild_and_check(
+    plan: &RestorePlan,
+    opened: &NodeStorage,
+    bootstrap: &RestoreSpec,
+    write_assets: bool,
+) -> Result<(RebuiltState, CheckReport), Error> {
+    let RestorePlan { repo, manifest, replay, .. } = plan;
+    let backup = BackupReader { repo, manifest };
+    let rebuilt = backup.restore_rows(&opened.tables, bootstrap, replay)?;
+    let blobs = write_assets.then_some(&opened.blobs);
+    iter::once(backup)
+        .chain(replay.segments())
+        .try_for_each(|reader| reader.restore_assets(blobs))?;
+    let report = check_and_reconcile(&*opened.tables)?;
     for (group, state) in &rebuilt.groups {
-        raft::found_after(&opened.journal, GroupId(group.0), state)?;
+        raft::bootstrap_log(&opened.journal, GroupId(group.0), state)?;
     }
-    Ok((rebuilt, found))
+    Ok((rebuilt, report))
 }
 
-/// The name of the new cluster, which is never the old one's.
-fn named(cluster: &str, manifest: &Manifest) -> Result<ClusterId, Error> {
+/// Validates the new cluster's name, which must differ from the old one's.
+fn new_cluster_id(cluster: &str, manifest: &Manifest) -> Result<ClusterId, Error> {
     if cluster == manifest.cluster {
-        let what = "a restored cluster needs a name of its own, so that no node of the old one takes part: \
-                    say --cluster, or change cluster.id and the certificates that name it";
-        return Err(Error::Refused(format!("the backup is of cluster {cluster:?} too: {what}")));
+        let advice = "a restored cluster needs a new name, so that no node of the old cluster can take \
+             part: pass --cluster, or change cluster.id and the certificates that contain it";
+        return Err(Error::Refused(format!(
+            "the backup's cluster is also named {cluster:?}: {advice}"
+        )));
     }
     ClusterId::parse(cluster).map_err(|error| Error::Refused(format!("cluster: {error}")))
 }
 
-/// The backup that is asked for, and how the log goes on behind it.
-fn open(source: &Source) -> Result<Wanted, Error> {
+/// Selects the backup and the archive segments that `source` asks for.
+fn plan_restore(source: &RestoreSource) -> Result<RestorePlan, Error> {
     let key = NodeKey::load(&source.key)?;
-    let vault = Vault::new(source.folder.clone(), &key);
+    let repo = BackupRepository::new(source.dir.clone(), &key);
     let id = match &source.backup {
         Some(id) => id.clone(),
-        None => newest(source)?,
+        None => newest_backup_id(source)?,
     };
-    let manifest = vault.manifest(&id)?;
-    let later = source.to_ms.is_some_and(|to| manifest.begun_at_ms > to);
-    if later {
+    let manifest = repo.read_manifest(&id)?;
+    let is_too_late = source.to_ms.is_some_and(|to| manifest.started_at_ms > to);
+    if is_too_late {
         let wanted = format!("{id} from before {}", rfc3339(source.to_ms.unwrap_or_default()));
-        return Err(Error::NoBackup { folder: source.folder.clone(), wanted });
+        return Err(Error::NotFound { dir: source.dir.clone(), wanted });
     }
     let to_ms = match source.backup {
-        // Nothing that came after it.
+        // An explicitly named backup is restored without replay.
         Some(_) => 0,
         None => source.to_ms.unwrap_or(u64::MAX),
     };
-    let since = Replay::behind(&vault, &manifest, to_ms)?;
-    // As far as there is anything: other founders are told this time, and must come to the same.
-    let at_ms = since.until_ms().unwrap_or(to_ms);
-    let earlier = through(source, &vault, &manifest, at_ms)?;
-    Ok(earlier.unwrap_or(Wanted { vault, manifest, since }))
+    let replay = LogReplay::plan(&repo, &manifest, to_ms)?;
+    // Use the time actually reached: other bootstrap nodes are given that time and must select the
+    // same plan.
+    let at_ms = replay.until_ms().unwrap_or(to_ms);
+    let earlier = plan_from_earlier_backup(source, &repo, &manifest, at_ms)?;
+    Ok(earlier.unwrap_or(RestorePlan { repo, manifest, replay, key_file: source.key.clone() }))
 }
 
-/// A backup that was still being made at `to_ms` has some of what was said later. The one before it and the log have exactly what
-/// there was, if they reach so far.
-fn through(
-    source: &Source,
-    vault: &Vault,
+/// Plans from the previous backup if `unfinished` was still running at `to_ms` and so contains
+/// later writes. The previous backup plus the log gives the exact state. Returns `None` if that is
+/// unnecessary or the archive does not reach far enough.
+fn plan_from_earlier_backup(
+    source: &RestoreSource,
+    repo: &BackupRepository,
     unfinished: &Manifest,
     to_ms: u64,
-) -> Result<Option<Wanted>, Error> {
-    if !(unfinished.begun_at_ms..unfinished.ended_at_ms).contains(&to_ms) {
+) -> Result<Option<RestorePlan>, Error> {
+    if !(unfinished.started_at_ms..unfinished.ended_at_ms).contains(&to_ms) {
         return Ok(None);
     }
-    let before = unfinished.begun_at_ms.saturating_sub(1);
-    let before = newest(&Source { to_ms: Some(before), ..source.clone() });
-    let Ok(manifest) = before.and_then(|id| vault.manifest(&id)) else { return Ok(None) };
-    let since = Replay::behind(vault, &manifest, to_ms)?;
-    let reaches = since.until_ms().is_some_and(|until| until >= unfinished.begun_at_ms);
-    Ok(reaches.then(|| Wanted { vault: vault.clone(), manifest, since }))
+    let before = unfinished.started_at_ms.saturating_sub(1);
+    let before = newest_backup_id(&RestoreSource { to_ms: Some(before), ..source.clone() });
+    let Ok(manifest) = before.and_then(|id| repo.read_manifest(&id)) else { return Ok(None) };
+    let replay = LogReplay::plan(repo, &manifest, to_ms)?;
+    let reaches = replay.until_ms().is_some_and(|until| until >= unfinished.started_at_ms);
+    Ok(reaches.then(|| RestorePlan {
+        repo: repo.clone(),
+        manifest,
+        replay,
+        key_file: source.key.clone(),
+    }))
 }
 
-/// The newest one at or before the time that is asked for. One that cannot be read counts: it is better told than skipped.
-fn newest(source: &Source) -> Result<BackupId, Error> {
-    let in_time = |listed: &vault::Listed| match (&listed.manifest, source.to_ms) {
-        (Ok(manifest), Some(to)) => manifest.begun_at_ms <= to,
+/// Returns the newest backup at or before the target time. An unreadable backup is selected too, so
+/// that its error is reported instead of an older state being restored silently.
+fn newest_backup_id(source: &RestoreSource) -> Result<BackupId, Error> {
+    let in_time = |listed: &repository::ListedBackup| match (&listed.manifest, source.to_ms) {
+        (Ok(manifest), Some(to)) => manifest.started_at_ms <= to,
         (Err(_), Some(to)) => listed.id.as_str() <= super::time::compact(to).as_str(),
         (_, None) => true,
     };
-    let listed = vault::list(&source.folder)?;
+    let listed = repository::list(&source.dir)?;
     let newest = listed.into_iter().rfind(in_time).ok_or_else(|| {
         let wanted =
             source.to_ms.map_or("at all".to_owned(), |to| format!("from before {}", rfc3339(to)));
-        Error::NoBackup { folder: source.folder.clone(), wanted }
+        Error::NotFound { dir: source.dir.clone(), wanted }
     })?;
     Ok(newest.id)
 }
@@ -353,35 +405,35 @@ fn newest(source: &Source) -> Result<BackupId, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::log::Stretch;
+    use crate::backup::archive::ArchiveSegment;
     use crate::backup::replay::tests::manifest;
 
     #[test]
-    fn other_founders_go_where_the_first_one_went() {
-        let place = tempfile::tempdir().expect("a folder");
-        let (folder, key) = (place.path().join("backups"), place.path().join("key"));
+    fn reported_time_selects_the_same_plan_on_other_nodes() {
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
+        let (dir, key) = (temp_dir.path().join("backups"), temp_dir.path().join("key"));
         fs::write(&key, [1; 32]).expect("writable");
-        let mut vault = Vault::new(folder.clone(), &NodeKey::from_bytes([1; 32]));
-        let mut log = vault.log();
+        let mut repo = BackupRepository::new(dir.clone(), &NodeKey::from_bytes([1; 32]));
+        let mut archive = repo.archive();
         for at_ms in [90, 200, 250] {
-            let stretch = manifest(&log, (at_ms, at_ms + 1), 0, Vec::new());
-            log.publish(&stretch).expect("written");
+            let segment = manifest(&archive, (at_ms, at_ms + 1), 0, Vec::new());
+            archive.publish(&segment).expect("written");
         }
-        // Whoever wrote this one died before it was whole.
-        let half = log.root().join(Stretch::new(90, 350, 1).id.as_str());
-        fs::create_dir(half).expect("writable");
+        // An incomplete segment whose writer crashed.
+        let incomplete = archive.root().join(ArchiveSegment::new(90, 350, 1).id.as_str());
+        fs::create_dir(incomplete).expect("writable");
         for (id, times) in [("1", (100, 101)), ("2", (200, 300))] {
-            let id = id.parse().expect("legal");
-            let backup = Manifest { id, ..manifest(&vault, times, 0, Vec::new()) };
-            vault.publish(&backup).expect("written");
+            let id = id.parse().expect("valid");
+            let backup = Manifest { id, ..manifest(&repo, times, 0, Vec::new()) };
+            repo.publish(&backup).expect("written");
         }
-        let went = |to_ms| {
-            let source = Source { folder: folder.clone(), key: key.clone(), backup: None, to_ms };
-            let wanted = open(&source).expect("readable");
-            (wanted.manifest.id.to_string(), wanted.at_ms())
+        let target_for = |to_ms| {
+            let source = RestoreSource { dir: dir.clone(), key: key.clone(), backup: None, to_ms };
+            let plan = plan_restore(&source).expect("readable");
+            (plan.manifest.id.to_string(), plan.at_ms())
         };
-        let first = went(None);
-        assert_eq!(first, ("1".to_owned(), 250), "the second has some of what came later");
-        assert_eq!(went(Some(first.1)), first);
+        let first = target_for(None);
+        assert_eq!(first, ("1".to_owned(), 250), "the second backup contains later writes");
+        assert_eq!(target_for(Some(first.1)), first);
     }
 }

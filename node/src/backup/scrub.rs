@@ -1,10 +1,11 @@
-//! Looks at every row of this node once a day, as a restore would: what a disk lost is found before it is needed. Rows of a
-//! slot are read in one view, so what is found is of one moment. Assets are looked at by their own sweep, records of the
-//! journal beside this.
+//! Background scrubber that checks every row on this node once a day, with the same checks as a
+//! restore, to detect corruption before the data is needed. Each slot is read in one consistent
+//! view. Assets are checked by their own sweep, and journal records by the `journal` submodule.
 //!
-//! How long it rests between two slots follows from the slots and the time that are left, for rows lie evenly over slots. But
-//! reading takes no more than a twentieth of the time, and so of the disk: tables that are too large for that take longer, and
-//! the log says so. How far a round has come is in the tables, and a restart goes on there.
+//! Rows are spread evenly over slots, so the pause between slots is the remaining time divided by
+//! the remaining slots. Reading is limited to a twentieth of the time. If the tables are too large
+//! for that, a round takes longer and a warning is logged. Progress is stored in the tables, and a
+//! restart resumes from there.
 
 mod journal;
 
@@ -13,151 +14,165 @@ use std::time::Duration;
 
 use chat::Timestamp;
 use proto::keys;
-use proto::row::{self, Scrub};
+use proto::row::{self, ScrubProgress};
 use store::StoreError;
 use store::tables::{Batch, Tables};
 use tokio::time::{Instant, sleep};
 
-use super::check::{Found, check_slot};
-use crate::blocking::blocking;
-use crate::clock::Clock;
-use crate::damage::Damages;
-use crate::shard::is_installing;
+use super::check::{CheckReport, check_slot};
+use crate::runtime::blocking::blocking;
+use crate::runtime::clock::Clock;
+use crate::runtime::damage::DamageReports;
+use crate::shard::state::is_installing;
 
 pub(crate) use journal::scrub_journal;
 
-/// In which time every row is looked at.
+/// Every row should be checked within this time.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long one round over all slots takes: some of the day is left for large slots at its end.
-const ROUND: Duration = Duration::from_secs(23 * 60 * 60);
-/// No round is faster, however late it is: a node that was away has other things to catch up with.
-const ROUND_MIN: Duration = Duration::from_secs(4 * 60 * 60);
-/// One part in so many of the time is spent reading, at most.
-const READING_ONE_IN: u32 = 20;
-/// After so many slots it is noted how far a round has come. Whoever is killed looks at no more of them again.
-const NOTED_EVERY: u16 = 64;
-/// What looks wrong is looked at once more before it is told, and not while a snapshot is on its way into its place.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+/// Target duration of a round over all slots. The rest of the day is slack for large slots near the
+/// end.
+const ROUND_DURATION: Duration = Duration::from_secs(23 * 60 * 60);
+/// Minimum duration of a round, however late it is: a node that was down has other things to catch
+/// up on.
+const ROUND_DURATION_MIN: Duration = Duration::from_secs(4 * 60 * 60);
+/// At most the reciprocal of this is spent reading.
+const READ_TIME_DIVISOR: u32 = 20;
+/// Progress is saved after this many slots, which bounds the work repeated after a crash.
+const CHECKPOINT_SLOTS: u16 = 64;
+/// Delay before a slot with problems is checked again. Problems are reported only if the second
+/// check also finds them.
+const RECHECK_DELAY: Duration = Duration::from_secs(60);
 
-const _: () = assert!(ROUND_MIN.as_secs() < ROUND.as_secs() && ROUND.as_secs() < DAY.as_secs());
+const _: () = assert!(
+    ROUND_DURATION_MIN.as_secs() < ROUND_DURATION.as_secs()
+        && ROUND_DURATION.as_secs() < DAY.as_secs()
+);
 
-/// Goes round for ever, from where the process before this one was.
-pub(crate) async fn scrub(tables: Arc<dyn Tables>, clock: Arc<dyn Clock>, damages: Damages) {
-    let mut at = resumed(&tables, clock.now()).await;
+/// Scrubs forever, resuming from the saved progress.
+pub(crate) async fn scrub_rows(
+    tables: Arc<dyn Tables>,
+    clock: Arc<dyn Clock>,
+    damages: DamageReports,
+) {
+    let mut progress = load_progress(&tables, clock.now()).await;
     let mut took = Duration::ZERO;
     loop {
-        let left = ROUND.saturating_sub(since_begun(at, clock.now()));
-        sleep(rest(took, left, chat::SLOTS - at.slot)).await;
-        took = look_at(&tables, at.slot, LOOK_AGAIN, &damages).await;
-        at = next(at, clock.now());
-        if at.slot.is_multiple_of(NOTED_EVERY) {
-            note(&tables, at).await;
+        let remaining = ROUND_DURATION.saturating_sub(round_elapsed(progress, clock.now()));
+        sleep(pause_after(took, remaining, chat::SLOTS - progress.slot)).await;
+        took = scrub_slot(&tables, progress.slot, RECHECK_DELAY, &damages).await;
+        progress = advance(progress, clock.now());
+        if progress.slot.is_multiple_of(CHECKPOINT_SLOTS) {
+            save_progress(&tables, progress).await;
         }
     }
 }
 
-/// Where the process before this one was; at the beginning, when nothing says so that can be read.
-async fn resumed(tables: &Arc<dyn Tables>, now: Timestamp) -> Scrub {
+/// Loads the saved progress, or starts a new round if it is missing or unreadable.
+async fn load_progress(tables: &Arc<dyn Tables>, now: Timestamp) -> ScrubProgress {
     let tables = Arc::clone(tables);
-    let noted = blocking(move || tables.get(&keys::scrub())).await;
-    let noted = noted.ok().flatten().and_then(|noted| row::decode_scrub(&noted).ok());
-    let Scrub { slot, begun_at } = noted.unwrap_or(Scrub { slot: 0, begun_at: now });
-    Scrub { slot, begun_at: begun_at.min(now) }
+    let stored = blocking(move || tables.get(&keys::scrub())).await;
+    let stored = stored.ok().flatten().and_then(|stored| row::decode_scrub(&stored).ok());
+    let ScrubProgress { slot, started_at: begun_at } =
+        stored.unwrap_or(ScrubProgress { slot: 0, started_at: now });
+    ScrubProgress { slot, started_at: begun_at.min(now) }
 }
 
-/// Notes durably how far the round has come.
-async fn note(tables: &Arc<dyn Tables>, at: Scrub) {
+/// Saves the round's progress durably.
+async fn save_progress(tables: &Arc<dyn Tables>, progress: ScrubProgress) {
     let tables = Arc::clone(tables);
-    let noted = blocking(move || {
+    let stored = blocking(move || {
         let mut batch = Batch::new();
-        batch.put(keys::scrub(), row::encode_scrub(at));
+        batch.put(keys::scrub(), row::encode_scrub(progress));
         tables.write(batch)?;
         tables.flush()
     });
-    if let Err(error) = noted.await {
-        tracing::warn!(%error, "it is not noted how far the look at all rows has come");
+    if let Err(error) = stored.await {
+        tracing::warn!(%error, "cannot save the progress of the row scrub");
     }
 }
 
-/// Where it goes on after a slot.
-fn next(at: Scrub, now: Timestamp) -> Scrub {
-    let slot = at.slot + 1;
+/// Returns the progress after the current slot, starting a new round after the last one.
+fn advance(progress: ScrubProgress, now: Timestamp) -> ScrubProgress {
+    let slot = progress.slot + 1;
     if slot < chat::SLOTS {
-        // A clock that went back would leave time for ever.
-        return Scrub { slot, begun_at: at.begun_at.min(now) };
+        // If the clock jumped back, a start time in the future would stall the round.
+        return ScrubProgress { slot, started_at: progress.started_at.min(now) };
     }
     metrics::counter!("synod_scrub_rounds_total").increment(1);
-    let took = since_begun(at, now);
+    let took = round_elapsed(progress, now);
     if took > DAY {
         let hours = took.as_secs() / 3600;
         tracing::warn!(
             hours,
-            "a look at every row took longer than a day: too many rows, or the node was away"
+            "the row scrub took longer than a day: there are too many rows, or the node was down"
         );
     }
-    Scrub { slot: 0, begun_at: now }
+    ScrubProgress { slot: 0, started_at: now }
 }
 
-fn since_begun(at: Scrub, now: Timestamp) -> Duration {
-    Duration::from_millis(now.0.saturating_sub(at.begun_at.0))
+fn round_elapsed(progress: ScrubProgress, now: Timestamp) -> Duration {
+    Duration::from_millis(now.0.saturating_sub(progress.started_at.0))
 }
 
-/// How long to rest after a slot that took so long to read, with so much time left for so many others.
-fn rest(took: Duration, left: Duration, slots: u16) -> Duration {
-    let even = (left / u32::from(slots)).max(ROUND_MIN / u32::from(chat::SLOTS));
-    even.max(took * (READING_ONE_IN - 1))
+/// Returns the pause after a slot whose read lasted `took`, given the time and the number of slots
+/// remaining in the round.
+fn pause_after(took: Duration, remaining: Duration, slots: u16) -> Duration {
+    let even_share =
+        (remaining / u32::from(slots)).max(ROUND_DURATION_MIN / u32::from(chat::SLOTS));
+    even_share.max(took * (READ_TIME_DIVISOR - 1))
 }
 
-/// Looks at a slot and tells what is wrong. Answers how long it was reading.
-pub(super) async fn look_at(
+/// Checks one slot and reports its problems if a second check confirms them. The second check waits
+/// for any snapshot installation to finish. Returns the time spent reading.
+pub(super) async fn scrub_slot(
     tables: &Arc<dyn Tables>,
     slot: u16,
-    again: Duration,
-    damages: &Damages,
+    recheck_delay: Duration,
+    damages: &DamageReports,
 ) -> Duration {
-    let place = format!("slot {slot}");
-    let look = || {
-        let (tables, begun) = (Arc::clone(tables), Instant::now());
-        async move { (blocking(move || check_slot(&*tables, slot)).await, begun.elapsed()) }
+    let location = format!("slot {slot}");
+    let check = || {
+        let (tables, started) = (Arc::clone(tables), Instant::now());
+        async move { (blocking(move || check_slot(&*tables, slot)).await, started.elapsed()) }
     };
-    let (mut looked, mut took) = look().await;
-    if is_wrong(&looked) {
-        sleep(again).await;
-        while installs(tables).await {
-            sleep(again).await;
+    let (mut result, mut took) = check().await;
+    if has_problems(&result) {
+        sleep(recheck_delay).await;
+        while is_installing_snapshot(tables).await {
+            sleep(recheck_delay).await;
         }
-        let (found, again_took) = look().await;
-        (looked, took) = (found, took + again_took);
+        let (rechecked, recheck_took) = check().await;
+        (result, took) = (rechecked, took + recheck_took);
     }
-    if is_wrong(&looked) {
+    if has_problems(&result) {
         metrics::counter!("synod_scrub_problems_total").increment(1);
     } else {
-        damages.whole(&place);
+        damages.clear(&location);
     }
-    match looked {
-        Ok(found) => {
-            for problem in &found.problems {
-                tracing::error!(slot, %problem, "this node's state is not what it should be");
-                damages.found(&place, problem.clone());
+    match result {
+        Ok(rechecked) => {
+            for problem in &rechecked.problems {
+                tracing::error!(slot, %problem, "the scrub found an inconsistency in this node's state");
+                damages.report(&location, problem.clone());
             }
-            metrics::counter!("synod_scrub_rows_total").increment(found.rows);
+            metrics::counter!("synod_scrub_rows_total").increment(rechecked.rows);
         }
         Err(error) => {
-            tracing::error!(slot, %error, "this node's rows cannot be read");
-            damages.found(&place, error.to_string());
+            tracing::error!(slot, %error, "the scrub cannot read this node's rows");
+            damages.report(&location, error.to_string());
         }
     }
     took
 }
 
-/// Tables that cannot say are found out by the next look.
-async fn installs(tables: &Arc<dyn Tables>) -> bool {
+/// A read error counts as `false`: the following check reports it.
+async fn is_installing_snapshot(tables: &Arc<dyn Tables>) -> bool {
     let tables = Arc::clone(tables);
     blocking(move || is_installing(&*tables)).await.unwrap_or(false)
 }
 
-fn is_wrong(looked: &Result<Found, StoreError>) -> bool {
-    !looked.as_ref().is_ok_and(|found| found.problems.is_empty())
+fn has_problems(result: &Result<CheckReport, StoreError>) -> bool {
+    !result.as_ref().is_ok_and(|report| report.problems.is_empty())
 }
 
 #[cfg(test)]

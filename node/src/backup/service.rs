@@ -1,7 +1,7 @@
-//! Backups of a running node: one at a time, when somebody asks or when it is time, and what there is of them. What came since
-//! is kept beside them, see `log`.
+//! The backup service of a running node. It takes backups one at a time, on request or on a
+//! schedule, and reports their status. The `archiver` submodule archives the log between backups.
 
-mod log;
+mod archiver;
 
 use std::fs;
 use std::ops::RangeInclusive;
@@ -10,489 +10,501 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use api_types::cluster::{FailedBackup, NodeBackups, RunningBackup};
 use chat::Timestamp;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use proto::backup::{BackupId, Manifest};
-use raft::{Fatal, GroupId, Raft};
-use serde_json::{Value, json};
-use store::{NodeKey, SystemEntropy};
+use raft::{FatalError, GroupId, Raft};
+use store::NodeKey;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::mirror::{self, Copied};
-use super::take::{Begun, Take};
-use super::vault::{self, Listed, Vault};
+use super::capture::{BackupCapture, BackupStart};
+use super::mirror::{self, TransferStats};
+use super::repository::{self, BackupRepository, ListedBackup};
 use super::{Error, rfc3339, time};
-use crate::asset::WeakAssets;
-use crate::backoff;
-use crate::blocking::blocking;
-use crate::clock::{Clock, Entropy};
-use crate::cluster::Configured;
-use crate::config::Config;
-use crate::objects::Objects;
+use crate::assets::WeakAssetService;
+use crate::assets::objects::ObjectStoreClient;
+use crate::control::identity::backup_key;
+use crate::runtime::backoff;
+use crate::runtime::blocking::blocking;
+use crate::runtime::clock::{Clock, Entropy};
+use crate::runtime::config::Config;
+use crate::shard::config_watch::ClusterConfigWatch;
 
-/// How often the node looks whether it is time.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
-/// The first backup of a folder is not made while its node starts.
-const FIRST_AFTER: Duration = Duration::from_secs(600);
-/// After one that came to nothing none is begun by itself for so long, from the first such pause to the longest, an hour: each
-/// attempt may read all that there is.
-const PAUSES_MS: RangeInclusive<u64> = 30_000..=3_600_000;
+/// How often the scheduler checks whether a backup is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay between node start and the first backup into an empty directory.
+const FIRST_BACKUP_DELAY: Duration = Duration::from_secs(600);
+/// Backoff range for scheduled backups after a failure. It goes up to an hour because each attempt
+/// may read all data.
+const RETRY_DELAY_MS: RangeInclusive<u64> = 30_000..=3_600_000;
 
-/// What backups are made of and with.
-pub(crate) struct Ports {
+/// The dependencies of [`BackupService`].
+pub(crate) struct BackupDeps {
     pub(crate) config: Config,
     pub(crate) raft: Raft,
-    pub(crate) configured: Configured,
-    pub(crate) assets: Arc<OnceLock<WeakAssets>>,
+    pub(crate) configured: ClusterConfigWatch,
+    pub(crate) assets: Arc<OnceLock<WeakAssetService>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) stop: CancellationToken,
 }
 
-/// A handle on the backups of this node. Cheap to clone.
+/// Takes, schedules and lists this node's backups. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Backups(Arc<Inner>);
+pub(crate) struct BackupService(Arc<ServiceInner>);
 
-struct Inner {
-    ports: Ports,
+struct ServiceInner {
+    deps: BackupDeps,
     started: Instant,
-    state: Mutex<State>,
-    /// Held by whoever adds to the log or takes from it. What the copy of it in the object store holds, once that is known.
-    log: tokio::sync::Mutex<Option<mirror::Held>>,
+    state: Mutex<RunState>,
+    /// Serializes changes to the log archive, and caches the file index of its mirror once that is
+    /// known.
+    archive: tokio::sync::Mutex<Option<mirror::FileIndex>>,
 }
 
-/// What is going on.
+/// The running backup and the last failure.
 #[derive(Default)]
-struct State {
+struct RunState {
     running: Option<(BackupId, Timestamp)>,
-    /// Why the last one that was begun came to nothing.
+    /// The id and error of the last backup, if it failed.
     failed: Option<(BackupId, String)>,
-    /// How many did so one after the other.
+    /// Number of consecutive failures.
     failures: u32,
-    /// None begins by itself before this.
-    pause_until: Option<Instant>,
+    /// No scheduled backup starts before this time.
+    retry_at: Option<Instant>,
 }
 
-impl State {
-    /// Notes what became of the one that was running; `None`: its node stops.
-    fn end(&mut self, made: Option<Result<(), Error>>, entropy: &dyn Entropy) {
-        let Self { running, failed, failures, pause_until } = self;
+impl RunState {
+    /// Records the result of the running backup. `None` means that shutdown cancelled it.
+    fn finish(&mut self, result: Option<Result<(), Error>>, entropy: &dyn Entropy) {
+        let Self { running, failed, failures, retry_at } = self;
         let ended = running.take();
-        (*failed, *pause_until) = (None, None);
-        let (Some(Err(error)), Some((id, _))) = (made, ended) else {
+        (*failed, *retry_at) = (None, None);
+        let (Some(Err(error)), Some((id, _))) = (result, ended) else {
             *failures = 0;
             return;
         };
         *failures += 1;
-        let pause = backoff::pause(PAUSES_MS, *failures, None, entropy);
+        let delay = backoff::delay(RETRY_DELAY_MS, *failures, None, entropy);
         metrics::counter!("synod_backup_failures_total").increment(1);
         tracing::error!(
-            %error, backup = %id, pause_seconds = pause.as_secs(),
-            "a backup failed: none is begun by itself before that pause ends"
+            %error, backup = %id, pause_seconds = delay.as_secs(),
+            "backup failed, the next scheduled attempt is delayed by pause_seconds"
         );
         *failed = Some((id, error.to_string()));
-        *pause_until = Some(Instant::now() + pause);
+        *retry_at = Some(Instant::now() + delay);
     }
 
-    /// For how long none begins by itself, because the last one came to nothing.
-    fn pause(&self) -> Duration {
+    /// Returns how long scheduled backups are still delayed after a failure.
+    fn remaining_backoff(&self) -> Duration {
         let now = Instant::now();
-        self.pause_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
+        self.retry_at.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
     }
 }
 
-impl Backups {
-    pub(crate) fn new(ports: Ports) -> Self {
-        let (started, state, log) = (Instant::now(), Mutex::default(), Default::default());
-        Self(Arc::new(Inner { ports, started, state, log }))
+impl BackupService {
+    pub(crate) fn new(deps: BackupDeps) -> Self {
+        let (started, state, archive) = (Instant::now(), Mutex::default(), Default::default());
+        Self(Arc::new(ServiceInner { deps, started, state, archive }))
     }
 
-    /// Begins a backup, which goes on by itself.
+    /// Starts a backup in the background and returns its id.
     ///
     /// # Errors
-    /// When one is being made already.
+    /// If a backup is already running.
     pub(crate) fn start(&self) -> Result<BackupId, Error> {
-        let ports = &self.0.ports;
-        let at = ports.clock.now();
-        let id = format!("{}-n{}", time::compact(at.0), ports.config.node);
-        let id: BackupId = id.parse().expect("a time and a number are a name");
+        let deps = &self.0.deps;
+        let at = deps.clock.now();
+        let id = format!("{}-n{}", time::compact(at.0), deps.config.node);
+        let id: BackupId = id.parse().expect("a timestamp and a node id form a valid backup id");
         let mut state = self.0.state.lock();
         if state.running.is_some() {
             return Err(Error::Busy);
         }
         state.running = Some((id.clone(), at));
         drop(state);
-        let (this, stop, name) = (self.clone(), ports.stop.clone(), id.clone());
+        let (this, stop, name) = (self.clone(), deps.stop.clone(), id.clone());
         tokio::spawn(async move {
-            // One that never ended would be the last, and one that ended the node would do so whenever a backup is due.
-            let made = AssertUnwindSafe(Box::pin(this.make(&name, at.0))).catch_unwind();
-            let made = stop.run_until_cancelled(made).await;
-            let panicked =
-                |_| Err(Fatal::new("it panicked: the log of this node says where").into());
-            let made = made.map(|made| made.unwrap_or_else(panicked));
-            this.0.state.lock().end(made, &*this.0.ports.entropy);
+            // Catch panics: a backup that never finishes would block all later ones, and one that
+            // stopped the node would do so whenever a backup is due.
+            let result = AssertUnwindSafe(Box::pin(this.take_backup(&name, at.0))).catch_unwind();
+            let result = stop.run_until_cancelled(result).await;
+            let panicked = |_| {
+                Err(FatalError::new("the backup task panicked: see this node's log for details")
+                    .into())
+            };
+            let result = result.map(|result| result.unwrap_or_else(panicked));
+            this.0.state.lock().finish(result, &*this.0.deps.entropy);
         });
         Ok(id)
     }
 
-    /// Makes a backup. Where there is no room for it, what of the log only backups before the newest need gives way, and it is
-    /// tried once more: that would go as soon as this one is made.
-    async fn make(&self, id: &BackupId, at_ms: u64) -> Result<(), Error> {
-        let begun = || Begun { id: id.clone(), at_ms };
-        let made = Box::pin(self.try_make(begun())).await;
-        let is_full = matches!(made, Err(Error::NoRoom { .. }));
-        if !is_full || self.shorten_log(1).await.unwrap_or(0) == 0 {
-            return made;
+    /// Takes a backup. If the disk is full, removes the archive segments that only older backups
+    /// than the newest need, and retries once. A successful backup would remove those segments
+    /// anyway.
+    async fn take_backup(&self, id: &BackupId, at_ms: u64) -> Result<(), Error> {
+        let start = || BackupStart { id: id.clone(), at_ms };
+        let result = Box::pin(self.try_take_backup(start())).await;
+        let is_full = matches!(result, Err(Error::DiskFull { .. }));
+        if !is_full || self.prune_archive(1).await.unwrap_or(0) == 0 {
+            return result;
         }
-        tracing::warn!("a backup had no room: what was said before the newest one gave way");
-        Box::pin(self.try_make(begun())).await
+        tracing::warn!(
+            "the backup disk is full: removed the log archive before the newest backup, retrying"
+        );
+        Box::pin(self.try_take_backup(start())).await
     }
 
-    async fn try_make(&self, begun: Begun) -> Result<(), Error> {
-        let take = self.take()?;
-        // One can go on from a backup when the log was kept up to its beginning.
-        let at_ms = self.keep_log().await.unwrap_or(begun.at_ms);
-        let begun = Begun { id: begun.id, at_ms };
-        let vault = self.vault().await?;
-        let (lock, mut vault) = blocking(move || (vault.lock(), vault)).await;
+    async fn try_take_backup(&self, start: BackupStart) -> Result<(), Error> {
+        let capture = self.new_capture()?;
+        // Replay on top of a backup requires the archive to reach the backup's start time.
+        let at_ms = self.archive_log().await.unwrap_or(start.at_ms);
+        let start = BackupStart { id: start.id, at_ms };
+        let repo = self.open_repository().await?;
+        let (lock, mut repo) = blocking(move || (repo.lock(), repo)).await;
         let lock = lock?;
-        let begun_at = Instant::now();
-        let clock = Arc::clone(&self.0.ports.clock);
+        let started = Instant::now();
+        let clock = Arc::clone(&self.0.deps.clock);
         let manifest;
-        (vault, manifest) = take.run(vault, begun, move || clock.now().0).await?;
-        let settings = &self.0.ports.config.backup;
-        let (keep, apart_ms) = (settings.keep, settings.every_seconds.saturating_mul(1000) / 2);
-        let done = blocking(move || {
-            vault.publish(&manifest)?;
-            Ok::<_, Error>((vault.prune(keep, apart_ms, manifest.ended_at_ms)?, manifest))
+        (repo, manifest) = capture.run(repo, start, move || clock.now().0).await?;
+        let settings = &self.0.deps.config.backup;
+        let (keep, min_gap_ms) = (settings.keep, settings.every_seconds.saturating_mul(1000) / 2);
+        let published = blocking(move || {
+            repo.publish(&manifest)?;
+            Ok::<_, Error>((repo.prune(keep, min_gap_ms, manifest.ended_at_ms)?, manifest))
         });
-        let (pruned, manifest) = done.await?;
-        told(&manifest, pruned, begun_at.elapsed());
-        if let Err(error) = self.shorten_log(log::BACKUPS_MAX).await {
-            tracing::warn!(%error, "what is no longer needed of the log is still there");
+        let (pruned, manifest) = published.await?;
+        report_success(&manifest, pruned, started.elapsed());
+        if let Err(error) = self.prune_archive(archiver::REPLAYABLE_BACKUPS_MAX).await {
+            tracing::warn!(%error, "cannot remove obsolete log archive segments");
         }
-        let copied = self.copy(manifest.begun_at_ms).await;
-        // Held until the last chunk that is not needed any more is gone, and the copy is made.
+        let mirrored = self.mirror_backups(manifest.started_at_ms).await;
+        // The lock is held until pruning and mirroring are done.
         drop(lock);
-        copied.map_err(|error| Error::NotCopied(Box::new(error)))
+        mirrored.map_err(|error| Error::MirrorFailed(Box::new(error)))
     }
 
-    /// What a backup is made of at this moment.
-    fn take(&self) -> Result<Take, Error> {
-        let ports = &self.0.ports;
-        let config = ports.configured.borrow().clone();
-        let assets = ports.assets.get().and_then(WeakAssets::upgrade);
+    /// Returns a capture for the current cluster config.
+    fn new_capture(&self) -> Result<BackupCapture, Error> {
+        let deps = &self.0.deps;
+        let config = deps.configured.borrow().clone();
+        let assets = deps.assets.get().and_then(WeakAssetService::upgrade);
         let (Some(config), Some(assets)) = (config, assets) else {
-            return Err(Error::Unavailable("this node does not serve yet".to_owned()));
+            return Err(Error::Unavailable("this node is not ready yet".to_owned()));
         };
-        Ok(Take {
-            raft: ports.raft.clone(),
+        Ok(BackupCapture {
+            raft: deps.raft.clone(),
             config,
-            configured: ports.configured.clone(),
+            configured: deps.configured.clone(),
             assets,
-            node: ports.config.node,
-            bytes_per_second: ports.config.backup.bytes_per_second,
+            node: deps.config.node,
+            bytes_per_second: deps.config.backup.bytes_per_second,
         })
     }
 
-    /// Makes the copy in the object store what the folder is, when there is to be one. The newest backup was begun then.
-    async fn copy(&self, newest_ms: u64) -> Result<(), Error> {
-        let config = &self.0.ports.config;
-        let (store, objects) = (config.backup.copy_to.clone(), self.objects().await?);
+    /// Synchronizes the mirror in the object store, if one is configured. `newest_ms` is the start
+    /// time of the newest backup.
+    async fn mirror_backups(&self, newest_ms: u64) -> Result<(), Error> {
+        let config = &self.0.deps.config;
+        let (store, objects) = (config.backup.copy_to.clone(), self.open_mirror().await?);
         let (Some(store), Some(objects)) = (store, objects) else { return Ok(()) };
-        let folder = config.backup.folder(&config.data);
-        let copied = mirror::push(folder, &objects, &mut None).await?;
-        let Copied { files, bytes, removed } = copied;
-        tracing::info!(
-            files,
-            bytes,
-            removed,
-            "the folder of backups was copied to the object store"
-        );
-        tell_copied(Some(newest_ms));
-        let note = self.copy_note();
-        let noted = blocking(move || remember_copy(&note, &store, newest_ms)).await;
-        if let Err(error) = noted {
-            tracing::warn!(%error, "the next start will not know that this backup was copied");
+        let dir = config.backup.dir(&config.data);
+        let stats = mirror::push(dir, &objects, &mut None).await?;
+        let TransferStats { files, bytes, removed } = stats;
+        tracing::info!(files, bytes, removed, "copied the backup directory to the object store");
+        set_mirrored_gauge(Some(newest_ms));
+        let marker = self.mirror_marker_path();
+        let written = blocking(move || write_mirror_marker(&marker, &store, newest_ms)).await;
+        if let Err(error) = written {
+            tracing::warn!(%error, "cannot record that the backup was mirrored: the metric will be stale after a \
+                 restart");
         }
         Ok(())
     }
 
-    /// Where in the object store this node's copy is, when there is to be one.
-    async fn objects(&self) -> Result<Option<Objects>, Error> {
-        let config = &self.0.ports.config;
+    /// Opens this node's prefix in the mirror's object store, or returns `None` if no mirror is
+    /// configured.
+    async fn open_mirror(&self) -> Result<Option<ObjectStoreClient>, Error> {
+        let config = &self.0.deps.config;
         let Some(url) = config.backup.copy_to.clone() else { return Ok(None) };
         let settings = config.object_store.clone();
-        let opened = blocking(move || Objects::open(&url, &settings)).await;
+        let opened = blocking(move || ObjectStoreClient::open(&url, &settings)).await;
         let objects = opened.map_err(|error| Error::Refused(error.to_string()))?;
-        let objects = objects.below(&config.cluster.id).below("backups");
-        Ok(Some(objects.below(&format!("n{}", config.node))))
+        let objects = objects.with_prefix(&config.cluster.id).with_prefix("backups");
+        Ok(Some(objects.with_prefix(&format!("n{}", config.node))))
     }
 
-    /// Where this node remembers what it has copied: the store would have to list every chunk to say so.
-    fn copy_note(&self) -> PathBuf {
-        let config = &self.0.ports.config;
-        config.backup.folder(&config.data).join(format!("copied.n{}", config.node))
+    /// Returns the path of the file that records the newest mirrored backup. Asking the object
+    /// store would mean listing every chunk.
+    fn mirror_marker_path(&self) -> PathBuf {
+        let config = &self.0.deps.config;
+        config.backup.dir(&config.data).join(format!("copied.n{}", config.node))
     }
 
-    /// The folder with its key, which is made at first use.
-    async fn vault(&self) -> Result<Vault, Error> {
-        let config = &self.0.ports.config;
-        let (folder, path) = (config.backup.folder(&config.data), config.backup.key(&config.data));
+    /// Opens the backup directory with the current backup key.
+    async fn open_repository(&self) -> Result<BackupRepository, Error> {
+        let config = self.0.deps.config.clone();
+        let cluster = self.0.deps.configured.borrow().clone();
+        let cluster =
+            cluster.ok_or_else(|| Error::Unavailable("this node is not ready yet".to_owned()))?;
         let opened = blocking(move || {
-            let is_new = !path.exists();
-            let key = NodeKey::load_or_create(&path, &SystemEntropy)?;
-            if is_new {
-                tracing::warn!(
-                    path = %path.display(),
-                    "a backup key was made: keep a copy of it elsewhere, without it no backup can be read"
-                );
-            }
-            Ok(Vault::new(folder, &key))
+            let key = backup_key::effective_key(&config, &cluster)
+                .map_err(|error| Error::Refused(error.to_string()))?;
+            Ok(BackupRepository::new(config.backup.dir(&config.data), &NodeKey::from_bytes(*key.0)))
         });
         opened.await
     }
 
-    /// What there is and what is going on, for operators.
+    /// Returns the stored backups and the current status.
     ///
     /// # Errors
-    /// When the folder cannot be read.
-    pub(crate) async fn list(&self) -> Result<Value, Error> {
-        let config = &self.0.ports.config;
-        // First what is going on, then what there is: what ends in between is told twice, and not left out.
+    /// If the backup directory cannot be read.
+    pub(crate) async fn list(&self) -> Result<NodeBackups, Error> {
+        let config = &self.0.deps.config;
+        // Read the status before the list: a backup that finishes in between then appears twice
+        // instead of not at all.
         let (running, failed) = {
             let state = self.0.state.lock();
             (state.running.clone(), state.failed.clone())
         };
-        let folder = config.backup.folder(&config.data);
-        let at = folder.clone();
+        let dir = config.backup.dir(&config.data);
         let listed = blocking(move || {
-            let listed = vault::list(&at)?;
-            Ok::<_, Error>((super::any_moment(&at, &listed)?, listed))
+            let listed = repository::list(&dir)?;
+            Ok::<_, Error>((super::describe_directory(&dir, &listed)?, listed))
         });
-        let (any_moment, listed) = listed.await?;
-        let backups: Vec<Value> = listed.iter().map(super::to_json).collect();
-        let next = self.next_in(&made_of(&listed)).await.filter(|_| running.is_none());
-        let next_at = next.map(|next| rfc3339(self.0.ports.clock.after(next)));
-        Ok(json!({
-            "schema": "synod/backups/v1",
-            "node": config.node,
-            "folder": folder,
-            "every_seconds": config.backup.every_seconds,
-            "log_every_seconds": config.backup.log_every_seconds,
-            "keep": config.backup.keep,
-            "any_moment": any_moment,
-            "running": running.map(|(id, at)| json!({ "id": id, "begun_at_ms": at.0 })),
-            "failed": failed.map(|(id, why)| json!({ "id": id, "why": why })),
-            "next_at": next_at,
-            "backups": backups,
-        }))
+        let (contents, listed) = listed.await?;
+        let next = self.time_until_next(&backup_times(&listed)).await.filter(|_| running.is_none());
+        let next_at = next.map(|next| rfc3339(self.0.deps.clock.expiry_after(next)));
+        Ok(NodeBackups {
+            node: config.node,
+            contents,
+            every_seconds: config.backup.every_seconds,
+            log_every_seconds: config.backup.log_every_seconds,
+            keep: config.backup.keep as u64,
+            running: running
+                .map(|(id, at)| RunningBackup { id: id.to_string(), started_at_ms: at.0 }),
+            failed: failed.map(|(id, reason)| FailedBackup { id: id.to_string(), reason }),
+            next_at,
+        })
     }
 
-    /// Makes one whenever it is time, while this node leads group 0.
-    pub(crate) async fn schedule(self) {
-        let every = Duration::from_secs(self.0.ports.config.backup.every_seconds);
-        // What earlier processes made is known to whoever watches before this one makes any, also on nodes that make none.
-        let _ = self.made().await;
-        if let Some(store) = self.0.ports.config.backup.copy_to.clone() {
-            let note = self.copy_note();
-            tell_copied(blocking(move || copied_before(&note, &store)).await);
+    /// Takes a backup whenever one is due while this node leads the metadata group.
+    pub(crate) async fn run_schedule(self) {
+        let interval = Duration::from_secs(self.0.deps.config.backup.every_seconds);
+        // Publish the metrics for existing backups right away, also on nodes that take none.
+        let _ = self.load_backup_times().await;
+        if let Some(store) = self.0.deps.config.backup.copy_to.clone() {
+            let marker = self.mirror_marker_path();
+            set_mirrored_gauge(blocking(move || read_mirror_marker(&marker, &store)).await);
         }
-        if every.is_zero() {
+        if interval.is_zero() {
             return;
         }
         loop {
-            tokio::time::sleep(LOOK_EVERY.min(every)).await;
-            if !self.leads() {
+            tokio::time::sleep(POLL_INTERVAL.min(interval)).await;
+            if !self.is_meta_leader() {
                 continue;
             }
-            let Ok(made) = self.made().await else { continue };
-            if self.next_in(&made).await.is_some_and(|next| next.is_zero()) {
-                // Somebody who asked for one at this moment was quicker.
+            let Ok(times) = self.load_backup_times().await else { continue };
+            if self.time_until_next(&times).await.is_some_and(|next| next.is_zero()) {
+                // Fails only if a requested backup has just started.
                 let _ = self.start();
             }
         }
     }
 
-    /// How long it is until this node begins one by itself, when these are in its folder. `None`: it does not, because none is
-    /// wanted or another node leads.
-    async fn next_in(&self, made: &[Made]) -> Option<Duration> {
-        let every = Duration::from_secs(self.0.ports.config.backup.every_seconds);
-        if every.is_zero() || !self.leads() {
+    /// Returns the time until this node starts a scheduled backup, given the `times` of the stored
+    /// ones. Returns `None` if scheduling is disabled or another node leads.
+    async fn time_until_next(&self, times: &[BackupTimes]) -> Option<Duration> {
+        let interval = Duration::from_secs(self.0.deps.config.backup.every_seconds);
+        if interval.is_zero() || !self.is_meta_leader() {
             return None;
         }
-        let cut_off = self.is_cut_off(newest(made)).await;
-        // What is said now can be had from the next one on, so that is due sooner.
-        let every = if cut_off { every.min(FIRST_AFTER) } else { every };
-        let due = due_in(made, self.0.ports.clock.now().0, every, self.0.started.elapsed());
-        let pause = self.0.state.lock().pause();
-        Some(due.max(pause))
+        let has_gap = self.has_archive_gap(newest_start_ms(times)).await;
+        // After a gap in the archive, new writes are only restorable from the next backup on, so
+        // take it sooner.
+        let interval = if has_gap { interval.min(FIRST_BACKUP_DELAY) } else { interval };
+        let due = due_in(times, self.0.deps.clock.now().0, interval, self.0.started.elapsed());
+        let delay = self.0.state.lock().remaining_backoff();
+        Some(due.max(delay))
     }
 
-    /// Whether this is the node that does what one does for all.
-    fn leads(&self) -> bool {
-        let group = self.0.ports.raft.group(GroupId::CLUSTER);
+    fn is_meta_leader(&self) -> bool {
+        let group = self.0.deps.raft.group(GroupId::META);
         group.is_some_and(|group| group.status().is_leader)
     }
 
-    /// When the backups in the folder were made. Monitoring is told of the newest.
-    async fn made(&self) -> Result<Vec<Made>, Error> {
-        let config = &self.0.ports.config;
-        let folder = config.backup.folder(&config.data);
-        let made = blocking(move || made_in(&folder)).await;
-        if let Err(error) = &made {
-            tracing::error!(%error, "the backup folder cannot be read");
+    /// Reads the times of the stored backups and updates the gauge for the newest one.
+    async fn load_backup_times(&self) -> Result<Vec<BackupTimes>, Error> {
+        let config = &self.0.deps.config;
+        let dir = config.backup.dir(&config.data);
+        let times = blocking(move || read_backup_times(&dir)).await;
+        if let Err(error) = &times {
+            tracing::error!(%error, "cannot read the backup directory");
         }
-        let known = made.as_ref().ok().and_then(|made| newest(made));
-        tell_newest(known, config.backup.every_seconds > 0);
-        made
+        let newest_ms = times.as_ref().ok().and_then(|times| newest_start_ms(times));
+        set_newest_gauge(newest_ms, config.backup.every_seconds > 0);
+        times
     }
 }
 
-/// When a backup was begun and ended, milliseconds since 1970.
-type Made = (u64, u64);
+/// The start and end of a backup, in milliseconds since the Unix epoch.
+type BackupTimes = (u64, u64);
 
-/// When the backups in a folder were made.
-fn made_in(folder: &Path) -> Result<Vec<Made>, Error> {
-    Ok(made_of(&vault::list(folder)?))
+fn read_backup_times(dir: &Path) -> Result<Vec<BackupTimes>, Error> {
+    Ok(backup_times(&repository::list(dir)?))
 }
 
-/// When these were made, those that can be read.
-fn made_of(listed: &[Listed]) -> Vec<Made> {
+/// Returns the times of the backups whose manifests are readable.
+fn backup_times(listed: &[ListedBackup]) -> Vec<BackupTimes> {
     let manifests = listed.iter().filter_map(|listed| listed.manifest.as_ref().ok());
-    manifests.map(|manifest| (manifest.begun_at_ms, manifest.ended_at_ms)).collect()
+    manifests.map(|manifest| (manifest.started_at_ms, manifest.ended_at_ms)).collect()
 }
 
-/// When the newest of these was begun.
-fn newest(made: &[Made]) -> Option<u64> {
-    made.iter().map(|(begun_at_ms, _)| *begun_at_ms).max()
+fn newest_start_ms(times: &[BackupTimes]) -> Option<u64> {
+    times.iter().map(|(started_at_ms, _)| *started_at_ms).max()
 }
 
-/// Has monitoring know when the newest backup was begun: 1970 when there is none and there should be, so that somebody hears.
-fn tell_newest(begun_at_ms: Option<u64>, is_scheduled: bool) {
-    if begun_at_ms.is_some() || is_scheduled {
+/// Sets the gauge for the newest backup's start time. If backups are scheduled but none exists,
+/// sets it to 0 so that alerts fire.
+fn set_newest_gauge(started_at_ms: Option<u64>, is_scheduled: bool) {
+    if started_at_ms.is_some() || is_scheduled {
         metrics::gauge!("synod_backup_newest_timestamp_seconds")
-            .set(begun_at_ms.unwrap_or(0) as f64 / 1000.0);
+            .set(started_at_ms.unwrap_or(0) as f64 / 1000.0);
     }
 }
 
-/// Notes that the newest backup in `store` was begun at this time.
-fn remember_copy(note: &Path, store: &str, newest_ms: u64) -> Result<(), Error> {
-    fs::write(note, format!("{newest_ms} {store}\n")).map_err(Error::io(note))
+/// Records the start time of the newest backup mirrored to `store`.
+fn write_mirror_marker(marker: &Path, store: &str, newest_ms: u64) -> Result<(), Error> {
+    fs::write(marker, format!("{newest_ms} {store}\n")).map_err(Error::io(marker))
 }
 
-/// When the newest backup in `store` was begun, if one was noted.
-fn copied_before(note: &Path, store: &str) -> Option<u64> {
-    let text = fs::read_to_string(note).ok()?;
-    let (newest_ms, noted) = text.trim_end().split_once(' ')?;
-    newest_ms.parse().ok().filter(|_| noted == store)
+/// Returns the recorded start time of the newest backup mirrored to `store`, if there is one.
+fn read_mirror_marker(marker: &Path, store: &str) -> Option<u64> {
+    let text = fs::read_to_string(marker).ok()?;
+    let (newest_ms, recorded_store) = text.trim_end().split_once(' ')?;
+    newest_ms.parse().ok().filter(|_| recorded_store == store)
 }
 
-/// Has monitoring know when the newest backup was begun that is in the object store as well: 1970 when none is, so that somebody
-/// hears.
-fn tell_copied(begun_at_ms: Option<u64>) {
+/// Sets the gauge for the newest mirrored backup's start time, or to 0 if there is none, so that
+/// alerts fire.
+fn set_mirrored_gauge(started_at_ms: Option<u64>) {
     metrics::gauge!("synod_backup_copied_timestamp_seconds")
-        .set(begun_at_ms.unwrap_or(0) as f64 / 1000.0);
+        .set(started_at_ms.unwrap_or(0) as f64 / 1000.0);
 }
 
-/// How long it is until a backup is due: `every` after the one before, and the first a while after the node's start.
-fn due_in(made: &[Made], now_ms: u64, every: Duration, up: Duration) -> Duration {
-    // A clock that was ahead is no reason to wait for years. The log goes on from its times, and so do the beginnings of later
-    // backups; when they ended is told by the clock as it is. Without that one would follow the other, and old ones give way.
-    let times = made.iter().map(|(begun_at_ms, ended_at_ms)| *begun_at_ms.min(ended_at_ms));
-    match times.filter(|at_ms| *at_ms <= now_ms).max() {
-        Some(last) => every.saturating_sub(Duration::from_millis(now_ms - last)),
-        None => FIRST_AFTER.min(every).saturating_sub(up),
+/// Returns the time until a backup is due: `interval` after the previous one or, for the first,
+/// shortly after node start.
+fn due_in(times: &[BackupTimes], now_ms: u64, interval: Duration, uptime: Duration) -> Duration {
+    // Ignore future times, so a clock that was once ahead does not postpone backups for years.
+    // After such a jump, start times follow the archive's and stay in the future, while end times
+    // come from the current clock. Using only start times would run backups back to back and prune
+    // the old ones.
+    let taken_at = times.iter().map(|(started_at_ms, ended_at_ms)| *started_at_ms.min(ended_at_ms));
+    match taken_at.filter(|at_ms| *at_ms <= now_ms).max() {
+        Some(last) => interval.saturating_sub(Duration::from_millis(now_ms - last)),
+        None => FIRST_BACKUP_DELAY.min(interval).saturating_sub(uptime),
     }
 }
 
-fn told(manifest: &Manifest, pruned: usize, took: Duration) {
+fn report_success(manifest: &Manifest, pruned: usize, took: Duration) {
     let totals = manifest.totals;
     metrics::counter!("synod_backups_total").increment(1);
     metrics::counter!("synod_backup_bytes_total").increment(totals.new_bytes);
-    tell_newest(Some(manifest.begun_at_ms), true);
+    set_newest_gauge(Some(manifest.started_at_ms), true);
     metrics::histogram!("synod_backup_seconds").record(took.as_secs_f64());
-    let looked = manifest.assets.looked;
-    metrics::counter!("synod_backup_chunks_reread_total").increment(looked.pieces);
-    metrics::counter!("synod_backup_assets_damaged_total").increment(looked.damaged);
+    let reread = manifest.assets.reread;
+    metrics::counter!("synod_backup_chunks_reread_total").increment(reread.chunks);
+    metrics::counter!("synod_backup_assets_damaged_total").increment(reread.damaged);
     if manifest.assets.missing > 0 {
         tracing::warn!(
             assets = manifest.assets.missing,
-            "of some assets no node had the bytes; they are missing in the backup too"
+            "some assets are missing from the backup because no node had their data"
         );
     }
     tracing::info!(
         backup = %manifest.id, bytes = totals.bytes, new_bytes = totals.new_bytes, pruned,
-        seconds = took.as_secs_f64(), "a backup was made"
+        seconds = took.as_secs_f64(), "backup completed"
     );
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::SeededEntropy;
+    use crate::runtime::clock::SeededEntropy;
 
     #[test]
-    fn a_backup_is_made_when_the_last_one_is_old_and_the_first_not_at_once() {
-        let (every, long) = (Duration::from_secs(60), Duration::from_secs(3600));
-        let is_time = |made: &[Made], now_ms, every, up| due_in(made, now_ms, every, up).is_zero();
-        assert!(is_time(&[(1_000, 1_500)], 61_000, every, Duration::ZERO));
-        assert!(!is_time(&[(1_001, 1_500)], 61_000, every, long));
-        assert!(!is_time(&[], 61_000, every, Duration::from_secs(59)));
-        assert!(is_time(&[], 61_000, every, every));
-        assert!(is_time(&[], 61_000, 24 * long, FIRST_AFTER));
+    fn backup_is_due_after_the_interval_or_the_initial_delay() {
+        let (interval, long) = (Duration::from_secs(60), Duration::from_secs(3600));
+        let is_due = |times: &[BackupTimes], now_ms, interval, uptime| {
+            due_in(times, now_ms, interval, uptime).is_zero()
+        };
+        assert!(is_due(&[(1_000, 1_500)], 61_000, interval, Duration::ZERO));
+        assert!(!is_due(&[(1_001, 1_500)], 61_000, interval, long));
+        assert!(!is_due(&[], 61_000, interval, Duration::from_secs(59)));
+        assert!(is_due(&[], 61_000, interval, interval));
+        assert!(is_due(&[], 61_000, 24 * long, FIRST_BACKUP_DELAY));
         let ahead = (99_000, 99_500);
-        assert!(is_time(&[ahead], 61_000, every, every), "a clock went back");
-        assert!(!is_time(&[ahead, (99_501, 61_500)], 62_000, every, long), "once is enough");
-        assert_eq!(due_in(&[(1_000, 1_500)], 41_000, every, long), Duration::from_secs(20));
+        assert!(is_due(&[ahead], 61_000, interval, interval), "the clock jumped back");
+        assert!(
+            !is_due(&[ahead, (99_501, 61_500)], 62_000, interval, long),
+            "one backup after the jump is enough"
+        );
+        assert_eq!(due_in(&[(1_000, 1_500)], 41_000, interval, long), Duration::from_secs(20));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn after_backups_that_failed_the_next_is_begun_later_and_later() {
-        let (mut state, entropy) = (State::default(), SeededEntropy::new(7));
-        let mut end = |made| {
-            state.running = Some(("one".parse().expect("legal"), Timestamp(1)));
-            state.end(Some(made), &entropy);
-            (state.pause(), state.failed.is_some())
+    async fn failed_backups_back_off_exponentially() {
+        let (mut state, entropy) = (RunState::default(), SeededEntropy::new(7));
+        let mut finish = |result| {
+            state.running = Some(("one".parse().expect("valid"), Timestamp(1)));
+            state.finish(Some(result), &entropy);
+            (state.remaining_backoff(), state.failed.is_some())
         };
         let (shortest, longest) = (Duration::from_secs(30), Duration::from_secs(3600));
-        let pauses: Vec<Duration> = (0..20).map(|_| end(Err(Error::Busy)).0).collect();
-        assert!((shortest / 2..=shortest).contains(&pauses[0]), "{pauses:?}");
-        assert!(pauses[7..].iter().all(|pause| (longest / 2..=longest).contains(pause)));
-        assert_eq!(end(Ok(())), (Duration::ZERO, false));
-        assert!(end(Err(Error::Busy)).0 <= shortest, "it begins anew");
+        let delays: Vec<Duration> = (0..20).map(|_| finish(Err(Error::Busy)).0).collect();
+        assert!((shortest / 2..=shortest).contains(&delays[0]), "{delays:?}");
+        assert!(delays[7..].iter().all(|delay| (longest / 2..=longest).contains(delay)));
+        assert_eq!(finish(Ok(())), (Duration::ZERO, false));
+        assert!(finish(Err(Error::Busy)).0 <= shortest, "a success resets the backoff");
     }
 
-    /// What monitoring is told.
-    fn heard(begun_at_ms: Option<u64>, is_scheduled: bool) -> String {
+    fn render_newest_gauge(started_at_ms: Option<u64>, is_scheduled: bool) -> String {
         let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-        metrics::with_local_recorder(&recorder, || tell_newest(begun_at_ms, is_scheduled));
+        metrics::with_local_recorder(&recorder, || set_newest_gauge(started_at_ms, is_scheduled));
         recorder.handle().render()
     }
 
     #[test]
-    fn a_copy_is_remembered_for_the_store_that_has_it() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let note = folder.path().join("copied.n1");
-        let copied = |store: &str| copied_before(&note, store);
+    fn mirror_marker_applies_only_to_its_own_store() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let marker = dir.path().join("copied.n1");
+        let copied = |store: &str| read_mirror_marker(&marker, store);
         assert_eq!(copied("s3://one/safe"), None);
-        remember_copy(&note, "s3://one/safe", 5_000).expect("writable");
+        write_mirror_marker(&marker, "s3://one/safe", 5_000).expect("writable");
         assert_eq!((copied("s3://one/safe"), copied("s3://two/safe")), (Some(5_000), None));
-        std::fs::write(&note, "50").expect("writable");
-        assert_eq!(copied("s3://one/safe"), None, "it was cut short");
+        std::fs::write(&marker, "50").expect("writable");
+        assert_eq!(copied("s3://one/safe"), None, "a truncated marker is ignored");
         let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-        metrics::with_local_recorder(&recorder, || tell_copied(None));
-        let told = recorder.handle().render();
-        assert!(told.contains("synod_backup_copied_timestamp_seconds 0\n"), "{told}");
+        metrics::with_local_recorder(&recorder, || set_mirrored_gauge(None));
+        let rendered = recorder.handle().render();
+        assert!(rendered.contains("synod_backup_copied_timestamp_seconds 0\n"), "{rendered}");
     }
 
     #[test]
-    fn whoever_watches_is_told_of_the_newest_backup_and_that_there_should_be_one() {
-        let newest = "synod_backup_newest_timestamp_seconds";
-        assert!(heard(Some(5_000), false).contains(&format!("{newest} 5\n")));
-        assert!(heard(None, true).contains(&format!("{newest} 0\n")), "as old as can be");
-        assert!(!heard(None, false).contains(newest), "nobody wants any");
+    fn newest_backup_gauge_is_zero_when_a_scheduled_backup_is_missing() {
+        let gauge = "synod_backup_newest_timestamp_seconds";
+        assert!(render_newest_gauge(Some(5_000), false).contains(&format!("{gauge} 5\n")));
+        assert!(
+            render_newest_gauge(None, true).contains(&format!("{gauge} 0\n")),
+            "a missing backup counts as infinitely old"
+        );
+        assert!(
+            !render_newest_gauge(None, false).contains(gauge),
+            "no gauge when backups are not scheduled"
+        );
     }
 }

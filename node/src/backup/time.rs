@@ -1,36 +1,38 @@
-//! Times as operators read and write them.
+//! Formats and parses the timestamps in backup names and operator output. Numeric times are
+//! milliseconds since the Unix epoch.
 
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, UtcOffset};
 
-/// As a part of a name, in the order of time: `20261123T034009Z`.
+/// Formats a time for use in a name that sorts chronologically: `20261123T034009Z`.
 pub(super) fn compact(at_ms: u64) -> String {
-    let at = of(at_ms);
+    let at = to_datetime(at_ms);
     let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
     let (hour, minute, second) = (at.hour(), at.minute(), at.second());
     format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
 }
 
-/// RFC 3339, in whole seconds.
+/// Formats milliseconds since the Unix epoch as RFC 3339, truncated to seconds.
 #[must_use]
 pub fn rfc3339(at_ms: u64) -> String {
-    of(at_ms).format(&Rfc3339).expect("a time of this era has all these parts")
+    to_datetime(at_ms).format(&Rfc3339).expect("the time is within the range of RFC 3339")
 }
 
-/// RFC 3339 with milliseconds, which [`parse`] reads as the same time.
-pub(super) fn exactly(at_ms: u64) -> String {
+/// Formats a time as RFC 3339 with milliseconds, so that it round-trips through [`parse`].
+pub(super) fn rfc3339_millis(at_ms: u64) -> String {
     format!("{}.{:03}Z", rfc3339(at_ms).trim_end_matches('Z'), at_ms % 1000)
 }
 
-/// Reads RFC 3339; milliseconds since 1970.
+/// Parses an RFC 3339 time into milliseconds since the Unix epoch. Returns `None` if it is
+/// malformed or before 1970.
 #[must_use]
 pub fn parse(text: &str) -> Option<u64> {
     let at = OffsetDateTime::parse(text, &Rfc3339).ok()?.to_offset(UtcOffset::UTC);
     u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
-/// Whole seconds; far beyond any clock it stands still.
-fn of(at_ms: u64) -> OffsetDateTime {
+/// Truncates to seconds. A time that is out of range becomes the Unix epoch.
+fn to_datetime(at_ms: u64) -> OffsetDateTime {
     let seconds = i64::try_from(at_ms / 1000).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
@@ -40,14 +42,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_written_in_their_order_and_read_back() {
+    fn timestamps_are_formatted_and_parsed() {
         assert_eq!(compact(1_795_405_209_999), "20261123T034009Z");
         assert_eq!(rfc3339(1_795_405_209_999), "2026-11-23T03:40:09Z");
-        assert_eq!(exactly(1_795_405_209_099), "2026-11-23T03:40:09.099Z");
-        assert_eq!(parse(&exactly(1_795_405_209_099)), Some(1_795_405_209_099));
+        assert_eq!(rfc3339_millis(1_795_405_209_099), "2026-11-23T03:40:09.099Z");
+        assert_eq!(parse(&rfc3339_millis(1_795_405_209_099)), Some(1_795_405_209_099));
         assert_eq!(parse("2026-11-23T04:40:09.5+01:00"), Some(1_795_405_209_500));
-        for wrong in ["", "yesterday", "2026-11-23", "1960-01-01T00:00:00Z"] {
-            assert_eq!(parse(wrong), None, "{wrong}");
+        for invalid in ["", "yesterday", "2026-11-23", "1960-01-01T00:00:00Z"] {
+            assert_eq!(parse(invalid), None, "{invalid}");
         }
     }
 }

@@ -1,81 +1,127 @@
-//! Why a node does not start, or stops by itself. Each says what to do.
+//! Errors that prevent a node from starting or force it to stop.
 
-use cluster_config::Unspoken;
-use raft::Fatal;
+use cluster_config::UnsupportedLevel;
+use raft::FatalError;
 use store::StoreError;
 use thiserror::Error;
-use transport::peer::{self, Dismissal};
+use transport::peer::{self, NodeRejection};
 
-use crate::identity::IdentityError;
+use crate::control::boot::BootError;
+use crate::control::identity::rejoin::OpenError;
+use crate::control::identity::{IdentityError, TlsFileError};
+use crate::runtime::upgrade::LevelError;
 use crate::search::IndexError;
 
-/// Why a node stopped by itself.
+/// Why a node failed to start or stopped on its own.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The configuration asks for what cannot be.
-    #[error("configuration: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid configuration: {0}")]
     Config(String),
-    /// A file that the configuration names cannot be read.
+    /// A file named in the configuration cannot be read.
     #[error("cannot read {path}: {source}")]
     File {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// What the operating system said.
+        /// The IO error.
         source: std::io::Error,
     },
-    /// The node is not who it should be.
+    /// The node's identity is missing or does not match.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Another node says that this one may not take part.
-    #[error("{why}: {advice}")]
-    Dismissed {
-        /// Why.
-        why: Dismissal,
-        /// What to do.
+    /// A peer rejected this node as a cluster member.
+    #[error("{reason}: {advice}")]
+    Rejected {
+        /// The reason for the rejection.
+        reason: NodeRejection,
+        /// What the operator should do.
         advice: &'static str,
     },
-    /// The cluster is at a feature level that this program does not speak.
+    /// This build does not support the cluster's feature level.
     #[error(transparent)]
-    Unspoken(#[from] Unspoken),
-    /// The data folder cannot be used.
+    UnsupportedLevel(#[from] UnsupportedLevel),
+    /// The data directory cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Rows cannot be read, and the others can do without this node for a while.
+    /// Some rows are unreadable. The node stopped for repair once every group had a quorum without
+    /// it.
     #[error(
-        "some rows of this node cannot be read, and it has stopped in order. Start it again: it \
-         reads all of them, sets damaged tables aside and gets what they had from the others"
+        "this node shut down because some of its rows cannot be read. Restart it: it will \
+         check all rows, quarantine corrupt tables and restore their contents from the other \
+         nodes"
     )]
-    Damaged,
-    /// What finds messages by their words could not start.
-    #[error("cannot keep an index: {0}")]
-    Index(String),
-    /// The peer plane could not start.
+    CorruptTables,
+    /// The search index cannot be opened.
+    #[error("cannot start search: {0}")]
+    SearchIndex(String),
+    /// The peer transport could not start.
     #[error(transparent)]
     Peer(#[from] peer::Error),
-    /// The client plane could not start.
+    /// The client listener could not start.
     #[error(transparent)]
-    Client(#[from] transport::client_plane::Error),
+    Client(#[from] transport::client_listener::Error),
     /// A certificate or key cannot be used.
     #[error(transparent)]
     Tls(#[from] transport::TlsError),
     /// The operations port could not start.
-    #[error("cannot listen for operators on {address}: {source}")]
+    #[error("cannot bind the operations port to {address}: {source}")]
     Operations {
-        /// The address.
+        /// The listen address.
         address: std::net::SocketAddr,
-        /// What the operating system said.
+        /// The IO error.
         source: std::io::Error,
     },
-    /// A group could not start.
+    /// A Raft group could not start.
     #[error(transparent)]
     Raft(#[from] raft::Error),
-    /// Something broke that nobody may handle: a disk, or determinism.
+    /// An unrecoverable failure, such as a disk error or a violation of determinism.
     #[error("stopped: {0}")]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
 }
 
 impl From<IndexError> for Error {
     fn from(error: IndexError) -> Self {
-        Self::Index(error.to_string())
+        Self::SearchIndex(error.to_string())
+    }
+}
+
+impl From<BootError> for Error {
+    fn from(error: BootError) -> Self {
+        match error {
+            BootError::Config(error) => Self::Config(error),
+            BootError::File { path, source } => Self::File { path, source },
+            BootError::Identity(error) => Self::Identity(error),
+            BootError::Raft(error) => Self::Raft(error),
+            BootError::Fatal(error) => Self::Fatal(error),
+        }
+    }
+}
+
+impl From<OpenError> for Error {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Store(error) => Self::Store(error),
+            OpenError::Identity(error) => Self::Identity(error),
+        }
+    }
+}
+
+impl From<TlsFileError> for Error {
+    fn from(error: TlsFileError) -> Self {
+        match error {
+            TlsFileError::File { path, source } => Self::File { path, source },
+            TlsFileError::Peer(error) => Self::Peer(error),
+            TlsFileError::Tls(error) => Self::Tls(error),
+        }
+    }
+}
+
+impl From<LevelError> for Error {
+    fn from(error: LevelError) -> Self {
+        match error {
+            LevelError::Unsupported(error) => Self::UnsupportedLevel(error),
+            LevelError::Store(error) => Self::Store(error),
+            LevelError::Undecodable(error) => Self::Fatal(error),
+        }
     }
 }

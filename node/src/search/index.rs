@@ -1,57 +1,59 @@
-//! The index itself: which messages have which words, and up to where each conversation is in it. The only file that
-//! names the engine, beside [`folder`](super::folder).
+//! The tantivy index. Only this module and [`directory`](super::directory) depend on tantivy.
 //!
-//! There are two kinds of documents. One is a message: its conversation, sequence, time and words; neither its text nor
-//! who said it. The other is a conversation: up to which message and which change it is in the index; it is replaced in
-//! the same commit as the messages that it speaks of, so after a crash it says what is there.
+//! There are two kinds of documents. A message document holds the conversation, seq, timestamp and
+//! terms, but neither the text nor the sender. A progress document records up to which message and
+//! change a conversation is indexed. It is replaced in the same commit as the messages that it
+//! covers, so it is accurate after a crash.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use chat::{ChangeNumber, ConversationId, Seq, Timestamp};
-use store::{Blobs, StoreError};
+use store::{BlobStore, StoreError};
 use tantivy::collector::TopDocs;
-use tantivy::collector::sort_key::SortByStaticFastValue;
-use tantivy::columnar::BytesColumn;
+use tantivy::index::SegmentId;
 use tantivy::indexer::{IndexWriterOptions, MergeCandidate};
 use tantivy::merge_policy::{LogMergePolicy, MergePolicy as _, NoMergePolicy};
-use tantivy::query::{BooleanQuery, FuzzyTermQuery, Query, RangeQuery, TermQuery, TermSetQuery};
+use tantivy::query::{
+    BooleanQuery, EnableScoring, FuzzyTermQuery, Query, RangeQuery, TermQuery, TermSetQuery, Weight,
+};
 use tantivy::schema::{
     FAST, Field, INDEXED, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions,
 };
 use tantivy::{
-    DocAddress, FutureResult, IndexReader, IndexWriter, Order, ReloadPolicy, Searcher, SegmentMeta,
-    TantivyDocument, Term,
+    DocSet as _, FutureResult, IndexReader, IndexWriter, ReloadPolicy, SegmentMeta, SegmentReader,
+    TERMINATED, TantivyDocument, Term,
 };
 use thiserror::Error;
 
-use super::folder::Folder;
-use super::words::{self, Wanted};
+use super::directory::BlobDirectory;
+use super::tokenizer::{self, SearchQuery};
 
-/// What the writer takes of memory before it cuts a segment: the least that the engine accepts.
+/// The writer's memory budget before it flushes a segment. This is the minimum that tantivy
+/// accepts.
 const WRITER_BYTES: usize = 15_000_000;
-/// Larger segments are merged no more, so that no merge takes long.
+/// Segments with more documents are not merged further, which bounds the duration of a merge.
 const SEGMENT_DOCUMENTS_MAX: usize = 1_000_000;
-/// With a larger part of what is gone, a segment is written anew without it.
-const GONE_RATIO_MAX: f32 = 0.1;
-/// Matches that are looked at beyond those asked for, because the engine orders by time and sequence and no further:
-/// messages of the same millisecond and sequence, in so many conversations, come in a fixed order.
-const SAME_PLACE_MAX: usize = 64;
+/// A segment with a larger share of deleted documents is rewritten without them.
+const DELETED_RATIO_MAX: f32 = 0.1;
 
-/// Why the index cannot be used. It is derived: whoever meets this makes a new one.
+/// What a search may see: for each conversation, the first seq that the caller may read.
+pub(crate) type SearchScope = BTreeMap<ConversationId, Seq>;
+
+/// A failure of the search index. The index is derived data, so the remedy is to rebuild it.
 #[derive(Debug, Error)]
 pub(crate) enum IndexError {
-    #[error("the index: {0}")]
+    #[error("search index error: {0}")]
     Engine(#[from] tantivy::TantivyError),
-    #[error("the index: {0}")]
+    #[error("search index error: {0}")]
     Disk(#[from] StoreError),
-    #[error("the index: {0}")]
+    #[error("search index error: {0}")]
     Read(#[from] std::io::Error),
 }
 
-/// Segments that become one; ends when they have.
-pub(super) type Merge = FutureResult<Option<SegmentMeta>>;
+/// A running segment merge.
+pub(super) type MergeFuture = FutureResult<Option<SegmentMeta>>;
 
 #[derive(Clone, Copy)]
 struct Fields {
@@ -59,93 +61,97 @@ struct Fields {
     seq: Field,
     at: Field,
     words: Field,
-    /// The conversation, of a document that says how far it is.
-    place: Field,
+    /// The conversation id of a progress document.
+    progress: Field,
     change: Field,
     expired: Field,
 }
 
-/// Up to where a conversation is in the index.
+/// How far a conversation is indexed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct IndexProgress {
     pub(super) seq: Seq,
     pub(super) change: ChangeNumber,
     pub(super) expired: Seq,
 }
 
-/// A message that has the words, as far as the index knows. The order of its fields is the order of what is found.
+/// A message that matches according to the index. The field order defines the order of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Hit {
+pub(crate) struct SearchHit {
     pub(crate) at: Timestamp,
     pub(crate) seq: Seq,
     pub(crate) conversation: ConversationId,
 }
 
-/// The writing end.
-pub(super) struct Index {
-    folder: Folder,
+/// The write side of the index.
+pub(super) struct SearchIndex {
+    dir: BlobDirectory,
     writer: IndexWriter,
-    merging: LogMergePolicy,
-    finder: Finder,
+    merge_policy: LogMergePolicy,
+    searcher: IndexSearcher,
 }
 
-/// The reading end. Cheap to clone.
+/// The read side of the index. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Finder {
+pub(super) struct IndexSearcher {
     reader: IndexReader,
     fields: Fields,
 }
 
-impl Index {
-    /// The index that was kept in `blobs`; a new one if there is none, or none that can be used.
+impl SearchIndex {
+    /// Opens the index persisted in `blobs`. Creates an empty one if it is missing or unusable.
     ///
     /// # Errors
-    /// When the disk fails.
-    pub(super) fn open(blobs: &Blobs) -> Result<Self, IndexError> {
-        match Folder::open(blobs.clone()).map_err(IndexError::from).and_then(Self::over) {
+    /// If the disk fails.
+    pub(super) fn open(blobs: &BlobStore) -> Result<Self, IndexError> {
+        match BlobDirectory::open(blobs.clone())
+            .map_err(IndexError::from)
+            .and_then(Self::from_directory)
+        {
             Ok(index) => Ok(index),
             Err(error) => {
-                tracing::warn!(%error, "it is made anew");
-                Self::anew(blobs)
+                tracing::warn!(%error, "cannot open the search index; rebuilding it");
+                Self::create_empty(blobs)
             }
         }
     }
 
-    /// An empty one, in the place of whatever is there.
+    /// Creates an empty index and deletes any existing one.
     ///
     /// # Errors
-    /// When the disk fails.
-    pub(super) fn anew(blobs: &Blobs) -> Result<Self, IndexError> {
-        Self::over(Folder::empty(blobs.clone())?)
+    /// If the disk fails.
+    pub(super) fn create_empty(blobs: &BlobStore) -> Result<Self, IndexError> {
+        Self::from_directory(BlobDirectory::create_empty(blobs.clone())?)
     }
 
-    fn over(folder: Folder) -> Result<Self, IndexError> {
+    fn from_directory(dir: BlobDirectory) -> Result<Self, IndexError> {
         let (schema, fields) = schema();
-        // Refuses one of another schema.
-        let index = tantivy::Index::open_or_create(folder.clone(), schema)?;
+        // Fails if the existing index has a different schema.
+        let index = tantivy::Index::open_or_create(dir.clone(), schema)?;
         let options = IndexWriterOptions::builder()
             .num_worker_threads(1)
             .num_merge_threads(1)
             .memory_budget_per_thread(WRITER_BYTES)
             .build();
         let writer = index.writer_with_options(options)?;
-        let mut merging = LogMergePolicy::default();
-        merging.set_max_docs_before_merge(SEGMENT_DOCUMENTS_MAX);
-        merging.set_del_docs_ratio_before_merge(GONE_RATIO_MAX);
-        // The engine would merge whenever it likes; here whoever asks knows when, and what it took.
+        let mut merge_policy = LogMergePolicy::default();
+        merge_policy.set_max_docs_before_merge(SEGMENT_DOCUMENTS_MAX);
+        merge_policy.set_del_docs_ratio_before_merge(DELETED_RATIO_MAX);
+        // Disable automatic merges, so that the worker controls when they run and can measure their
+        // cost.
         writer.set_merge_policy(Box::new(NoMergePolicy));
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        Ok(Self { folder, writer, merging, finder: Finder { reader, fields } })
+        Ok(Self { dir, writer, merge_policy, searcher: IndexSearcher { reader, fields } })
     }
 
-    pub(super) fn finder(&self) -> Finder {
-        self.finder.clone()
+    pub(super) fn searcher(&self) -> IndexSearcher {
+        self.searcher.clone()
     }
 
-    /// A message reads so: what it read before is forgotten.
-    pub(super) fn put(&self, hit: Hit, text: &str) -> Result<(), IndexError> {
-        let fields = &self.finder.fields;
-        let words = words::joined(text);
+    /// Adds a message. To replace its text, call [`SearchIndex::delete_messages`] first.
+    pub(super) fn add_message(&self, hit: SearchHit, text: &str) -> Result<(), IndexError> {
+        let fields = &self.searcher.fields;
+        let words = tokenizer::join_words(text);
         if words.is_empty() {
             return Ok(());
         }
@@ -158,183 +164,216 @@ impl Index {
         Ok(())
     }
 
-    /// Forgets the messages `from..=to` of a conversation.
-    pub(super) fn forget(&self, id: ConversationId, from: Seq, to: Seq) -> Result<(), IndexError> {
-        let fields = &self.finder.fields;
+    /// Deletes the messages `from..=to` of a conversation.
+    pub(super) fn delete_messages(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        to: Seq,
+    ) -> Result<(), IndexError> {
+        let fields = &self.searcher.fields;
         let seq = |seq: Seq| Bound::Included(Term::from_field_u64(fields.seq, seq.0));
-        let of = vec![fields.of(id), Box::new(RangeQuery::new(seq(from), seq(to)))];
-        self.writer.delete_query(Box::new(BooleanQuery::intersection(of)))?;
+        let clauses =
+            vec![fields.conversation_query(id), Box::new(RangeQuery::new(seq(from), seq(to)))];
+        self.writer.delete_query(Box::new(BooleanQuery::intersection(clauses)))?;
         Ok(())
     }
 
-    /// A conversation is in the index up to here.
-    pub(super) fn set_place(&self, id: ConversationId, place: Place) -> Result<(), IndexError> {
-        let fields = &self.finder.fields;
-        self.writer.delete_term(Term::from_field_bytes(fields.place, id.as_bytes()));
+    /// Records how far a conversation is indexed.
+    pub(super) fn set_progress(
+        &self,
+        id: ConversationId,
+        progress: IndexProgress,
+    ) -> Result<(), IndexError> {
+        let fields = &self.searcher.fields;
+        self.writer.delete_term(Term::from_field_bytes(fields.progress, id.as_bytes()));
         let mut document = TantivyDocument::default();
-        document.add_bytes(fields.place, id.as_bytes());
-        document.add_u64(fields.seq, place.seq.0);
-        document.add_u64(fields.change, place.change.0);
-        document.add_u64(fields.expired, place.expired.0);
+        document.add_bytes(fields.progress, id.as_bytes());
+        document.add_u64(fields.seq, progress.seq.0);
+        document.add_u64(fields.change, progress.change.0);
+        document.add_u64(fields.expired, progress.expired.0);
         self.writer.add_document(document)?;
         Ok(())
     }
 
-    /// What was put and forgotten is found from now on.
+    /// Makes all additions and deletions visible to searches.
     pub(super) fn commit(&mut self) -> Result<(), IndexError> {
         self.writer.commit()?;
-        self.finder.reader.reload()?;
+        self.searcher.reader.reload()?;
         Ok(())
     }
 
-    /// Begins to make one segment of some, if there are enough that are small or have much in them that is gone. It goes on
-    /// by itself; no other may begin before it has ended.
-    pub(super) fn begin_merge(&mut self) -> Result<Option<Merge>, IndexError> {
+    /// Starts a background merge if enough segments are small or have many deleted documents. No
+    /// other merge may start until it has finished.
+    pub(super) fn start_merge(&mut self) -> Result<Option<MergeFuture>, IndexError> {
         let segments = self.writer.index().searchable_segment_metas()?;
-        let some = self.merging.compute_merge_candidates(&segments).into_iter().next();
-        Ok(some.map(|MergeCandidate(ids)| self.writer.merge(&ids)))
+        let candidate = self.merge_policy.compute_merge_candidates(&segments).into_iter().next();
+        Ok(candidate.map(|MergeCandidate(ids)| self.writer.merge(&ids)))
     }
 
-    /// How many segments it is made of.
+    /// Returns the segments that still hold the terms of deleted documents.
+    pub(super) fn segments_with_deletions(&self) -> Result<Vec<SegmentId>, IndexError> {
+        let segments = self.writer.index().searchable_segment_metas()?;
+        Ok(segments.iter().filter(|meta| meta.has_deletes()).map(SegmentMeta::id).collect())
+    }
+
+    /// Starts rewriting a segment without its deleted documents. Returns `None` if it no longer
+    /// exists. As with [`SearchIndex::start_merge`], no other merge may be running.
+    pub(super) fn start_rewrite(
+        &mut self,
+        id: SegmentId,
+    ) -> Result<Option<MergeFuture>, IndexError> {
+        let exists = self.writer.index().searchable_segment_ids()?.contains(&id);
+        Ok(exists.then(|| self.writer.merge(&[id])))
+    }
+
+    /// Deletes from disk the files of segments that merges have replaced.
+    pub(super) fn delete_merged_segments(&self) -> Result<(), IndexError> {
+        self.searcher.reader.reload()?;
+        self.writer.garbage_collect_files().wait()?;
+        self.persist()
+    }
+
     #[cfg(test)]
-    pub(super) fn segments(&self) -> usize {
+    pub(super) fn segment_count(&self) -> usize {
         self.writer.index().searchable_segment_ids().expect("memory").len()
     }
 
-    /// Bytes that a restart would forget.
-    pub(super) fn unkept_bytes(&self) -> usize {
-        self.folder.unkept_bytes()
+    /// Returns the number of bytes that a restart would lose.
+    pub(super) fn unpersisted_bytes(&self) -> usize {
+        self.dir.unpersisted_bytes()
     }
 
-    /// Puts what was committed on stable storage.
-    pub(super) fn keep(&self) -> Result<(), IndexError> {
-        Ok(self.folder.keep()?)
+    /// Makes all commits durable.
+    pub(super) fn persist(&self) -> Result<(), IndexError> {
+        Ok(self.dir.persist()?)
     }
 }
 
-impl Finder {
-    /// Up to where a conversation is in the index.
-    pub(super) fn place(&self, id: ConversationId) -> Result<Option<Place>, IndexError> {
+impl IndexSearcher {
+    /// Returns how far a conversation is indexed, or `None` if it is not indexed at all.
+    pub(super) fn progress(&self, id: ConversationId) -> Result<Option<IndexProgress>, IndexError> {
         let searcher = self.reader.searcher();
-        let term = Term::from_field_bytes(self.fields.place, id.as_bytes());
+        let term = Term::from_field_bytes(self.fields.progress, id.as_bytes());
         let query = TermQuery::new(term, IndexRecordOption::Basic);
         let found = searcher.search(&query, &TopDocs::with_limit(1).order_by_score())?;
-        let Some((_, at)) = found.first() else { return Ok(None) };
-        let fast = searcher.segment_reader(at.segment_ord).fast_fields();
+        let Some((_, address)) = found.first() else { return Ok(None) };
+        let fast = searcher.segment_reader(address.segment_ord).fast_fields();
         let number = |field: &str| -> Result<u64, IndexError> {
-            Ok(fast.u64(field)?.first(at.doc_id).unwrap_or(0))
+            Ok(fast.u64(field)?.first(address.doc_id).unwrap_or(0))
         };
-        Ok(Some(Place {
+        Ok(Some(IndexProgress {
             seq: Seq(number("seq")?),
             change: ChangeNumber(number("change")?),
             expired: Seq(number("expired")?),
         }))
     }
 
-    /// How many documents there are.
-    pub(super) fn documents(&self) -> u64 {
+    /// Returns whether any segment's term dictionary contains `word`, even if only for deleted
+    /// documents.
+    #[cfg(test)]
+    pub(super) fn has_term(&self, word: &str) -> bool {
+        self.reader.searcher().segment_readers().iter().any(|segment| {
+            let index = segment.inverted_index(self.fields.words).expect("memory");
+            let mut terms = index.terms().stream().expect("memory");
+            let mut found = false;
+            while terms.advance() {
+                found |= terms.key().ends_with(word.as_bytes());
+            }
+            found
+        })
+    }
+
+    pub(super) fn document_count(&self) -> u64 {
         self.reader.searcher().num_docs()
     }
 
-    /// Messages of some conversations that have the words, the newest first, and whether there are more: about `most` of
-    /// those that come after `after` in that order.
+    /// Returns the newest `limit` matches in `scope` that are older than `after`, newest first, and
+    /// whether there are more. Messages outside the scope affect neither result.
     pub(super) fn find(
         &self,
-        of: &BTreeSet<ConversationId>,
-        wanted: &Wanted,
-        after: Option<Hit>,
-        most: usize,
-    ) -> Result<(Vec<Hit>, bool), IndexError> {
+        scope: &SearchScope,
+        terms: &SearchQuery,
+        after: Option<SearchHit>,
+        limit: usize,
+    ) -> Result<(Vec<SearchHit>, bool), IndexError> {
         let searcher = self.reader.searcher();
-        let query = self.fields.query(of, wanted, after);
-        let window = most + SAME_PLACE_MAX;
-        let by = |field: &str| (SortByStaticFastValue::<u64>::for_field(field), Order::Desc);
-        let newest = TopDocs::with_limit(window).order_by((by("at"), by("seq")));
-        let found = searcher.search(&query, &newest)?;
-        let more = found.len() == window;
-        let mut columns = BTreeMap::new();
-        let mut hits = Vec::with_capacity(found.len());
-        for ((at, seq), address) in found {
-            let (Some(at), Some(seq)) = (at.map(Timestamp), seq.map(Seq)) else { continue };
-            let conversation = conversation(&searcher, &mut columns, address)?;
-            hits.extend(conversation.map(|conversation| Hit { at, seq, conversation }));
+        let query = self.fields.search_query(scope, terms);
+        let weight = query.weight(EnableScoring::disabled_from_searcher(&searcher))?;
+        let mut newest = BTreeSet::new();
+        for segment in searcher.segment_readers() {
+            visit_matches(segment, &*weight, scope, |hit| {
+                if after.is_none_or(|after| hit < after) {
+                    newest.insert(hit);
+                    if newest.len() > limit + 1 {
+                        newest.pop_first();
+                    }
+                }
+            })?;
         }
-        hits.sort_unstable_by(|one, other| other.cmp(one));
-        // Of the last place there may be more than the window showed: it belongs to the next one as a whole.
-        if more && let Some(last) = hits.last().map(|hit| (hit.at, hit.seq)) {
-            let whole = hits.partition_point(|hit| (hit.at, hit.seq) > last);
-            hits.truncate(if whole == 0 { hits.len() } else { whole });
-        }
-        hits.retain(|hit| after.is_none_or(|after| *hit < after));
-        let more = more || hits.len() > most;
-        hits.truncate(most);
-        Ok((hits, more))
+        let more = newest.len() > limit;
+        Ok((newest.into_iter().rev().take(limit).collect(), more))
     }
 }
 
-/// The column of a segment that names conversations, if it has messages.
-type Columns = BTreeMap<u32, Option<BytesColumn>>;
-
-fn conversation(
-    searcher: &Searcher,
-    columns: &mut Columns,
-    address: DocAddress,
-) -> Result<Option<ConversationId>, IndexError> {
-    let segment = address.segment_ord;
-    let names = match columns.entry(segment) {
-        Entry::Occupied(known) => known.into_mut(),
-        Entry::Vacant(place) => {
-            let fast = searcher.segment_reader(segment).fast_fields();
-            place.insert(fast.bytes("conversation")?)
+/// Calls `visit` for each message of `segment` that matches the query and is in `scope`.
+fn visit_matches(
+    segment: &SegmentReader,
+    query: &dyn Weight,
+    scope: &SearchScope,
+    mut visit: impl FnMut(SearchHit),
+) -> Result<(), IndexError> {
+    let fast = segment.fast_fields();
+    let Some(conversation_ids) = fast.bytes("conversation")? else { return Ok(()) };
+    let (times, seqs) = (fast.u64("at")?, fast.u64("seq")?);
+    // Decoding a dictionary entry is slow, so each conversation is decoded once per segment.
+    let mut decoded = BTreeMap::new();
+    let mut matches = query.scorer(segment, 1.0)?;
+    while matches.doc() != TERMINATED {
+        let doc = matches.doc();
+        matches.advance();
+        let ordinal = conversation_ids.term_ords(doc).next().filter(|_| !segment.is_deleted(doc));
+        let (Some(ordinal), Some(at), Some(seq)) = (ordinal, times.first(doc), seqs.first(doc))
+        else {
+            continue;
+        };
+        let visible = match decoded.entry(ordinal) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => {
+                let mut bytes = Vec::new();
+                conversation_ids.ord_to_bytes(ordinal, &mut bytes)?;
+                let id = ConversationId::from_bytes(&bytes).ok();
+                *unknown.insert(id.and_then(|id| Some((id, *scope.get(&id)?))))
+            }
+        };
+        if let Some((conversation, first)) = visible
+            && Seq(seq) >= first
+        {
+            visit(SearchHit { at: Timestamp(at), seq: Seq(seq), conversation });
         }
-    };
-    let Some(names) = names else { return Ok(None) };
-    let Some(name) = names.term_ords(address.doc_id).next() else { return Ok(None) };
-    let mut bytes = Vec::new();
-    names.ord_to_bytes(name, &mut bytes)?;
-    Ok(ConversationId::from_bytes(&bytes).ok())
+    }
+    Ok(())
 }
 
 impl Fields {
-    /// Messages of a conversation.
-    fn of(&self, id: ConversationId) -> Box<dyn Query> {
+    /// Returns a query for all messages of a conversation.
+    fn conversation_query(&self, id: ConversationId) -> Box<dyn Query> {
         let term = Term::from_field_bytes(self.conversation, id.as_bytes());
         Box::new(TermQuery::new(term, IndexRecordOption::Basic))
     }
 
-    fn query(
-        &self,
-        of: &BTreeSet<ConversationId>,
-        wanted: &Wanted,
-        after: Option<Hit>,
-    ) -> BooleanQuery {
-        let names = of.iter().map(|id| Term::from_field_bytes(self.conversation, id.as_bytes()));
-        let mut all: Vec<Box<dyn Query>> = vec![Box::new(TermSetQuery::new(names))];
+    fn search_query(&self, scope: &SearchScope, terms: &SearchQuery) -> BooleanQuery {
+        let conversation_ids =
+            scope.keys().map(|id| Term::from_field_bytes(self.conversation, id.as_bytes()));
+        let mut clauses: Vec<Box<dyn Query>> = vec![Box::new(TermSetQuery::new(conversation_ids))];
         let word = |word: &String| Term::from_field_text(self.words, word);
-        for whole in &wanted.whole {
-            all.push(Box::new(TermQuery::new(word(whole), IndexRecordOption::Basic)));
+        for exact in &terms.exact {
+            clauses.push(Box::new(TermQuery::new(word(exact), IndexRecordOption::Basic)));
         }
-        if let Some(begun) = &wanted.begun {
-            all.push(Box::new(FuzzyTermQuery::new_prefix(word(begun), 0, true)));
+        if let Some(prefix) = &terms.prefix {
+            clauses.push(Box::new(FuzzyTermQuery::new_prefix(word(prefix), 0, true)));
         }
-        if let Some(after) = after {
-            all.push(Box::new(self.up_to(after)));
-        }
-        BooleanQuery::intersection(all)
-    }
-}
-
-impl Fields {
-    /// Messages at this time and sequence, and whatever comes after them.
-    fn up_to(&self, hit: Hit) -> BooleanQuery {
-        let at = || Term::from_field_u64(self.at, hit.at.0);
-        let seq = Bound::Included(Term::from_field_u64(self.seq, hit.seq.0));
-        let same: Vec<Box<dyn Query>> = vec![
-            Box::new(RangeQuery::new(Bound::Included(at()), Bound::Included(at()))),
-            Box::new(RangeQuery::new(Bound::Unbounded, seq)),
-        ];
-        let older = RangeQuery::new(Bound::Unbounded, Bound::Excluded(at()));
-        BooleanQuery::union(vec![Box::new(BooleanQuery::intersection(same)), Box::new(older)])
+        BooleanQuery::intersection(clauses)
     }
 }
 
@@ -350,7 +389,7 @@ fn schema() -> (Schema, Fields) {
         seq: builder.add_u64_field("seq", number()),
         at: builder.add_u64_field("at", number()),
         words: builder.add_text_field("words", TextOptions::default().set_indexing_options(words)),
-        place: builder.add_bytes_field("place", INDEXED),
+        progress: builder.add_bytes_field("place", INDEXED),
         change: builder.add_u64_field("change", number()),
         expired: builder.add_u64_field("expired", number()),
     };

@@ -1,53 +1,53 @@
-//! Claims about the index over a fake replica: what is found, and that it is what the rows say.
+//! Tests of the search index over a fake replica: results must match the stored messages.
 
-use chat::{ChangeMessage, Command, MessageId, Outcome, Retention, Seq, Wish};
-use store::{MemoryDisk, OneFolder, Pace};
+use chat::{ChangeMessage, Command, ConversationId, MessageId, MessageOp, Outcome, Retention, Seq};
+use store::{ExecutionMode, MemoryDisk, SingleBlobDir};
 
-use super::worker::look;
+use super::worker::index_batch;
 use super::*;
-use crate::gateway::fake::{Fake, user, world};
-use crate::gateway::tokens::Identity;
+use crate::api::fake::{FakeCluster, fake_node, user};
+use crate::auth::tokens::Identity;
 
-fn blobs() -> Blobs {
-    Blobs::new(Arc::new(OneFolder(Arc::new(MemoryDisk::new(Pace::Inline)))), None)
+fn blobs() -> BlobStore {
+    BlobStore::new(Arc::new(SingleBlobDir(Arc::new(MemoryDisk::new(ExecutionMode::Inline)))), None)
 }
 
-struct World {
-    fake: Arc<Fake>,
+struct Fixture {
+    fake: Arc<FakeCluster>,
     alice: Identity,
     id: ConversationId,
-    blobs: Blobs,
+    blobs: BlobStore,
     search: Search,
 }
 
-/// Alice said these to bob.
-fn talk(texts: &[&str]) -> World {
-    let (fake, _) = world();
-    let alice = fake.join("alice", 1);
-    fake.join("bob", 2);
+/// Returns a fixture in which Alice has sent `texts` to Bob and they are indexed.
+fn with_messages(texts: &[&str]) -> Fixture {
+    let (fake, _) = fake_node();
+    let alice = fake.create_user("alice", 1);
+    fake.create_user("bob", 2);
     let id = ConversationId::direct(&user("alice"), &user("bob"));
     let blobs = blobs();
     let search = Search::open(blobs.clone(), Arc::clone(&fake.clock) as _).expect("memory");
-    let world = World { fake, alice, id, blobs, search };
-    texts.iter().for_each(|text| world.say(text));
-    world.look();
-    world
+    let fixture = Fixture { fake, alice, id, blobs, search };
+    texts.iter().for_each(|text| fixture.send(text));
+    fixture.index_pending();
+    fixture
 }
 
-impl World {
-    fn say(&self, text: &str) {
-        self.fake.say(&self.alice, "bob", text);
+impl Fixture {
+    fn send(&self, text: &str) {
+        self.fake.send_direct(&self.alice, "bob", text);
         self.fake.clock.advance(1000);
-        self.search.notes().note(&[self.id].into());
+        self.search.notes().mark_dirty(&[self.id].into());
     }
 
-    fn change(&self, seq: u64, wish: Wish) {
+    fn change(&self, seq: u64, op: MessageOp) {
         let command = Command::Change(ChangeMessage {
             by: self.alice.user.clone(),
             device: self.alice.device,
-            change_id: MessageId::parse(&format!("c{seq}{wish:?}")).expect("legal"),
+            change_id: MessageId::parse(&format!("c{seq}{op:?}")).expect("valid"),
             seq: Seq(seq),
-            wish,
+            op,
         });
         self.apply(&command);
     }
@@ -55,103 +55,111 @@ impl World {
     fn apply(&self, command: &Command) {
         let outcome = self.fake.apply(self.id, command);
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
-        self.search.notes().note(&[self.id].into());
+        self.search.notes().mark_dirty(&[self.id].into());
     }
 
-    fn look(&self) {
-        self.search.look(&*self.fake);
+    fn index_pending(&self) {
+        self.search.index_pending(&*self.fake);
     }
 
-    /// The sequences of what is found, the newest first.
-    fn find(&self, question: &str) -> Vec<u64> {
-        find(&self.search, self.id, question)
+    /// Returns the seqs of the matching messages, newest first.
+    fn find(&self, text: &str) -> Vec<u64> {
+        find(&self.search, self.id, text)
     }
 }
 
-fn find(search: &Search, id: ConversationId, question: &str) -> Vec<u64> {
-    let wanted = Wanted::parse(question).expect("a question");
-    let found = search.0.finder.read().find(&[id].into(), &wanted, None, 100).expect("memory");
+fn full_scope(id: ConversationId) -> SearchScope {
+    [(id, Seq(1))].into()
+}
+
+fn find(search: &Search, id: ConversationId, text: &str) -> Vec<u64> {
+    let query = SearchQuery::parse(text).expect("a valid query");
+    let found = search.0.searcher.read().find(&full_scope(id), &query, None, 100).expect("memory");
     found.0.into_iter().map(|hit| hit.seq.0).collect()
 }
 
 #[tokio::test]
-async fn whoever_asks_when_as_many_wait_as_may_is_told_when_to_ask_again() {
-    let world = talk(&["red"]);
-    let ask = async || {
-        let wanted = Wanted::parse("red").expect("a question");
-        world.search.find((Arc::new([world.id].into()), wanted), None, 1).await
-    };
-    let places = u32::try_from(WAITING_MAX).expect("a few");
-    let waiting = world.search.0.waiting.try_acquire_many(places).expect("nobody asks");
-    let Err(refused) = ask().await else { panic!("there is no place") };
-    assert_eq!((refused.code, refused.retry_after), (ProblemCode::Overloaded, Some(ASK_AGAIN)));
-    drop(waiting);
-    assert!(ask().await.is_ok_and(|(found, _)| found.len() == 1));
+async fn one_account_cannot_fill_the_search_queue() {
+    let fixture = with_messages(&["red"]);
+    let admit = |name| fixture.search.admit(&user(name));
+    let permits: Vec<_> = (0..ADMITTED_QUERIES_MAX).filter_map(|_| admit("mallory").ok()).collect();
+    assert_eq!(permits.len(), ADMITTED_QUERIES_MAX / 4);
+    assert!(admit("alice").is_ok());
 }
 
 #[test]
-fn what_was_said_is_found_by_all_of_its_words_the_newest_first() {
-    let world = talk(&["the red fox", "a red hen", "Fox and hen", "nothing"]);
-    assert_eq!(world.find("red"), [2, 1]);
-    assert_eq!(world.find("FOX "), [3, 1]);
-    assert_eq!(world.find("hen fo"), [3], "the last one is unfinished");
-    assert!(world.find("red fox hen").is_empty());
+fn search_matches_all_words_and_returns_newest_first() {
+    let fixture = with_messages(&["the red fox", "a red hen", "Fox and hen", "nothing"]);
+    assert_eq!(fixture.find("red"), [2, 1]);
+    assert_eq!(fixture.find("FOX "), [3, 1]);
+    assert_eq!(fixture.find("hen fo"), [3], "the last word is a prefix");
+    assert!(fixture.find("red fox hen").is_empty());
     let other = ConversationId::direct(&user("alice"), &user("carol"));
-    assert!(find(&world.search, other, "red").is_empty());
+    assert!(find(&fixture.search, other, "red").is_empty());
 }
 
 #[test]
-fn an_edited_message_is_found_by_its_new_text_and_a_deleted_one_not_at_all() {
-    let world = talk(&["the red fox", "a red hen"]);
-    world.change(1, Wish::Edit("the blue fox".to_owned()));
-    world.change(2, Wish::Delete);
-    world.look();
-    assert!(world.find("red").is_empty());
-    assert_eq!(world.find("blue"), [1]);
-    world.change(1, Wish::React("red".to_owned()));
-    world.look();
-    assert_eq!(world.find("blue"), [1], "once, however often it is looked at");
+fn search_reflects_edits_and_deletions() {
+    let fixture = with_messages(&["the red fox", "a red hen"]);
+    fixture.change(1, MessageOp::Edit("the blue fox".to_owned()));
+    fixture.change(2, MessageOp::Delete);
+    fixture.index_pending();
+    assert!(fixture.find("red").is_empty());
+    assert_eq!(fixture.find("blue"), [1]);
+    fixture.change(1, MessageOp::React("red".to_owned()));
+    fixture.index_pending();
+    assert_eq!(fixture.find("blue"), [1], "reindexing must not duplicate the hit");
 }
 
 #[test]
-fn what_was_edited_before_it_was_looked_at_is_found_once() {
-    let world = talk(&[]);
-    world.say("one");
-    world.change(1, Wish::Edit("two".to_owned()));
-    world.look();
-    assert_eq!((world.find("one"), world.find("two")), (vec![], vec![1]));
+fn message_edited_before_indexing_is_found_once() {
+    let fixture = with_messages(&[]);
+    fixture.send("one");
+    fixture.change(1, MessageOp::Edit("two".to_owned()));
+    fixture.index_pending();
+    assert_eq!((fixture.find("one"), fixture.find("two")), (vec![], vec![1]));
 }
 
 #[test]
-fn what_has_expired_is_not_found() {
-    let world = talk(&["red one", "red two", "red three"]);
-    world.apply(&Command::SetRetention { by: user("bob"), retention: Some(Retention(2)) });
-    world.apply(&Command::Expire { up_to: Seq(1) });
-    world.look();
-    assert_eq!(world.find("red"), [3, 2]);
+fn matches_before_the_first_visible_sequence_affect_neither_hits_nor_more() {
+    let fixture = with_messages(&["red hidden", "red hidden too", "red visible"]);
+    let query = SearchQuery::parse("red").expect("a valid query");
+    let scope = [(fixture.id, Seq(3))].into();
+    let (hits, more) =
+        fixture.search.0.searcher.read().find(&scope, &query, None, 1).expect("memory");
+    assert_eq!((hits.iter().map(|hit| hit.seq.0).collect::<Vec<_>>(), more), (vec![3], false));
 }
 
 #[test]
-fn what_was_edited_and_expired_before_it_was_looked_at_is_passed_over() {
-    let world = talk(&[]);
-    ["red one", "red two", "red three"].iter().for_each(|text| world.say(text));
-    world.change(1, Wish::Edit("blue".to_owned()));
-    world.apply(&Command::SetRetention { by: user("bob"), retention: Some(Retention(1)) });
-    world.apply(&Command::Expire { up_to: Seq(2) });
-    world.look();
-    assert_eq!((world.find("red"), world.find("blue")), (vec![3], vec![]));
+fn expired_messages_are_not_found() {
+    let fixture = with_messages(&["red one", "red two", "red three"]);
+    fixture.apply(&Command::SetRetention { by: user("bob"), retention: Some(Retention(2)) });
+    fixture.apply(&Command::Expire { up_to: Seq(1) });
+    fixture.index_pending();
+    assert_eq!(fixture.find("red"), [3, 2]);
 }
 
 #[test]
-fn a_window_goes_on_where_the_last_one_ended_and_repeats_nothing() {
+fn message_edited_and_expired_before_indexing_is_skipped() {
+    let fixture = with_messages(&[]);
+    ["red one", "red two", "red three"].iter().for_each(|text| fixture.send(text));
+    fixture.change(1, MessageOp::Edit("blue".to_owned()));
+    fixture.apply(&Command::SetRetention { by: user("bob"), retention: Some(Retention(1)) });
+    fixture.apply(&Command::Expire { up_to: Seq(2) });
+    fixture.index_pending();
+    assert_eq!((fixture.find("red"), fixture.find("blue")), (vec![3], vec![]));
+}
+
+#[test]
+fn pagination_has_no_gaps_or_duplicates() {
     let texts: Vec<String> = (0..50).map(|number| format!("word {number}")).collect();
-    let world = talk(&texts.iter().map(String::as_str).collect::<Vec<_>>());
-    let wanted = Wanted::parse("word ").expect("a question");
+    let fixture = with_messages(&texts.iter().map(String::as_str).collect::<Vec<_>>());
+    let query = SearchQuery::parse("word ").expect("a valid query");
     let (mut after, mut seen) = (None, Vec::new());
     for page in 0.. {
-        assert!(page < 10, "it ends");
-        let finder = world.search.0.finder.read().clone();
-        let (hits, more) = finder.find(&[world.id].into(), &wanted, after, 7).expect("memory");
+        assert!(page < 10, "pagination must terminate");
+        let finder = fixture.search.0.searcher.read().clone();
+        let (hits, more) = finder.find(&full_scope(fixture.id), &query, after, 7).expect("memory");
         seen.extend(hits.iter().map(|hit| hit.seq.0));
         after = hits.last().copied();
         if !more {
@@ -163,19 +171,20 @@ fn a_window_goes_on_where_the_last_one_ended_and_repeats_nothing() {
 
 #[test]
 fn messages_of_one_millisecond_are_all_found_once() {
-    let world = talk(&[]);
-    let all = 400;
-    for number in 0..all {
-        world.fake.say(&world.alice, "bob", &format!("same {number}"));
+    let fixture = with_messages(&[]);
+    let total = 400;
+    for number in 0..total {
+        fixture.fake.send_direct(&fixture.alice, "bob", &format!("same {number}"));
     }
-    world.search.notes().note(&[world.id].into());
-    world.look();
-    let wanted = Wanted::parse("same ").expect("a question");
+    fixture.search.notes().mark_dirty(&[fixture.id].into());
+    fixture.index_pending();
+    let query = SearchQuery::parse("same ").expect("a valid query");
     let (mut after, mut seen) = (None, Vec::new());
     for page in 0.. {
-        assert!(page < 10, "it ends");
-        let finder = world.search.0.finder.read().clone();
-        let (hits, more) = finder.find(&[world.id].into(), &wanted, after, 100).expect("memory");
+        assert!(page < 10, "pagination must terminate");
+        let finder = fixture.search.0.searcher.read().clone();
+        let (hits, more) =
+            finder.find(&full_scope(fixture.id), &query, after, 100).expect("memory");
         seen.extend(hits.iter().map(|hit| hit.seq.0));
         after = hits.last().copied();
         if !more {
@@ -183,120 +192,153 @@ fn messages_of_one_millisecond_are_all_found_once() {
         }
     }
     seen.sort_unstable();
-    assert_eq!(seen, (1..=all).collect::<Vec<u64>>());
+    assert_eq!(seen, (1..=total).collect::<Vec<u64>>());
 }
 
 #[test]
-fn what_was_kept_is_there_after_a_restart_and_the_rest_is_read_again() {
-    let world = talk(&["red one", "red two"]);
-    world.search.0.index.lock().keep().expect("memory");
-    world.say("red three");
-    world.look();
-    let again = Search::open(world.blobs.clone(), Arc::clone(&world.fake.clock) as _);
-    let again = again.expect("memory");
-    assert_eq!(find(&again, world.id, "red"), [2, 1], "before anything was read");
-    again.look(&*world.fake);
-    assert_eq!(find(&again, world.id, "red"), [3, 2, 1]);
+fn restart_keeps_persisted_index_and_reindexes_the_rest() {
+    let fixture = with_messages(&["red one", "red two"]);
+    fixture.search.0.index.lock().persist().expect("memory");
+    fixture.send("red three");
+    fixture.index_pending();
+    let reopened = Search::open(fixture.blobs.clone(), Arc::clone(&fixture.fake.clock) as _);
+    let reopened = reopened.expect("memory");
+    assert_eq!(find(&reopened, fixture.id, "red"), [2, 1], "before reindexing");
+    reopened.index_pending(&*fixture.fake);
+    assert_eq!(find(&reopened, fixture.id, "red"), [3, 2, 1]);
 }
 
 #[test]
-fn an_index_that_is_damaged_is_made_anew_from_the_rows() {
-    let world = talk(&["red one", "red two"]);
-    world.search.0.index.lock().keep().expect("memory");
-    let names = world.blobs.names().expect("memory");
+fn damaged_index_is_rebuilt_from_tables() {
+    let fixture = with_messages(&["red one", "red two"]);
+    fixture.search.0.index.lock().persist().expect("memory");
+    let names = fixture.blobs.names().expect("memory");
     assert!(names.len() > 2, "{names:?}");
-    let lists = |name: &String| name.ends_with("6a736f6e");
-    names.iter().filter(|name| !lists(name)).for_each(|name| {
-        world.blobs.remove(name).expect("memory");
+    let is_json = |name: &String| name.ends_with("6a736f6e");
+    names.iter().filter(|name| !is_json(name)).for_each(|name| {
+        fixture.blobs.remove(name).expect("memory");
     });
-    let again = Search::open(world.blobs.clone(), Arc::clone(&world.fake.clock) as _);
-    let again = again.expect("memory");
-    again.look(&*world.fake);
-    assert_eq!(find(&again, world.id, "red"), [2, 1]);
+    let reopened = Search::open(fixture.blobs.clone(), Arc::clone(&fixture.fake.clock) as _);
+    let reopened = reopened.expect("memory");
+    reopened.index_pending(&*fixture.fake);
+    assert_eq!(find(&reopened, fixture.id, "red"), [2, 1]);
 }
 
-/// Calls within which everything that thirty small commits lead to has been merged and kept.
-const KEEPS_MAX: usize = 100_000;
+/// Upper bound on the calls needed until all files that result from thirty small commits are merged
+/// and persisted.
+const PERSIST_ATTEMPTS_MAX: usize = 100_000;
 
 #[test]
-fn what_rests_on_the_disk_is_what_the_index_is_and_no_more() {
-    let world = talk(&["red one"]);
+fn obsolete_index_files_are_removed_from_disk() {
+    let fixture = with_messages(&["red one"]);
     for number in 0..30 {
-        world.say(&format!("red {number}"));
-        world.look();
-        let mut index = world.search.0.index.lock();
-        index.keep().expect("memory");
-        if let Some(merge) = index.begin_merge().expect("memory") {
+        fixture.send(&format!("red {number}"));
+        fixture.index_pending();
+        let mut index = fixture.search.0.index.lock();
+        index.persist().expect("memory");
+        if let Some(merge) = index.start_merge().expect("memory") {
             merge.wait().expect("memory");
         }
     }
-    // The engine removes files on threads of its own, and what that writes is kept by the next call.
-    let kept = |_| {
-        let index = world.search.0.index.lock();
-        index.keep().expect("memory");
+    // Tantivy removes files on its own threads. Anything it writes while doing so is persisted by
+    // the next call.
+    let fully_persisted = |_| {
+        let index = fixture.search.0.index.lock();
+        index.persist().expect("memory");
         std::thread::yield_now();
-        index.unkept_bytes() == 0
+        index.unpersisted_bytes() == 0
     };
-    assert!((0..KEEPS_MAX).any(kept), "something is written again and again");
-    let names = world.blobs.names().expect("memory").len();
-    assert!(names < 60, "{names} files for some segments");
-    assert_eq!(world.find("red").len(), 31);
+    assert!((0..PERSIST_ATTEMPTS_MAX).any(fully_persisted), "the index never stops writing");
+    let names = fixture.blobs.names().expect("memory").len();
+    assert!(names < 60, "{names} files is too many for a few segments");
+    assert_eq!(fixture.find("red").len(), 31);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_question_waits_for_what_was_applied_before_it() {
-    let world = talk(&["red one"]);
+async fn catch_up_waits_for_previously_applied_messages() {
+    let fixture = with_messages(&["red one"]);
     let stop = CancellationToken::new();
-    let running =
-        tokio::spawn(world.search.clone().run(Arc::clone(&world.fake) as _, stop.clone()));
-    world.say("red two");
-    world.search.catch_up().await;
-    assert_eq!(world.find("red"), [2, 1]);
-    assert!(world.search.through().is_some());
+    let worker =
+        tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
+    fixture.send("red two");
+    fixture.search.catch_up().await;
+    assert_eq!(fixture.find("red"), [2, 1]);
+    assert!(fixture.search.indexed_until().is_some());
     stop.cancel();
-    running.await.expect("no panic");
+    worker.await.expect("no panic");
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_segments_become_few_while_it_runs() {
-    let world = talk(&["red one"]);
+async fn worker_merges_small_segments() {
+    let fixture = with_messages(&["red one"]);
     let stop = CancellationToken::new();
-    let running =
-        tokio::spawn(world.search.clone().run(Arc::clone(&world.fake) as _, stop.clone()));
+    let worker =
+        tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
     for number in 0..40 {
-        world.say(&format!("red {number}"));
-        world.search.catch_up().await;
+        fixture.send(&format!("red {number}"));
+        fixture.search.catch_up().await;
         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
     }
-    let segments = world.search.0.index.lock().segments();
-    assert!(segments < 20, "{segments} segments after forty rounds");
+    let segments = fixture.search.0.index.lock().segment_count();
+    assert!(segments < 20, "{segments} segments after forty batches");
     stop.cancel();
-    running.await.expect("no panic");
+    worker.await.expect("no panic");
+}
+
+#[tokio::test]
+async fn compaction_removes_the_words_of_deleted_messages_from_the_files() {
+    // One deletion in so many messages is too few for an ordinary merge.
+    let others: Vec<String> = (0..49).map(|number| format!("red {number}")).collect();
+    let texts: Vec<&str> =
+        ["xylophone"].into_iter().chain(others.iter().map(String::as_str)).collect();
+    let fixture = with_messages(&texts);
+    let has_word = || fixture.search.0.index.lock().searcher().has_term("xylophone");
+    let dictionaries = || {
+        let mut names = fixture.blobs.names().expect("memory");
+        // A blob's name is that of its file in hex, and this is ".term".
+        names.retain(|name| name.ends_with("2e7465726d"));
+        names
+    };
+    fixture.search.0.index.lock().persist().expect("memory");
+    let with_word = dictionaries();
+    fixture.change(1, MessageOp::Delete);
+    fixture.index_pending();
+    fixture.search.0.index.lock().persist().expect("memory");
+    assert!(has_word() && !with_word.is_empty());
+    let stop = CancellationToken::new();
+    let worker =
+        tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
+    fixture.search.compact().await.expect("memory");
+    assert!(!has_word());
+    assert!(!dictionaries().iter().any(|name| with_word.contains(name)), "the file is removed");
+    assert_eq!(fixture.find("red").len(), 49);
+    stop.cancel();
+    worker.await.expect("no panic");
 }
 
 #[test]
-fn a_hit_is_named_by_its_conversation_and_place() {
-    let world = talk(&["red"]);
-    let wanted = Wanted::parse("red ").expect("a question");
-    let finder = world.search.0.finder.read().clone();
-    let (hits, _) = finder.find(&[world.id].into(), &wanted, None, 1).expect("memory");
-    let (at, conversation) = (Timestamp(1_700_000_000_000), world.id);
-    assert_eq!(hits, [Hit { at, seq: Seq(1), conversation }]);
+fn hit_has_conversation_seq_and_timestamp() {
+    let fixture = with_messages(&["red"]);
+    let query = SearchQuery::parse("red ").expect("a valid query");
+    let finder = fixture.search.0.searcher.read().clone();
+    let (hits, _) = finder.find(&full_scope(fixture.id), &query, None, 1).expect("memory");
+    let (at, conversation) = (Timestamp(1_700_000_000_000), fixture.id);
+    assert_eq!(hits, [SearchHit { at, seq: Seq(1), conversation }]);
 }
 
 impl Search {
-    /// Looks at everything, as the task would.
-    pub(crate) fn look(&self, replica: &dyn Replica) {
+    /// Processes the whole backlog synchronously, as the worker would.
+    pub(crate) fn index_pending(&self, replica: &dyn Replica) {
         for _ in 0..100 {
-            let round = self.notes().take(usize::MAX, chat::SLOTS);
-            let looked = look(&mut self.0.index.lock(), replica, &round);
-            let Ok((left, slot)) = looked else { panic!("memory") };
-            self.notes().end(&round, self.0.clock.now(), left, slot);
-            let done = *self.notes().done().borrow();
-            if done.through.is_some() && done.count >= self.notes().count() {
+            let batch = self.notes().take_batch(usize::MAX, chat::SLOTS);
+            let result = index_batch(&mut self.0.index.lock(), replica, &batch);
+            let Ok((unfinished, slot)) = result else { panic!("memory") };
+            self.notes().finish_batch(&batch, self.0.clock.now(), unfinished, slot);
+            let progress = *self.notes().progress().borrow();
+            if progress.indexed_through.is_some() && progress.version >= self.notes().version() {
                 return;
             }
         }
-        panic!("it does not end");
+        panic!("indexing does not terminate");
     }
 }

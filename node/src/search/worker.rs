@@ -1,306 +1,362 @@
-//! The one task that keeps the index up with the tables: a bounded number of documents in each round, one commit for all
-//! of them. What it reads is always the present state, so it does not matter how often it looks.
+//! The background task that keeps the search index in sync with the tables.
+//!
+//! It indexes a bounded number of documents per batch, with one commit per batch. It always reads
+//! the current state, so indexing a conversation again is harmless.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::{ChangeNumber, ConversationId, Head, Message, Overlay, Seq};
+use chat::{ChangeNumber, ConversationHead, ConversationId, Message, Overlay, Seq};
 use parking_lot::Mutex;
 use store::StoreError;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::index::{Hit, Index, IndexError, Merge, Place};
-use super::notes::Round;
-use super::{FOUND_WITHIN, Search};
-use crate::blocking::blocking;
-use crate::clock::Clock;
-use crate::history::{Direction, Replica, Span};
+use super::backlog::IndexBatch;
+use super::index::{IndexError, IndexProgress, MergeFuture, SearchHit, SearchIndex};
+use super::{INDEX_LAG_MAX, Search};
+use crate::runtime::blocking::blocking;
+use crate::runtime::clock::Clock;
+use crate::shard::history::{Direction, MessageRange, Replica};
 
-/// How often it looks: what was applied is found about that soon, and half of the bound is left for the work itself.
-const STEP: Duration = Duration::from_millis(1000);
-/// Between two rounds, however many wait: each commit costs a segment.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Rest after a round that nobody waits for, in parts of what it took: a hundredth of a core.
-const REST: u32 = 99;
-/// The same until the index is whole for the first time, after a start: a tenth.
-const REST_WALKING: u32 = 9;
-/// Documents of a round, about a twelfth of a second of work.
+/// How often the backlog is checked. Half of [`INDEX_LAG_MAX`], which leaves the other half for the
+/// indexing itself.
+const POLL_INTERVAL: Duration = Duration::from_millis(1000);
+/// Minimum pause between batches, even while searches wait: each commit creates a segment.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// Idle time after a batch that no search waits for, as a multiple of the batch's duration. Limits
+/// indexing to 1 % of a core.
+const IDLE_FACTOR: u32 = 99;
+/// The same during a full scan, such as after startup: 10 % of a core.
+const IDLE_FACTOR_SCANNING: u32 = 9;
+/// Documents per batch, about 80 ms of work.
 const DOCUMENTS_MAX: usize = 5_000;
-/// Conversations of a round.
+/// Dirty conversations per batch.
 const CONVERSATIONS_MAX: usize = 4096;
-/// Slots of the walk in a round: all of them in 2 s after the start, where there is little to do.
+/// Slots per batch of a full scan. With little to index, the scan finishes within 2 s of startup.
 const SLOTS_MAX: u16 = 1024;
-/// Messages, or changes, that are read at once.
-const PAGE: usize = 256;
-/// How often the index is put on the disk; after a crash that much is read from the tables again.
-const KEEP_EVERY: Duration = Duration::from_secs(30);
-/// With so much in memory alone it is put on the disk now.
-const UNKEPT_BYTES_MAX: usize = 32 << 20;
-/// With so much in memory alone, because the disk takes nothing, nothing more is put into the index.
-const UNKEPT_BYTES_STOP: usize = 4 * UNKEPT_BYTES_MAX;
-/// How long until an index that could not be used is made anew.
-const ANEW_AFTER: Duration = Duration::from_secs(10);
+/// Messages or changes per read.
+const PAGE_SIZE: usize = 256;
+/// How often the index is persisted. After a crash, everything newer is reindexed from the tables.
+const PERSIST_INTERVAL: Duration = Duration::from_secs(30);
+/// The index is persisted early once this many bytes exist only in memory.
+const UNPERSISTED_BYTES_MAX: usize = 32 << 20;
+/// If persisting fails with this many bytes only in memory, indexing stalls.
+const UNPERSISTED_BYTES_STALL: usize = 4 * UNPERSISTED_BYTES_MAX;
+/// Pause after a failed batch.
+const ERROR_BACKOFF: Duration = Duration::from_secs(10);
 
-const _: () = assert!(STEP.as_millis() * 2 <= FOUND_WITHIN.as_millis(), "found in time");
+const _: () = assert!(
+    POLL_INTERVAL.as_millis() * 2 <= INDEX_LAG_MAX.as_millis(),
+    "polling must leave time for indexing"
+);
 
-/// Keeps one index up.
-pub(super) struct Worker {
+pub(super) struct IndexWorker {
     pub(super) search: Search,
-    pub(super) index: Arc<Mutex<Index>>,
+    pub(super) index: Arc<Mutex<SearchIndex>>,
     pub(super) replica: Arc<dyn Replica>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
-/// How a round went on.
-struct Work<'a> {
-    index: &'a Index,
+/// The state of one batch while it is being indexed.
+struct BatchIndexer<'a> {
+    index: &'a SearchIndex,
     replica: &'a dyn Replica,
-    documents: usize,
-    /// Where conversations are that were changed in this round: the index tells only what was committed.
-    places: BTreeMap<ConversationId, Place>,
+    documents_left: usize,
+    /// Positions written in this batch. The index reader sees only committed ones.
+    positions: BTreeMap<ConversationId, IndexProgress>,
 }
 
-/// Why a round ended early.
-pub(super) enum Trouble {
-    /// The tables: their machine stops the process at its next write.
+/// Why a batch failed.
+pub(super) enum BatchError {
+    /// The tables could not be read. Their state machine stops the process at its next write.
     Tables(StoreError),
-    /// The index: it is made anew.
+    /// The index failed and has to be rebuilt.
     Index(IndexError),
 }
 
-impl From<StoreError> for Trouble {
+impl From<StoreError> for BatchError {
     fn from(error: StoreError) -> Self {
         Self::Tables(error)
     }
 }
 
-impl From<IndexError> for Trouble {
+impl From<IndexError> for BatchError {
     fn from(error: IndexError) -> Self {
         Self::Index(error)
     }
 }
 
-impl Worker {
-    /// Goes on until `stop`, and puts the index on the disk then.
+impl IndexWorker {
+    /// Runs until `stop` is cancelled, then persists the index.
     pub(super) async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.go_on()).await;
+        stop.run_until_cancelled(self.run_loop()).await;
         let index = Arc::clone(&self.index);
-        if let Err(error) = blocking(move || index.lock().keep()).await {
-            tracing::info!(%error, "what was not kept is read again after the start");
+        if let Err(error) = blocking(move || index.lock().persist()).await {
+            tracing::info!(%error, "cannot persist the search index on shutdown; recent messages will be \
+                 reindexed at the next start");
         }
     }
 
-    async fn go_on(&self) {
-        let mut steps = interval(STEP);
-        steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut kept, mut merging) = (Instant::now(), None);
+    async fn run_loop(&self) {
+        let mut ticks = interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut last_persisted, mut merging) = (Instant::now(), None);
         loop {
-            if !self.search.notes().is_walking() {
+            if !self.search.notes().is_scanning() {
                 tokio::select! {
-                    _ = steps.tick() => {}
-                    () = self.search.notes().wanted.notified() => {}
+                    _ = ticks.tick() => {}
+                    () = self.search.notes().wakeup.notified() => {}
                 }
             }
-            let began = Instant::now();
-            if self.keep(&mut kept).await {
-                self.round().await;
-                self.merge(&mut merging).await;
+            let started = Instant::now();
+            if self.persist_if_due(&mut last_persisted).await {
+                self.run_batch().await;
+                self.merge_segments(&mut merging).await;
+                if merging.is_none() {
+                    self.serve_compaction().await;
+                }
             }
-            self.rest(began.elapsed()).await;
+            self.throttle(started.elapsed()).await;
         }
     }
 
-    /// Has small segments become one, which is work like any other and is waited for, unless somebody wants an answer.
-    async fn merge(&self, merging: &mut Option<Merge>) {
+    /// Merges small segments and waits for the merge, so that it counts toward the CPU budget.
+    /// Stops waiting when a search needs the index to catch up.
+    async fn merge_segments(&self, merging: &mut Option<MergeFuture>) {
         if merging.is_none() {
             let index = Arc::clone(&self.index);
-            *merging = blocking(move || index.lock().begin_merge()).await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "small segments stay for now");
+            *merging = blocking(move || index.lock().start_merge()).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot start merging search index segments");
                 None
             });
         }
         let Some(merge) = merging else { return };
-        let wanted = &self.search.notes().wanted;
-        let ended = tokio::select! {
-            ended = merge => ended,
-            // It goes on aside, and whoever looks next begins at once.
-            () = wanted.notified() => return wanted.notify_one(),
+        let wakeup = &self.search.notes().wakeup;
+        let result = tokio::select! {
+            result = merge => result,
+            // The merge continues in the background. Pass the wakeup on, so that the next wait
+            // returns at once.
+            () = wakeup.notified() => return wakeup.notify_one(),
         };
         *merging = None;
-        if let Err(error) = ended {
-            tracing::warn!(%error, "small segments stay for now");
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot merge search index segments");
         }
     }
 
-    /// Messages come first: at most half of a core while somebody waits for an answer, and else a small part of one.
-    async fn rest(&self, spent: Duration) {
-        let notes = self.search.notes();
-        if !notes.is_asked() {
-            let is_walking = notes.is_walking();
-            let parts = if is_walking { REST_WALKING } else { REST };
+    /// Serves a pending request of [`Search::compact`]. No merge may be running.
+    async fn serve_compaction(&self) {
+        let Some(reply) = self.search.0.compaction.lock().take() else { return };
+        // An error means that the caller has given up.
+        let _ = reply.send(self.compact().await);
+    }
+
+    async fn compact(&self) -> Result<(), IndexError> {
+        let index = Arc::clone(&self.index);
+        for id in blocking(move || index.lock().segments_with_deletions()).await? {
+            let index = Arc::clone(&self.index);
+            if let Some(merge) = blocking(move || index.lock().start_rewrite(id)).await? {
+                merge.await?;
+            }
+            // New messages become searchable between two segments.
+            self.run_batch().await;
+        }
+        let index = Arc::clone(&self.index);
+        blocking(move || index.lock().delete_merged_segments()).await
+    }
+
+    /// Sleeps in proportion to `spent`, so that indexing does not slow down messages: it uses at
+    /// most half a core while a search waits, and a small fraction of one otherwise.
+    async fn throttle(&self, spent: Duration) {
+        let backlog = self.search.notes();
+        if !backlog.has_waiters() {
+            let is_scanning = backlog.is_scanning();
+            let factor = if is_scanning { IDLE_FACTOR_SCANNING } else { IDLE_FACTOR };
             tokio::select! {
-                () = sleep((spent * parts).max(PAUSE)) => return,
-                () = notes.wanted.notified() => {}
+                () = sleep((spent * factor).max(PAUSE_MIN)) => return,
+                () = backlog.wakeup.notified() => {}
             }
-            if !is_walking {
-                // The next look is waited for, and begins at once.
-                notes.wanted.notify_one();
+            if !is_scanning {
+                // Pass the wakeup on, so that the next batch does not wait for the poll interval.
+                backlog.wakeup.notify_one();
             }
         }
-        sleep(spent.max(PAUSE)).await;
+        sleep(spent.max(PAUSE_MIN)).await;
     }
 
-    /// Puts the index on the disk when it is time. Answers whether it may grow.
-    async fn keep(&self, kept: &mut Instant) -> bool {
-        let unkept = self.index.lock().unkept_bytes();
-        if unkept == 0 || (kept.elapsed() < KEEP_EVERY && unkept < UNKEPT_BYTES_MAX) {
+    /// Persists the index if that is due. Returns whether indexing may continue.
+    async fn persist_if_due(&self, last_persisted: &mut Instant) -> bool {
+        let unpersisted = self.index.lock().unpersisted_bytes();
+        if unpersisted == 0
+            || (last_persisted.elapsed() < PERSIST_INTERVAL && unpersisted < UNPERSISTED_BYTES_MAX)
+        {
             return true;
         }
-        *kept = Instant::now();
+        *last_persisted = Instant::now();
         let index = Arc::clone(&self.index);
-        match blocking(move || index.lock().keep()).await {
+        match blocking(move || index.lock().persist()).await {
             Ok(()) => true,
             Err(error) => {
-                tracing::warn!(%error, "it stays in memory for now");
-                unkept < UNKEPT_BYTES_STOP
+                tracing::warn!(%error, "cannot persist the search index; keeping it in memory");
+                unpersisted < UNPERSISTED_BYTES_STALL
             }
         }
     }
 
-    async fn round(&self) {
-        let round = self.search.notes().take(CONVERSATIONS_MAX, SLOTS_MAX);
-        let at = self.clock.now();
+    async fn run_batch(&self) {
+        let batch = self.search.notes().take_batch(CONVERSATIONS_MAX, SLOTS_MAX);
+        let started_at = self.clock.now();
         let (index, replica) = (Arc::clone(&self.index), Arc::clone(&self.replica));
-        let (result, round) =
-            blocking(move || (look(&mut index.lock(), &*replica, &round), round)).await;
+        let (result, batch) =
+            blocking(move || (index_batch(&mut index.lock(), &*replica, &batch), batch)).await;
         match result {
-            Ok((left, slot)) => self.search.notes().end(&round, at, left, slot),
-            Err(trouble) => {
-                let (left, slot) = (round.conversations.clone(), round.slots.start);
-                self.search.notes().end(&round, at, left, slot);
-                self.mend(trouble).await;
+            Ok((unfinished, slot)) => {
+                self.search.notes().finish_batch(&batch, started_at, unfinished, slot)
+            }
+            Err(failure) => {
+                let (unfinished, slot) = (batch.conversations.clone(), batch.slots.start);
+                self.search.notes().finish_batch(&batch, started_at, unfinished, slot);
+                self.recover(failure).await;
             }
         }
-        self.search.measure();
+        self.search.update_metrics();
     }
 
-    async fn mend(&self, trouble: Trouble) {
-        match trouble {
-            Trouble::Tables(error) => tracing::error!(%error, "what is to be found cannot be read"),
-            Trouble::Index(error) => {
-                tracing::warn!(%error, "it is made anew");
+    async fn recover(&self, failure: BatchError) {
+        match failure {
+            BatchError::Tables(error) => {
+                tracing::error!(%error, "cannot read messages for search indexing")
+            }
+            BatchError::Index(error) => {
+                tracing::warn!(%error, "search index failed; rebuilding it");
                 let (index, blobs) = (Arc::clone(&self.index), self.search.blobs().clone());
-                let made = blocking(move || {
-                    *index.lock() = Index::anew(&blobs)?;
-                    Ok::<_, IndexError>(index.lock().finder())
+                let rebuilt = blocking(move || {
+                    *index.lock() = SearchIndex::create_empty(&blobs)?;
+                    Ok::<_, IndexError>(index.lock().searcher())
                 });
-                match made.await {
-                    Ok(finder) => self.search.begin_anew(finder),
-                    Err(error) => tracing::error!(%error, "nothing new is found"),
+                match rebuilt.await {
+                    Ok(finder) => self.search.restart_indexing(finder),
+                    Err(error) => {
+                        tracing::error!(%error, "cannot rebuild the search index; new messages are not searchable")
+                    }
                 }
             }
         }
-        sleep(ANEW_AFTER).await;
+        sleep(ERROR_BACKOFF).await;
     }
 }
 
-/// One round: what is left of its conversations, and up to which slot it walked.
-pub(super) fn look(
-    index: &mut Index,
+/// Indexes and commits one batch. Returns its unfinished conversations and the next slot to scan.
+pub(super) fn index_batch(
+    index: &mut SearchIndex,
     replica: &dyn Replica,
-    round: &Round,
-) -> Result<(BTreeSet<ConversationId>, u16), Trouble> {
-    let mut work = Work { index, replica, documents: DOCUMENTS_MAX, places: BTreeMap::new() };
-    let mut left = BTreeSet::new();
-    for id in &round.conversations {
-        if !work.catch_up(*id)? {
-            left.insert(*id);
+    batch: &IndexBatch,
+) -> Result<(BTreeSet<ConversationId>, u16), BatchError> {
+    let mut indexer =
+        BatchIndexer { index, replica, documents_left: DOCUMENTS_MAX, positions: BTreeMap::new() };
+    let mut unfinished = BTreeSet::new();
+    for id in &batch.conversations {
+        if !indexer.index_conversation(*id)? {
+            unfinished.insert(*id);
         }
     }
-    let mut slot = round.slots.end;
-    for used in replica.in_use(round.slots.clone()) {
-        if !work.walk(used)? {
-            slot = used;
+    let mut slot = batch.slots.end;
+    for used_slot in replica.occupied_slots(batch.slots.clone()) {
+        if !indexer.index_slot(used_slot)? {
+            slot = used_slot;
             break;
         }
     }
-    if !work.places.is_empty() {
+    if !indexer.positions.is_empty() {
         index.commit()?;
     }
-    Ok((left, slot))
+    Ok((unfinished, slot))
 }
 
-impl Work<'_> {
-    /// All conversations of a slot. Answers whether none is left.
-    fn walk(&mut self, slot: u16) -> Result<bool, Trouble> {
+impl BatchIndexer<'_> {
+    /// Indexes all conversations of a slot. Returns whether it finished.
+    fn index_slot(&mut self, slot: u16) -> Result<bool, BatchError> {
         for id in self.replica.conversations(slot)? {
-            if !self.catch_up(id)? {
+            if !self.index_conversation(id)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Brings a conversation to its present state. Answers whether it is all there.
-    fn catch_up(&mut self, id: ConversationId) -> Result<bool, Trouble> {
-        if self.documents == 0 {
+    /// Brings the index up to date with a conversation. Returns `false` if the batch's document
+    /// budget ran out first.
+    fn index_conversation(&mut self, id: ConversationId) -> Result<bool, BatchError> {
+        if self.documents_left == 0 {
             return Ok(false);
         }
-        // What is said after this is another note's.
+        // A message applied after this read marks the conversation as dirty again.
         let Some(head) = self.replica.head(id)? else { return Ok(true) };
-        let known = match self.places.get(&id) {
-            Some(place) => Some(*place),
-            None => self.index.finder().place(id)?,
+        let previous = match self.positions.get(&id) {
+            Some(position) => Some(*position),
+            None => self.index.searcher().progress(id)?,
         };
-        let mut place = known.unwrap_or_default();
-        if place.seq > head.last_seq || place.change > head.last_change {
-            // A state that went back, as no state of ours does: nothing of it counts.
-            self.index.forget(id, Seq(1), Seq(u64::MAX))?;
-            place = Place::default();
+        let mut position = previous.unwrap_or_default();
+        if position.seq > head.last_seq || position.change > head.last_change {
+            // The index is ahead of the tables, which should never happen. Reindex the whole
+            // conversation.
+            self.index.delete_messages(id, Seq(1), Seq(u64::MAX))?;
+            position = IndexProgress::default();
         }
-        if place.expired < head.expired {
-            self.index.forget(id, Seq(1), head.expired)?;
-            place.expired = head.expired;
+        if position.expired < head.expired {
+            self.index.delete_messages(id, Seq(1), head.expired)?;
+            position.expired = head.expired;
         }
-        self.changes(id, &head, place)?;
-        place.change = head.last_change;
-        place.seq = self.messages(id, &head, place.seq.max(head.expired))?;
-        if known != Some(place) {
-            self.index.set_place(id, place)?;
-            self.places.insert(id, place);
-            self.documents = self.documents.saturating_sub(1);
+        self.reindex_changed(id, &head, position)?;
+        position.change = head.last_change;
+        position.seq = self.index_new_messages(id, &head, position.seq.max(head.expired))?;
+        if previous != Some(position) {
+            self.index.set_progress(id, position)?;
+            self.positions.insert(id, position);
+            self.documents_left = self.documents_left.saturating_sub(1);
         }
-        Ok(place.seq >= head.last_seq)
+        Ok(position.seq >= head.last_seq)
     }
 
-    /// Messages that are in the index and read otherwise by now.
-    fn changes(&mut self, id: ConversationId, head: &Head, place: Place) -> Result<(), Trouble> {
-        let mut after = place.change;
+    /// Reindexes the already indexed messages that were edited or deleted since `position`.
+    fn reindex_changed(
+        &mut self,
+        id: ConversationId,
+        head: &ConversationHead,
+        position: IndexProgress,
+    ) -> Result<(), BatchError> {
+        let mut after = position.change;
         let mut changed = BTreeSet::new();
         while after < head.last_change {
-            let page = self.replica.changes(id, after, PAGE)?;
+            let page = self.replica.changes(id, after, PAGE_SIZE)?;
             let Some(last) = page.last() else { break };
             after = last.number;
-            let texts = page.iter().filter(|change| change.what.is_of_text());
-            changed.extend(texts.filter_map(|change| change.what.seq()));
+            let texts = page.iter().filter(|change| change.kind.alters_text());
+            changed.extend(texts.filter_map(|change| change.kind.seq()));
         }
-        // All that is known may have expired, and more.
-        let known = changed.range(head.expired.next()..).take_while(|seq| **seq <= place.seq);
-        for seq in known {
-            self.index.forget(id, *seq, *seq)?;
+        // Messages may have expired beyond `position.seq`, so a closed range could be inverted.
+        let indexed = changed.range(head.expired.next()..).take_while(|seq| **seq <= position.seq);
+        for seq in indexed {
+            self.index.delete_messages(id, *seq, *seq)?;
             let before = seq.0.checked_sub(1).map(Seq).expect("sequences begin at 1");
-            self.page(id, head, before, Some(seq.next()))?;
+            self.index_page(id, head, before, Some(seq.next()))?;
         }
         Ok(())
     }
 
-    /// Messages that are not in the index yet. Answers up to where they are.
-    fn messages(&mut self, id: ConversationId, head: &Head, from: Seq) -> Result<Seq, Trouble> {
+    /// Indexes the messages after `from`. Returns the seq up to which the conversation is now
+    /// indexed.
+    fn index_new_messages(
+        &mut self,
+        id: ConversationId,
+        head: &ConversationHead,
+        from: Seq,
+    ) -> Result<Seq, BatchError> {
         let mut after = from;
-        while after < head.last_seq && self.documents > 0 {
-            match self.page(id, head, after, Some(head.last_seq.next()))? {
+        while after < head.last_seq && self.documents_left > 0 {
+            match self.index_page(id, head, after, Some(head.last_seq.next()))? {
                 Some(last) => after = last,
                 None => after = head.last_seq,
             }
@@ -308,15 +364,17 @@ impl Work<'_> {
         Ok(after)
     }
 
-    /// Puts the messages between two sequences into the index, at most a page of them; answers the last of them.
-    fn page(
+    /// Indexes at most one page of the messages between `after` and `before`, both exclusive.
+    /// Returns the last seq that was read.
+    fn index_page(
         &mut self,
         id: ConversationId,
-        head: &Head,
+        head: &ConversationHead,
         after: Seq,
         before: Option<Seq>,
-    ) -> Result<Option<Seq>, Trouble> {
-        let span = Span { after, before, limit: PAGE, direction: Direction::OldestFirst };
+    ) -> Result<Option<Seq>, BatchError> {
+        let span =
+            MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
         let messages = self.replica.messages(id, span)?;
         let (Some(first), Some(last)) = (messages.first(), messages.last()) else {
             return Ok(None);
@@ -326,20 +384,23 @@ impl Work<'_> {
             false => Default::default(),
         };
         for message in &messages {
-            if let Some(text) = reads(message, overlays.get(&message.seq)) {
-                let hit = Hit { at: message.at, seq: message.seq, conversation: id };
-                self.index.put(hit, text)?;
+            if let Some(text) = searchable_text(message, overlays.get(&message.seq)) {
+                let hit = SearchHit { at: message.at, seq: message.seq, conversation: id };
+                self.index.add_message(hit, text)?;
             }
         }
-        self.documents = self.documents.saturating_sub(messages.len());
+        self.documents_left = self.documents_left.saturating_sub(messages.len());
         Ok(Some(last.seq))
     }
 }
 
-/// What a message reads now; nothing when it is deleted, or read by its members alone.
-pub(crate) fn reads<'a>(message: &'a Message, overlay: Option<&'a Overlay>) -> Option<&'a str> {
+/// Returns the current text of a message, or `None` if it was deleted or is end-to-end encrypted.
+pub(crate) fn searchable_text<'a>(
+    message: &'a Message,
+    overlay: Option<&'a Overlay>,
+) -> Option<&'a str> {
     match overlay {
-        _ if message.erased.is_some() || message.body.sealed.is_some() => None,
+        _ if message.erased.is_some() || message.body.encrypted.is_some() => None,
         Some(overlay) if overlay.deleted.is_some() => None,
         Some(overlay) => Some(overlay.text.as_deref().unwrap_or(&message.body.text)),
         None => Some(&message.body.text),

@@ -1,11 +1,13 @@
-//! Station 3, converse: a session without IO. Asks, hints and outcomes go in; actions come out.
+//! The sans-IO state machine of a session. Client requests, fan-out hints and proposal outcomes go
+//! in; [`Action`]s come out.
 //!
-//! It knows no bytes, no task and no clock but the instants that it is given, so everything that it does can be
-//! scripted. Its driver carries out [`Action`]s in their order and hands back what came of them.
+//! It handles no bytes, spawns no tasks and reads no clock, so tests can script everything it does.
+//! The driver executes the actions in order and passes their results to the `handle_*` methods.
 
-mod changing;
-mod delivering;
-mod sending;
+mod changes;
+mod delivery;
+mod expiry;
+mod requests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,124 +18,136 @@ use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 use transport::CloseReason;
 
-use super::confirms::{Confirmation, Confirms};
-use super::deliveries::{Deliveries, Wanted};
+pub(crate) use self::expiry::TokenExpiry;
+use super::confirmations::{Confirmation, Confirmations};
+use super::deliveries::{DeliveryTracker, PendingRead};
 use super::freshness::Freshness;
-use super::sends::Sends;
-use super::typing::Writers;
-use super::words::{Action, Ask, Say, Ticket, Wished};
-use crate::gateway::limits::Bucket;
-use crate::gateway::tokens::Identity;
-use crate::history::Stretches;
-use crate::router::RouteError;
+use super::protocol::{Action, ClientRequest, PendingChange, SessionOutput, Ticket};
+use super::sends::PendingSends;
+use super::typing::TypingTracker;
+use crate::auth::rate_limits::TokenBucket;
+use crate::auth::tokens::Identity;
+use crate::shard::history::SeqRanges;
+use crate::shard::router::RouteError;
 
-/// How long a link may take to say who it is (contract, section 5).
-pub(crate) const GREETING_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a new connection may take to send its access token.
+pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who was admitted, and with what.
+/// The result of authenticating a connection.
 #[derive(Debug, Clone)]
-pub(crate) struct Admitted {
-    pub(crate) who: Identity,
+pub(crate) struct AuthenticatedClient {
+    pub(crate) identity: Identity,
     pub(crate) connection_id: String,
-    pub(crate) budget: Arc<Bucket>,
-    /// For the next link of this device.
+    pub(crate) rate_limiter: Arc<TokenBucket>,
+    /// The resume token for this device's next connection.
     pub(crate) resume: String,
-    /// What this link was to begin with says nothing any more.
+    /// The client presented a resume token that cannot be used.
     pub(crate) reset: bool,
 }
 
 /// Why a command has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum NoOutcome {
-    /// The router could not carry it through.
+pub(crate) enum ProposalError {
+    /// The router failed to get it committed.
     Route(RouteError),
-    /// It was not proposed: this is wrong with it.
+    /// It was rejected before being proposed.
     NotProposed(Problem),
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Nobody has spoken yet.
-    Greeting { until: Instant },
-    /// A token is being looked at.
-    Checking,
-    /// Somebody is here.
-    Open { who: Identity, budget: Arc<Bucket> },
-    /// Nothing more is heard or said.
+    /// No access token has arrived yet.
+    AwaitingToken { deadline: Instant },
+    /// The token is being verified.
+    Authenticating,
+    /// The client is authenticated.
+    Open { identity: Identity, rate_limiter: Arc<TokenBucket> },
+    /// No further input is handled and no further output is produced.
     Closed,
 }
 
-/// An access token, and what an earlier link was given, as the first frame says them.
-pub(crate) type Greeting = (String, Option<String>);
+/// An access token and an optional resume token.
+pub(crate) type Credentials = (String, Option<String>);
 
-/// One link's conversation with this node.
+/// The protocol state of one client connection.
 #[derive(Debug)]
 pub(crate) struct Session {
     phase: Phase,
-    deliveries: Deliveries,
+    /// Set while the connection depends on a token of an issuer. Boxed: most connections have none.
+    expiry: Option<Box<TokenExpiry>>,
+    /// A token that was presented on the open connection is being verified. No frame is read
+    /// meanwhile, so a client cannot have many verified at once.
+    renewing: bool,
+    deliveries: DeliveryTracker,
     freshness: Freshness,
-    sends: Sends,
-    confirms: Confirms,
-    histories: BTreeMap<Ticket, u64>,
-    /// Wishes to change something, and confirmations of changes, that wait for their outcome.
-    wishes: BTreeMap<Ticket, Wished>,
-    writers: Writers,
-    /// Began with what an earlier link was given.
+    sends: PendingSends,
+    confirmations: Confirmations,
+    /// The client's tags of the history requests in flight.
+    pending_history: BTreeMap<Ticket, u64>,
+    /// Message operations and change confirmations that await their outcome.
+    pending_changes: BTreeMap<Ticket, PendingChange>,
+    typing: TypingTracker,
+    /// The connection was opened with a valid resume token.
     resumed: bool,
-    /// Each message is said with how far it has got.
+    /// Messages are sent together with their delivery status (JSON clients).
     with_status: bool,
     next_ticket: Ticket,
-    /// What others got in conversations that are not known here yet.
-    early: BTreeMap<ConversationId, Stretches>,
-    /// What the first frame asked beside saying who speaks, until that is settled. Nothing more is read before.
-    held: Vec<(Instant, Ask)>,
+    /// Other members' progress in conversations whose position is not loaded yet.
+    early_progress: BTreeMap<ConversationId, SeqRanges>,
+    /// Requests that arrived in the same frame as the token, deferred until it is verified. No
+    /// further frame is read meanwhile.
+    deferred_requests: Vec<(Instant, ClientRequest)>,
     actions: VecDeque<Action>,
 }
 
 impl Session {
-    /// A link that began now, with what its transport said for it, if it did.
-    pub(crate) fn new(now: Instant, greeting: Option<Greeting>) -> Self {
+    /// Creates the session of a connection opened at `now`, with the credentials that its transport
+    /// supplied, if any.
+    pub(crate) fn new(now: Instant, credentials: Option<Credentials>) -> Self {
         let mut session = Self {
-            phase: Phase::Greeting { until: now + GREETING_DEADLINE },
-            deliveries: Deliveries::default(),
+            phase: Phase::AwaitingToken { deadline: now + AUTH_TIMEOUT },
+            expiry: None,
+            renewing: false,
+            deliveries: DeliveryTracker::default(),
             freshness: Freshness::default(),
-            sends: Sends::default(),
-            confirms: Confirms::default(),
-            histories: BTreeMap::new(),
-            wishes: BTreeMap::new(),
-            writers: Writers::default(),
+            sends: PendingSends::default(),
+            confirmations: Confirmations::default(),
+            pending_history: BTreeMap::new(),
+            pending_changes: BTreeMap::new(),
+            typing: TypingTracker::default(),
             resumed: false,
             with_status: false,
             next_ticket: 1,
-            early: BTreeMap::new(),
-            held: Vec::new(),
+            early_progress: BTreeMap::new(),
+            deferred_requests: Vec::new(),
             actions: VecDeque::new(),
         };
-        if let Some((token, resume)) = greeting {
-            session.greet(token, resume);
+        if let Some((token, resume)) = credentials {
+            session.authenticate(token, resume);
         }
         session
     }
 
-    /// Whether the driver should read another frame: someone is there to judge it, and there is credit.
+    /// Whether the driver should read another frame: no token is being verified, and no limit on
+    /// pending requests is reached.
     pub(crate) fn wants_frames(&self) -> bool {
         match self.phase {
-            Phase::Greeting { .. } => true,
+            Phase::AwaitingToken { .. } => true,
             Phase::Open { .. } => {
-                self.sends.has_credit()
-                    && self.confirms.has_room()
-                    && self.wishes.len() < changing::WISHES_MAX
+                !self.renewing
+                    && self.sends.has_capacity()
+                    && self.confirmations.has_capacity()
+                    && self.pending_changes.len() < changes::PENDING_CHANGES_MAX
             }
-            Phase::Checking | Phase::Closed => false,
+            Phase::Authenticating | Phase::Closed => false,
         }
     }
 
-    /// Whether the link is over.
     pub(crate) fn is_closed(&self) -> bool {
         matches!(self.phase, Phase::Closed)
     }
 
-    /// What to do next, in this order.
+    /// Returns the next action. The driver must execute actions in this order.
     pub(crate) fn poll_action(&mut self) -> Option<Action> {
         if let Some(action) = self.actions.pop_front() {
             return Some(action);
@@ -142,27 +156,35 @@ impl Session {
             return None;
         }
         Some(match self.deliveries.poll_read()? {
-            Wanted::Messages(conversation, after) => Action::Read { conversation, after },
-            Wanted::Changes(conversation, after) => Action::ReadChanges { conversation, after },
+            PendingRead::Messages(conversation, after) => {
+                Action::ReadMessages { conversation, after }
+            }
+            PendingRead::Changes(conversation, after) => {
+                Action::ReadChanges { conversation, after }
+            }
         })
     }
 
-    /// When `handle_timeout` wants to be called.
+    /// Returns when `handle_timeout` must be called next.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         match self.phase {
-            Phase::Greeting { until } => Some(until),
-            Phase::Open { .. } => self.writers.poll_timeout(),
-            Phase::Checking | Phase::Closed => None,
+            Phase::AwaitingToken { deadline } => Some(deadline),
+            Phase::Open { .. } => {
+                self.typing.poll_timeout().into_iter().chain(self.expires_at()).min()
+            }
+            Phase::Authenticating | Phase::Closed => None,
         }
     }
 
-    /// Time has passed.
+    /// Handles the timers that are due: token expiry, typing indicators and the authentication
+    /// timeout.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        self.close_if_expired(now);
         if matches!(self.phase, Phase::Open { .. }) {
-            return self.writers_expired(now);
+            return self.expire_typing(now);
         }
-        if self.poll_timeout().is_some_and(|until| until <= now) {
-            let detail = "no token came within the deadline";
+        if self.poll_timeout().is_some_and(|deadline| deadline <= now) {
+            let detail = "no access token was received before the timeout";
             self.fail(
                 Problem::new(ProblemCode::Unauthenticated, detail),
                 CloseReason::Unauthenticated,
@@ -170,116 +192,136 @@ impl Session {
         }
     }
 
-    /// The client asks.
-    pub(crate) fn handle_ask(&mut self, now: Instant, ask: Ask) {
+    /// Handles a request from the client.
+    pub(crate) fn handle_request(&mut self, now: Instant, request: ClientRequest) {
         match &self.phase {
-            Phase::Greeting { .. } => match ask {
-                Ask::Hello { token, resume } => self.greet(token, resume),
+            Phase::AwaitingToken { .. } => match request {
+                ClientRequest::Hello { token, resume } => self.authenticate(token, resume),
                 _ => {
-                    let detail = "the first frame must name the session's access token";
+                    let detail = "the first frame must contain the session's access token";
                     let problem = Problem::new(ProblemCode::Unauthenticated, detail);
                     self.fail(problem, CloseReason::Unauthenticated);
                 }
             },
-            Phase::Open { who, budget } => {
-                let (who, budget) = (who.clone(), Arc::clone(budget));
-                self.answer(now, &who, &budget, ask);
+            Phase::Open { identity, rate_limiter } => {
+                let (identity, rate_limiter) = (identity.clone(), Arc::clone(rate_limiter));
+                self.dispatch(now, &identity, &rate_limiter, request);
             }
-            Phase::Checking => self.held.push((now, ask)),
+            Phase::Authenticating => self.deferred_requests.push((now, request)),
             Phase::Closed => {}
         }
     }
 
-    fn answer(&mut self, now: Instant, who: &Identity, budget: &Bucket, ask: Ask) {
-        match ask {
-            Ask::Hello { .. } => {}
-            Ask::Send(outgoing) => self.send(now, who, budget, outgoing),
-            Ask::Confirm { tag, conversation, seq, read } => {
-                self.confirm(who, conversation, Confirmation { tag, seq, read });
+    fn dispatch(
+        &mut self,
+        now: Instant,
+        identity: &Identity,
+        rate_limiter: &TokenBucket,
+        request: ClientRequest,
+    ) {
+        match request {
+            ClientRequest::Hello { token, .. } => self.present_token(identity, token),
+            ClientRequest::Send(message) => self.send_message(now, identity, rate_limiter, message),
+            ClientRequest::Confirm { tag, conversation, seq, read } => {
+                self.confirm(identity, conversation, Confirmation { tag, seq, read });
             }
-            Ask::Change(request) => self.change(now, who, budget, request),
-            Ask::ConfirmChanges { tag, conversation, change } => {
-                self.confirm_changes(who, Wished { tag, conversation, change_id: None }, change);
+            ClientRequest::Change(change) => {
+                self.change_message(now, identity, rate_limiter, change)
             }
-            Ask::Typing { conversation, on } => self.typing(now, who, conversation, on),
-            Ask::TypingTo { receiver, on } => {
-                let conversation = ConversationId::direct(&who.user, &receiver);
-                self.typing(now, who, conversation, on);
+            ClientRequest::ConfirmChanges { tag, conversation, change } => {
+                self.confirm_changes(
+                    identity,
+                    PendingChange { tag, conversation, change_id: None },
+                    change,
+                );
             }
-            Ask::Watch(users) => self.actions.push_back(Action::Watch(users)),
-            Ask::ReadHistory { tag, query } => self.read_history(tag, query),
-            Ask::Ping { tag } => self.say(Say::Pong { tag }),
-            Ask::Invalid(answer) => self.say(*answer),
+            ClientRequest::Typing { conversation, on } => {
+                self.set_typing(now, identity, conversation, on)
+            }
+            ClientRequest::TypingTo { receiver, on } => {
+                let conversation = ConversationId::direct(&identity.user, &receiver);
+                self.set_typing(now, identity, conversation, on);
+            }
+            ClientRequest::Watch(users) => self.actions.push_back(Action::Watch(users)),
+            ClientRequest::ReadHistory { tag, query } => self.read_history(tag, query),
+            ClientRequest::Ping { tag } => self.emit(SessionOutput::Pong { tag }),
+            ClientRequest::Invalid(response) => self.emit(*response),
         }
     }
 
-    fn greet(&mut self, token: String, resume: Option<String>) {
-        self.phase = Phase::Checking;
+    fn authenticate(&mut self, token: String, resume: Option<String>) {
+        self.phase = Phase::Authenticating;
         self.actions.push_back(Action::Authenticate { token, resume });
     }
 
-    /// The token was looked at.
-    pub(crate) fn handle_admitted(&mut self, admitted: Result<Admitted, Problem>) {
+    /// Handles the result of [`Action::Authenticate`].
+    pub(crate) fn handle_authenticated(&mut self, result: Result<AuthenticatedClient, Problem>) {
         if self.is_closed() {
             return;
         }
-        match admitted {
-            Ok(Admitted { who, connection_id, budget, resume, reset }) => {
-                self.phase = Phase::Open { who: who.clone(), budget };
-                self.say(Say::Welcome { connection_id, who, resume, reset });
-                self.actions.push_back(Action::Open);
-                for (at, ask) in std::mem::take(&mut self.held) {
-                    self.handle_ask(at, ask);
+        match result {
+            Ok(AuthenticatedClient { identity, connection_id, rate_limiter, resume, reset }) => {
+                self.phase = Phase::Open { identity: identity.clone(), rate_limiter };
+                self.emit(SessionOutput::Welcome { connection_id, identity, resume, reset });
+                self.actions.push_back(Action::LoadPositions);
+                for (at, request) in std::mem::take(&mut self.deferred_requests) {
+                    self.handle_request(at, request);
                 }
             }
-            Err(problem) => {
-                let reason = match problem.code.retryable() {
-                    true => CloseReason::TryAgainLater,
-                    false => CloseReason::Unauthenticated,
-                };
-                self.fail(problem, reason);
-            }
+            Err(problem) => self.reject_token(problem),
         }
     }
 
-    /// The device's session was ended, here or elsewhere.
-    pub(crate) fn handle_ended(&mut self) {
-        self.fail(Problem::of(ProblemCode::SessionEnded), CloseReason::Unauthenticated);
+    fn reject_token(&mut self, problem: Problem) {
+        let reason = match problem.code.retryable() {
+            true => CloseReason::TryAgainLater,
+            false => CloseReason::Unauthenticated,
+        };
+        self.fail(problem, reason);
     }
 
-    /// This node is leaving; others are at `addresses`, and `resume` is for the link to one of them.
+    /// Closes the connection because the device's session was ended, on this node or another.
+    pub(crate) fn handle_session_ended(&mut self) {
+        self.fail(Problem::from_code(ProblemCode::SessionEnded), CloseReason::Unauthenticated);
+    }
+
+    /// Sends `GoAway`, with the other nodes' `addresses` and a resume token, and closes the
+    /// connection.
     pub(crate) fn handle_stop(&mut self, addresses: Vec<String>, resume: Option<String>) {
         if !self.is_closed() {
-            self.say(Say::GoAway { addresses, resume });
+            self.emit(SessionOutput::GoAway { addresses, resume });
             self.close(CloseReason::GoingAway);
         }
     }
 
-    /// This node is to be left: the client is told where to go, and the link goes on until it has gone.
-    pub(crate) fn handle_leave(&mut self, addresses: Vec<String>, resume: Option<String>) {
+    /// Sends `GoAway` because the node is draining. The connection keeps working until the client
+    /// has moved.
+    pub(crate) fn handle_drain(&mut self, addresses: Vec<String>, resume: Option<String>) {
         if matches!(self.phase, Phase::Open { .. }) {
-            self.say(Say::GoAway { addresses, resume });
+            self.emit(SessionOutput::GoAway { addresses, resume });
         }
     }
 
-    /// Nothing is read for so long. A client that is not told takes the silence for the node's death.
-    pub(crate) fn handle_held(&mut self, time: Duration) {
+    /// Tells the client that no frames will be read for `duration`. It would otherwise take the
+    /// silence for a dead node.
+    pub(crate) fn handle_throttled(&mut self, duration: Duration) {
         if matches!(self.phase, Phase::Open { .. }) {
-            self.say(Say::Held(time));
+            self.emit(SessionOutput::Throttled(duration));
         }
     }
 
-    /// Other nodes came or went, or are in another place.
-    pub(crate) fn handle_others(&mut self) {
+    /// Tells the client that the other nodes' addresses have changed.
+    pub(crate) fn handle_nodes_changed(&mut self) {
         if matches!(self.phase, Phase::Open { .. }) {
-            self.say(Say::Others);
+            self.emit(SessionOutput::NodesChanged);
         }
     }
 
-    /// A frame could not be understood at all, or this node cannot go on: the link ends.
+    /// Sends `problem` and closes the connection, for example after an undecodable frame or a local
+    /// failure.
     pub(crate) fn fail(&mut self, problem: Problem, reason: CloseReason) {
         if !self.is_closed() {
-            self.say(Say::Failed(problem));
+            self.emit(SessionOutput::Failed(problem));
             self.close(reason);
         }
     }
@@ -289,19 +331,19 @@ impl Session {
         self.actions.push_back(Action::Close(reason));
     }
 
-    fn say(&mut self, say: Say) {
-        self.actions.push_back(Action::Say(say));
+    fn emit(&mut self, output: SessionOutput) {
+        self.actions.push_back(Action::Emit(output));
     }
 
-    fn ticket(&mut self) -> Ticket {
+    fn allocate_ticket(&mut self) -> Ticket {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         ticket
     }
 
-    fn who(&self) -> Option<&Identity> {
+    fn identity(&self) -> Option<&Identity> {
         match &self.phase {
-            Phase::Open { who, .. } => Some(who),
+            Phase::Open { identity, .. } => Some(identity),
             _ => None,
         }
     }

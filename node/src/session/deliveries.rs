@@ -1,482 +1,508 @@
-//! Station 10, deliver: what of each conversation this link was sent, and what it must be sent next.
+//! Tracks, per conversation, what a connection has been sent and what it must be sent next. Does no
+//! IO.
 //!
-//! One pointer per conversation, `next`. A hint whose sequence is `next` is delivered; a smaller one was delivered
-//! before; a greater one means that something is missing here, and the log is read until nothing is. While the link
-//! catches up, hints only say that there is more to read, so that everything older comes first. Messages that this
-//! very link sent are passed over: their answer said all. So is, in JSON, what the device said before the link began.
+//! Each conversation has one pointer, `next`. A hint with seq `next` is delivered, and one with a
+//! lower seq was delivered before. A higher seq reveals a gap, which is filled by reading the local
+//! replica. During catch-up, hints only raise the known end, so older messages come first.
 //!
-//! What may not be told yet stops a conversation until it may: everything behind it waits as well.
+//! Messages sent on this connection are skipped, because the client has their acknowledgement. For
+//! JSON clients, so are messages that the device sent before the connection opened. A message that
+//! may not be sent yet pauses its conversation.
 //!
-//! Changes have a pointer of their own, `next_change`, and go the same way. A change is sent after all messages that
-//! were said before it: whoever hears that a message was edited has it.
-//!
-//! Decides only. It reads nothing and sends nothing.
+//! Changes work the same way, with the pointer `next_change`. A change is sent after all messages
+//! that preceded it, so a client never gets an edit of a message that it lacks.
 
 mod changes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use chat::{ChangeNumber, ConversationId, Kind, Message, Overlay, Seq};
+use chat::{ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
 
-use super::words::Marks;
+use super::protocol::Watermarks;
 
-/// Where a device stands in a conversation, as the local replica has it.
+/// A device's position in a conversation, as read from the local replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Position {
-    pub(crate) kind: Arc<Kind>,
-    /// The first sequence that the user may see.
+pub(crate) struct DevicePosition {
+    pub(crate) kind: Arc<ConversationKind>,
+    /// The first seq that the user may see.
     pub(crate) visible_from: Seq,
-    /// The first sequence that the device does not have.
+    /// The first seq that the device does not have.
     pub(crate) next: Seq,
-    /// The last message.
+    /// The seq of the last message.
     pub(crate) last: Seq,
-    /// What the device said itself up to here is not told to it again. 0: it is.
-    pub(crate) own_until: Seq,
+    /// The device's own messages up to this seq are not sent to it. 0 skips none.
+    pub(crate) skip_own_until: Seq,
     /// The device's cursor.
-    pub(crate) cursor: Marks,
+    pub(crate) cursor: Watermarks,
     /// The first change that the device does not have.
     pub(crate) next_change: ChangeNumber,
     /// The last change.
     pub(crate) last_change: ChangeNumber,
-    /// The last change that the device has confirmed; 0: none ever.
+    /// The last change that the device confirmed, or 0 if it never confirmed one.
     pub(crate) confirmed_change: ChangeNumber,
 }
 
+/// The delivery state of one conversation on one connection.
 #[derive(Debug)]
-struct Track {
-    kind: Arc<Kind>,
-    /// The first sequence that this link was not sent.
+struct ConversationState {
+    kind: Arc<ConversationKind>,
+    /// The first seq that was not sent on this connection.
     next: Seq,
-    /// The highest sequence that is known to exist.
-    known: Seq,
-    /// As in [`Position`].
-    own_until: Seq,
-    /// In `wanting`.
+    /// The highest seq known to exist.
+    last_seq: Seq,
+    /// See [`DevicePosition::skip_own_until`].
+    skip_own_until: Seq,
+    /// The conversation is in `read_queue`.
     queued: bool,
-    /// The next message may not be told yet.
-    stopped: bool,
-    /// The first sequence that the user may see.
+    /// The next message may not be sent yet.
+    paused: bool,
+    /// The first seq that the user may see.
     visible_from: Seq,
-    /// The first change that this link was not sent.
+    /// The first change that was not sent on this connection.
     next_change: ChangeNumber,
-    /// The highest change that is known to exist.
-    known_change: ChangeNumber,
-    /// Changes before this one were passed over as older than the link, until one is told of as it happens; 0: none.
-    skipped: ChangeNumber,
-    /// In `changing`.
+    /// The highest change number known to exist.
+    last_change: ChangeNumber,
+    /// Changes before this one were skipped as older than the connection. Reset to 0 by the first
+    /// change hint.
+    skipped_before: ChangeNumber,
+    /// The conversation is in `change_read_queue`.
     change_queued: bool,
-    /// The first sequence and the first change that another link of this device would be sent.
-    owed: (Seq, ChangeNumber),
-    cursor: Marks,
-    /// How far all others have got, as this link was told.
-    floors: Marks,
-    /// They were read since this node was fresh, not only hinted at.
+    /// The first seq and the first change that a new connection of this device would be sent.
+    first_unconfirmed: (Seq, ChangeNumber),
+    cursor: Watermarks,
+    /// The floors last sent on this connection: how far all other members have received and read.
+    floors: Watermarks,
+    /// The floors were read from the fresh replica, not just taken from hints.
     floors_read: bool,
 }
 
-impl Track {
-    /// Confirmations only go forwards.
-    fn owe(&mut self, seq: Seq, change: ChangeNumber) {
-        self.owed = (self.owed.0.max(seq), self.owed.1.max(change));
+impl ConversationState {
+    /// Advances the first unconfirmed seq and change. Neither moves back.
+    fn advance_unconfirmed(&mut self, seq: Seq, change: ChangeNumber) {
+        self.first_unconfirmed =
+            (self.first_unconfirmed.0.max(seq), self.first_unconfirmed.1.max(change));
     }
 }
 
-/// What to do about a hint.
+/// What to do with a hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// Nothing now.
+pub(crate) enum HintAction {
+    /// Nothing for now.
     Nothing,
-    /// Say it: it is the next one.
+    /// Send it to the client: it is the next in order.
     Deliver,
-    /// This conversation is new here: look at it.
+    /// Load the device's position in the conversation.
     Refresh,
 }
 
-/// What is to be read from the log.
+/// A read that is needed from the local replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wanted {
-    /// Messages after this one.
+pub(crate) enum PendingRead {
+    /// The messages after this seq.
     Messages(ConversationId, Seq),
-    /// Changes after this one.
+    /// The changes after this number.
     Changes(ConversationId, ChangeNumber),
 }
 
-/// Messages that were read from the log, and what lies over them.
+/// Messages read from the local replica, with their overlays (edits, deletions and reactions).
 #[derive(Debug, Default)]
-pub(crate) struct Pile {
+pub(crate) struct StoredPage {
     pub(crate) messages: Vec<Message>,
     pub(crate) overlays: BTreeMap<Seq, Overlay>,
-    /// The first sequence that the user may see: what lay before may have expired.
+    /// The first seq that the user may see. Earlier messages may have expired.
     pub(crate) visible_from: Seq,
 }
 
-impl From<Vec<Message>> for Pile {
+impl From<Vec<Message>> for StoredPage {
     fn from(messages: Vec<Message>) -> Self {
         Self { messages, overlays: BTreeMap::new(), visible_from: Seq(1) }
     }
 }
 
-/// Messages for the client, read from the log.
+/// The messages of a [`StoredPage`] that are to be sent to the client.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Batch {
-    pub(crate) kind: Arc<Kind>,
+pub(crate) struct DeliveryBatch {
+    pub(crate) kind: Arc<ConversationKind>,
     pub(crate) messages: Vec<Message>,
     pub(crate) overlays: BTreeMap<Seq, Overlay>,
     pub(crate) catching_up: bool,
 }
 
-/// All conversations of one link.
+/// The delivery state of all conversations of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Deliveries {
-    tracks: BTreeMap<ConversationId, Track>,
-    /// Sequences of messages that this link sent and that `next` has not passed.
+pub(crate) struct DeliveryTracker {
+    conversations: BTreeMap<ConversationId, ConversationState>,
+    /// Seqs of messages sent on this connection that `next` has not passed yet.
     own: BTreeMap<ConversationId, BTreeSet<Seq>>,
-    /// Conversations with something to read, oldest wish first.
-    wanting: VecDeque<ConversationId>,
-    /// Conversations with changes to read, oldest wish first.
-    changing: VecDeque<ConversationId>,
-    /// Conversations that are catching up, and until where.
-    behind: BTreeMap<ConversationId, Seq>,
-    /// Hinted at before the positions were known.
-    touched: BTreeSet<ConversationId>,
-    /// The client did not ask for what was changed before this link began.
+    /// Conversations with messages to read, in FIFO order.
+    read_queue: VecDeque<ConversationId>,
+    /// Conversations with changes to read, in FIFO order.
+    change_read_queue: VecDeque<ConversationId>,
+    /// Conversations that are catching up, each with the seq at which it is done.
+    catch_up_targets: BTreeMap<ConversationId, Seq>,
+    /// Conversations for which hints arrived before the positions were loaded.
+    early_hints: BTreeSet<ConversationId>,
+    /// The client did not ask for changes made before this connection opened.
     skips_old_changes: bool,
-    /// What was changed since, while the positions were not known: the first of each conversation.
+    /// The first change hinted in each conversation before the positions were loaded.
     early_changes: BTreeMap<ConversationId, ChangeNumber>,
-    /// How far this link was sent conversations that its user has left: whoever comes back goes on from there.
+    /// The value of `next` in conversations that the user has left. Delivery continues from there
+    /// if the user rejoins.
     left: BTreeMap<ConversationId, Seq>,
-    opened: bool,
+    loaded: bool,
     caught_up: bool,
 }
 
-/// Conversations left during one link of which it is remembered how far it was. One who leaves more and comes back may be
-/// sent messages again, as after a new link.
+/// Limit on the entries of `left`. A user who leaves more conversations and rejoins one may be sent
+/// messages again, as on a new connection.
 const LEFT_MAX: usize = 1024;
 
-impl Deliveries {
-    /// Takes the positions of all conversations. Returns those that must be looked at again.
-    pub(crate) fn open(
+impl DeliveryTracker {
+    /// Sets the positions of all conversations. Returns the conversations that must be refreshed.
+    pub(crate) fn load_positions(
         &mut self,
-        positions: Vec<(ConversationId, Position)>,
+        positions: Vec<(ConversationId, DevicePosition)>,
     ) -> Vec<ConversationId> {
-        let again = self.opened;
-        let named: BTreeSet<ConversationId> = positions.iter().map(|(id, _)| *id).collect();
-        let skips = !again && self.skips_old_changes && changes::confirms_none(&positions);
+        let is_reload = self.loaded;
+        let listed: BTreeSet<ConversationId> = positions.iter().map(|(id, _)| *id).collect();
+        let skip_changes =
+            !is_reload && self.skips_old_changes && changes::never_confirmed_changes(&positions);
         for (id, position) in positions {
-            self.place(id, position);
-            if skips {
-                self.skip_changes(id);
+            self.merge_position(id, position);
+            if skip_changes {
+                self.skip_to_new_changes(id);
             }
-            let track = self.tracks.get(&id).expect("it was just placed");
-            if !again && track.next <= track.known {
-                self.behind.insert(id, track.known);
+            let state = self.conversations.get(&id).expect("the conversation was just inserted");
+            if !is_reload && state.next <= state.last_seq {
+                self.catch_up_targets.insert(id, state.last_seq);
             }
         }
-        self.opened = true;
+        self.loaded = true;
         self.early_changes.clear();
-        // The user's list follows the conversations with a delay, so absence from it is no proof of anything.
-        let unnamed = self.tracks.keys().filter(|id| again && !named.contains(id)).copied();
-        unnamed.chain(std::mem::take(&mut self.touched)).collect()
+        // The user's conversation list is updated asynchronously, so absence from it does not prove
+        // that the user left.
+        let unlisted =
+            self.conversations.keys().filter(|id| is_reload && !listed.contains(id)).copied();
+        unlisted.chain(std::mem::take(&mut self.early_hints)).collect()
     }
 
-    /// Takes the position of one conversation; `None`: the user has no part in it.
-    pub(crate) fn position(&mut self, id: ConversationId, position: Option<Position>) {
+    /// Updates the position of one conversation. `None` means that the user is not a member.
+    pub(crate) fn update_position(&mut self, id: ConversationId, position: Option<DevicePosition>) {
         match position {
-            Some(position) => self.place(id, position),
-            None => self.drop_track(id),
+            Some(position) => self.merge_position(id, position),
+            None => self.untrack(id),
         }
     }
 
-    fn place(&mut self, id: ConversationId, position: Position) {
+    fn merge_position(&mut self, id: ConversationId, position: DevicePosition) {
         let left = self.left.remove(&id).unwrap_or_default();
-        let track = self.tracks.entry(id).or_insert_with(|| Track {
+        let state = self.conversations.entry(id).or_insert_with(|| ConversationState {
             kind: Arc::clone(&position.kind),
             next: position.next.max(left),
-            // What the link was sent is there, though this replica may not have it yet.
-            known: position.last.max(Seq(left.0.saturating_sub(1))),
-            own_until: position.own_until,
+            // Messages already sent on this connection exist, even if this replica does not have
+            // them yet.
+            last_seq: position.last.max(Seq(left.0.saturating_sub(1))),
+            skip_own_until: position.skip_own_until,
             queued: false,
-            stopped: false,
+            paused: false,
             visible_from: position.visible_from,
             next_change: position.next_change,
-            known_change: position.last_change,
-            skipped: ChangeNumber(0),
+            last_change: position.last_change,
+            skipped_before: ChangeNumber(0),
             change_queued: false,
-            owed: (position.next, position.next_change),
+            first_unconfirmed: (position.next, position.next_change),
             cursor: position.cursor,
-            floors: Marks::default(),
+            floors: Watermarks::default(),
             floors_read: false,
         });
-        track.next = track.next.max(position.visible_from);
-        track.known = track.known.max(position.last);
-        track.own_until = track.own_until.max(position.own_until);
-        track.visible_from = track.visible_from.max(position.visible_from);
-        track.next_change = track.next_change.max(position.next_change);
-        track.known_change = track.known_change.max(position.last_change);
-        track.owe(position.next, position.next_change);
-        track.cursor.raise(position.cursor);
-        self.settle(id);
-        self.want(id);
+        state.next = state.next.max(position.visible_from);
+        state.last_seq = state.last_seq.max(position.last);
+        state.skip_own_until = state.skip_own_until.max(position.skip_own_until);
+        state.visible_from = state.visible_from.max(position.visible_from);
+        state.next_change = state.next_change.max(position.next_change);
+        state.last_change = state.last_change.max(position.last_change);
+        state.advance_unconfirmed(position.next, position.next_change);
+        state.cursor.raise(position.cursor);
+        self.advance(id);
+        self.queue_read(id);
     }
 
-    /// The user was removed: nothing more may be delivered.
-    pub(crate) fn drop_track(&mut self, id: ConversationId) {
-        if let Some(track) = self.tracks.remove(&id) {
+    /// Stops delivering a conversation of which the user is no longer a member.
+    pub(crate) fn untrack(&mut self, id: ConversationId) {
+        if let Some(state) = self.conversations.remove(&id) {
             if self.left.len() == LEFT_MAX {
                 self.left.pop_first();
             }
-            self.left.insert(id, track.next);
+            self.left.insert(id, state.next);
         }
         self.own.remove(&id);
-        self.behind.remove(&id);
-        self.touched.remove(&id);
+        self.catch_up_targets.remove(&id);
+        self.early_hints.remove(&id);
     }
 
-    /// Whether it is known that the user has no part in a conversation any more.
+    /// Whether the user is known to have left the conversation.
     pub(crate) fn has_left(&self, id: ConversationId) -> bool {
         self.left.contains_key(&id)
     }
 
-    /// A conversation was hinted at without a message.
-    pub(crate) fn changed(&mut self, id: ConversationId) -> Step {
-        if self.opened {
-            return Step::Refresh;
+    /// Requests a refresh of a conversation. Before the positions are loaded, the refresh is
+    /// deferred.
+    pub(crate) fn request_refresh(&mut self, id: ConversationId) -> HintAction {
+        if self.loaded {
+            return HintAction::Refresh;
         }
-        self.touched.insert(id);
-        Step::Nothing
+        self.early_hints.insert(id);
+        HintAction::Nothing
     }
 
-    /// A message was stored. `mine`: this link sent it and waits for the answer.
-    pub(crate) fn offer(&mut self, id: ConversationId, seq: Seq, mine: bool) -> Step {
-        if !self.opened {
-            return self.changed(id);
-        }
-        let Some(track) = self.tracks.get_mut(&id) else { return Step::Refresh };
-        track.known = track.known.max(seq);
-        if seq < track.next {
-            return Step::Nothing;
-        }
-        let gap = seq > track.next && !planted::bug(planted::Bug::HintWithoutGapCheck);
-        if gap || !self.caught_up {
-            self.want(id);
-            return Step::Nothing;
-        }
-        let own = mine || self.own.get(&id).is_some_and(|own| own.contains(&seq));
-        track.next = seq.next();
-        self.settle(id);
-        if own { Step::Nothing } else { Step::Deliver }
-    }
-
-    /// A message was stored that is told as the log has it, and not as it was at that moment.
-    pub(crate) fn announce(&mut self, id: ConversationId, seq: Seq) -> Step {
-        let Some(track) = self.tracks.get_mut(&id) else { return self.changed(id) };
-        track.known = track.known.max(seq);
-        self.want(id);
-        Step::Nothing
-    }
-
-    /// What to read next, if anything is missing: messages first.
-    pub(crate) fn poll_read(&mut self) -> Option<Wanted> {
-        while let Some(id) = self.wanting.pop_front() {
-            let Some(track) = self.tracks.get_mut(&id) else { continue };
-            track.queued = false;
-            if track.next <= track.known {
-                return Some(Wanted::Messages(id, Seq(track.next.0 - 1)));
-            }
-        }
-        self.poll_changes()
-    }
-
-    /// Takes what was read; `None`: the user may not read it any more. At the first message that `must_wait` the conversation
-    /// stops until [`Deliveries::go_on`].
-    pub(crate) fn page(
+    /// Handles the hint for a new message. `sent_here` means that this connection sent it and
+    /// awaits the outcome.
+    pub(crate) fn offer_message(
         &mut self,
         id: ConversationId,
-        page: Option<Pile>,
-        is_mine: impl Fn(&Message) -> bool,
+        seq: Seq,
+        sent_here: bool,
+    ) -> HintAction {
+        if !self.loaded {
+            return self.request_refresh(id);
+        }
+        let Some(state) = self.conversations.get_mut(&id) else { return HintAction::Refresh };
+        state.last_seq = state.last_seq.max(seq);
+        if seq < state.next {
+            return HintAction::Nothing;
+        }
+        let gap = seq > state.next && !planted::bug(planted::Bug::HintWithoutGapCheck);
+        if gap || !self.caught_up {
+            self.queue_read(id);
+            return HintAction::Nothing;
+        }
+        let own = sent_here || self.own.get(&id).is_some_and(|own| own.contains(&seq));
+        state.next = seq.next();
+        self.advance(id);
+        if own { HintAction::Nothing } else { HintAction::Deliver }
+    }
+
+    /// Handles the hint for a message that must be read from the replica, with its current status,
+    /// instead of being delivered from the hint.
+    pub(crate) fn offer_for_read(&mut self, id: ConversationId, seq: Seq) -> HintAction {
+        let Some(state) = self.conversations.get_mut(&id) else { return self.request_refresh(id) };
+        state.last_seq = state.last_seq.max(seq);
+        self.queue_read(id);
+        HintAction::Nothing
+    }
+
+    /// Returns the next read that is needed. Messages come before changes.
+    pub(crate) fn poll_read(&mut self) -> Option<PendingRead> {
+        while let Some(id) = self.read_queue.pop_front() {
+            let Some(state) = self.conversations.get_mut(&id) else { continue };
+            state.queued = false;
+            if state.next <= state.last_seq {
+                return Some(PendingRead::Messages(id, Seq(state.next.0 - 1)));
+            }
+        }
+        self.poll_change_read()
+    }
+
+    /// Handles a page of messages and returns those to send. `None` means that the user may no
+    /// longer read the conversation.
+    ///
+    /// The first message for which `must_wait` is true pauses the conversation until
+    /// [`DeliveryTracker::unpause`].
+    pub(crate) fn accept_page(
+        &mut self,
+        id: ConversationId,
+        page: Option<StoredPage>,
+        should_skip: impl Fn(&Message) -> bool,
         must_wait: impl Fn(&Message) -> bool,
-    ) -> Option<Batch> {
-        let Some(Pile { messages: page, overlays, visible_from }) = page else {
-            self.drop_track(id);
+    ) -> Option<DeliveryBatch> {
+        let Some(StoredPage { messages: page, overlays, visible_from }) = page else {
+            self.untrack(id);
             return None;
         };
-        let track = self.tracks.get_mut(&id)?;
+        let state = self.conversations.get_mut(&id)?;
         let own = self.own.get(&id);
-        let catching_up = self.behind.contains_key(&id);
-        track.visible_from = track.visible_from.max(visible_from);
-        track.next = track.next.max(visible_from);
+        let catching_up = self.catch_up_targets.contains_key(&id);
+        state.visible_from = state.visible_from.max(visible_from);
+        state.next = state.next.max(visible_from);
         if page.is_empty() {
-            track.known = Seq(track.next.0 - 1);
+            state.last_seq = Seq(state.next.0 - 1);
         }
         let mut messages = Vec::with_capacity(page.len());
         let mut first = true;
         for message in page {
-            if message.seq < track.next {
+            if message.seq < state.next {
                 continue;
             }
-            // Only the beginning may jump: the user left and came back, or what lies between has expired.
-            assert!(
-                message.seq == track.next || first,
-                "history is dense from what a user may see"
-            );
+            // Only the start of a page may skip seqs: the user left and rejoined, or messages
+            // expired.
+            assert!(message.seq == state.next || first, "visible history has no gaps");
             first = false;
-            let mine = own.is_some_and(|own| own.contains(&message.seq)) || is_mine(&message);
-            if !mine && must_wait(&message) {
-                track.stopped = true;
+            let skip = own.is_some_and(|own| own.contains(&message.seq)) || should_skip(&message);
+            if !skip && must_wait(&message) {
+                state.paused = true;
                 break;
             }
-            track.next = message.seq.next();
-            if !mine {
+            state.next = message.seq.next();
+            if !skip {
                 messages.push(message);
             }
         }
-        let kind = Arc::clone(&track.kind);
-        self.settle(id);
-        self.want(id);
-        (!messages.is_empty()).then_some(Batch { kind, messages, overlays, catching_up })
+        let kind = Arc::clone(&state.kind);
+        self.advance(id);
+        self.queue_read(id);
+        (!messages.is_empty()).then_some(DeliveryBatch { kind, messages, overlays, catching_up })
     }
 
-    /// Whether the next message of a conversation may not be told yet.
-    pub(crate) fn is_stopped(&self, id: ConversationId) -> bool {
-        self.tracks.get(&id).is_some_and(|track| track.stopped)
+    /// Whether the conversation's next message may not be sent yet.
+    pub(crate) fn is_paused(&self, id: ConversationId) -> bool {
+        self.conversations.get(&id).is_some_and(|state| state.paused)
     }
 
-    /// Nothing has to wait in this conversation any more.
-    pub(crate) fn go_on(&mut self, id: ConversationId) {
-        if let Some(track) = self.tracks.get_mut(&id) {
-            track.stopped = false;
+    /// Continues delivery of a paused conversation.
+    pub(crate) fn unpause(&mut self, id: ConversationId) {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.paused = false;
         }
-        self.want(id);
+        self.queue_read(id);
     }
 
-    /// This link's own message has its place.
-    pub(crate) fn acknowledged(&mut self, id: ConversationId, seq: Seq) {
-        match self.tracks.get_mut(&id) {
-            Some(track) if seq < track.next => return,
-            Some(track) if seq == track.next => track.next = seq.next(),
+    /// Records that a message sent on this connection was committed at `seq`, so that it is not
+    /// echoed.
+    pub(crate) fn record_ack(&mut self, id: ConversationId, seq: Seq) {
+        match self.conversations.get_mut(&id) {
+            Some(state) if seq < state.next => return,
+            Some(state) if seq == state.next => state.next = seq.next(),
             _ => {
                 self.own.entry(id).or_default().insert(seq);
             }
         }
-        self.settle(id);
+        self.advance(id);
     }
 
-    /// Whether this link has got exactly as far as this message.
+    /// Whether delivery on this connection has reached exactly `seq`.
     pub(crate) fn is_at(&self, id: ConversationId, seq: Seq) -> bool {
-        self.tracks.get(&id).is_some_and(|track| track.next == seq.next())
+        self.conversations.get(&id).is_some_and(|state| state.next == seq.next())
     }
 
-    /// Whether the hint of this message is still to come and would say nothing new. What it would say is known from now on.
-    pub(crate) fn foresees(&mut self, id: ConversationId, seq: Seq) -> bool {
-        let Some(track) = self.tracks.get_mut(&id) else { return false };
-        let foreseen = track.known < seq && seq < track.next;
-        if foreseen {
-            track.known = seq;
+    /// Returns whether the hint for `seq` is still to come and would add nothing. If so, records it
+    /// as seen.
+    pub(crate) fn try_skip_hint(&mut self, id: ConversationId, seq: Seq) -> bool {
+        let Some(state) = self.conversations.get_mut(&id) else { return false };
+        let redundant = state.last_seq < seq && seq < state.next;
+        if redundant {
+            state.last_seq = seq;
         }
-        foreseen
+        redundant
     }
 
-    /// True once: everything that was stored before the link began has been taken.
+    /// Returns `true` once, when everything stored before the connection opened has been delivered.
     pub(crate) fn take_caught_up(&mut self) -> bool {
-        let now = self.opened && !self.caught_up && self.behind.is_empty();
-        self.caught_up |= now;
-        now
+        let just_caught_up = self.loaded && !self.caught_up && self.catch_up_targets.is_empty();
+        self.caught_up |= just_caught_up;
+        just_caught_up
     }
 
-    /// How far this device has confirmed, as far as is known here.
-    pub(crate) fn cursor(&self, id: ConversationId) -> Marks {
-        self.tracks.get(&id).map(|track| track.cursor).unwrap_or_default()
+    /// Returns the device's cursor, as far as this connection knows it.
+    pub(crate) fn cursor(&self, id: ConversationId) -> Watermarks {
+        self.conversations.get(&id).map(|state| state.cursor).unwrap_or_default()
     }
 
-    /// The device's cursor stands here now.
-    pub(crate) fn confirmed(&mut self, id: ConversationId, marks: Marks) {
-        if let Some(track) = self.tracks.get_mut(&id) {
-            track.cursor.raise(marks);
-            track.owe(track.cursor.delivered.next(), ChangeNumber(0));
+    /// Advances the device's cursor after a committed confirmation.
+    pub(crate) fn record_confirmed(&mut self, id: ConversationId, marks: Watermarks) {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.cursor.raise(marks);
+            state.advance_unconfirmed(state.cursor.delivered.next(), ChangeNumber(0));
         }
     }
 
-    /// The device has all changes up to here.
-    pub(crate) fn changes_confirmed(&mut self, id: ConversationId, change: ChangeNumber) {
-        if let Some(track) = self.tracks.get_mut(&id) {
-            track.owe(Seq(0), change.next());
+    /// Records that the device has confirmed all changes up to `change`.
+    pub(crate) fn record_changes_confirmed(&mut self, id: ConversationId, change: ChangeNumber) {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.advance_unconfirmed(Seq(0), change.next());
         }
     }
 
-    /// The conversations of which another link of this device would be sent something; `None` before everything that was
-    /// stored when this link began has been taken.
-    pub(crate) fn owed(&self) -> Option<BTreeSet<ConversationId>> {
-        let is_owed =
-            |track: &Track| track.owed.0 <= track.known || track.owed.1 <= track.known_change;
-        let owed = self.tracks.iter().filter(|(_, track)| is_owed(track));
-        let whole = self.caught_up && self.touched.is_empty();
-        whole.then(|| owed.map(|(id, _)| *id).collect())
+    /// Returns the conversations in which a new connection of this device would be sent something.
+    /// `None` until catch-up has finished.
+    pub(crate) fn unconfirmed(&self) -> Option<BTreeSet<ConversationId>> {
+        let is_unconfirmed = |state: &ConversationState| {
+            state.first_unconfirmed.0 <= state.last_seq
+                || state.first_unconfirmed.1 <= state.last_change
+        };
+        let unconfirmed = self.conversations.iter().filter(|(_, state)| is_unconfirmed(state));
+        let complete = self.caught_up && self.early_hints.is_empty();
+        complete.then(|| unconfirmed.map(|(id, _)| *id).collect())
     }
 
-    /// The highest sequence that is known to exist.
-    pub(crate) fn known(&self, id: ConversationId) -> Seq {
-        self.tracks.get(&id).map(|track| track.known).unwrap_or_default()
+    /// Returns the highest seq known to exist.
+    pub(crate) fn last_seq(&self, id: ConversationId) -> Seq {
+        self.conversations.get(&id).map(|state| state.last_seq).unwrap_or_default()
     }
 
-    /// Up to where the device is not told again what it said itself.
-    pub(crate) fn own_until(&self, id: ConversationId) -> Seq {
-        self.tracks.get(&id).map(|track| track.own_until).unwrap_or_default()
+    /// See [`DevicePosition::skip_own_until`].
+    pub(crate) fn skip_own_until(&self, id: ConversationId) -> Seq {
+        self.conversations.get(&id).map(|state| state.skip_own_until).unwrap_or_default()
     }
 
-    /// Between whom, if the conversation is known here.
-    pub(crate) fn kind(&self, id: ConversationId) -> Option<&Arc<Kind>> {
-        self.tracks.get(&id).map(|track| &track.kind)
+    /// Returns the kind of the conversation, or `None` if it is not tracked.
+    pub(crate) fn kind(&self, id: ConversationId) -> Option<&Arc<ConversationKind>> {
+        self.conversations.get(&id).map(|state| &state.kind)
     }
 
-    /// How far the others have got, as this link was told.
-    pub(crate) fn floors(&self, id: ConversationId) -> Marks {
-        self.tracks.get(&id).map(|track| track.floors).unwrap_or_default()
+    /// Returns the floors last sent on this connection.
+    pub(crate) fn floors(&self, id: ConversationId) -> Watermarks {
+        self.conversations.get(&id).map(|state| state.floors).unwrap_or_default()
     }
 
-    /// Whether the floors were read, so that a hint from before can take nothing back.
+    /// Whether the floors were read from the replica, so that a stale hint cannot move the status
+    /// back.
     pub(crate) fn has_floors(&self, id: ConversationId) -> bool {
-        self.tracks.get(&id).is_some_and(|track| track.floors_read)
+        self.conversations.get(&id).is_some_and(|state| state.floors_read)
     }
 
-    /// The floors are read now.
-    pub(crate) fn note_floors(&mut self, id: ConversationId) {
-        if let Some(track) = self.tracks.get_mut(&id) {
-            track.floors_read = true;
+    pub(crate) fn mark_floors_read(&mut self, id: ConversationId) {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.floors_read = true;
         }
     }
 
-    /// The others have got so far. Returns where they stood before, if that is news.
-    pub(crate) fn raise_floors(&mut self, id: ConversationId, floors: Marks) -> Option<Marks> {
-        let track = self.tracks.get_mut(&id)?;
-        let before = track.floors;
-        track.floors.raise(floors);
-        (track.floors != before).then_some(before)
+    /// Raises the floors. Returns their previous value if they changed.
+    pub(crate) fn raise_floors(
+        &mut self,
+        id: ConversationId,
+        floors: Watermarks,
+    ) -> Option<Watermarks> {
+        let state = self.conversations.get_mut(&id)?;
+        let before = state.floors;
+        state.floors.raise(floors);
+        (state.floors != before).then_some(before)
     }
 
-    /// Passes over own messages at `next`, and ends a catch-up that has arrived.
-    fn settle(&mut self, id: ConversationId) {
-        let Some(track) = self.tracks.get_mut(&id) else { return };
+    /// Moves `next` past own messages, ends the conversation's catch-up if it has reached its
+    /// target, and queues a read of missing changes.
+    fn advance(&mut self, id: ConversationId) {
+        let Some(state) = self.conversations.get_mut(&id) else { return };
         if let Some(own) = self.own.get_mut(&id) {
-            *own = own.split_off(&track.next);
-            while own.remove(&track.next) {
-                track.next = track.next.next();
+            *own = own.split_off(&state.next);
+            while own.remove(&state.next) {
+                state.next = state.next.next();
             }
             if own.is_empty() {
                 self.own.remove(&id);
             }
         }
-        if self.behind.get(&id).is_some_and(|until| *until < track.next) {
-            self.behind.remove(&id);
+        if self.catch_up_targets.get(&id).is_some_and(|until| *until < state.next) {
+            self.catch_up_targets.remove(&id);
         }
-        self.want_changes(id);
+        self.queue_change_read(id);
     }
 
-    fn want(&mut self, id: ConversationId) {
-        let Some(track) = self.tracks.get_mut(&id) else { return };
-        if track.next <= track.known && !track.queued && !track.stopped {
-            track.queued = true;
-            self.wanting.push_back(id);
+    fn queue_read(&mut self, id: ConversationId) {
+        let Some(state) = self.conversations.get_mut(&id) else { return };
+        if state.next <= state.last_seq && !state.queued && !state.paused {
+            state.queued = true;
+            self.read_queue.push_back(id);
         }
     }
 }

@@ -1,24 +1,24 @@
-//! The one task of a link: reads frames, carries out what the core wants, writes what it says.
+//! The IO task of a connection: reads frames, executes the session's actions and writes its output.
 //!
-//! It works in turns. A turn takes what is ready (frames, hints, outcomes), carries out the actions that follow,
-//! and writes everything that was said at once. Nothing is spawned for a message, and proposals are submitted in
-//! the order of their frames, because submitting takes the place in line.
+//! Each loop iteration takes whatever is ready (frames, hints, outcomes), executes the resulting
+//! actions, and writes all output at once. No task is spawned per message. Proposals are submitted
+//! in frame order, because submitting fixes their position in the queue.
 
-mod counting;
-mod flight;
-mod going;
-mod handing;
-mod hearing;
-mod interrupts;
-mod listening;
-mod reading;
-mod resuming;
-mod sharing;
-mod watching;
+mod drain;
+mod events;
+mod inbound;
+mod instrumentation;
+mod pending;
+mod presence;
+mod proposals;
+mod reads;
+mod resume;
+mod signals;
+mod throttle;
 
-use flight::Flight;
-pub(super) use going::Ways;
-use sharing::Pace;
+pub(super) use drain::NodeSignals;
+use pending::PendingProposal;
+use throttle::ThrottleState;
 
 use std::sync::Arc;
 
@@ -30,397 +30,471 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use proto::Problem;
 use store::StoreError;
 use tokio::time::{Instant, sleep_until};
-use transport::{CloseReason, Encoding, Link, LinkError, LinkReader, LinkWriter};
+use transport::{
+    CloseReason, ConnectionPermit, Encoding, FrameReader, FrameWriter, FramedConnection,
+    TransportError,
+};
 
-use super::Others;
-use super::core::{Greeting, NoOutcome, Session};
-use super::face::{Face, Out};
-use super::leaving::{Departure, Leaving};
-use super::line::Line;
-use super::open::{self, Admission, Opened};
-use super::words::{Action, Ask, Proposal, Ticket};
-use crate::fanout::{Hint, Mailbox};
-use crate::gateway::limits::NextTurn;
-use crate::gateway::tokens::Identity;
-use crate::gateway::{Parts, problems};
-use crate::history::{Page, Stretches};
-use crate::presence::{Told, Watching};
-use crate::resume::{Bookmark, Stand};
-use crate::router::{RouteError, Turns};
+use super::NodeAddresses;
+use super::codec::{Codec, FrameBuffer};
+use super::core::{Credentials, ProposalError, Session, TokenExpiry};
+use super::drain_timer::{DrainTimer, DrainWindow};
+use super::grant_queue::GrantQueues;
+use super::handshake;
+use super::protocol::{Action, ClientRequest, Proposal, Ticket};
+use super::setup::{self, LoadedPositions, SessionSetup};
+use crate::auth::rate_limits::Throttle;
+use crate::auth::tokens::Identity;
+use crate::delivery::fanout::{Hint, Mailbox};
+use crate::delivery::presence::{PresenceUpdate, WatchHandle};
+use crate::delivery::resume::{AppliedIndexes, ResumeToken};
+use crate::session::SessionContext;
+use crate::shard::config_watch::require_encryption_support;
+use crate::shard::history::{HistoryPage, SeqRanges};
+use crate::shard::problems;
+use crate::shard::router::{CommandOrder, RouteError};
 
-/// Hints taken at once.
-const HINTS_PER_TURN: usize = 256;
-/// Bytes gathered before they are written, so that a long catch-up does not pile up here.
-const WRITE_BYTES: usize = 512 << 10;
+/// Maximum number of hints taken from the mailbox at once.
+const HINTS_PER_ITERATION: usize = 256;
+/// Buffered output is written once it reaches this size, so that a long catch-up does not
+/// accumulate in memory.
+const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
 
-/// Something rarer that was waited for.
-enum Done {
-    Admitted(Result<Admission, Problem>),
-    Opened(Result<Opened, StoreError>),
+/// The result of one of the driver's background futures.
+enum Completion {
+    Authenticated(Result<SessionSetup, Problem>),
+    /// A token that was presented on the open connection has been verified.
+    Reauthenticated(Result<TokenExpiry, Problem>),
+    PositionsLoaded(Result<LoadedPositions, StoreError>),
     /// The local replica has caught up with this slot.
     Fresh(u16),
-    /// The message at the head of its conversation's line may be proposed, or not.
-    HandedOn(ConversationId, Result<Fence, Problem>),
-    History(Ticket, Result<Page, Problem>),
-    /// This node stops.
+    /// Granting the attachments of the conversation's first queued message has succeeded or failed.
+    Granted(ConversationId, Result<Fence, Problem>),
+    History(Ticket, Result<HistoryPage, Problem>),
+    /// The node is stopping.
     Stop,
-    /// Whether this node is to be left has changed.
-    Leave(Leaving),
-    /// Other nodes came or went, or are in another place.
-    Others(Others),
-    /// The device's session has ended.
-    Ended,
-    /// This turn of the user is nearer, or has come.
-    Waited(NextTurn),
+    /// A drain of this node was started or cancelled.
+    DrainChanged(DrainWindow),
+    /// The other nodes' addresses changed.
+    NodesChanged(NodeAddresses),
+    /// The device's session was ended.
+    SessionEnded,
+    /// A throttling delay has elapsed. The user's turn may still be ahead.
+    ThrottleElapsed(Throttle),
     Nothing,
 }
 
-/// What a turn waits for.
-enum Event {
-    Frame(Result<Option<Bytes>, LinkError>),
-    /// Those of a frame that the last turn had no room for.
-    Asks,
+/// What wakes the driver's loop.
+enum DriverEvent {
+    Frame(Result<Option<Bytes>, TransportError>),
+    /// Decoded requests are left over from the previous iteration.
+    QueuedRequests,
     Hints,
     Outcome(Ticket, Result<Outcome, RouteError>),
-    Done(Done),
-    Presence(Vec<(UserId, Told)>),
-    Time,
-    More,
+    Completed(Completion),
+    Presence(Vec<(UserId, PresenceUpdate)>),
+    Timer,
+    MoreOutput,
 }
 
-/// How a link ends.
-enum End {
-    /// With a reason that the client is told.
+/// How a connection ends.
+enum Disconnect {
+    /// The server closes it and sends the reason.
     Close(CloseReason),
-    /// The link is gone.
-    Gone(LinkError),
-    /// The client ended it.
-    Left,
+    /// The transport failed.
+    Failed(TransportError),
+    /// The client closed it.
+    ByClient,
 }
 
 struct Driver {
-    parts: Arc<Parts>,
+    context: Arc<SessionContext>,
     session: Session,
-    face: Face,
+    codec: Codec,
     binary: bool,
-    /// The positions were taken once.
-    opened: bool,
-    /// Times that they are being looked up.
-    opening: usize,
-    /// Where an earlier link of the device was, until the positions are looked up.
-    begin: Option<Bookmark>,
-    /// What the device has not missed of its own, until the positions are looked up.
-    said: Option<open::Ends>,
-    /// The client asked for what lets its next link begin where this one is.
-    wants_bookmarks: bool,
-    /// When it is given that again.
-    bookmark_at: Option<Instant>,
-    /// The newest messages, of whose status the client is told when it has caught up.
-    recalled: Vec<(ConversationId, Stretches)>,
-    /// Up to there a client that speaks JSON was told of every status, here or on an earlier link.
-    told: Stand,
-    /// Up to there everything was taken, and is told or about to be.
-    taken: Option<Stand>,
-    who: Option<Identity>,
+    /// The positions have been loaded at least once.
+    positions_loaded: bool,
+    /// The number of position loads in flight.
+    loads_in_flight: usize,
+    /// The client's resume token, held until the first position load starts.
+    resume_from: Option<ResumeToken>,
+    /// The last seq of each conversation when the connection opened, held until the positions are
+    /// loaded.
+    initial_heads: Option<setup::InitialHeads>,
+    /// The client asked for resume tokens.
+    wants_resume_tokens: bool,
+    /// When the next resume token is due.
+    next_resume_token_at: Option<Instant>,
+    /// The newest messages, whose current status is sent once the client has caught up.
+    status_to_resend: Vec<(ConversationId, SeqRanges)>,
+    /// The applied indexes up to which a JSON client has been sent every status update, on this or
+    /// an earlier connection.
+    status_sent_through: AppliedIndexes,
+    /// The applied indexes up to which all hints were taken. Becomes `status_sent_through` once
+    /// their output has been encoded.
+    hints_taken_through: Option<AppliedIndexes>,
+    identity: Option<Identity>,
+    /// The admission permit; held here until the client has authenticated.
+    permit: Option<ConnectionPermit>,
     mailbox: Option<Mailbox>,
-    /// Set once the client watches somebody.
-    watching: Option<Watching>,
-    departure: Departure,
-    /// Until the client is admitted: who is not knows nothing that another node should go on with.
-    leaving: Option<Leaving>,
-    /// Likewise, for a client that may ask for them.
-    others: Option<Others>,
-    outcomes: FuturesUnordered<Flight>,
-    rest: FuturesUnordered<BoxFuture<'static, Done>>,
-    /// Messages that wait until their assets are handed on.
-    line: Line,
-    /// What was proposed keeps its order.
-    turns: Turns,
-    pace: Pace,
-    out: Out,
-    asks: Vec<Ask>,
+    /// Set once the client watches any user's presence.
+    presence_watch: Option<WatchHandle>,
+    drain_timer: DrainTimer,
+    /// Held here until the client has authenticated, because it has no state to move to another
+    /// node before that.
+    drain: Option<DrainWindow>,
+    /// Likewise, and only for binary clients, which can ask for the addresses.
+    node_addresses: Option<NodeAddresses>,
+    outcomes: FuturesUnordered<PendingProposal>,
+    /// Infrequent operations and signals that the connection waits for.
+    background: FuturesUnordered<BoxFuture<'static, Completion>>,
+    /// Messages that wait for their attachments to be granted.
+    grant_queues: GrantQueues,
+    /// Keeps this connection's proposals in order across leader changes.
+    proposal_order: CommandOrder,
+    throttle: ThrottleState,
+    out: FrameBuffer,
+    requests: Vec<ClientRequest>,
     hints: Vec<Hint>,
 }
 
-/// Serves one link until it ends.
+/// Serves one connection until it closes.
 ///
-/// An idle link keeps this future, which has room for the largest thing that it may ever wait for. So what is rare is boxed, and this
-/// is no `async fn`, which would have room for its arguments twice.
-pub(super) fn run(link: Link, parts: Arc<Parts>, ways: Ways) -> impl Future<Output = ()> {
-    let Link { mut reader, mut writer, encoding, bearer, resume, .. } = link;
-    // It is among the rarer things that this task waits for.
+/// Every idle connection holds this future, which is as large as its largest await point. Rare
+/// paths are therefore boxed, and this is not an `async fn`, which would store its arguments twice.
+pub(super) fn run(
+    conn: FramedConnection,
+    context: Arc<SessionContext>,
+    signals: NodeSignals,
+) -> impl Future<Output = ()> {
+    let FramedConnection {
+        mut reader,
+        mut writer,
+        encoding,
+        bearer,
+        resume_token: resume,
+        permit,
+        ..
+    } = conn;
+    // The driver waits for the stop signal itself, among its background futures.
     reader.ignore_stop();
-    let greeting = bearer.map(|token| (token, resume));
-    let mut driver = Driver::new(parts, encoding, greeting, &ways);
+    let credentials = bearer.map(|token| (token, resume));
+    let mut driver = Driver::new(context, encoding, credentials, &signals);
+    driver.permit = permit;
     async move {
-        let end = driver.serve(&mut reader, &mut writer, &ways).await;
-        Box::pin(close(driver, (reader, writer), end, ways)).await;
+        let end = driver.serve(&mut reader, &mut writer, &signals).await;
+        Box::pin(close(driver, (reader, writer), end, signals)).await;
     }
 }
 
-/// Says farewell, and notes when the device was last seen.
+/// Closes the connection and records when the device was last seen.
 async fn close(
     mut driver: Driver,
-    (reader, mut writer): (LinkReader, LinkWriter),
-    end: End,
-    ways: Ways,
+    (reader, mut writer): (FrameReader, FrameWriter),
+    end: Disconnect,
+    signals: NodeSignals,
 ) {
-    // Nobody is here any more: a farewell that is not heard must not keep them online.
-    let (who, parts) = (driver.who.take(), Arc::clone(&driver.parts));
+    // Drop the driver first, so that a client that does not answer the close does not keep the user
+    // online.
+    let (identity, context) = (driver.identity.take(), Arc::clone(&driver.context));
     drop(driver);
-    // What is left to write keeps no connection open.
-    let farewell = async move {
+    // The reader and writer move into this future, so that the presence write does not keep the
+    // connection open.
+    let close_connection = async move {
         let _reader = reader;
         match end {
-            End::Close(reason) => writer.close(reason).await,
-            End::Gone(error) => {
-                tracing::debug!(%error, "a link is gone");
+            Disconnect::Close(reason) => writer.close(reason).await,
+            Disconnect::Failed(error) => {
+                tracing::debug!(%error, "client connection failed");
                 writer.close(error.close_reason()).await;
             }
-            End::Left => writer.close(CloseReason::Normal).await,
+            Disconnect::ByClient => writer.close(CloseReason::Normal).await,
         }
     };
-    let mark = async {
-        if let Some(who) = who.filter(|who| !parts.directory.is_here(who)) {
-            // A node that stops writes nothing more; whoever goes elsewhere is marked there.
-            ways.stop.run_until_cancelled(parts.presence.left(&who)).await;
+    let record_last_seen = async {
+        if let Some(identity) =
+            identity.filter(|identity| !context.session_registry.is_device_connected(identity))
+        {
+            // A stopping node skips this write. The node that the client moves to updates its
+            // presence.
+            signals.stop.run_until_cancelled(context.presence.record_disconnected(&identity)).await;
         }
     };
-    futures::future::join(farewell, mark).await;
+    futures::future::join(close_connection, record_last_seen).await;
 }
 
 impl Driver {
-    fn new(parts: Arc<Parts>, encoding: Encoding, greeting: Option<Greeting>, ways: &Ways) -> Self {
-        let clock = Arc::clone(&parts.clock);
-        let replica = Arc::clone(&parts.replica);
-        let rest = FuturesUnordered::new();
-        rest.push(interrupts::stop(ways.stop.clone()));
-        let mut leaving = ways.leaving.clone();
-        // A link that begins while this node is to be left is told as well.
-        leaving.mark_changed();
+    fn new(
+        context: Arc<SessionContext>,
+        encoding: Encoding,
+        credentials: Option<Credentials>,
+        signals: &NodeSignals,
+    ) -> Self {
+        let clock = Arc::clone(&context.clock);
+        let replica = Arc::clone(&context.replica);
+        let background = FuturesUnordered::new();
+        background.push(signals::stop(signals.stop.clone()));
+        let mut drain = signals.drain.clone();
+        // A connection that opens during a drain is asked to move too.
+        drain.mark_changed();
         let binary = encoding == Encoding::Binary;
-        let mut others = ways.others.clone();
-        // Those of now are told when the link begins.
-        others.mark_unchanged();
+        let mut node_addresses = signals.node_addresses.clone();
+        // The current addresses are sent in the welcome.
+        node_addresses.mark_unchanged();
         Self {
-            session: Session::new(Instant::now(), greeting),
-            face: Face::new(encoding, parts.node, clock, replica, Arc::clone(&ways.elsewhere)),
+            session: Session::new(Instant::now(), credentials),
+            codec: Codec::new(
+                encoding,
+                context.node,
+                clock,
+                replica,
+                Arc::clone(&signals.address_provider),
+            ),
             binary,
-            opened: false,
-            opening: 0,
-            begin: None,
-            said: None,
-            wants_bookmarks: false,
-            bookmark_at: None,
-            recalled: Vec::new(),
-            told: Stand::new(),
-            taken: None,
-            parts,
-            who: None,
+            positions_loaded: false,
+            loads_in_flight: 0,
+            resume_from: None,
+            initial_heads: None,
+            wants_resume_tokens: false,
+            next_resume_token_at: None,
+            status_to_resend: Vec::new(),
+            status_sent_through: AppliedIndexes::new(),
+            hints_taken_through: None,
+            context,
+            identity: None,
+            permit: None,
             mailbox: None,
-            watching: None,
-            departure: Departure::default(),
-            leaving: Some(leaving),
-            others: binary.then_some(others),
+            presence_watch: None,
+            drain_timer: DrainTimer::default(),
+            drain: Some(drain),
+            node_addresses: binary.then_some(node_addresses),
             outcomes: FuturesUnordered::new(),
-            rest,
-            line: Line::default(),
-            turns: Turns::default(),
-            pace: Pace::Free,
-            out: Out::default(),
-            asks: Vec::new(),
+            background,
+            grant_queues: GrantQueues::default(),
+            proposal_order: CommandOrder::default(),
+            throttle: ThrottleState::Unthrottled,
+            out: FrameBuffer::default(),
+            requests: Vec::new(),
             hints: Vec::new(),
         }
     }
 
     async fn serve(
         &mut self,
-        reader: &mut LinkReader,
-        writer: &mut LinkWriter,
-        ways: &Ways,
-    ) -> End {
+        reader: &mut FrameReader,
+        writer: &mut FrameWriter,
+        signals: &NodeSignals,
+    ) -> Disconnect {
         loop {
-            let close = self.carry_out().await;
-            let mut more = self.out.bytes >= WRITE_BYTES;
-            self.face.flush(&mut self.out);
+            let close = self.execute_actions().await;
+            let mut more = self.out.bytes >= FLUSH_THRESHOLD_BYTES;
+            self.codec.flush(&mut self.out);
             if close.is_none() {
-                more |= self.face.go_on(&mut self.out);
-                self.note_told();
+                more |= self.codec.encode_pending(&mut self.out);
+                self.advance_status_sent();
             }
             if !self.out.frames.is_empty() {
                 if let Err(error) = writer.send(&mut self.out.frames).await {
-                    return End::Gone(error);
+                    return Disconnect::Failed(error);
                 }
                 self.out.bytes = 0;
             }
             if let Some(reason) = close {
-                return End::Close(reason);
+                return Disconnect::Close(reason);
             }
-            let event = self.wait(reader, more).await;
+            let event = self.next_event(reader, more).await;
             let end = match event {
-                Event::Frame(Ok(None)) => Some(End::Left),
-                Event::Frame(Ok(frame)) => self.listen(frame, reader),
-                Event::Frame(Err(error)) => self.unreadable(error),
-                Event::Asks => self.listen(None, reader),
-                Event::Done(Done::Stop) => {
-                    let resume = self.bookmark();
-                    self.session.handle_stop((ways.elsewhere)(), resume);
+                DriverEvent::Frame(Ok(None)) => Some(Disconnect::ByClient),
+                DriverEvent::Frame(Ok(frame)) => self.handle_frames(frame, reader),
+                DriverEvent::Frame(Err(error)) => self.handle_read_error(error),
+                DriverEvent::QueuedRequests => self.handle_frames(None, reader),
+                DriverEvent::Completed(Completion::Stop) => {
+                    let resume = self.resume_token();
+                    self.session.handle_stop((signals.address_provider)(), resume);
                     None
                 }
                 event => {
-                    if matches!(event, Event::Time) {
-                        self.go(ways);
+                    if matches!(event, DriverEvent::Timer) {
+                        self.poll_drain(signals);
                     }
-                    self.take(event);
+                    self.handle_event(event);
                     None
                 }
             };
             if let Some(end) = end {
                 return end;
             }
-            self.take_ready(more);
+            self.handle_ready(more);
         }
     }
 
-    async fn wait(&mut self, reader: &mut LinkReader, more: bool) -> Event {
-        let listens = self.pace != Pace::Waiting && self.session.wants_frames();
-        if listens && !self.asks.is_empty() {
-            return Event::Asks;
+    async fn next_event(&mut self, reader: &mut FrameReader, more: bool) -> DriverEvent {
+        let can_read = self.throttle != ThrottleState::Waiting && self.session.wants_frames();
+        if can_read && !self.requests.is_empty() {
+            return DriverEvent::QueuedRequests;
         }
         let timeouts = [
             self.session.poll_timeout(),
-            self.face.poll_timeout(),
-            self.bookmark_at,
-            self.departure.at(),
+            self.codec.poll_timeout(),
+            self.next_resume_token_at,
+            self.drain_timer.deadline(),
         ];
         let timeout = timeouts.into_iter().flatten().min();
-        // Most links wait for no moment, and make no timer.
-        let time = async {
+        // Most connections have no timeout pending and create no timer.
+        let timer = async {
             match timeout {
                 Some(at) => sleep_until(at).await,
                 None => std::future::pending().await,
             }
         };
-        let presence = watching::news(self.watching.as_ref());
+        let presence = presence::next_updates(self.presence_watch.as_ref());
         let mailbox = self.mailbox.as_ref();
         let has_mailbox = mailbox.is_some();
         let hints = async {
             match mailbox {
-                Some(mailbox) => mailbox.receive(&mut self.hints, HINTS_PER_TURN).await,
+                Some(mailbox) => mailbox.receive(&mut self.hints, HINTS_PER_ITERATION).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            Some((ticket, result)) = self.outcomes.next() => Event::Outcome(ticket, result),
-            _ = hints, if has_mailbox => Event::Hints,
-            frame = reader.next(), if listens => Event::Frame(frame),
-            Some(done) = self.rest.next() => Event::Done(done),
-            news = presence => Event::Presence(news),
-            () = time => Event::Time,
-            // Others on this thread have their turn as well.
-            () = tokio::task::yield_now(), if more => Event::More,
+            Some((ticket, result)) = self.outcomes.next() => DriverEvent::Outcome(ticket, result),
+            _ = hints, if has_mailbox => DriverEvent::Hints,
+            frame = reader.next(), if can_read => DriverEvent::Frame(frame),
+            Some(completion) = self.background.next() => DriverEvent::Completed(completion),
+            updates = presence => DriverEvent::Presence(updates),
+            () = timer => DriverEvent::Timer,
+            // Yield, so that other tasks on this thread can run.
+            () = tokio::task::yield_now(), if more => DriverEvent::MoreOutput,
         }
     }
 
-    fn take(&mut self, event: Event) {
+    fn handle_event(&mut self, event: DriverEvent) {
         match event {
-            Event::Hints => self.take_hints(),
-            Event::Outcome(ticket, result) => {
-                self.outcome(ticket, result.map_err(NoOutcome::Route));
+            DriverEvent::Hints => self.handle_hints(),
+            DriverEvent::Outcome(ticket, result) => {
+                self.handle_outcome(ticket, result.map_err(ProposalError::Route));
             }
-            Event::Done(done) => self.done(done),
-            Event::Presence(news) => self.session.handle_presence(news),
-            Event::Time => {
+            DriverEvent::Completed(completion) => self.handle_completion(completion),
+            DriverEvent::Presence(updates) => self.session.handle_presence(updates),
+            DriverEvent::Timer => {
                 self.session.handle_timeout(Instant::now());
-                self.bookmark_again();
+                self.send_resume_token_if_due();
             }
-            Event::More | Event::Frame(_) | Event::Asks => {}
+            DriverEvent::MoreOutput | DriverEvent::Frame(_) | DriverEvent::QueuedRequests => {}
         }
     }
 
-    /// Takes what else is ready, so that it is told in the same write. While there is `more` to write, hints wait in the mailbox,
-    /// which is bounded.
-    fn take_ready(&mut self, more: bool) {
+    /// Handles the outcomes and hints that are already ready, so that their output goes into the
+    /// same write. While there is `more` to write, hints stay in the bounded mailbox.
+    fn handle_ready(&mut self, more: bool) {
         while let Some(Some((ticket, result))) = self.outcomes.next().now_or_never() {
-            self.outcome(ticket, result.map_err(NoOutcome::Route));
+            self.handle_outcome(ticket, result.map_err(ProposalError::Route));
         }
         if let Some(mailbox) = self.mailbox.as_ref().filter(|_| !more)
-            && mailbox.receive(&mut self.hints, HINTS_PER_TURN).now_or_never().is_some()
+            && mailbox.receive(&mut self.hints, HINTS_PER_ITERATION).now_or_never().is_some()
         {
-            self.take_hints();
+            self.handle_hints();
         }
     }
 
-    fn done(&mut self, done: Done) {
-        match done {
-            Done::Admitted(Ok(Admission { admitted, mailbox, begin, said, wants_bookmarks })) => {
-                self.rest.extend(self.leaving.take().map(interrupts::leave));
-                self.rest.extend(self.others.take().map(interrupts::others));
+    fn handle_completion(&mut self, completion: Completion) {
+        match completion {
+            Completion::Authenticated(Ok(setup)) => {
+                let SessionSetup {
+                    client,
+                    mailbox,
+                    resume_from,
+                    initial_heads,
+                    wants_resume_tokens,
+                    expiry,
+                } = setup;
+                if let Some(expiry) = expiry {
+                    self.session.handle_token(Ok(expiry));
+                }
+                self.background.extend(self.drain.take().map(signals::drain_changed));
+                self.background.extend(self.node_addresses.take().map(signals::nodes_changed));
                 if self.binary {
-                    mailbox.skip_counts();
+                    mailbox.skip_receipt_counts();
                 }
                 self.mailbox = Some(mailbox);
-                (self.begin, self.said, self.wants_bookmarks) = (begin, said, wants_bookmarks);
-                self.begin_telling();
-                if !(self.binary || self.wants_bookmarks) {
+                (self.resume_from, self.initial_heads, self.wants_resume_tokens) =
+                    (resume_from, initial_heads, wants_resume_tokens);
+                self.init_status_tracking();
+                if !(self.binary || self.wants_resume_tokens) {
                     self.session.skip_old_changes();
                 }
-                self.who = Some(admitted.who.clone());
-                self.session.handle_admitted(Ok(admitted));
-                self.join_line();
+                if let Some(permit) = self.permit.take() {
+                    permit.authenticate(client.identity.user.as_str());
+                }
+                self.identity = Some(client.identity.clone());
+                self.session.handle_authenticated(Ok(client));
+                self.join_throttle_queue();
             }
-            Done::Admitted(Err(problem)) => self.session.handle_admitted(Err(problem)),
-            Done::Opened(Ok(opened)) => self.begin_from(opened),
-            Done::Opened(Err(error)) => self.broken(&error),
-            Done::HandedOn(id, result) => self.handed_on(id, result),
-            Done::Fresh(slot) => self.session.handle_fresh(&[slot].into()),
-            Done::History(ticket, result) => self.session.handle_history(ticket, result),
-            Done::Leave(mut leaving) => {
-                let over = *leaving.borrow_and_update();
-                self.plan_to_go(over);
-                self.rest.push(interrupts::leave(leaving));
+            Completion::Authenticated(Err(problem)) => {
+                self.session.handle_authenticated(Err(problem))
             }
-            Done::Others(others) => {
-                self.session.handle_others();
-                self.rest.push(interrupts::others(others));
+            Completion::Reauthenticated(verified) => self.session.handle_token(verified),
+            Completion::PositionsLoaded(Ok(loaded)) => self.handle_positions_loaded(loaded),
+            Completion::PositionsLoaded(Err(error)) => self.fail_on_store_error(&error),
+            Completion::Granted(id, result) => self.handle_granted(id, result),
+            Completion::Fresh(slot) => self.session.handle_fresh(&[slot].into()),
+            Completion::History(ticket, result) => self.session.handle_history(ticket, result),
+            Completion::DrainChanged(mut drain) => {
+                let window = *drain.borrow_and_update();
+                self.schedule_drain(window);
+                self.background.push(signals::drain_changed(drain));
             }
-            Done::Ended => self.session.handle_ended(),
-            Done::Waited(turn) => self.wait_on(turn),
-            Done::Stop | Done::Nothing => {}
+            Completion::NodesChanged(node_addresses) => {
+                self.session.handle_nodes_changed();
+                self.background.push(signals::nodes_changed(node_addresses));
+            }
+            Completion::SessionEnded => self.session.handle_session_ended(),
+            Completion::ThrottleElapsed(next_turn) => self.wait_for_turn(next_turn),
+            Completion::Stop | Completion::Nothing => {}
         }
     }
 
-    /// The disk failed: this link can promise nothing any more.
-    fn broken(&mut self, error: &StoreError) {
-        self.session.fail(problems::of_store(error), CloseReason::Internal);
+    /// Closes the connection after a storage error.
+    fn fail_on_store_error(&mut self, error: &StoreError) {
+        self.session.fail(problems::from_store(error), CloseReason::Internal);
     }
 
-    /// Carries out actions until there are none or enough is gathered to be written. Returns why to close, if so.
-    async fn carry_out(&mut self) -> Option<CloseReason> {
-        while self.out.bytes < WRITE_BYTES {
+    /// Executes actions until none are left or the output buffer is full. Returns the close reason
+    /// if the session closed.
+    async fn execute_actions(&mut self) -> Option<CloseReason> {
+        while self.out.bytes < FLUSH_THRESHOLD_BYTES {
             match self.session.poll_action()? {
-                Action::Say(say) => self.say(say),
+                Action::Emit(output) => self.emit(output),
                 Action::Propose { ticket, proposal } => self.propose(ticket, proposal).await,
                 Action::Close(reason) => return Some(reason),
-                Action::Read { conversation, after } => self.read(conversation, after),
+                Action::ReadMessages { conversation, after } => {
+                    self.read_messages(conversation, after)
+                }
                 Action::ReadChanges { conversation, after } => {
                     self.read_changes(conversation, after);
                 }
-                Action::TellTyping(typing) => self.tell_typing(typing),
-                Action::Watch(users) => self.watch(users),
-                Action::Refresh(conversation) => self.refresh(conversation),
-                Action::Floors(conversation) => self.floors(conversation),
-                Action::Freshen(slot) => {
-                    let fresh = open::fresh(Arc::clone(&self.parts), slot);
-                    self.rest.push(fresh.map(move |()| Done::Fresh(slot)).boxed());
+                Action::BroadcastTyping(typing) => self.broadcast_typing(typing),
+                Action::Watch(users) => self.watch_presence(users),
+                Action::RefreshPosition(conversation) => self.refresh_position(conversation),
+                Action::ReadFloors(conversation) => self.read_floors(conversation),
+                Action::Linearize(slot) => {
+                    let fresh = setup::wait_until_fresh(Arc::clone(&self.context), slot);
+                    self.background.push(fresh.map(move |()| Completion::Fresh(slot)).boxed());
                 }
                 Action::Authenticate { token, resume } => {
-                    // A client that speaks frames counts by its own words, and is told of them again.
-                    let admit = open::admit(Arc::clone(&self.parts), token, resume, !self.binary);
-                    self.rest.push(admit.map(Done::Admitted).boxed());
+                    // Binary clients count messages by seq, so they are sent their own messages
+                    // again.
+                    let setup =
+                        setup::authenticate(Arc::clone(&self.context), token, resume, !self.binary);
+                    self.background.push(setup.map(Completion::Authenticated).boxed());
                 }
-                Action::Open => self.open(),
-                Action::History { ticket, query } => self.read_page(ticket, query),
+                Action::Reauthenticate { identity, token } => {
+                    let verified =
+                        setup::reauthenticate(Arc::clone(&self.context), identity, token);
+                    self.background.push(verified.map(Completion::Reauthenticated).boxed());
+                }
+                Action::LoadPositions => self.start_loading_positions(),
+                Action::ReadHistory { ticket, query } => self.read_history(ticket, query),
             }
         }
         None
@@ -428,47 +502,56 @@ impl Driver {
 
     async fn propose(&mut self, ticket: Ticket, mut proposal: Proposal) {
         if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
-            // As this node has the user's record; a disk that cannot be read gives nothing away.
-            *hidden = self.parts.replica.hides_read(user).unwrap_or(true);
+            // Uses this node's copy of the user's record. If that cannot be read, the receipt is
+            // hidden.
+            *hidden = self.context.replica.hides_read(user).unwrap_or(true);
         }
         if let Command::Send(message) = &proposal.command
-            && message.body.sealed.is_some()
-            && let Err(problem) = self.parts.must_encrypt()
+            && let Some(sealed) = &message.body.encrypted
+            && let Err(problem) = require_encryption_support((self.context.feature_level)())
+                .and_then(|()| handshake::validate(proposal.conversation, sealed))
         {
-            return self.outcome(ticket, Err(NoOutcome::NotProposed(problem)));
+            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
         }
         let id = proposal.conversation;
         if let Command::Send(message) = &proposal.command
-            && let Some(receiver) = &proposal.begins_with
-            && let Err(problem) =
-                Box::pin(self.parts.may_begin(id, &message.sender, receiver)).await
+            && let Some(receiver) = &proposal.new_direct_peer
+            && let Err(problem) = Box::pin(self.context.lists.check_direct_conversation(
+                id,
+                &message.sender,
+                receiver,
+            ))
+            .await
         {
-            return self.outcome(ticket, Err(NoOutcome::NotProposed(problem)));
+            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
         }
-        if let Some(waiting) = self.line.pass(ticket, proposal) {
-            self.submit(waiting);
+        if let Some(ready) = self.grant_queues.enqueue(ticket, proposal) {
+            self.submit(ready);
         }
-        self.hand_on();
+        self.start_grants();
     }
 
-    fn open(&mut self) {
-        let who = self.who.clone().expect("only an admitted session opens");
-        let again = self.opened || self.opening > 0;
-        self.opening += 1;
-        // Until one look has ended, another may overtake it.
-        let (begin, said) = (self.begin.take(), self.said.clone());
-        let (parts, device) = (Arc::clone(&self.parts), who.clone());
-        self.rest.push(Box::pin(async move {
-            // Among what this link was not told may be that its session has ended.
-            match again && open::has_ended(&parts, &device).await {
-                true => Done::Ended,
-                false => Done::Opened(open::open(parts, device, begin, said).await),
+    fn start_loading_positions(&mut self) {
+        let identity =
+            self.identity.clone().expect("only an authenticated session loads positions");
+        let is_reload = self.positions_loaded || self.loads_in_flight > 0;
+        self.loads_in_flight += 1;
+        // Clone `initial_heads`: a second load may overtake the first.
+        let (resume_from, initial_heads) = (self.resume_from.take(), self.initial_heads.clone());
+        let (context, device) = (Arc::clone(&self.context), identity.clone());
+        self.background.push(Box::pin(async move {
+            // A reload follows dropped hints, and the end of the session may have been among them.
+            match is_reload && setup::session_has_ended(&context, &device).await {
+                true => Completion::SessionEnded,
+                false => Completion::PositionsLoaded(
+                    setup::load_positions(context, device, resume_from, initial_heads).await,
+                ),
             }
         }));
-        let presence = self.parts.presence.clone();
-        self.rest.push(Box::pin(async move {
-            presence.began(&who).await;
-            Done::Nothing
+        let presence = self.context.presence.clone();
+        self.background.push(Box::pin(async move {
+            presence.record_connected(&identity).await;
+            Completion::Nothing
         }));
     }
 }

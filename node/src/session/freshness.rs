@@ -1,32 +1,38 @@
-//! Of what a link may tell how far others have got: only of what it has seen as fresh as the cluster was when it began.
+//! Withholds delivery status until the local replica is fresh: at least as up to date as the
+//! cluster was when the connection opened.
 //!
-//! A status never goes backwards for a client, also not across its links (specification, status; contract section 6). A node
-//! that lags would tell a new link less than another node told the last one. So nothing is told about a slot until this
-//! node has once caught up with its shard, after the link began; from then on its own replica only moves forwards. Hints
-//! may have been queued before that moment and say what was true before it: so the first status of a conversation is read
-//! from the replica, and hints only tell that there is something to read.
-//! Messages are not held back by this: their place is their sequence, and a gap shows. Only in JSON, where each is said with its
-//! status, an own one waits for the same moment, and so does what lies behind it in its conversation.
+//! A message's status must never move back for a client, even across connections, but a lagging
+//! node could report less than the previous node did. So no status is sent for a slot until this
+//! node has caught up with its shard once since the connection opened. From then on the replica
+//! only moves forward. Hints queued before that point may be stale, so a conversation's first
+//! status is read from the replica, and hints only trigger that read.
+//!
+//! Messages are not withheld, because their seqs order them and reveal gaps. The exception is JSON,
+//! where a message includes its status: there the user's own messages wait for the slot too, and so
+//! do later messages of the same conversation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chat::ConversationId;
 
-use crate::history::Stretches;
+use crate::shard::history::SeqRanges;
 
-/// What one link knows about freshness. Bounded by the number of slots and of the user's conversations.
+/// The freshness state of one connection. Bounded by the number of slots and of the user's
+/// conversations.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
     fresh: BTreeSet<u16>,
-    /// Conversations with something to tell, by the slot that is being waited for.
+    /// Conversations with something to send, by the slot that they wait for.
     waiting: BTreeMap<u16, BTreeSet<ConversationId>>,
-    /// Conversations whose floors are about to be read, with the messages of which there is news meanwhile.
-    reading: BTreeMap<ConversationId, Stretches>,
+    /// Conversations whose floors are about to be read, with the messages whose status has changed
+    /// in the meantime.
+    deferred: BTreeMap<ConversationId, SeqRanges>,
 }
 
 impl Freshness {
-    /// The local replica has caught up with these slots since the link began. Returns the conversations that waited.
-    pub(crate) fn caught_up(&mut self, slots: &BTreeSet<u16>) -> Vec<ConversationId> {
+    /// Records that the local replica has caught up with `slots`. Returns the conversations that
+    /// waited for them.
+    pub(crate) fn mark_fresh(&mut self, slots: &BTreeSet<u16>) -> Vec<ConversationId> {
         self.fresh.extend(slots);
         slots.iter().filter_map(|slot| self.waiting.remove(slot)).flatten().collect()
     }
@@ -35,30 +41,30 @@ impl Freshness {
         self.fresh.contains(&conversation.slot())
     }
 
-    /// What others got is told with the floors that are read next. True if nobody has asked for them yet.
-    pub(crate) fn hold(&mut self, conversation: ConversationId, touched: &Stretches) -> bool {
-        let first = !self.reading.contains_key(&conversation);
-        self.reading.entry(conversation).or_default().add_all(touched);
+    /// Defers a status update until the floors are next read. Returns `true` if it is the first, so
+    /// the caller must request that read.
+    pub(crate) fn defer(&mut self, conversation: ConversationId, affected: &SeqRanges) -> bool {
+        let first = !self.deferred.contains_key(&conversation);
+        self.deferred.entry(conversation).or_default().insert_all(affected);
         first
     }
 
-    /// The floors are read, or need not be: what was held is told now.
-    pub(crate) fn release(&mut self, conversation: ConversationId) -> Stretches {
-        self.reading.remove(&conversation).unwrap_or_default()
+    /// Removes and returns the conversation's deferred seq ranges.
+    pub(crate) fn take_deferred(&mut self, conversation: ConversationId) -> SeqRanges {
+        self.deferred.remove(&conversation).unwrap_or_default()
     }
 
-    /// Whether something of this conversation is held.
-    pub(crate) fn holds(&self, conversation: ConversationId) -> bool {
-        self.reading.contains_key(&conversation)
+    pub(crate) fn has_deferred(&self, conversation: ConversationId) -> bool {
+        self.deferred.contains_key(&conversation)
     }
 
-    /// The conversations of which something is held.
-    pub(crate) fn held(&self) -> impl Iterator<Item = ConversationId> {
-        self.reading.keys().copied()
+    pub(crate) fn deferred_conversations(&self) -> impl Iterator<Item = ConversationId> {
+        self.deferred.keys().copied()
     }
 
-    /// There is something to tell once the slot is fresh. True if nobody waits for that slot yet.
-    pub(crate) fn wait(&mut self, conversation: ConversationId) -> bool {
+    /// Registers a conversation as waiting for its slot. Returns `true` if it is the first for that
+    /// slot.
+    pub(crate) fn add_waiter(&mut self, conversation: ConversationId) -> bool {
         let slot = conversation.slot();
         let first = !self.waiting.contains_key(&slot);
         self.waiting.entry(slot).or_default().insert(conversation);

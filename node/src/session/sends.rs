@@ -1,69 +1,75 @@
-//! Messages of this link that wait for their outcome.
+//! The messages that a connection has proposed and whose outcome is pending.
 //!
-//! Also answers whether a stored message is this link's own, so that a sender does not get its own message back:
-//! the hint of a message may come before its outcome.
+//! A message's hint may arrive before its outcome. This set identifies such a message as the
+//! connection's own, so that it is not echoed to its sender.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use chat::{ConversationId, MessageId};
 use tokio::time::Instant;
 
-use super::words::Ticket;
+use super::protocol::Ticket;
 
-/// Messages of one session without an answer. Beyond it no further frame is read, so a client that sends faster
-/// than a quorum can write waits at its own socket.
-pub(crate) const CREDIT: usize = 256;
-/// Messages with a lost answer that are remembered as this link's own: they may be stored later.
-const UNKNOWN_MAX: usize = CREDIT;
+/// Limit on a session's unanswered messages. At the limit no further frames are read, so a client
+/// that sends faster than a quorum can write gets backpressure.
+pub(crate) const SENDS_IN_FLIGHT_MAX: usize = 256;
+/// Limit on the remembered messages with an unknown outcome, which may still be committed later.
+const UNKNOWN_MAX: usize = SENDS_IN_FLIGHT_MAX;
 
-/// One message without an answer.
+/// A message whose outcome is pending.
 #[derive(Debug)]
-pub(crate) struct Flying {
+pub(crate) struct PendingSend {
     pub(crate) tag: u64,
     pub(crate) conversation: ConversationId,
     pub(crate) message_id: MessageId,
-    pub(crate) since: Instant,
+    pub(crate) received_at: Instant,
 }
 
-/// All of them.
+/// The pending messages of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Sends {
-    flying: BTreeMap<Ticket, Flying>,
-    /// Those with a lost answer, oldest first.
+pub(crate) struct PendingSends {
+    in_flight: BTreeMap<Ticket, PendingSend>,
+    /// Messages with an unknown outcome, oldest first.
     unknown: VecDeque<(ConversationId, MessageId)>,
 }
 
-impl Sends {
-    pub(crate) fn has_credit(&self) -> bool {
-        self.flying.len() < CREDIT
+impl PendingSends {
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.in_flight.len() < SENDS_IN_FLIGHT_MAX
     }
 
-    pub(crate) fn begin(&mut self, ticket: Ticket, flying: Flying) {
-        let before = self.flying.insert(ticket, flying);
+    pub(crate) fn start(&mut self, ticket: Ticket, pending: PendingSend) {
+        let before = self.in_flight.insert(ticket, pending);
         assert!(before.is_none(), "tickets are unique within a session");
     }
 
-    /// Whether `ticket` is a message's.
-    pub(crate) fn knows(&self, ticket: Ticket) -> bool {
-        self.flying.contains_key(&ticket)
+    /// Whether `ticket` belongs to a pending message.
+    pub(crate) fn contains(&self, ticket: Ticket) -> bool {
+        self.in_flight.contains_key(&ticket)
     }
 
-    /// The outcome is here. `certain` is false when the message may yet be stored.
-    pub(crate) fn end(&mut self, ticket: Ticket, certain: bool) -> Option<Flying> {
-        let flying = self.flying.remove(&ticket)?;
-        if !certain {
+    /// Removes and returns a message whose result has arrived. If `definite` is false, it may still
+    /// be committed and is remembered as unknown.
+    pub(crate) fn complete(&mut self, ticket: Ticket, definite: bool) -> Option<PendingSend> {
+        let pending = self.in_flight.remove(&ticket)?;
+        if !definite {
             if self.unknown.len() == UNKNOWN_MAX {
                 self.unknown.pop_front();
             }
-            self.unknown.push_back((flying.conversation, flying.message_id.clone()));
+            self.unknown.push_back((pending.conversation, pending.message_id.clone()));
         }
-        Some(flying)
+        Some(pending)
     }
 
-    /// Whether a message of this device was sent on this link and not answered.
-    pub(crate) fn is_waiting(&self, conversation: ConversationId, message_id: &MessageId) -> bool {
-        let is_it = |of: ConversationId, id: &MessageId| of == conversation && id == message_id;
-        self.flying.values().any(|flying| is_it(flying.conversation, &flying.message_id))
-            || self.unknown.iter().any(|(of, id)| is_it(*of, id))
+    /// Whether this connection sent the message and its outcome is pending or unknown.
+    pub(crate) fn is_unresolved(
+        &self,
+        conversation: ConversationId,
+        message_id: &MessageId,
+    ) -> bool {
+        let is_match =
+            |other: ConversationId, id: &MessageId| other == conversation && id == message_id;
+        self.in_flight.values().any(|pending| is_match(pending.conversation, &pending.message_id))
+            || self.unknown.iter().any(|(other, id)| is_match(*other, id))
     }
 }

@@ -1,4 +1,5 @@
-//! Links end to end over memory, binary face: driver, core, fan-out and a cluster of one value.
+//! End-to-end session tests with the binary codec: driver, core and fan-out over in-memory
+//! connections and a fake cluster.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -13,96 +14,103 @@ use proto::frame::{ClientFrame, ServerFrame, decode_server_frame, encode_client_
 use proto::frames;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-use transport::{Encoding, LinkError, LinkReader, LinkWriter, memory_link};
+use transport::{Encoding, FrameReader, FrameWriter, TransportError, memory_connection};
 
-use super::leaving::Leaving;
+use super::drain_timer::DrainWindow;
 use super::*;
-use crate::aside::Aside;
-use crate::bell::Bell;
-use crate::fanout::HINTS_MAX;
-use crate::gateway::fake::{Fake, Trouble, user, world};
-use crate::gateway::tokens::Identity;
-use crate::router::{Route, RouteError, Routed, Router};
+use crate::api::fake::{FakeCluster, InjectedFault, fake_session_node, session_context, user};
+use crate::auth::tokens::Identity;
+use crate::delivery::fanout::HINTS_MAX;
+use crate::runtime::background::BackgroundRuntime;
+use crate::runtime::wake_batcher::WakeBatcher;
+use crate::shard::router::{OutcomeFuture, RouteError, RouterBackend};
 
 mod assets;
+mod fair_share;
 mod membership;
 mod resume;
-mod shares;
 
-/// Virtual time passes at once when nothing else can happen, so this is patience and not a delay.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Virtual time advances at once when all tasks are idle, so this timeout causes no real delay.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A client's end of a link.
-pub(super) struct Client {
-    pub(super) reader: LinkReader,
-    pub(super) writer: LinkWriter,
+/// The client's end of a connection.
+pub(super) struct TestClient {
+    pub(super) reader: FrameReader,
+    pub(super) writer: FrameWriter,
     pub(super) session: JoinHandle<()>,
 }
 
 /// The other nodes' addresses.
-const OTHERS: [&str; 3] = ["127.0.0.1:7410", "127.0.0.1:7420", "127.0.0.1:7430"];
+const OTHER_NODES: [&str; 3] = ["127.0.0.1:7410", "127.0.0.1:7420", "127.0.0.1:7430"];
 
-pub(super) fn token(parts: &Parts, who: &Identity) -> String {
-    parts.access(who).expect("there is a key").token
+pub(super) fn token(context: &SessionContext, identity: &Identity) -> String {
+    let ttl = cluster_config::Settings::default().access_token_ttl();
+    context.tokens.issue(context.clock.now(), identity, ttl).expect("a signing key exists").token
 }
 
-/// A link to a node with `parts`; its token is in the header if there is one.
-pub(super) fn link(
-    parts: &Arc<Parts>,
+/// Opens an in-memory connection to a session. `bearer` is the token as if sent in a header.
+pub(super) fn open_connection(
+    context: &Arc<SessionContext>,
     encoding: Encoding,
     bearer: Option<String>,
     stop: &CancellationToken,
-) -> Client {
-    link_that_is_told(parts, encoding, bearer, (stop, watch::channel(None).1, others()))
+) -> TestClient {
+    open_with_signals(context, encoding, bearer, (stop, watch::channel(None).1, other_nodes()))
 }
 
-fn others() -> Others {
-    watch::channel(OTHERS.map(str::to_owned).into()).1
+fn other_nodes() -> NodeAddresses {
+    watch::channel(OTHER_NODES.map(str::to_owned).into()).1
 }
 
-/// The same, and what tells it to go, and where to.
-fn link_that_is_told(
-    parts: &Arc<Parts>,
+/// Like [`open_connection`], with the node's stop, drain and address signals supplied by the
+/// caller.
+fn open_with_signals(
+    context: &Arc<SessionContext>,
     encoding: Encoding,
     bearer: Option<String>,
-    (stop, leaving, others): (&CancellationToken, Leaving, Others),
-) -> Client {
-    let (mut node, client) = memory_link();
+    (stop, drain, addresses): (&CancellationToken, DrainWindow, NodeAddresses),
+) -> TestClient {
+    let (mut node, client) = memory_connection();
     node.encoding = encoding;
     node.bearer = bearer;
-    let sessions = Sessions::new(Arc::clone(parts), Bell::default(), others, leaving, stop.clone());
-    let session = tokio::spawn((sessions.on_link())(node));
-    Client { reader: client.reader, writer: client.writer, session }
+    let sessions =
+        Sessions::new(Arc::clone(context), WakeBatcher::default(), addresses, drain, stop.clone());
+    let session = tokio::spawn((sessions.connection_handler())(node));
+    TestClient { reader: client.reader, writer: client.writer, session }
 }
 
-impl Client {
-    pub(super) async fn frame(&mut self) -> Bytes {
-        let frame = timeout(PATIENCE, self.reader.next()).await.expect("a frame in time");
-        frame.expect("the link lives").expect("the link is open")
+impl TestClient {
+    pub(super) async fn read_frame(&mut self) -> Bytes {
+        let frame =
+            timeout(TEST_TIMEOUT, self.reader.next()).await.expect("a frame before the timeout");
+        frame.expect("no connection error").expect("the connection is open")
     }
 
     pub(super) async fn write(&mut self, frame: Bytes) {
-        self.writer.send(&mut VecDeque::from([frame])).await.expect("the link lives");
+        self.writer.send(&mut VecDeque::from([frame])).await.expect("no connection error");
     }
 
-    /// The code that the node closed with.
-    pub(super) async fn closed(&mut self) -> u64 {
+    /// Reads until the connection closes and returns the close code.
+    pub(super) async fn wait_closed(&mut self) -> u64 {
         loop {
-            match timeout(PATIENCE, self.reader.next()).await.expect("an end in time") {
+            match timeout(TEST_TIMEOUT, self.reader.next())
+                .await
+                .expect("a close before the timeout")
+            {
                 Ok(Some(_)) => {}
                 Ok(None) => return 1000,
-                Err(LinkError::Closed { code }) => return code,
+                Err(TransportError::Closed { code }) => return code,
                 Err(error) => panic!("{error}"),
             }
         }
     }
 
-    async fn next(&mut self) -> ServerFrame {
-        let frame = self.frame().await;
-        decode_server_frame(frame).expect("a legal frame").expect("a known frame")
+    async fn next_frame(&mut self) -> ServerFrame {
+        let frame = self.read_frame().await;
+        decode_server_frame(frame).expect("a valid frame").expect("a known frame")
     }
 
-    async fn ask(&mut self, frame: ClientFrame) {
+    async fn request(&mut self, frame: ClientFrame) {
         self.write(encode_client_frame(frame)).await;
     }
 
@@ -110,35 +118,36 @@ impl Client {
         let body = frames::MessageBody { text: id.to_owned(), ..Default::default() };
         let to = Some(frames::send::To::Receiver(to.to_owned()));
         let message_id = id.to_owned();
-        let send = frames::Send { tag, to, order: 0, message_id, body: Some(body) };
-        self.ask(ClientFrame::Send(send)).await;
+        let send =
+            frames::Send { tag, to, order: 0, predecessor: None, message_id, body: Some(body) };
+        self.request(ClientFrame::Send(send)).await;
     }
 
-    async fn sent(&mut self, tag: u64) -> frames::sent::Result {
+    async fn expect_send_result(&mut self, tag: u64) -> frames::sent::Result {
         loop {
-            match self.next().await {
+            match self.next_frame().await {
                 ServerFrame::Sent(sent) => {
                     assert_eq!(sent.tag, tag);
                     return sent.result.expect("a result");
                 }
-                ServerFrame::Status(_) | ServerFrame::Held(_) => {}
-                other => panic!("expected an answer, got {other:?}"),
+                ServerFrame::Status(_) | ServerFrame::Throttled(_) => {}
+                other => panic!("expected a send result, got {other:?}"),
             }
         }
     }
 
-    async fn stored(&mut self, tag: u64) -> frames::Stored {
-        match self.sent(tag).await {
+    async fn expect_stored(&mut self, tag: u64) -> frames::Stored {
+        match self.expect_send_result(tag).await {
             frames::sent::Result::Stored(stored) => stored,
             frames::sent::Result::Problem(problem) => panic!("{problem:?}"),
         }
     }
 
-    /// Takes messages until there are `count`, live or from the log.
-    async fn messages(&mut self, count: usize) -> Vec<frames::Message> {
+    /// Reads until `count` messages, live or stored, have arrived.
+    async fn expect_messages(&mut self, count: usize) -> Vec<frames::Message> {
         let mut messages = Vec::new();
         while messages.len() < count {
-            match self.next().await {
+            match self.next_frame().await {
                 ServerFrame::Deliver(deliver) => messages.extend(deliver.messages),
                 ServerFrame::Status(_) | ServerFrame::CaughtUp(_) | ServerFrame::Sent(_) => {}
                 other => panic!("expected messages, got {other:?}"),
@@ -148,8 +157,8 @@ impl Client {
         messages
     }
 
-    async fn texts(&mut self, count: usize) -> Vec<String> {
-        let messages = self.messages(count).await;
+    async fn expect_texts(&mut self, count: usize) -> Vec<String> {
+        let messages = self.expect_messages(count).await;
         messages.into_iter().map(|message| message.message_id).collect()
     }
 
@@ -161,9 +170,9 @@ impl Client {
         read: bool,
     ) -> frames::Confirmed {
         let conversation = Bytes::copy_from_slice(id.as_bytes());
-        self.ask(ClientFrame::Confirm(frames::Confirm { tag, conversation, seq, read })).await;
+        self.request(ClientFrame::Confirm(frames::Confirm { tag, conversation, seq, read })).await;
         loop {
-            match self.next().await {
+            match self.next_frame().await {
                 ServerFrame::Confirmed(confirmed) => {
                     assert_eq!(confirmed.tag, tag);
                     return confirmed;
@@ -174,12 +183,12 @@ impl Client {
         }
     }
 
-    /// Asks for a sign of life and takes everything that comes before it.
+    /// Sends a ping and returns all frames that arrive before the pong.
     async fn until_pong(&mut self) -> Vec<ServerFrame> {
-        self.ask(ClientFrame::Ping(frames::Ping { tag: 77 })).await;
+        self.request(ClientFrame::Ping(frames::Ping { tag: 77 })).await;
         let mut before = Vec::new();
         loop {
-            match self.next().await {
+            match self.next_frame().await {
                 ServerFrame::Pong(pong) if pong.tag == 77 => return before,
                 other => before.push(other),
             }
@@ -187,22 +196,25 @@ impl Client {
     }
 }
 
-async fn connect(parts: &Arc<Parts>, who: &Identity) -> Client {
-    let bearer = Some(token(parts, who));
-    let mut client = link(parts, Encoding::Binary, bearer, &CancellationToken::new());
-    match client.next().await {
-        ServerFrame::Welcome(welcome) => assert_eq!(welcome.user, who.user.as_str()),
+async fn connect(context: &Arc<SessionContext>, identity: &Identity) -> TestClient {
+    let bearer = Some(token(context, identity));
+    let mut client = open_connection(context, Encoding::Binary, bearer, &CancellationToken::new());
+    match client.next_frame().await {
+        ServerFrame::Welcome(welcome) => assert_eq!(welcome.user, identity.user.as_str()),
         other => panic!("expected a welcome, got {other:?}"),
     }
     client
 }
 
-/// Connects and takes everything up to the end of the catch-up.
-async fn caught_up(parts: &Arc<Parts>, who: &Identity) -> (Client, Vec<String>) {
-    let mut client = connect(parts, who).await;
+/// Connects and reads until catch-up ends. Returns the client and the ids of the messages received.
+async fn connect_caught_up(
+    context: &Arc<SessionContext>,
+    identity: &Identity,
+) -> (TestClient, Vec<String>) {
+    let mut client = connect(context, identity).await;
     let mut texts = Vec::new();
     loop {
-        match client.next().await {
+        match client.next_frame().await {
             ServerFrame::Deliver(deliver) => {
                 assert!(deliver.catching_up);
                 texts.extend(deliver.messages.into_iter().map(|message| message.message_id));
@@ -213,18 +225,20 @@ async fn caught_up(parts: &Arc<Parts>, who: &Identity) -> (Client, Vec<String>) 
     }
 }
 
-fn people() -> (Arc<Fake>, Arc<Parts>, Identity, Identity) {
-    let (fake, parts) = world();
-    let (alice, bob) = (fake.join("alice", 1), fake.join("bob", 2));
-    (fake, parts, alice, bob)
+fn setup() -> (Arc<FakeCluster>, Arc<SessionContext>, Identity, Identity) {
+    let (fake, context) = fake_session_node();
+    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    (fake, context, alice, bob)
 }
 
-/// An idle WebSocket may cost 20 KiB, and costs 18 with this. Beyond 3 KiB the allocator rounds up to halves of one.
+/// An idle WebSocket may cost 20 KiB, and costs 18 KiB with this future. Above 3 KiB the allocator
+/// rounds up to multiples of 512 bytes.
 #[tokio::test]
-async fn what_an_idle_link_may_wait_for_takes_three_kibibytes_at_most() {
-    let (leaving, stop) = (watch::channel(None).1, CancellationToken::new());
-    let sessions = Sessions::new(world().1, Bell::default(), others(), leaving, stop);
-    let bytes = size_of_val(&sessions.serve(memory_link().0));
+async fn idle_connection_future_is_at_most_3_kib() {
+    let (drain, stop) = (watch::channel(None).1, CancellationToken::new());
+    let sessions =
+        Sessions::new(fake_session_node().1, WakeBatcher::default(), other_nodes(), drain, stop);
+    let bytes = size_of_val(&sessions.serve(memory_connection().0));
     assert!(bytes <= 3 << 10, "{bytes} bytes");
 }
 
@@ -233,20 +247,20 @@ fn direct() -> ConversationId {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_is_answered_delivered_and_its_status_told() {
-    let (_fake, parts, alice, bob) = people();
-    let (mut sender, _) = caught_up(&parts, &alice).await;
-    let (mut receiver, _) = caught_up(&parts, &bob).await;
+async fn message_is_acknowledged_delivered_and_reported_as_read() {
+    let (_fake, context, alice, bob) = setup();
+    let (mut sender, _) = connect_caught_up(&context, &alice).await;
+    let (mut receiver, _) = connect_caught_up(&context, &bob).await;
     sender.send(5, "bob", "hello").await;
-    assert_eq!(sender.stored(5).await.seq, 1);
-    let message = receiver.messages(1).await.remove(0);
+    assert_eq!(sender.expect_stored(5).await.seq, 1);
+    let message = receiver.expect_messages(1).await.remove(0);
     assert_eq!(
         (message.sender.as_str(), message.receiver.as_str(), message.seq),
         ("alice", "bob", 1)
     );
     let confirmed = receiver.confirm(9, direct(), 1, true).await;
     assert_eq!((confirmed.delivered, confirmed.read, confirmed.problem), (1, 1, None));
-    match sender.next().await {
+    match sender.next_frame().await {
         ServerFrame::Status(status) => assert_eq!((status.delivered, status.read), (1, 1)),
         other => panic!("expected a status, got {other:?}"),
     }
@@ -255,165 +269,180 @@ async fn a_message_is_answered_delivered_and_its_status_told() {
 
 #[tokio::test(start_paused = true)]
 async fn a_resumed_session_sees_no_gap_and_no_repeat() {
-    let (fake, parts, alice, bob) = people();
-    let (mut first, _) = caught_up(&parts, &bob).await;
+    let (fake, context, alice, bob) = setup();
+    let (mut first, _) = connect_caught_up(&context, &bob).await;
     for number in 1..=3 {
-        fake.say(&alice, "bob", &format!("m{number}"));
+        fake.send_direct(&alice, "bob", &format!("m{number}"));
     }
-    assert_eq!(first.texts(3).await, ["m1", "m2", "m3"]);
+    assert_eq!(first.expect_texts(3).await, ["m1", "m2", "m3"]);
     first.confirm(1, direct(), 2, false).await;
     drop(first);
     for number in 4..=200 {
-        fake.say(&alice, "bob", &format!("m{number}"));
+        fake.send_direct(&alice, "bob", &format!("m{number}"));
     }
-    let (mut second, missed) = caught_up(&parts, &bob).await;
+    let (mut second, missed) = connect_caught_up(&context, &bob).await;
     let expected: Vec<String> = (3..=200).map(|number| format!("m{number}")).collect();
     assert_eq!(missed, expected);
-    fake.say(&alice, "bob", "m201");
-    assert_eq!(second.texts(1).await, ["m201"]);
+    fake.send_direct(&alice, "bob", "m201");
+    assert_eq!(second.expect_texts(1).await, ["m201"]);
     assert_eq!(second.until_pong().await, []);
 }
 
 #[tokio::test(start_paused = true)]
-async fn hints_that_were_lost_are_made_good_from_the_log() {
-    let (fake, parts, alice, bob) = people();
-    let (mut receiver, _) = caught_up(&parts, &bob).await;
-    fake.mute.store(true, Ordering::Relaxed);
-    fake.say(&alice, "bob", "unheard");
-    fake.mute.store(false, Ordering::Relaxed);
-    fake.say(&alice, "bob", "heard");
-    assert_eq!(receiver.texts(2).await, ["unheard", "heard"]);
+async fn dropped_hints_are_recovered_from_replica() {
+    let (fake, context, alice, bob) = setup();
+    let (mut receiver, _) = connect_caught_up(&context, &bob).await;
+    fake.drop_events.store(true, Ordering::Relaxed);
+    fake.send_direct(&alice, "bob", "unheard");
+    fake.drop_events.store(false, Ordering::Relaxed);
+    fake.send_direct(&alice, "bob", "heard");
+    assert_eq!(receiver.expect_texts(2).await, ["unheard", "heard"]);
 
-    // More at once than a mailbox holds: the session task has no turn in between.
+    // Overflow the mailbox: the session task does not run in between.
     let many = HINTS_MAX + 200;
     let expected: Vec<String> = (0..many).map(|number| format!("n{number}")).collect();
     for text in &expected {
-        fake.say(&alice, "bob", text);
+        fake.send_direct(&alice, "bob", text);
     }
-    assert_eq!(receiver.texts(many).await, expected);
+    assert_eq!(receiver.expect_texts(many).await, expected);
     assert_eq!(receiver.until_pong().await, []);
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_links_of_a_device_are_both_live_and_share_its_cursor() {
-    let (fake, parts, alice, bob) = people();
-    let (mut one, _) = caught_up(&parts, &bob).await;
-    let (mut other, _) = caught_up(&parts, &bob).await;
-    fake.say(&alice, "bob", "to both");
-    assert_eq!(one.texts(1).await, ["to both"]);
-    assert_eq!(other.texts(1).await, ["to both"]);
+async fn two_connections_of_a_device_are_live_and_share_its_cursor() {
+    let (fake, context, alice, bob) = setup();
+    let (mut one, _) = connect_caught_up(&context, &bob).await;
+    let (mut other, _) = connect_caught_up(&context, &bob).await;
+    fake.send_direct(&alice, "bob", "to both");
+    assert_eq!(one.expect_texts(1).await, ["to both"]);
+    assert_eq!(other.expect_texts(1).await, ["to both"]);
     one.send(1, "alice", "from one").await;
-    one.stored(1).await;
-    assert_eq!(other.texts(1).await, ["from one"]);
+    one.expect_stored(1).await;
+    assert_eq!(other.expect_texts(1).await, ["from one"]);
     assert_eq!(one.until_pong().await, []);
     one.confirm(2, direct(), 2, true).await;
-    let (_third, missed) = caught_up(&parts, &bob).await;
+    let (_third, missed) = connect_caught_up(&context, &bob).await;
     assert_eq!(missed, Vec::<String>::new());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_device_begins_at_the_end_and_gets_new_conversations_whole() {
-    let (fake, parts, alice, bob) = people();
-    fake.say(&alice, "bob", "before");
+async fn new_device_skips_old_messages_but_gets_new_conversations() {
+    let (fake, context, alice, bob) = setup();
+    fake.send_direct(&alice, "bob", "before");
     let phone = Identity { user: user("bob"), device: DeviceId(8) };
     let open = UserCommand::OpenSession {
+        password_hash: String::new(),
+        address: chat::AddressDigest::default(),
         device: phone.device,
         name: String::new(),
-        refresh: chat::Digest([0; 32]),
-        starts: [(direct(), Seq(1))].into(),
+        refresh_digest: chat::Digest([0; 32]),
+        start_seqs: [(direct(), Seq(1))].into(),
     };
     fake.apply_user(&bob.user, &open);
-    let (mut link, missed) = caught_up(&parts, &phone).await;
+    let (mut conn, missed) = connect_caught_up(&context, &phone).await;
     assert_eq!(missed, Vec::<String>::new());
-    fake.say(&alice, "bob", "after");
-    assert_eq!(link.texts(1).await, ["after"]);
-    let carol = fake.join("carol", 3);
-    drop(link);
-    fake.say(&carol, "bob", "c1");
-    fake.say(&carol, "bob", "c2");
-    let (mut link, mut missed) = caught_up(&parts, &phone).await;
+    fake.send_direct(&alice, "bob", "after");
+    assert_eq!(conn.expect_texts(1).await, ["after"]);
+    let carol = fake.create_user("carol", 3);
+    drop(conn);
+    fake.send_direct(&carol, "bob", "c1");
+    fake.send_direct(&carol, "bob", "c2");
+    let (mut conn, mut missed) = connect_caught_up(&context, &phone).await;
     missed.sort();
     assert_eq!(missed, ["after", "c1", "c2"]);
-    let dave = fake.join("dave", 4);
-    fake.say(&dave, "bob", "d1");
-    assert_eq!(link.texts(1).await, ["d1"]);
+    let dave = fake.create_user("dave", 4);
+    fake.send_direct(&dave, "bob", "d1");
+    assert_eq!(conn.expect_texts(1).await, ["d1"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn own_messages_of_another_device_are_delivered() {
-    let (fake, parts, alice, _bob) = people();
+    let (fake, context, alice, _bob) = setup();
     let phone = Identity { user: user("alice"), device: DeviceId(8) };
-    fake.device(&phone);
-    let (mut laptop, _) = caught_up(&parts, &alice).await;
-    let (mut other, _) = caught_up(&parts, &phone).await;
+    fake.add_device(&phone);
+    let (mut laptop, _) = connect_caught_up(&context, &alice).await;
+    let (mut other, _) = connect_caught_up(&context, &phone).await;
     laptop.send(1, "bob", "hello").await;
-    laptop.stored(1).await;
-    assert_eq!(other.texts(1).await, ["hello"]);
+    laptop.expect_stored(1).await;
+    assert_eq!(other.expect_texts(1).await, ["hello"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_tell_a_device_again_what_it_said_because_its_client_counts_by_it() {
-    let (fake, parts, alice, _bob) = people();
-    fake.say(&alice, "bob", "mine");
-    assert_eq!(caught_up(&parts, &alice).await.1, ["mine"]);
+async fn binary_catch_up_includes_the_devices_own_messages() {
+    let (fake, context, alice, _bob) = setup();
+    fake.send_direct(&alice, "bob", "mine");
+    assert_eq!(connect_caught_up(&context, &alice).await.1, ["mine"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_device_said_in_a_row_is_not_read_again_however_long_it_is() {
+async fn run_of_own_messages_is_skipped_whatever_its_length() {
     for (own, more) in (0..12).flat_map(|own| [(own, 0), (own, 1), (own, 5)]) {
-        let (fake, parts, alice, bob) = people();
-        fake.say(&bob, "alice", "first");
+        let (fake, context, alice, bob) = setup();
+        fake.send_direct(&bob, "alice", "first");
         for n in 0..own {
-            fake.say(&alice, "bob", &format!("a{n}"));
+            fake.send_direct(&alice, "bob", &format!("a{n}"));
         }
         for n in 0..more {
-            fake.say(&bob, "alice", &format!("b{n}"));
-            fake.say(&alice, "bob", &format!("c{n}"));
+            fake.send_direct(&bob, "alice", &format!("b{n}"));
+            fake.send_direct(&alice, "bob", &format!("c{n}"));
         }
         let (user, device) = (alice.user.clone(), alice.device);
         let confirm =
             chat::Command::Confirm { user, device, seq: Seq(1), read: false, hidden: false };
         fake.apply(direct(), &confirm);
-        let next = async |passes_own: bool| {
-            let hers = token(&parts, &alice);
-            let admitted = open::admit(Arc::clone(&parts), hers, None, passes_own).await;
-            let Ok(open::Admission { said, .. }) = admitted else { panic!("she has a session") };
-            let opened = open::open(Arc::clone(&parts), alice.clone(), None, said).await;
-            opened.expect("memory").positions[0].1.next
+        let next = async |skip_own: bool| {
+            let access_token = token(&context, &alice);
+            let authenticated =
+                setup::authenticate(Arc::clone(&context), access_token, None, skip_own).await;
+            let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
+                panic!("authentication failed")
+            };
+            let loaded =
+                setup::load_positions(Arc::clone(&context), alice.clone(), None, initial_heads)
+                    .await;
+            loaded.expect("memory").positions[0].1.next
         };
-        assert_eq!(next(false).await, Seq(2), "a client that speaks frames is told of it");
-        assert_eq!(next(true).await, Seq(own + 2), "{own} in a row, {more} behind them");
+        assert_eq!(next(false).await, Seq(2), "a binary client is sent its own messages");
+        assert_eq!(
+            next(true).await,
+            Seq(own + 2),
+            "{own} own messages in a row, {more} exchanges after them"
+        );
     }
 }
 
 #[tokio::test]
-async fn what_another_link_of_the_device_says_while_this_one_begins_is_no_old_word_of_its_own() {
-    let (fake, parts, alice, _bob) = people();
-    fake.say(&alice, "bob", "before");
-    let hers = token(&parts, &alice);
-    let admitted = open::admit(Arc::clone(&parts), hers, None, true).await;
-    fake.say(&alice, "bob", "meanwhile");
-    let Ok(open::Admission { said, .. }) = admitted else { panic!("she has a session") };
-    let opened = open::open(Arc::clone(&parts), alice.clone(), None, said).await;
-    let position = opened.expect("memory").positions.remove(0).1;
-    assert_eq!((position.own_until, position.next, position.last), (Seq(1), Seq(2), Seq(2)));
+async fn own_message_sent_during_setup_is_not_skipped() {
+    let (fake, context, alice, _bob) = setup();
+    fake.send_direct(&alice, "bob", "before");
+    let access_token = token(&context, &alice);
+    let authenticated = setup::authenticate(Arc::clone(&context), access_token, None, true).await;
+    fake.send_direct(&alice, "bob", "meanwhile");
+    let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
+        panic!("authentication failed")
+    };
+    let loaded =
+        setup::load_positions(Arc::clone(&context), alice.clone(), None, initial_heads).await;
+    let position = loaded.expect("memory").positions.remove(0).1;
+    assert_eq!((position.skip_own_until, position.next, position.last), (Seq(1), Seq(2), Seq(2)));
 }
 
-/// The way to the shards from a node that is behind: what somebody said elsewhere is here once it has caught up.
-struct Behind {
-    fake: Arc<Fake>,
+/// The route of a lagging node: a message sent through another node appears only when this one
+/// catches up.
+struct LaggingRoute {
+    fake: Arc<FakeCluster>,
     sender: Mutex<Option<Identity>>,
 }
 
-impl Route for Behind {
-    fn submit(&self, slot: u16, command: Bytes) -> Routed {
+impl RouterBackend for LaggingRoute {
+    fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
         self.fake.submit(slot, command)
     }
 
     fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         let sender = self.sender.lock().take();
         if let Some(sender) = sender {
-            self.fake.say(&sender, "bob", "elsewhere");
+            self.fake.send_direct(&sender, "bob", "elsewhere");
         }
         self.fake.linearize(slot)
     }
@@ -424,50 +453,53 @@ impl Route for Behind {
 }
 
 #[tokio::test]
-async fn what_a_device_said_before_is_no_news_to_it_on_a_node_that_is_behind() {
-    let (fake, _, alice, _bob) = people();
-    fake.say(&alice, "bob", "before");
-    let parts = crate::gateway::fake::parts(&fake, Default::default());
-    let mut parts = Arc::into_inner(parts).expect("unshared");
+async fn lagging_node_skips_the_devices_earlier_messages() {
+    let (fake, _, alice, _bob) = setup();
+    fake.send_direct(&alice, "bob", "before");
     let sender = Mutex::new(Some(alice.clone()));
-    parts.router = Router::new(Arc::new(Behind { fake, sender }));
-    let parts = Arc::new(parts);
-    let hers = token(&parts, &alice);
-    let admitted = open::admit(Arc::clone(&parts), hers, None, true).await;
-    let Ok(open::Admission { said, .. }) = admitted else { panic!("she has a session") };
-    let opened = open::open(Arc::clone(&parts), alice.clone(), None, said).await;
-    let position = opened.expect("memory").positions.remove(0).1;
-    assert_eq!((position.own_until, position.last), (Seq(2), Seq(2)));
+    let route = Arc::new(LaggingRoute { fake: Arc::clone(&fake), sender });
+    let context = Arc::new(session_context(&fake, Default::default(), route));
+    let access_token = token(&context, &alice);
+    let authenticated = setup::authenticate(Arc::clone(&context), access_token, None, true).await;
+    let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
+        panic!("authentication failed")
+    };
+    let loaded =
+        setup::load_positions(Arc::clone(&context), alice.clone(), None, initial_heads).await;
+    let position = loaded.expect("memory").positions.remove(0).1;
+    assert_eq!((position.skip_own_until, position.last), (Seq(2), Seq(2)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_outlives_its_access_token_and_the_next_one_needs_another() {
-    let (fake, parts, alice, _bob) = people();
-    let old = token(&parts, &alice);
+async fn connection_outlives_access_token_but_reconnect_needs_new_one() {
+    let (fake, context, alice, _bob) = setup();
+    let old = token(&context, &alice);
     let stop = CancellationToken::new();
-    let mut client = link(&parts, Encoding::Binary, Some(old.clone()), &stop);
-    while !matches!(client.next().await, ServerFrame::CaughtUp(_)) {}
+    let mut client = open_connection(&context, Encoding::Binary, Some(old.clone()), &stop);
+    while !matches!(client.next_frame().await, ServerFrame::CaughtUp(_)) {}
     fake.clock.advance(48 * 60 * 60 * 1000);
     client.send(1, "bob", "still here").await;
-    assert_eq!(client.stored(1).await.seq, 1);
-    let mut late = link(&parts, Encoding::Binary, Some(old), &stop);
-    assert_eq!(late.closed().await, 4401);
+    assert_eq!(client.expect_stored(1).await.seq, 1);
+    let mut late = open_connection(&context, Encoding::Binary, Some(old), &stop);
+    assert_eq!(late.wait_closed().await, 4401);
     fake.apply_user(&alice.user, &UserCommand::EndSession { device: alice.device });
-    assert_eq!(client.closed().await, 4401, "with its session it ends");
+    assert_eq!(client.wait_closed().await, 4401, "ending the session closes the connection");
 }
 
 #[tokio::test(start_paused = true)]
-async fn pipelined_messages_keep_their_order_and_each_has_one_answer() {
-    let (_fake, parts, alice, bob) = people();
-    let (mut sender, _) = caught_up(&parts, &alice).await;
-    let (mut receiver, _) = caught_up(&parts, &bob).await;
+async fn pipelined_messages_keep_order_and_get_one_response_each() {
+    let (_fake, context, alice, bob) = setup();
+    let (mut sender, _) = connect_caught_up(&context, &alice).await;
+    let (mut receiver, _) = connect_caught_up(&context, &bob).await;
     let expected: Vec<String> = (1..=40).map(|number| format!("m{number}")).collect();
     for (tag, text) in (1..).zip(&expected) {
         sender.send(tag, "bob", text).await;
     }
     let mut seqs = Vec::new();
     while seqs.len() < 40 {
-        let ServerFrame::Sent(sent) = sender.next().await else { panic!("expected answers only") };
+        let ServerFrame::Sent(sent) = sender.next_frame().await else {
+            panic!("expected only send results")
+        };
         match sent.result.expect("a result") {
             frames::sent::Result::Stored(stored) => seqs.push((sent.tag, stored.seq)),
             frames::sent::Result::Problem(problem) => panic!("{problem:?}"),
@@ -475,123 +507,124 @@ async fn pipelined_messages_keep_their_order_and_each_has_one_answer() {
     }
     seqs.sort_unstable();
     assert!(seqs.iter().all(|(tag, seq)| tag == seq), "{seqs:?}");
-    assert_eq!(receiver.texts(40).await, expected);
+    assert_eq!(receiver.expect_texts(40).await, expected);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_told_as_unknown_and_the_repetition_finds_it() {
-    let (fake, parts, alice, _bob) = people();
-    let (mut sender, _) = caught_up(&parts, &alice).await;
-    fake.troubles.lock().push_back(Trouble::AnswerLost);
+async fn lost_response_is_reported_as_unknown_and_retry_is_duplicate() {
+    let (fake, context, alice, _bob) = setup();
+    let (mut sender, _) = connect_caught_up(&context, &alice).await;
+    fake.faults.lock().push_back(InjectedFault::ResponseLost);
     sender.send(1, "bob", "hello").await;
-    let frames::sent::Result::Problem(problem) = sender.sent(1).await else {
-        panic!("it was lost")
+    let frames::sent::Result::Problem(problem) = sender.expect_send_result(1).await else {
+        panic!("expected a problem for the lost response")
     };
     assert!(problem.unknown && problem.retryable, "{problem:?}");
     sender.send(2, "bob", "hello").await;
-    let stored = sender.stored(2).await;
+    let stored = sender.expect_stored(2).await;
     assert_eq!((stored.seq, stored.duplicate), (1, true));
     assert_eq!(sender.until_pong().await, []);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_to_nobody_is_refused_and_the_next_one_is_not() {
-    let (_fake, parts, alice, _bob) = people();
-    let (mut sender, _) = caught_up(&parts, &alice).await;
+async fn message_to_unknown_user_is_refused_and_next_one_succeeds() {
+    let (_fake, context, alice, _bob) = setup();
+    let (mut sender, _) = connect_caught_up(&context, &alice).await;
     sender.send(1, "nobody", "x").await;
-    let frames::sent::Result::Problem(problem) = sender.sent(1).await else {
-        panic!("nobody is there")
+    let frames::sent::Result::Problem(problem) = sender.expect_send_result(1).await else {
+        panic!("expected a problem for the unknown user")
     };
     assert_eq!((problem.code.as_str(), problem.unknown), ("no_such_user", false));
     sender.send(2, "bob", "y").await;
-    assert_eq!(sender.stored(2).await.seq, 1);
+    assert_eq!(sender.expect_stored(2).await.seq, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_writes_first_to_somebody_with_a_full_list_is_told_and_others_go_on() {
-    let (fake, parts, alice, _bob) = people();
-    let carol = fake.join("carol", 3);
-    fake.say(&carol, "bob", "before");
-    fake.meet("bob", 0..9_000);
-    let (mut stranger, _) = caught_up(&parts, &alice).await;
+async fn full_conversation_list_refuses_only_new_conversations() {
+    let (fake, context, alice, _bob) = setup();
+    let carol = fake.create_user("carol", 3);
+    fake.send_direct(&carol, "bob", "before");
+    fake.add_direct_conversations("bob", 0..9_000);
+    let (mut new_contact, _) = connect_caught_up(&context, &alice).await;
     for tag in [1, 2] {
-        stranger.send(tag, "bob", "hello").await;
-        let frames::sent::Result::Problem(problem) = stranger.sent(tag).await else {
-            panic!("he would not hear of it")
+        new_contact.send(tag, "bob", "hello").await;
+        let frames::sent::Result::Problem(problem) = new_contact.expect_send_result(tag).await
+        else {
+            panic!("expected a problem for the full list")
         };
         assert_eq!((problem.code.as_str(), problem.unknown), ("too_many_conversations", false));
     }
-    assert_eq!(parts.replica.head(direct()).expect("memory"), None, "nothing was stored");
-    let (mut friend, _) = caught_up(&parts, &carol).await;
+    assert_eq!(context.replica.head(direct()).expect("memory"), None, "nothing was stored");
+    let (mut friend, _) = connect_caught_up(&context, &carol).await;
     friend.send(3, "bob", "after").await;
-    assert_eq!(friend.stored(3).await.seq, 2);
+    assert_eq!(friend.expect_stored(3).await.seq, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_ended_session_closes_its_live_links() {
-    let (fake, parts, alice, _bob) = people();
-    let (mut client, _) = caught_up(&parts, &alice).await;
+async fn ended_session_closes_its_connections() {
+    let (fake, context, alice, _bob) = setup();
+    let (mut client, _) = connect_caught_up(&context, &alice).await;
     fake.apply_user(&alice.user, &UserCommand::EndSession { device: alice.device });
-    assert_eq!(client.closed().await, 4401);
+    assert_eq!(client.wait_closed().await, 4401);
     client.session.await.expect("the driver ended");
-    assert!(!parts.directory.is_online(&alice.user));
-    let bearer = Some(token(&parts, &alice));
-    let mut again = link(&parts, Encoding::Binary, bearer, &CancellationToken::new());
-    assert_eq!(again.closed().await, 4401);
+    assert!(!context.session_registry.is_online(&alice.user));
+    let bearer = Some(token(&context, &alice));
+    let mut again = open_connection(&context, Encoding::Binary, bearer, &CancellationToken::new());
+    assert_eq!(again.wait_closed().await, 4401);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_ended_while_its_node_was_cut_off_is_told_nothing_of_what_was_missed() {
-    let (fake, parts, alice, bob) = people();
-    let carol = fake.join("carol", 3);
-    let (mut ended, _) = caught_up(&parts, &alice).await;
-    let (mut stays, _) = caught_up(&parts, &bob).await;
-    fake.mute.store(true, Ordering::Relaxed);
+async fn session_ended_during_partition_gets_no_missed_messages() {
+    let (fake, context, alice, bob) = setup();
+    let carol = fake.create_user("carol", 3);
+    let (mut ended, _) = connect_caught_up(&context, &alice).await;
+    let (mut active, _) = connect_caught_up(&context, &bob).await;
+    fake.drop_events.store(true, Ordering::Relaxed);
     fake.apply_user(&alice.user, &UserCommand::EndSession { device: alice.device });
     for to in ["alice", "bob"] {
-        fake.say(&carol, to, "meanwhile");
+        fake.send_direct(&carol, to, "meanwhile");
     }
-    fake.mute.store(false, Ordering::Relaxed);
-    fake.replace();
-    match ended.next().await {
+    fake.drop_events.store(false, Ordering::Relaxed);
+    fake.install_snapshot();
+    match ended.next_frame().await {
         ServerFrame::Problem(problem) => assert_eq!(problem.code, "session_ended"),
-        other => panic!("expected the end, got {other:?}"),
+        other => panic!("expected session_ended, got {other:?}"),
     }
-    assert_eq!(ended.closed().await, 4401);
-    assert_eq!(stays.texts(1).await, ["meanwhile"]);
+    assert_eq!(ended.wait_closed().await, 4401);
+    assert_eq!(active.expect_texts(1).await, ["meanwhile"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_may_come_in_the_first_frame_and_only_there() {
-    let (_fake, parts, alice, _bob) = people();
+async fn token_must_be_in_the_first_frame() {
+    let (_fake, context, alice, _bob) = setup();
     let stop = CancellationToken::new();
-    let mut client = link(&parts, Encoding::Binary, None, &stop);
-    let hello = frames::Hello { token: token(&parts, &alice), version: 1, ..Default::default() };
-    client.ask(ClientFrame::Hello(hello)).await;
-    assert!(matches!(client.next().await, ServerFrame::Welcome(_)));
+    let mut client = open_connection(&context, Encoding::Binary, None, &stop);
+    let hello = frames::Hello { token: token(&context, &alice), version: 1, ..Default::default() };
+    client.request(ClientFrame::Hello(hello)).await;
+    assert!(matches!(client.next_frame().await, ServerFrame::Welcome(_)));
 
-    let mut silent = link(&parts, Encoding::Binary, None, &stop);
-    assert_eq!(silent.closed().await, 4401);
-    let mut hasty = link(&parts, Encoding::Binary, None, &stop);
-    hasty.send(1, "bob", "x").await;
-    assert_eq!(hasty.closed().await, 4401);
-    let mut garbage = link(&parts, Encoding::Binary, None, &stop);
+    let mut silent = open_connection(&context, Encoding::Binary, None, &stop);
+    assert_eq!(silent.wait_closed().await, 4401);
+    let mut early_sender = open_connection(&context, Encoding::Binary, None, &stop);
+    early_sender.send(1, "bob", "x").await;
+    assert_eq!(early_sender.wait_closed().await, 4401);
+    let mut garbage = open_connection(&context, Encoding::Binary, None, &stop);
     garbage.write(Bytes::from_static(b"\xff\xff")).await;
-    assert_eq!(garbage.closed().await, 1002);
+    assert_eq!(garbage.wait_closed().await, 1002);
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_is_read_on_the_link() {
-    let (fake, parts, alice, _bob) = people();
+async fn history_can_be_read_over_the_connection() {
+    let (fake, context, alice, _bob) = setup();
     for number in 1..=5 {
-        fake.say(&alice, "bob", &format!("m{number}"));
+        fake.send_direct(&alice, "bob", &format!("m{number}"));
     }
-    let mut client = connect(&parts, &alice).await;
+    let mut client = connect(&context, &alice).await;
     let of = Some(frames::read_history::Of::Peer("bob".to_owned()));
     let read = frames::ReadHistory { tag: 3, of, after: 2, limit: 2, ..Default::default() };
-    client.ask(ClientFrame::ReadHistory(read)).await;
+    client.request(ClientFrame::ReadHistory(read)).await;
     let page = loop {
-        if let ServerFrame::HistoryPage(page) = client.next().await {
+        if let ServerFrame::HistoryPage(page) = client.next_frame().await {
             break page;
         }
     };
@@ -600,191 +633,206 @@ async fn history_is_read_on_the_link() {
 }
 
 #[tokio::test]
-async fn no_message_waits_for_a_page_of_history() {
-    let (fake, _, alice, _bob) = people();
-    let parts = crate::gateway::fake::parts(&fake, Default::default());
-    let mut parts = Arc::into_inner(parts).expect("unshared");
-    let aside = Aside::open();
-    parts.aside = aside.clone();
-    let (mut client, _) = caught_up(&Arc::new(parts), &alice).await;
-    // Nobody else has a turn there until this test says so.
-    let (go_on, told) = std::sync::mpsc::channel::<()>();
-    let mut held = std::pin::pin!(aside.run(async move { told.recv() }));
-    assert!(held.as_mut().now_or_never().is_none());
+async fn history_read_does_not_delay_messages() {
+    let (fake, _, alice, _bob) = setup();
+    let mut context = session_context(&fake, Default::default(), fake.clone());
+    let background = BackgroundRuntime::start();
+    context.background = background.clone();
+    let (mut client, _) = connect_caught_up(&Arc::new(context), &alice).await;
+    // Block the background runtime until the test releases it.
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let mut blocker = std::pin::pin!(background.run(async move { released.recv() }));
+    assert!(blocker.as_mut().now_or_never().is_none());
     let of = Some(frames::read_history::Of::Peer("bob".to_owned()));
     let read = frames::ReadHistory { tag: 3, of, limit: 2, ..Default::default() };
-    client.ask(ClientFrame::ReadHistory(read)).await;
+    client.request(ClientFrame::ReadHistory(read)).await;
     client.send(5, "bob", "hello").await;
-    assert_eq!(client.stored(5).await.seq, 1, "before the page");
-    go_on.send(()).expect("it is held");
-    let ServerFrame::HistoryPage(page) = client.next().await else { panic!("nothing but a page") };
+    assert_eq!(client.expect_stored(5).await.seq, 1, "acknowledged before the history page");
+    release.send(()).expect("the blocker is still waiting");
+    let ServerFrame::HistoryPage(page) = client.next_frame().await else {
+        panic!("expected a history page")
+    };
     assert_eq!((page.tag, page.messages.len(), page.problem), (3, 1, None));
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_are_wished_told_and_confirmed_in_frames() {
-    let (fake, parts, alice, bob) = people();
-    fake.say(&alice, "bob", "helo");
-    let (mut hers, _) = caught_up(&parts, &alice).await;
-    let (mut his, _) = caught_up(&parts, &bob).await;
+async fn changes_are_requested_delivered_and_confirmed_in_binary() {
+    let (fake, context, alice, bob) = setup();
+    fake.send_direct(&alice, "bob", "helo");
+    let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
+    let (mut bob_conn, _) = connect_caught_up(&context, &bob).await;
     let id = Bytes::copy_from_slice(ConversationId::direct(&alice.user, &bob.user).as_bytes());
-    let wish = Some(frames::change_message::Wish::Edit("hello".to_owned()));
+    let op = Some(frames::change_message::Op::Edit("hello".to_owned()));
     let (conversation, change_id) = (id.clone(), "c1".to_owned());
-    let change = frames::ChangeMessage { tag: 5, conversation, seq: 1, change_id, wish };
+    let change = frames::ChangeMessage { tag: 5, conversation, seq: 1, change_id, op };
     for duplicate in [false, true] {
-        hers.ask(ClientFrame::ChangeMessage(change.clone())).await;
+        alice_conn.request(ClientFrame::ChangeMessage(change.clone())).await;
         let changed = loop {
-            if let ServerFrame::Changed(changed) = hers.next().await {
+            if let ServerFrame::Changed(changed) = alice_conn.next_frame().await {
                 break changed;
             }
         };
         assert_eq!((changed.tag, changed.number, changed.duplicate), (5, 1, duplicate));
     }
-    let ServerFrame::Changes(told) = his.next().await else { panic!("it is told") };
-    let told = chat::Change::try_from(told.changes[0].clone()).expect("all is there");
+    let ServerFrame::Changes(delivered) = bob_conn.next_frame().await else {
+        panic!("expected changes")
+    };
+    let delivered = chat::Change::try_from(delivered.changes[0].clone()).expect("a valid change");
     let text = Some("hello".to_owned());
-    assert_eq!(told.what, chat::What::Edited { seq: Seq(1), text });
+    assert_eq!(delivered.kind, chat::ChangeKind::Edited { seq: Seq(1), text });
     for (change, code) in [(2, "beyond_end"), (1, "")] {
         let confirm = frames::ConfirmChanges { tag: 6, conversation: id.clone(), change };
-        his.ask(ClientFrame::ConfirmChanges(confirm)).await;
-        let ServerFrame::ChangesConfirmed(answer) = his.next().await else { panic!("an answer") };
-        let problem = answer.problem.map(|problem| problem.code).unwrap_or_default();
-        assert_eq!((answer.tag, problem.as_str()), (6, code));
+        bob_conn.request(ClientFrame::ConfirmChanges(confirm)).await;
+        let ServerFrame::ChangesConfirmed(response) = bob_conn.next_frame().await else {
+            panic!("expected a confirmation")
+        };
+        let problem = response.problem.map(|problem| problem.code).unwrap_or_default();
+        assert_eq!((response.tag, problem.as_str()), (6, code));
     }
-    // The next link of this device is told nothing of it again; history reads as it was changed.
-    let (mut again, _) = caught_up(&parts, &bob).await;
+    // The device's next connection is not sent the change again, and history shows the edited text.
+    let (mut again, _) = connect_caught_up(&context, &bob).await;
     let of = Some(frames::read_history::Of::Peer("alice".to_owned()));
     let read = frames::ReadHistory { tag: 3, of, around: 1, limit: 2, ..Default::default() };
-    again.ask(ClientFrame::ReadHistory(read)).await;
-    let ServerFrame::HistoryPage(page) = again.next().await else { panic!("nothing but a page") };
-    let state = page.messages[0].state.clone().expect("it was changed");
+    again.request(ClientFrame::ReadHistory(read)).await;
+    let ServerFrame::HistoryPage(page) = again.next_frame().await else {
+        panic!("expected a history page")
+    };
+    let state = page.messages[0].state.clone().expect("the message was edited");
     assert_eq!((state.edits, state.deleted, state.digest.len()), (1, false, 32));
     assert_eq!(page.messages[0].body.clone().unwrap_or_default().text, "hello");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopping_node_says_goodbye_and_sends_its_clients_to_all_others() {
-    let (_fake, parts, alice, _bob) = people();
+async fn stopping_node_spreads_clients_over_all_other_nodes() {
+    let (_fake, context, alice, _bob) = setup();
     let stop = CancellationToken::new();
     let mut clients = Vec::new();
     for _ in 0..20 {
-        let mut client = link(&parts, Encoding::Binary, Some(token(&parts, &alice)), &stop);
-        assert!(matches!(client.next().await, ServerFrame::Welcome(_)));
+        let mut client =
+            open_connection(&context, Encoding::Binary, Some(token(&context, &alice)), &stop);
+        assert!(matches!(client.next_frame().await, ServerFrame::Welcome(_)));
         clients.push(client);
     }
     stop.cancel();
     let mut first = BTreeSet::new();
     for mut client in clients {
         let mut addresses = loop {
-            if let ServerFrame::GoAway(away) = client.next().await {
-                break away.addresses;
+            if let ServerFrame::GoAway(go_away) = client.next_frame().await {
+                break go_away.addresses;
             }
         };
         first.insert(addresses[0].clone());
         addresses.sort_unstable();
-        assert_eq!(addresses, OTHERS);
-        assert_eq!(client.closed().await, 1001);
+        assert_eq!(addresses, OTHER_NODES);
+        assert_eq!(client.wait_closed().await, 1001);
     }
-    assert_eq!(first.len(), OTHERS.len(), "each is named first to some");
+    assert_eq!(first.len(), OTHER_NODES.len(), "each address comes first for some client");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_of_a_node_that_drains_is_told_where_to_go_and_serves_until_it_has_gone() {
-    let (_fake, parts, alice, _bob) = people();
-    let (stop, over) = (CancellationToken::new(), Duration::from_secs(20));
-    let (tell, leaving) = watch::channel(None);
-    let bearer = Some(token(&parts, &alice));
-    let told = (&stop, leaving, others());
-    let mut client = link_that_is_told(&parts, Encoding::Binary, bearer, told);
-    assert!(matches!(client.next().await, ServerFrame::Welcome(_)));
-    tell.send_replace(Some(over));
-    let away = loop {
-        let frame = tokio::time::timeout(over, client.next()).await.expect("told in time");
-        if let ServerFrame::GoAway(away) = frame {
-            break away;
+async fn draining_node_sends_go_away_and_serves_during_grace_period() {
+    let (_fake, context, alice, _bob) = setup();
+    let (stop, window) = (CancellationToken::new(), Duration::from_secs(20));
+    let (drain_tx, drain) = watch::channel(None);
+    let bearer = Some(token(&context, &alice));
+    let signals = (&stop, drain, other_nodes());
+    let mut client = open_with_signals(&context, Encoding::Binary, bearer, signals);
+    assert!(matches!(client.next_frame().await, ServerFrame::Welcome(_)));
+    drain_tx.send_replace(Some(window));
+    let go_away = loop {
+        let frame = tokio::time::timeout(window, client.next_frame())
+            .await
+            .expect("GoAway within the drain window");
+        if let ServerFrame::GoAway(go_away) = frame {
+            break go_away;
         }
     };
-    assert_eq!(away.addresses.len(), OTHERS.len());
+    assert_eq!(go_away.addresses.len(), OTHER_NODES.len());
     client.send(1, "bob", "on the way").await;
-    assert!(matches!(client.sent(1).await, frames::sent::Result::Stored(_)));
-    // It stays: then it is ended.
-    assert_eq!(client.closed().await, 1001);
+    assert!(matches!(client.expect_send_result(1).await, frames::sent::Result::Stored(_)));
+    // The client does not move, so the connection is closed.
+    assert_eq!(client.wait_closed().await, 1001);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_asked_where_the_others_are_hears_when_they_have_moved() {
-    let (_fake, parts, alice, _bob) = people();
+async fn address_changes_go_to_clients_that_asked_for_them() {
+    let (_fake, context, alice, _bob) = setup();
     let stop = CancellationToken::new();
-    let (tell, others) = watch::channel(vec![OTHERS[0].to_owned()]);
+    let (addresses_tx, addresses) = watch::channel(vec![OTHER_NODES[0].to_owned()]);
     let mut clients = Vec::new();
     for nodes in [true, false] {
-        let told = (&stop, watch::channel(None).1, others.clone());
-        let mut client = link_that_is_told(&parts, Encoding::Binary, None, told);
-        let token = token(&parts, &alice);
+        let signals = (&stop, watch::channel(None).1, addresses.clone());
+        let mut client = open_with_signals(&context, Encoding::Binary, None, signals);
+        let token = token(&context, &alice);
         let hello = frames::Hello { token, version: 1, resume: None, nodes };
-        client.ask(ClientFrame::Hello(hello)).await;
-        let ServerFrame::Welcome(welcome) = client.next().await else { panic!("a welcome first") };
+        client.request(ClientFrame::Hello(hello)).await;
+        let ServerFrame::Welcome(welcome) = client.next_frame().await else {
+            panic!("expected a welcome first")
+        };
         assert_eq!(welcome.nodes.len(), usize::from(nodes));
         clients.push(client);
     }
-    tell.send_replace(vec![OTHERS[1].to_owned()]);
-    // Time passes only when nobody has anything left to do.
+    addresses_tx.send_replace(vec![OTHER_NODES[1].to_owned()]);
+    // Virtual time advances only once all tasks are idle.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     for client in &mut clients {
         let frames = client.until_pong().await.into_iter();
-        let moved = frames.filter_map(|frame| match frame {
+        let updates = frames.filter_map(|frame| match frame {
             ServerFrame::Nodes(nodes) => Some(nodes.addresses),
             _ => None,
         });
-        heard.push(moved.collect::<Vec<_>>());
+        received.push(updates.collect::<Vec<_>>());
     }
-    let once = vec![vec![OTHERS[1].to_owned()]];
-    assert_eq!(heard, [once, vec![]], "who did not ask is told nothing");
+    let once = vec![vec![OTHER_NODES[1].to_owned()]];
+    assert_eq!(received, [once, vec![]], "a client that did not ask gets no update");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_link_to_leave_marks_when_the_user_was_seen() {
-    let (fake, parts, alice, _bob) = people();
-    // It leaves within the interval of two marks: the second one waits, and tells when it left.
-    let (one, _) = caught_up(&parts, &alice).await;
+async fn last_connection_to_close_records_last_seen() {
+    let (fake, context, alice, _bob) = setup();
+    // The connection closes within the minimum interval between last-seen writes. The second write
+    // waits, and records the time of the close.
+    let (one, _) = connect_caught_up(&context, &alice).await;
     fake.clock.advance(2000);
     drop((one.reader, one.writer));
     one.session.await.expect("the driver ended");
-    let account = parts.replica.user(&alice.user).expect("memory").expect("she exists");
-    assert_eq!(account.last_seen.0, crate::gateway::fake::start().0 + 2000);
+    let account = context.replica.user(&alice.user).expect("memory").expect("the user exists");
+    assert_eq!(account.last_seen.0, crate::api::fake::start_time().0 + 2000);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_begins_from_what_is_here_when_there_is_no_quorum() {
-    let (fake, parts, alice, bob) = people();
-    fake.say(&alice, "bob", "old");
+async fn session_starts_from_local_state_without_quorum() {
+    let (fake, context, alice, bob) = setup();
+    fake.send_direct(&alice, "bob", "old");
     fake.partitioned.store(true, Ordering::Relaxed);
-    let (mut client, missed) = caught_up(&parts, &bob).await;
+    let (mut client, missed) = connect_caught_up(&context, &bob).await;
     assert_eq!(missed, ["old"]);
     client.send(1, "alice", "x").await;
-    let frames::sent::Result::Problem(problem) = client.sent(1).await else { panic!("no quorum") };
+    let frames::sent::Result::Problem(problem) = client.expect_send_result(1).await else {
+        panic!("no quorum")
+    };
     assert!(problem.retryable && !problem.unknown, "{problem:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_reads_nothing_where_nobody_could_tell_that_its_session_has_ended() {
-    let (fake, parts, alice, _bob) = people();
-    fake.say(&alice, "bob", "old");
-    let (mut client, _) = caught_up(&parts, &alice).await;
+async fn history_is_unavailable_when_session_cannot_be_verified() {
+    let (fake, context, alice, _bob) = setup();
+    fake.send_direct(&alice, "bob", "old");
+    let (mut client, _) = connect_caught_up(&context, &alice).await;
     fake.partitioned.store(true, Ordering::Relaxed);
     for (seconds, code) in [(0, ""), (5, "unavailable")] {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         let of = Some(frames::read_history::Of::Peer("bob".to_owned()));
         let consistency = frames::Consistency::Local.into();
         let read = frames::ReadHistory { tag: 3, of, limit: 1, consistency, ..Default::default() };
-        client.ask(ClientFrame::ReadHistory(read)).await;
+        client.request(ClientFrame::ReadHistory(read)).await;
         let page = loop {
-            if let ServerFrame::HistoryPage(page) = client.next().await {
+            if let ServerFrame::HistoryPage(page) = client.next_frame().await {
                 break page;
             }
         };
-        let told = page.problem.map(|problem| problem.code).unwrap_or_default();
-        assert_eq!(told, code, "after {seconds} s");
+        let actual = page.problem.map(|problem| problem.code).unwrap_or_default();
+        assert_eq!(actual, code, "after {seconds} s");
     }
 }

@@ -1,5 +1,5 @@
-//! Who is writing in the conversations of one link. Nothing of it is stored, and nothing is lost with it: whoever has said
-//! nothing for some seconds is writing no more.
+//! Typing indicators of one connection: rate limits the user's own, and times out those of other
+//! users. Nothing is persisted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,63 +7,65 @@ use std::time::Duration;
 use chat::{ConversationId, UserId};
 use tokio::time::Instant;
 
-use crate::fanout::Typing;
+use crate::delivery::fanout::TypingEvent;
 
-/// How long somebody is taken to be writing after they said so. Clients say it again while they go on.
-pub(crate) const TYPING_FOR: Duration = Duration::from_secs(6);
-/// A client that says it more often than this in one conversation is not passed on.
-const TELL_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Conversations in which one link may be writing at a time, and writers that it is told of. A screen shows a few.
-const WRITERS_MAX: usize = 64;
+/// How long a typing indicator lasts. Clients repeat it while the user keeps typing.
+pub(crate) const TYPING_TIMEOUT: Duration = Duration::from_secs(6);
+/// A repeat of the same state in the same conversation is not broadcast within this interval.
+const BROADCAST_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Limit, per connection, on both recently broadcast indicators and tracked indicators of other
+/// users. A screen shows only a few.
+const INDICATORS_MAX: usize = 64;
 
-/// What one link knows of it.
+/// The typing state of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Writers {
-    /// When the link's own user was last passed on, and as what.
-    told: BTreeMap<ConversationId, (Instant, bool)>,
-    /// Others who are writing, and until when.
-    writing: BTreeMap<(ConversationId, UserId), Instant>,
+pub(crate) struct TypingTracker {
+    /// When the user's own indicator was last broadcast, and its state.
+    last_broadcast: BTreeMap<ConversationId, (Instant, bool)>,
+    /// Other users who are typing, and when each indicator expires.
+    active: BTreeMap<(ConversationId, UserId), Instant>,
 }
 
-impl Writers {
-    /// Whether to pass on that the link's own user is writing, or no more: not when it was said just now, and not beyond
-    /// what one user can be doing.
-    pub(crate) fn may_tell(&mut self, now: Instant, id: ConversationId, on: bool) -> bool {
-        self.told.retain(|_, (at, _)| *at + TELL_INTERVAL_MIN > now);
-        let same = self.told.get(&id).is_some_and(|(_, was)| *was == on);
-        if same || self.told.len() >= WRITERS_MAX {
+impl TypingTracker {
+    /// Returns whether to broadcast the user's own indicator, and records it if so. Returns `false`
+    /// for a recent repeat, or if too many were just broadcast.
+    pub(crate) fn try_broadcast(&mut self, now: Instant, id: ConversationId, on: bool) -> bool {
+        self.last_broadcast.retain(|_, (at, _)| *at + BROADCAST_INTERVAL_MIN > now);
+        let same = self.last_broadcast.get(&id).is_some_and(|(_, was)| *was == on);
+        if same || self.last_broadcast.len() >= INDICATORS_MAX {
             return false;
         }
-        self.told.insert(id, (now, on));
+        self.last_broadcast.insert(id, (now, on));
         true
     }
 
-    /// Somebody else said so. True if that is news.
-    pub(crate) fn heard(&mut self, now: Instant, typing: &Typing) -> bool {
+    /// Records another user's indicator. Returns `true` if the client must be notified.
+    pub(crate) fn record(&mut self, now: Instant, typing: &TypingEvent) -> bool {
         let key = (typing.conversation, typing.user.clone());
-        if !typing.on {
-            return self.writing.remove(&key).is_some();
+        if !typing.is_typing {
+            return self.active.remove(&key).is_some();
         }
-        if self.writing.len() >= WRITERS_MAX && !self.writing.contains_key(&key) {
+        if self.active.len() >= INDICATORS_MAX && !self.active.contains_key(&key) {
             return false;
         }
-        self.writing.insert(key, now + TYPING_FOR).is_none()
+        self.active.insert(key, now + TYPING_TIMEOUT).is_none()
     }
 
-    /// When `expired` has something to give.
+    /// Returns when the next indicator expires.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.writing.values().min().copied()
+        self.active.values().min().copied()
     }
 
-    /// Who has not been heard for long.
-    pub(crate) fn expired(&mut self, now: Instant) -> Vec<Typing> {
-        let over: Vec<_> = self.writing.iter().filter(|(_, until)| **until <= now).collect();
-        let over: Vec<_> = over.into_iter().map(|(key, _)| key.clone()).collect();
-        over.into_iter()
+    /// Removes the expired indicators and returns a "stopped typing" update for each.
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<TypingEvent> {
+        let timed_out: Vec<_> = self.active.iter().filter(|(_, until)| **until <= now).collect();
+        let timed_out: Vec<_> = timed_out.into_iter().map(|(key, _)| key.clone()).collect();
+        timed_out
+            .into_iter()
             .map(|key| {
-                self.writing.remove(&key);
+                self.active.remove(&key);
                 let (conversation, user) = key;
-                Typing { conversation, user, on: false }
+                TypingEvent { conversation, user, is_typing: false }
             })
             .collect()
     }
@@ -75,32 +77,39 @@ mod tests {
 
     use super::*;
 
-    fn typing(user: &str, on: bool) -> Typing {
-        let conversation = ConversationId::group(&GroupId::parse("team").expect("legal"));
-        Typing { conversation, user: UserId::parse(user).expect("legal"), on }
+    fn typing(user: &str, on: bool) -> TypingEvent {
+        let conversation = ConversationId::group(&GroupId::parse("team").expect("valid"));
+        TypingEvent { conversation, user: UserId::parse(user).expect("valid"), is_typing: on }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_says_nothing_more_is_writing_no_more() {
-        let mut writers = Writers::default();
+    async fn indicator_expires_unless_repeated() {
+        let mut tracker = TypingTracker::default();
         let now = Instant::now();
-        assert!(writers.heard(now, &typing("bob", true)));
-        let later = now + TYPING_FOR / 2;
-        assert!(!writers.heard(later, &typing("bob", true)), "that is no news");
-        assert_eq!(writers.poll_timeout(), Some(later + TYPING_FOR), "but it lasts longer");
-        assert_eq!(writers.expired(now + TYPING_FOR), []);
-        assert_eq!(writers.expired(later + TYPING_FOR), [typing("bob", false)]);
-        assert_eq!(writers.poll_timeout(), None);
-        assert!(!writers.heard(later, &typing("bob", false)), "they had stopped already");
+        assert!(tracker.record(now, &typing("bob", true)));
+        let later = now + TYPING_TIMEOUT / 2;
+        assert!(!tracker.record(later, &typing("bob", true)), "a repeat is not an update");
+        assert_eq!(
+            tracker.poll_timeout(),
+            Some(later + TYPING_TIMEOUT),
+            "a repeat extends the indicator"
+        );
+        assert_eq!(tracker.take_expired(now + TYPING_TIMEOUT), []);
+        assert_eq!(tracker.take_expired(later + TYPING_TIMEOUT), [typing("bob", false)]);
+        assert_eq!(tracker.poll_timeout(), None);
+        assert!(!tracker.record(later, &typing("bob", false)), "the indicator had already expired");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_same_is_passed_on_once_in_a_while() {
-        let mut writers = Writers::default();
+    async fn repeated_indicator_is_rate_limited() {
+        let mut tracker = TypingTracker::default();
         let (now, id) = (Instant::now(), typing("bob", true).conversation);
-        assert!(writers.may_tell(now, id, true));
-        assert!(!writers.may_tell(now, id, true));
-        assert!(writers.may_tell(now, id, false), "the end is news");
-        assert!(writers.may_tell(now + TELL_INTERVAL_MIN, id, false), "and later again");
+        assert!(tracker.try_broadcast(now, id, true));
+        assert!(!tracker.try_broadcast(now, id, true));
+        assert!(tracker.try_broadcast(now, id, false), "a change of state is broadcast");
+        assert!(
+            tracker.try_broadcast(now + BROADCAST_INTERVAL_MIN, id, false),
+            "a repeat is broadcast after the interval"
+        );
     }
 }

@@ -1,5 +1,7 @@
-//! The manifest of a backup. Field names are the format; they are never renamed, and nothing here is secret: what the
-//! cluster's state holds of secrets lies in sealed chunks.
+//! The backup manifest, a JSON file that lists the chunks of one backup.
+//!
+//! The field names are part of the stored format and must never change. The manifest holds no
+//! secrets: those of the cluster state are in the encrypted chunks.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,181 +13,191 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::DecodeError;
 
-/// Names the format for readers.
+/// Identifies the manifest format.
 pub const SCHEMA: &str = "synod/backup/v1";
-/// The one version that this program writes and reads.
-pub const FORMAT_VERSION: u32 = 1;
-/// Longest manifest: some 300,000 chunks, which is 300 GB of rows. Read whole, hence bounded.
+/// The only format version that this build reads and writes.
+pub const FORMAT_VERSION: u32 = 2;
+/// Maximum size of a manifest, which is read into memory at once. Enough for about 300,000 chunks,
+/// or 300 GB of rows.
 pub const MANIFEST_BYTES_MAX: u64 = 64 << 20;
-/// Longest chunk, sealed: one row may be 16 MiB, and a chunk holds at least one row.
+/// Maximum size of an encrypted chunk. A chunk holds at least one row, and a row can be 16 MiB.
 pub const CHUNK_BYTES_MAX: u64 = 32 << 20;
-/// Groups of a cluster, group 0 included.
+/// Maximum number of Raft groups in a cluster, including group 0.
 const GROUPS_MAX: usize = 257;
 
-/// The name of a chunk: 32 bytes, in text hexadecimal. No text that is none ever becomes a part of a path.
+/// The name of a chunk: 32 bytes, written as lowercase hex. Parsing is strict because the name
+/// becomes part of a file path.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Name(pub [u8; 32]);
+pub struct ChunkName(pub [u8; 32]);
 
-/// Names a backup within its folder; the order of names is the order of their times.
+/// The name of a backup within its directory. Ids sort chronologically.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct BackupId(String);
 
-/// Why a text is no name of a backup.
+/// The string is not a valid [`BackupId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a backup is named by 1 to {} of 0-9 A-Z a-z and '-'", BackupId::BYTES_MAX)]
+#[error("a backup id must have 1 to {} characters from 0-9, A-Z, a-z and '-'", BackupId::BYTES_MAX)]
 pub struct BackupIdError;
 
-/// A chunk of rows or assets, as the manifest lists it.
+/// A reference from the manifest to a chunk of rows, assets or log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkRef {
-    /// Its name.
-    pub name: Name,
-    /// Bytes of its file.
+    /// The chunk's name.
+    pub name: ChunkName,
+    /// The size of the chunk's file in bytes.
     pub bytes: u64,
-    /// SHA-256 of its file, for whoever checks a copy without the key.
-    pub sha256: Name,
+    /// The SHA-256 of the chunk's file, so that a copy can be verified without the backup key.
+    pub sha256: ChunkName,
 }
 
-/// What of one Raft group is in a backup.
+/// The manifest's section for one Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupPart {
-    /// Which; 0 is the cluster's own.
+pub struct GroupSection {
+    /// The group's id. Group 0 is the metadata group.
     pub group: u32,
-    /// Its slots, `first..end`; nothing of group 0.
+    /// Start of the group's slot range. The range is empty for group 0.
     pub first_slot: u16,
-    /// The first slot that is not its any more.
+    /// End of the group's slot range, exclusive.
     pub end_slot: u16,
-    /// The term of the last entry that is in its conversations.
+    /// The term of the last log entry reflected in the conversation rows.
     pub term: u64,
-    /// The index of that entry.
+    /// The index of the last log entry reflected in the conversation rows.
     pub index: u64,
-    /// The index of the last entry that is in its users and assets; never below `index`.
+    /// The index of the last log entry reflected in the user and asset rows. At least `index`.
     pub users_index: u64,
-    /// How many rows there are.
+    /// The number of rows.
     pub rows: u64,
-    /// The rows of conversations and what is owed, then those of users and assets.
+    /// The row chunks: conversations and the outbox first, then users and assets.
     pub chunks: Vec<ChunkRef>,
 }
 
-/// What of assets is in a backup.
+/// The manifest's section for assets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AssetPart {
-    /// How many.
+pub struct AssetSection {
+    /// The number of assets.
     pub count: u64,
-    /// Their bytes.
+    /// Their total size in bytes.
     pub bytes: u64,
-    /// Of how many nobody had the bytes.
+    /// The number of assets whose data no node had.
     pub missing: u64,
-    /// What was read again of those that were in an earlier backup.
-    #[serde(default, skip_serializing_if = "Looked::is_nothing")]
-    pub looked: Looked,
-    /// Lists of assets.
+    /// The result of re-reading asset data that earlier backups wrote.
+    #[serde(rename = "looked", default, skip_serializing_if = "RereadStats::is_default")]
+    pub reread: RereadStats,
+    /// The chunks that list the assets.
     pub chunks: Vec<ChunkRef>,
 }
 
-/// What a backup read again of the bytes that earlier ones had written. Each piece has its turn, over and over.
+/// Statistics on the asset data of earlier backups that this backup re-read to detect corruption.
+/// Every data chunk becomes due for this periodically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Looked {
-    /// All whose turn came by then, milliseconds since 1970. 0: by a build that read none.
+pub struct RereadStats {
+    /// All chunks due by this time were re-read, in milliseconds since the Unix epoch. 0 if the
+    /// backup was written by a build that does not re-read.
     pub until_ms: u64,
-    /// How many pieces.
-    pub pieces: u64,
-    /// Of so many assets one was not as it was written, and their bytes were to be had anew.
+    /// The number of chunks re-read.
+    #[serde(rename = "pieces")]
+    pub chunks: u64,
+    /// The number of assets that had a corrupt chunk and had to be copied again.
     pub damaged: u64,
 }
 
-impl Looked {
-    fn is_nothing(&self) -> bool {
+impl RereadStats {
+    fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// How large a backup is, and how much of it was not in the folder before. Bytes are those of files.
+/// The size of a backup, and how much of it was new to the backup directory. Sizes are file sizes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Totals {
-    /// Chunks, those of assets included.
+pub struct BackupTotals {
+    /// The number of chunks, including those of assets.
     pub chunks: u64,
-    /// Their bytes.
+    /// The size of all chunks in bytes.
     pub bytes: u64,
-    /// Chunks that this backup wrote.
+    /// The number of chunks that this backup wrote.
     pub new_chunks: u64,
-    /// Their bytes.
+    /// The size of the new chunks in bytes.
     pub new_bytes: u64,
 }
 
-/// One backup. Also a stretch of the log behind it: that has no rows but those of group 0, and entries instead.
+/// Describes one backup or one log archive segment. A segment has log entries instead of rows,
+/// except for the rows of group 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// [`SCHEMA`].
+    /// Always [`SCHEMA`].
     pub schema: String,
-    /// [`FORMAT_VERSION`].
+    /// Always [`FORMAT_VERSION`].
     pub version: u32,
-    /// Its name.
+    /// The backup's id.
     pub id: BackupId,
-    /// The cluster that it is of.
+    /// The id of the cluster that was backed up.
     pub cluster: String,
-    /// That cluster's history epoch.
+    /// The cluster's history epoch.
     pub history_epoch: u64,
-    /// The node that made it.
+    /// The node that made the backup.
     pub node: u64,
-    /// When it was begun, milliseconds since 1970. What was acknowledged before is in it.
-    pub begun_at_ms: u64,
-    /// When it was done.
+    /// The start time in milliseconds since the Unix epoch. The backup contains every write
+    /// acknowledged before it.
+    #[serde(rename = "begun_at_ms")]
+    pub started_at_ms: u64,
+    /// The completion time in milliseconds since the Unix epoch.
     pub ended_at_ms: u64,
-    /// Tells the backup key from others, hexadecimal.
+    /// The fingerprint of the backup key, in hex.
     pub key: String,
-    /// Every group, ascending.
-    pub groups: Vec<GroupPart>,
-    /// Assets.
-    pub assets: AssetPart,
-    /// Entries of the shards' logs, up to those that `groups` names.
+    /// Every Raft group, sorted by id.
+    pub groups: Vec<GroupSection>,
+    /// The assets.
+    pub assets: AssetSection,
+    /// The chunks of archived log entries, up to the indexes given in `groups`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log: Vec<ChunkRef>,
-    /// Sizes.
-    pub totals: Totals,
+    /// The size of the backup.
+    pub totals: BackupTotals,
 }
 
 impl Manifest {
-    /// The part of a group.
+    /// Returns the section for the given Raft group.
     #[must_use]
-    pub fn group(&self, group: u32) -> Option<&GroupPart> {
-        self.groups.iter().find(|part| part.group == group)
+    pub fn group(&self, group: u32) -> Option<&GroupSection> {
+        self.groups.iter().find(|section| section.group == group)
     }
 
-    /// Every chunk that it lists itself; those of assets' bytes are in its lists of assets.
+    /// Returns every chunk that the manifest lists directly. Asset data chunks are not included:
+    /// they are listed in the asset list chunks.
     pub fn chunks(&self) -> impl Iterator<Item = &ChunkRef> {
-        let rows = self.groups.iter().flat_map(|part| &part.chunks);
+        let rows = self.groups.iter().flat_map(|section| &section.chunks);
         rows.chain(&self.assets.chunks).chain(&self.log)
     }
 
-    fn check(&self) -> Result<(), DecodeError> {
-        let require = |holds, field| {
-            if holds { Ok(()) } else { Err(DecodeError::new(field, "out of bounds")) }
+    fn validate(&self) -> Result<(), DecodeError> {
+        let require = |condition, field| {
+            if condition { Ok(()) } else { Err(DecodeError::new(field, "out of bounds")) }
         };
-        let groups: BTreeSet<u32> = self.groups.iter().map(|part| part.group).collect();
+        let groups: BTreeSet<u32> = self.groups.iter().map(|section| section.group).collect();
         let ascending = self.groups.windows(2).all(|pair| pair[0].group < pair[1].group);
         require(ascending && groups.len() <= GROUPS_MAX, "manifest.groups")?;
         require(groups.contains(&0), "manifest.groups")?;
-        for part in &self.groups {
-            require(part.first_slot <= part.end_slot, "manifest.groups.slots")?;
-            require(part.end_slot <= chat::SLOTS, "manifest.groups.slots")?;
-            require(part.index <= part.users_index, "manifest.groups.index")?;
-            require(part.users_index < 1 << 62, "manifest.groups.index")?;
+        for section in &self.groups {
+            require(section.first_slot <= section.end_slot, "manifest.groups.slots")?;
+            require(section.end_slot <= chat::SLOTS, "manifest.groups.slots")?;
+            require(section.index <= section.users_index, "manifest.groups.index")?;
+            require(section.users_index < 1 << 62, "manifest.groups.index")?;
         }
         require(self.chunks().all(|chunk| chunk.bytes <= CHUNK_BYTES_MAX), "manifest.chunks.bytes")
     }
 }
 
-/// The bytes of a manifest: JSON in lines.
+/// Encodes a manifest as pretty-printed JSON.
 #[must_use]
 pub fn encode_manifest(manifest: &Manifest) -> Bytes {
-    serde_json::to_vec_pretty(manifest).expect("text keys and no fallible parts").into()
+    serde_json::to_vec_pretty(manifest).expect("a manifest always serializes to JSON").into()
 }
 
-/// The manifest that these bytes mean.
+/// Decodes and validates a manifest.
 ///
 /// # Errors
-/// [`DecodeError`] when they are none, of another version (`manifest.version`), or out of bounds.
+/// [`DecodeError`] if it is malformed, has another format version (the field is then
+/// `manifest.version`), or has a value out of bounds.
 pub fn decode_manifest(bytes: &[u8]) -> Result<Manifest, DecodeError> {
     #[derive(Deserialize)]
     struct Version {
@@ -195,25 +207,29 @@ pub fn decode_manifest(bytes: &[u8]) -> Result<Manifest, DecodeError> {
     if bytes.len() as u64 > MANIFEST_BYTES_MAX {
         return Err(DecodeError::new("manifest", "too long"));
     }
-    // First, so that a later version is told as such and not as a field that is missing.
-    let found: Version = serde_json::from_slice(bytes).map_err(DecodeError::of("manifest"))?;
+    // Check the version first, so that a newer format is reported as such and not as a missing
+    // field.
+    let found: Version =
+        serde_json::from_slice(bytes).map_err(DecodeError::for_field("manifest"))?;
     if found.schema != SCHEMA || found.version != FORMAT_VERSION {
         let found = format!(
-            "{} version {}, not {SCHEMA} version {FORMAT_VERSION}",
+            "found {} version {}, expected {SCHEMA} version {FORMAT_VERSION}: use the release \
+             that wrote it",
             found.schema, found.version
         );
         return Err(DecodeError::new("manifest.version", found));
     }
-    let manifest: Manifest = serde_json::from_slice(bytes).map_err(DecodeError::of("manifest"))?;
-    manifest.check()?;
+    let manifest: Manifest =
+        serde_json::from_slice(bytes).map_err(DecodeError::for_field("manifest"))?;
+    manifest.validate()?;
     Ok(manifest)
 }
 
 impl BackupId {
-    /// Longest name: far above a time and a node.
+    /// Maximum length of an id. Generated ids, a timestamp and a node id, are much shorter.
     pub const BYTES_MAX: usize = 64;
 
-    /// The name as text.
+    /// Returns the id as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -224,9 +240,9 @@ impl FromStr for BackupId {
     type Err = BackupIdError;
 
     fn from_str(text: &str) -> Result<Self, BackupIdError> {
-        let plain = text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        let fits = (1..=Self::BYTES_MAX).contains(&text.len());
-        if plain && fits { Ok(Self(text.to_owned())) } else { Err(BackupIdError) }
+        let valid_chars = text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+        let valid_length = (1..=Self::BYTES_MAX).contains(&text.len());
+        if valid_chars && valid_length { Ok(Self(text.to_owned())) } else { Err(BackupIdError) }
     }
 }
 
@@ -242,12 +258,12 @@ impl<'de> Deserialize<'de> for BackupId {
     }
 }
 
-impl Name {
+impl ChunkName {
     fn parse(text: &str) -> Option<Self> {
         let mut name = [0; 32];
         let digits = text.as_bytes();
-        let lower = |b: &u8| b.is_ascii_digit() || (b'a'..=b'f').contains(b);
-        if digits.len() != 2 * name.len() || !digits.iter().all(lower) {
+        let is_lower_hex = |b: &u8| b.is_ascii_digit() || (b'a'..=b'f').contains(b);
+        if digits.len() != 2 * name.len() || !digits.iter().all(is_lower_hex) {
             return None;
         }
         for (byte, pair) in name.iter_mut().zip(digits.chunks_exact(2)) {
@@ -257,33 +273,34 @@ impl Name {
     }
 }
 
-impl FromStr for Name {
+impl FromStr for ChunkName {
     type Err = DecodeError;
 
     fn from_str(text: &str) -> Result<Self, DecodeError> {
-        Self::parse(text).ok_or_else(|| DecodeError::new("name", "not 64 hexadecimal digits"))
+        Self::parse(text)
+            .ok_or_else(|| DecodeError::new("name", "expected 64 lowercase hex digits"))
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ChunkName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl fmt::Debug for Name {
+impl fmt::Debug for ChunkName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl Serialize for Name {
+impl Serialize for ChunkName {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Name {
+impl<'de> Deserialize<'de> for ChunkName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
@@ -296,8 +313,8 @@ mod tests {
     use super::*;
 
     fn manifest() -> Manifest {
-        let chunk = ChunkRef { name: Name([1; 32]), bytes: 9, sha256: Name([2; 32]) };
-        let part = |group| GroupPart {
+        let chunk = ChunkRef { name: ChunkName([1; 32]), bytes: 9, sha256: ChunkName([2; 32]) };
+        let section = |group| GroupSection {
             group,
             first_slot: 0,
             end_slot: 16,
@@ -310,63 +327,67 @@ mod tests {
         Manifest {
             schema: SCHEMA.into(),
             version: FORMAT_VERSION,
-            id: "20261123T030000Z-n1".parse().expect("legal"),
+            id: "20261123T030000Z-n1".parse().expect("valid"),
             cluster: "demo".into(),
             history_epoch: 0,
             node: 1,
-            begun_at_ms: 1,
+            started_at_ms: 1,
             ended_at_ms: 2,
             key: "00".into(),
-            groups: vec![part(0), part(1)],
-            assets: AssetPart { chunks: vec![chunk], ..AssetPart::default() },
+            groups: vec![section(0), section(1)],
+            assets: AssetSection { chunks: vec![chunk], ..AssetSection::default() },
             log: vec![chunk],
-            totals: Totals::default(),
+            totals: BackupTotals::default(),
         }
     }
 
     #[test]
-    fn a_manifest_survives_its_bytes() {
+    fn manifest_round_trips() {
         let manifest = manifest();
         assert_eq!(decode_manifest(&encode_manifest(&manifest)), Ok(manifest));
     }
 
     #[test]
-    fn another_version_is_told_as_such() {
-        let later = Manifest { version: 2, ..manifest() };
-        let refused = decode_manifest(&encode_manifest(&later)).expect_err("not ours");
-        assert_eq!(refused.field, "manifest.version");
+    fn other_format_version_is_reported() {
+        let newer = Manifest { version: FORMAT_VERSION + 1, ..manifest() };
+        let error = decode_manifest(&encode_manifest(&newer)).expect_err("unsupported version");
+        assert_eq!(error.field, "manifest.version");
         let bare = br#"{"schema":"synod/backup/v9","version":1}"#;
-        assert_eq!(decode_manifest(bare).expect_err("not ours").field, "manifest.version");
+        assert_eq!(
+            decode_manifest(bare).expect_err("unsupported schema").field,
+            "manifest.version"
+        );
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_name() {
-        let refused = |manifest: &Manifest| {
-            decode_manifest(&encode_manifest(manifest)).expect_err("it cannot be").field
+    fn invalid_manifest_error_names_the_field() {
+        let error_field = |manifest: &Manifest| {
+            decode_manifest(&encode_manifest(manifest)).expect_err("manifest is invalid").field
         };
-        let mut twice = manifest();
-        twice.groups[1].group = 0;
-        assert_eq!(refused(&twice), "manifest.groups");
-        let mut beyond = manifest();
-        beyond.groups[1].end_slot = chat::SLOTS + 1;
-        assert_eq!(refused(&beyond), "manifest.groups.slots");
-        let mut behind = manifest();
-        behind.groups[1].users_index = 6;
-        assert_eq!(refused(&behind), "manifest.groups.index");
-        let mut vast = manifest();
-        vast.assets.chunks[0].bytes = CHUNK_BYTES_MAX + 1;
-        assert_eq!(refused(&vast), "manifest.chunks.bytes");
+        let mut duplicate_group = manifest();
+        duplicate_group.groups[1].group = 0;
+        assert_eq!(error_field(&duplicate_group), "manifest.groups");
+        let mut bad_slots = manifest();
+        bad_slots.groups[1].end_slot = chat::SLOTS + 1;
+        assert_eq!(error_field(&bad_slots), "manifest.groups.slots");
+        let mut bad_index = manifest();
+        bad_index.groups[1].users_index = 6;
+        assert_eq!(error_field(&bad_index), "manifest.groups.index");
+        let mut oversized = manifest();
+        oversized.assets.chunks[0].bytes = CHUNK_BYTES_MAX + 1;
+        assert_eq!(error_field(&oversized), "manifest.chunks.bytes");
     }
 
     #[test]
-    fn no_name_is_a_path() {
-        for wrong in ["", "..", "a/b", "a.b", " a", &"a".repeat(65)] {
-            assert!(wrong.parse::<BackupId>().is_err(), "{wrong}");
+    fn backup_ids_and_chunk_names_reject_paths() {
+        for invalid in ["", "..", "a/b", "a.b", " a", &"a".repeat(65)] {
+            assert!(invalid.parse::<BackupId>().is_err(), "{invalid}");
         }
-        for wrong in ["", "../../etc/passwd", &"A".repeat(64), &"0".repeat(63), &"é".repeat(32)] {
-            assert!(wrong.parse::<Name>().is_err(), "{wrong}");
+        for invalid in ["", "../../etc/passwd", &"A".repeat(64), &"0".repeat(63), &"é".repeat(32)]
+        {
+            assert!(invalid.parse::<ChunkName>().is_err(), "{invalid}");
         }
-        let name = Name([0xa5; 32]);
+        let name = ChunkName([0xa5; 32]);
         assert_eq!(name.to_string().parse(), Ok(name));
     }
 
@@ -374,7 +395,7 @@ mod tests {
         #[test]
         fn random_text_never_panics(text in crate::arbitrary::text(60)) {
             let _ = decode_manifest(text.as_bytes());
-            let _ = text.parse::<Name>();
+            let _ = text.parse::<ChunkName>();
             let _ = text.parse::<BackupId>();
         }
     }

@@ -1,4 +1,4 @@
-//! Commands to records of assets, to what users keep of them, and to the fences of conversations.
+//! Encoding of commands for asset records, storage accounting and conversation fences.
 
 use bytes::Bytes;
 use chat::{
@@ -8,9 +8,9 @@ use prost::Message as _;
 
 use super::Command;
 use crate::log::{self, asset_command::Command as Wire};
-use crate::{DecodeError, read};
+use crate::{DecodeError, convert};
 
-/// The bytes of a command to the record of `asset`.
+/// Encodes a command for the record of `asset`.
 pub fn encode_asset_command(asset: AssetId, command: &AssetCommand) -> Bytes {
     encode(
         asset,
@@ -25,12 +25,12 @@ pub fn encode_asset_command(asset: AssetId, command: &AssetCommand) -> Bytes {
                 })
             }
             AssetCommand::Grant { conversation, by, fence } => Wire::Grant(log::GrantAsset {
-                conversation: read::conversation_bytes(*conversation),
+                conversation: convert::conversation_bytes(*conversation),
                 by: by.as_str().to_owned(),
                 fence: fence.0,
             }),
             AssetCommand::Revoke { conversation, below } => Wire::Revoke(log::RevokeAsset {
-                conversation: read::conversation_bytes(*conversation),
+                conversation: convert::conversation_bytes(*conversation),
                 below: below.0,
             }),
             AssetCommand::AddHolder { holder } => {
@@ -43,7 +43,7 @@ pub fn encode_asset_command(asset: AssetId, command: &AssetCommand) -> Bytes {
     )
 }
 
-/// The bytes of a command about what `user` keeps, for `asset`.
+/// Encodes a command that charges `asset` to the storage quota of `user`, or releases it.
 pub fn encode_storage_command(user: &UserId, asset: AssetId, command: &StorageCommand) -> Bytes {
     let user = user.as_str().to_owned();
     encode(
@@ -64,40 +64,40 @@ fn encode(asset: AssetId, command: Wire) -> Bytes {
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-/// The bytes of [`Command::RaiseFence`].
+/// Encodes a [`Command::RaiseFence`].
 pub fn encode_raise_fence(conversation: ConversationId, to: Fence) -> Bytes {
-    let conversation = read::conversation_bytes(conversation);
+    let conversation = convert::conversation_bytes(conversation);
     let command = log::command::Command::RaiseFence(log::RaiseFence { conversation, to: to.0 });
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-pub(super) fn read_raise_fence(raise: &log::RaiseFence) -> Result<Command, DecodeError> {
-    let conversation = read::conversation("raise_fence.conversation", &raise.conversation)?;
+pub(super) fn raise_fence_from_wire(raise: &log::RaiseFence) -> Result<Command, DecodeError> {
+    let conversation = convert::conversation("raise_fence.conversation", &raise.conversation)?;
     Ok(Command::RaiseFence { conversation, to: Fence(raise.to) })
 }
 
-/// A command and what it is about, checked.
-pub(super) fn read(command: log::AssetCommand) -> Result<Command, DecodeError> {
-    let id = read::asset("command.asset", &command.asset)?;
+/// Validates and converts an asset or storage command.
+pub(super) fn from_wire(command: log::AssetCommand) -> Result<Command, DecodeError> {
+    let id = convert::asset("command.asset", &command.asset)?;
     let to_asset = |command| Ok(Command::Asset { id, command });
     let to_storage = |user: &str, command| {
-        Ok(Command::Storage { user: read::user("command.user", user)?, asset: id, command })
+        Ok(Command::Storage { user: convert::user("command.user", user)?, asset: id, command })
     };
     match command.command.ok_or_else(|| DecodeError::missing("command.command"))? {
         Wire::Create(create) => to_asset(AssetCommand::Create {
-            owner: read::user("create.owner", &create.owner)?,
+            owner: convert::user("create.owner", &create.owner)?,
             size: create.size,
-            sha256: read::digest("create.sha256", &create.sha256)?,
+            sha256: convert::digest("create.sha256", &create.sha256)?,
             media_type: create.media_type,
             holders: create.holders.into_iter().map(Holder).collect(),
         }),
         Wire::Grant(grant) => to_asset(AssetCommand::Grant {
-            conversation: read::conversation("grant.conversation", &grant.conversation)?,
-            by: read::user("grant.by", &grant.by)?,
+            conversation: convert::conversation("grant.conversation", &grant.conversation)?,
+            by: convert::user("grant.by", &grant.by)?,
             fence: Fence(grant.fence),
         }),
         Wire::Revoke(revoke) => to_asset(AssetCommand::Revoke {
-            conversation: read::conversation("revoke.conversation", &revoke.conversation)?,
+            conversation: convert::conversation("revoke.conversation", &revoke.conversation)?,
             below: Fence(revoke.below),
         }),
         Wire::AddHolder(add) => to_asset(AssetCommand::AddHolder { holder: Holder(add.holder) }),

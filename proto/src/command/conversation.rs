@@ -1,44 +1,47 @@
-//! Commands to conversations. A message is written without copying its text; the others are rare.
+//! Encoding of conversation commands.
+//!
+//! Sends are on the hot path and are encoded by hand to avoid an intermediate copy of the text. The
+//! other commands use the generated types.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use chat::{
-    ChangeMessage, ChangeNumber, Command, ConversationId, Fence, GroupId, History, SendMessage,
-    Seq, UserId, Wish,
+    ChangeMessage, ChangeNumber, Command, ConversationId, Fence, Fingerprint, GroupId,
+    HistoryVisibility, MessageOp, SendMessage, Seq, UserId,
 };
 use prost::Message as _;
 
 use crate::log::{self, conversation_command::Command as Wire};
-use crate::{DecodeError, change, frames, read, wire};
+use crate::{DecodeError, change, convert, frames, wire};
 
-/// The bytes of a command to the conversation `id`.
+/// Encodes a command for the conversation `id`.
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
     let wire = match command {
         Command::Send(send) => return encode_send(id, send),
         Command::CreateGroup { group, name, owner, members, history } => {
-            Wire::CreateGroup(create_group(group, name, owner, members, *history))
+            Wire::CreateGroup(create_group_to_wire(group, name, owner, members, *history))
         }
         Command::AddMembers { by, members } => Wire::AddMembers(log::AddMembers {
             by: by.as_str().to_owned(),
-            members: names(members),
+            members: users_to_wire(members),
         }),
         Command::RemoveMember { by, member } => Wire::RemoveMember(log::RemoveMember {
             by: by.as_str().to_owned(),
             member: member.as_str().to_owned(),
         }),
-        Command::Change(change) => Wire::ChangeMessage(change_message(change)),
+        Command::Change(change) => Wire::ChangeMessage(change_message_to_wire(change)),
         Command::RenameGroup { by, name } => {
             Wire::RenameGroup(log::RenameGroup { by: by.as_str().to_owned(), name: name.clone() })
         }
         Command::SetRole { by, member, role } => Wire::SetRole(log::SetRole {
             by: by.as_str().to_owned(),
             member: member.as_str().to_owned(),
-            role: change::role_number(*role),
+            role: change::role_to_wire(*role),
         }),
         Command::SetRetention { by, retention } => Wire::SetRetention(log::SetRetention {
             by: by.as_str().to_owned(),
-            seconds: change::seconds(*retention),
+            seconds: change::retention_to_wire(*retention),
         }),
         Command::Expire { up_to } => Wire::Expire(log::Expire { up_to: up_to.0 }),
         Command::ConfirmChanges { user, device, change } => {
@@ -57,7 +60,7 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
         }),
     };
     let command = log::ConversationCommand {
-        conversation: read::conversation_bytes(id),
+        conversation: convert::conversation_bytes(id),
         command: Some(wire),
     };
     let command = log::command::Command::Conversation(command);
@@ -65,7 +68,7 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
 }
 
 fn encode_send(id: ConversationId, send: &SendMessage) -> Bytes {
-    let mut out = Vec::with_capacity(wire::body_room(&send.body));
+    let mut out = Vec::with_capacity(wire::body_capacity(&send.body));
     wire::nested(&mut out, 1, |out| {
         wire::bytes(out, 1, id.as_bytes());
         wire::nested(out, 5, |out| {
@@ -76,130 +79,139 @@ fn encode_send(id: ConversationId, send: &SendMessage) -> Bytes {
             wire::string(out, 5, send.message_id.as_str());
             wire::nested(out, 6, |out| wire::body(out, &send.body));
             wire::uint64(out, 7, send.fence.0);
+            if let Some(predecessor) = send.predecessor {
+                wire::uint64_always(out, 10, predecessor.0);
+            }
+            wire::bytes(out, 15, convert::salt_bytes(&send.body.salt));
         });
     });
     out.into()
 }
 
-fn change_message(change: &ChangeMessage) -> log::ChangeMessage {
-    use log::change_message::Wish as Wire;
+fn change_message_to_wire(change: &ChangeMessage) -> log::ChangeMessage {
+    use log::change_message::Op as Wire;
     log::ChangeMessage {
         by: change.by.as_str().to_owned(),
         device: change.device.0,
         change_id: change.change_id.as_str().to_owned(),
         seq: change.seq.0,
-        wish: Some(match &change.wish {
-            Wish::Edit(text) => Wire::Edit(text.clone()),
-            Wish::Delete => Wire::Delete(frames::Nothing {}),
-            Wish::React(reaction) => Wire::React(reaction.clone()),
+        op: Some(match &change.op {
+            MessageOp::Edit(text) => Wire::Edit(text.clone()),
+            MessageOp::Delete => Wire::Delete(frames::Empty {}),
+            MessageOp::React(reaction) => Wire::React(reaction.clone()),
         }),
     }
 }
 
-fn create_group(
+fn create_group_to_wire(
     group: &GroupId,
     name: &str,
     owner: &UserId,
     members: &BTreeSet<UserId>,
-    history: History,
+    history: HistoryVisibility,
 ) -> log::CreateGroup {
     log::CreateGroup {
         group: group.as_str().to_owned(),
         name: name.to_owned(),
         owner: owner.as_str().to_owned(),
-        members: names(members),
-        history_all: history == History::All,
+        members: users_to_wire(members),
+        history_all: history == HistoryVisibility::All,
     }
 }
 
-fn names(members: &BTreeSet<UserId>) -> Vec<String> {
+fn users_to_wire(members: &BTreeSet<UserId>) -> Vec<String> {
     members.iter().map(|member| member.as_str().to_owned()).collect()
 }
 
-/// A command and whom it is for, checked.
-pub(super) fn read(
+/// Validates and converts a conversation command, and returns it with the conversation's id.
+pub(super) fn from_wire(
     command: log::ConversationCommand,
 ) -> Result<(ConversationId, Command), DecodeError> {
-    let id = read::conversation("command.conversation", &command.conversation)?;
+    let id = convert::conversation("command.conversation", &command.conversation)?;
     let command = match command.command.ok_or_else(|| DecodeError::missing("command.command"))? {
         Wire::CreateGroup(create) => Command::CreateGroup {
-            group: read::group("create_group.group", &create.group)?,
-            owner: read::user("create_group.owner", &create.owner)?,
-            members: users("create_group.members", &create.members)?,
-            history: if create.history_all { History::All } else { History::SinceJoin },
+            group: convert::group("create_group.group", &create.group)?,
+            owner: convert::user("create_group.owner", &create.owner)?,
+            members: users_from_wire("create_group.members", &create.members)?,
+            history: if create.history_all {
+                HistoryVisibility::All
+            } else {
+                HistoryVisibility::SinceJoin
+            },
             name: create.name,
         },
         Wire::AddMembers(add) => Command::AddMembers {
-            by: read::user("add_members.by", &add.by)?,
-            members: users("add_members.members", &add.members)?,
+            by: convert::user("add_members.by", &add.by)?,
+            members: users_from_wire("add_members.members", &add.members)?,
         },
         Wire::RemoveMember(remove) => Command::RemoveMember {
-            by: read::user("remove_member.by", &remove.by)?,
-            member: read::user("remove_member.member", &remove.member)?,
+            by: convert::user("remove_member.by", &remove.by)?,
+            member: convert::user("remove_member.member", &remove.member)?,
         },
-        Wire::SendMessage(send) => Command::Send(read_send(send)?),
+        Wire::SendMessage(send) => Command::Send(send_from_wire(send)?),
         Wire::Confirm(confirm) => Command::Confirm {
-            user: read::user("confirm.user", &confirm.user)?,
-            device: read::device("confirm.device", confirm.device)?,
+            user: convert::user("confirm.user", &confirm.user)?,
+            device: convert::device("confirm.device", confirm.device)?,
             seq: Seq(confirm.seq),
             read: confirm.read,
             hidden: confirm.hidden,
         },
-        Wire::ChangeMessage(change) => Command::Change(read_change(change)?),
+        Wire::ChangeMessage(change) => Command::Change(change_message_from_wire(change)?),
         Wire::RenameGroup(rename) => Command::RenameGroup {
-            by: read::user("rename_group.by", &rename.by)?,
+            by: convert::user("rename_group.by", &rename.by)?,
             name: rename.name,
         },
         Wire::SetRole(set) => Command::SetRole {
-            by: read::user("set_role.by", &set.by)?,
-            member: read::user("set_role.member", &set.member)?,
-            role: change::role("set_role.role", set.role)?,
+            by: convert::user("set_role.by", &set.by)?,
+            member: convert::user("set_role.member", &set.member)?,
+            role: change::role_from_wire("set_role.role", set.role)?,
         },
         Wire::SetRetention(set) => Command::SetRetention {
-            by: read::user("set_retention.by", &set.by)?,
-            retention: change::retention(set.seconds),
+            by: convert::user("set_retention.by", &set.by)?,
+            retention: change::retention_from_wire(set.seconds),
         },
         Wire::Expire(expire) => Command::Expire { up_to: Seq(expire.up_to) },
         Wire::ConfirmChanges(confirm) => Command::ConfirmChanges {
-            user: read::user("confirm_changes.user", &confirm.user)?,
-            device: read::device("confirm_changes.device", confirm.device)?,
+            user: convert::user("confirm_changes.user", &confirm.user)?,
+            device: convert::device("confirm_changes.device", confirm.device)?,
             change: ChangeNumber(confirm.change),
         },
     };
     Ok((id, command))
 }
 
-fn read_change(change: log::ChangeMessage) -> Result<ChangeMessage, DecodeError> {
-    use log::change_message::Wish as Wire;
+fn change_message_from_wire(change: log::ChangeMessage) -> Result<ChangeMessage, DecodeError> {
+    use log::change_message::Op as Wire;
     Ok(ChangeMessage {
-        by: read::user("change_message.by", &change.by)?,
-        device: read::device("change_message.device", change.device)?,
-        change_id: read::message_id("change_message.change_id", &change.change_id)?,
+        by: convert::user("change_message.by", &change.by)?,
+        device: convert::device("change_message.device", change.device)?,
+        change_id: convert::message_id("change_message.change_id", &change.change_id)?,
         seq: Seq(change.seq),
-        wish: match change.wish.ok_or_else(|| DecodeError::missing("change_message.wish"))? {
-            Wire::Edit(text) => Wish::Edit(text),
-            Wire::Delete(_) => Wish::Delete,
-            Wire::React(reaction) => Wish::React(reaction),
+        op: match change.op.ok_or_else(|| DecodeError::missing("change_message.op"))? {
+            Wire::Edit(text) => MessageOp::Edit(text),
+            Wire::Delete(_) => MessageOp::Delete,
+            Wire::React(reaction) => MessageOp::React(reaction),
         },
     })
 }
 
-fn read_send(send: log::SendMessage) -> Result<SendMessage, DecodeError> {
+fn send_from_wire(send: log::SendMessage) -> Result<SendMessage, DecodeError> {
     let receiver = match send.receiver.as_str() {
         "" => None,
-        receiver => Some(read::user("send_message.receiver", receiver)?),
+        receiver => Some(convert::user("send_message.receiver", receiver)?),
     };
     Ok(SendMessage {
-        sender: read::user("send_message.sender", &send.sender)?,
-        device: read::device("send_message.device", send.device)?,
+        sender: convert::user("send_message.sender", &send.sender)?,
+        device: convert::device("send_message.device", send.device)?,
         receiver,
-        order: read::order(send.order),
-        message_id: read::message_id("send_message.message_id", &send.message_id)?,
-        body: read::body("send_message.body", send.body)?,
+        order: convert::order(send.order),
+        predecessor: send.predecessor.map(Fingerprint),
+        message_id: convert::message_id("send_message.message_id", &send.message_id)?,
+        body: convert::salted_body("send_message.body", send.body, &send.salt)?,
         fence: Fence(send.fence),
     })
 }
 
-fn users(field: &'static str, names: &[String]) -> Result<BTreeSet<UserId>, DecodeError> {
-    names.iter().map(|name| read::user(field, name)).collect()
+fn users_from_wire(field: &'static str, names: &[String]) -> Result<BTreeSet<UserId>, DecodeError> {
+    names.iter().map(|name| convert::user(field, name)).collect()
 }

@@ -1,33 +1,39 @@
-//! Who says something and where, read from the bytes of a command without decoding the rest: asked on the way of every entry.
+//! Extracts the user and the conversation from an encoded command without decoding the rest,
+//! because this is done for every log entry.
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// `Command.conversation` in `schema/log.proto`.
-const TO_CONVERSATION: u32 = 1;
-/// The fields of `ConversationCommand` that people cause as they chat: a message, a change of one, and a confirmation of either.
-/// Each begins with who did.
-const CHAT: [u32; 4] = [5, 6, 10, 13];
+/// Field number of `Command.conversation` in `schema/log.proto`.
+const CONVERSATION_FIELD: u32 = 1;
+/// Field numbers in `ConversationCommand` of ordinary chat traffic: `send_message`, `confirm`,
+/// `change_message` and `confirm_changes`. The first field of each is the acting user.
+const CHAT_FIELDS: [u32; 4] = [5, 6, 10, 13];
 
-/// Where a command comes from. The bytes are for comparing.
+/// The user and the conversation behind a command. The ids are not validated and only serve for
+/// comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin<'a> {
-    /// Who caused it.
+pub struct CommandOrigin<'a> {
+    /// The id of the acting user.
     pub user: &'a [u8],
-    /// In which conversation.
+    /// The id of the conversation.
     pub conversation: &'a [u8],
 }
 
-/// Of a message, a change of one, or a confirmation. `None` for all other commands, of which one call may cause many in the names
-/// of others, and for bytes that are no command.
-pub fn origin_of_command(mut bytes: &[u8]) -> Option<Origin<'_>> {
-    let (TO_CONVERSATION, mut command) = take_field(&mut bytes)? else { return None };
+/// Returns the origin of a send, a message change or a confirmation.
+///
+/// Returns `None` for malformed bytes and for all other commands, because a single request can
+/// cause many of those on behalf of other users.
+pub fn command_origin(mut bytes: &[u8]) -> Option<CommandOrigin<'_>> {
+    let (CONVERSATION_FIELD, mut command) = take_field(&mut bytes)? else { return None };
     let (_, conversation) = take_field(&mut command)?;
-    let (_, mut said) = take_field(&mut command).filter(|(number, _)| CHAT.contains(number))?;
-    let (_, user) = take_field(&mut said)?;
-    Some(Origin { user, conversation })
+    let (_, mut inner) =
+        take_field(&mut command).filter(|(number, _)| CHAT_FIELDS.contains(number))?;
+    let (_, user) = take_field(&mut inner)?;
+    Some(CommandOrigin { user, conversation })
 }
 
-/// The number of the next field and the bytes that it holds; `None` if it holds a number.
+/// Consumes the next field and returns its number and content, or `None` if it is malformed or not
+/// length-delimited.
 fn take_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
     let (number, WireType::LengthDelimited) = decode_key(message).ok()? else { return None };
     let length = usize::try_from(decode_varint(message).ok()?).ok()?;

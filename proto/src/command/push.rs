@@ -1,22 +1,22 @@
-//! Commands to a user's registrations for pushes.
+//! Encoding of commands for a user's push registrations.
 
-use chat::{DeviceId, PushCommand, PushId, Seq, UserCommand};
+use chat::{PushCommand, PushId, Seq, UserCommand};
 
 use crate::log::{self, user_command::Command as Wire};
-use crate::{DecodeError, read, row};
+use crate::{DecodeError, convert, row};
 
-pub(super) fn write(push: PushId, command: &PushCommand) -> Wire {
+pub(super) fn to_wire(push: PushId, command: &PushCommand) -> Wire {
     let push = push.0;
     match command {
         PushCommand::Add { device, target } => Wire::AddPush(log::AddPush {
             push,
-            device: device.map_or(0, |device| device.0),
-            target: Some(row::push_target(target)),
+            device: device.0,
+            target: Some(row::push_target_to_wire(target)),
         }),
         PushCommand::Remove => Wire::RemovePush(log::RemovePush { push }),
         PushCommand::Notify { after, items } => {
             let item = |(conversation, seq): &(_, Seq)| log::PushItem {
-                conversation: read::conversation_bytes(*conversation),
+                conversation: convert::conversation_bytes(*conversation),
                 seq: seq.0,
             };
             let items = items.iter().map(item).collect();
@@ -32,38 +32,45 @@ pub(super) fn write(push: PushId, command: &PushCommand) -> Wire {
             reason: reason.clone(),
         }),
         PushCommand::Replay { from } => Wire::ReplayPush(log::ReplayPush { push, from: *from }),
-        PushCommand::Revive { number } => {
-            Wire::RevivePush(log::RevivePush { push, number: *number })
+        PushCommand::RetryDeadLetter { number } => {
+            Wire::RetryDeadLetter(log::RetryDeadLetter { push, number: *number })
         }
-        PushCommand::Forget { number } => {
-            Wire::ForgetPush(log::ForgetPush { push, number: *number })
+        PushCommand::DiscardDeadLetter { number } => {
+            Wire::DiscardDeadLetter(log::DiscardDeadLetter { push, number: *number })
         }
     }
 }
 
-pub(super) fn add(add: log::AddPush) -> Result<UserCommand, DecodeError> {
-    let target = add.target.ok_or_else(|| DecodeError::missing("add_push.target"))?;
-    let target = row::read_push_target("add_push.target", target)?;
-    let device = (add.device != 0).then_some(DeviceId(add.device));
-    of("add_push.push", add.push, PushCommand::Add { device, target })
+pub(super) fn add_from_wire(add_from_wire: log::AddPush) -> Result<UserCommand, DecodeError> {
+    let target = add_from_wire.target.ok_or_else(|| DecodeError::missing("add_push.target"))?;
+    let target = row::push_target_from_wire("add_push.target", target)?;
+    let device = convert::device("add_push.device", add_from_wire.device)?;
+    user_command("add_push.push", add_from_wire.push, PushCommand::Add { device, target })
 }
 
-pub(super) fn notify(notify: log::NotifyPush) -> Result<UserCommand, DecodeError> {
+pub(super) fn notify_from_wire(
+    notify_from_wire: log::NotifyPush,
+) -> Result<UserCommand, DecodeError> {
     let item = |item: &log::PushItem| {
-        let conversation = read::conversation("notify_push.items", &item.conversation)?;
+        let conversation = convert::conversation("notify_push.items", &item.conversation)?;
         Ok((conversation, Seq(item.seq)))
     };
-    let items = notify.items.iter().map(item).collect::<Result<_, DecodeError>>()?;
-    of("notify_push.push", notify.push, PushCommand::Notify { after: notify.after, items })
+    let items = notify_from_wire.items.iter().map(item).collect::<Result<_, DecodeError>>()?;
+    user_command(
+        "notify_push.push",
+        notify_from_wire.push,
+        PushCommand::Notify { after: notify_from_wire.after, items },
+    )
 }
 
-pub(super) fn give_up(give: log::GiveUpPush) -> Result<UserCommand, DecodeError> {
-    let log::GiveUpPush { push, number, attempts, reason } = give;
-    of("give_up_push.push", push, PushCommand::GiveUp { number, attempts, reason })
+pub(super) fn give_up_from_wire(wire: log::GiveUpPush) -> Result<UserCommand, DecodeError> {
+    let log::GiveUpPush { push, number, attempts, reason } = wire;
+    user_command("give_up_push.push", push, PushCommand::GiveUp { number, attempts, reason })
 }
 
-/// 0 is no registration: an id that was left out reads as 0.
-pub(super) fn of(
+/// Wraps a push command in a user command. Rejects id 0, which is how protobuf decodes a missing
+/// id.
+pub(super) fn user_command(
     field: &'static str,
     push: u64,
     command: PushCommand,

@@ -1,17 +1,18 @@
-//! Commands survive their bytes; what is written by hand is what the generated types write; damage is refused, never a panic.
+//! Tests that commands round-trip, that the hand-written encoder matches the generated one, and
+//! that corrupt input never panics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chat::{
-    AssetCommand, ChangeMessage, ChangeNumber, Command as Chat, Fence, History, Holder, Order,
-    PushCommand, SendMessage, StorageCommand, UserCommand, Wish,
+    AssetCommand, ChangeMessage, ChangeNumber, Command as Chat, Fence, HistoryVisibility, Holder,
+    MessageOp, Order, PushCommand, SendMessage, StorageCommand, UserCommand,
 };
 use proptest::prelude::*;
 
 use super::*;
 use crate::arbitrary::{
-    asset_id, body, conversation, damage, device, digest, fence, garbage, group, holders, link_to,
-    message_id, push, retention, role, seq, target, text, timestamp, user,
+    asset_id, conversation, corrupt, device, digest, fence, garbage, group, holders, link_to,
+    message_id, push, retention, role, salted_body, seq, target, text, timestamp, user,
 };
 
 fn users() -> impl Strategy<Value = BTreeSet<chat::UserId>> {
@@ -21,16 +22,29 @@ fn users() -> impl Strategy<Value = BTreeSet<chat::UserId>> {
 fn chat_command() -> impl Strategy<Value = Chat> {
     let create = (group(), text(20), user(), users(), any::<bool>()).prop_map(
         |(group, name, owner, members, all)| {
-            let history = if all { History::All } else { History::SinceJoin };
+            let history = if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin };
             Chat::CreateGroup { group, name, owner, members, history }
         },
     );
-    let numbers = (0..5_u64, 0..3_u64);
-    let send = (user(), device(), proptest::option::of(user()), numbers, message_id(), body())
-        .prop_map(|(sender, device, receiver, (order, fence), message_id, body)| {
-            let (order, fence) = ((order != 0).then_some(Order(order)), Fence(fence));
-            Chat::Send(SendMessage { sender, device, receiver, order, message_id, body, fence })
-        });
+    let numbers = (0..5_u64, 0..3_u64, proptest::option::of(0..3_u64));
+    let send =
+        (user(), device(), proptest::option::of(user()), numbers, message_id(), salted_body())
+            .prop_map(
+                |(sender, device, receiver, (order, fence, predecessor), message_id, body)| {
+                    let (order, fence) = ((order != 0).then_some(Order(order)), Fence(fence));
+                    let predecessor = predecessor.map(chat::Fingerprint);
+                    Chat::Send(SendMessage {
+                        sender,
+                        device,
+                        receiver,
+                        order,
+                        predecessor,
+                        message_id,
+                        body,
+                        fence,
+                    })
+                },
+            );
     prop_oneof![
         create,
         send,
@@ -48,20 +62,24 @@ fn chat_command() -> impl Strategy<Value = Chat> {
         (user(), user(), role()).prop_map(|(by, member, role)| Chat::SetRole { by, member, role }),
         (user(), retention()).prop_map(|(by, retention)| Chat::SetRetention { by, retention }),
         seq().prop_map(|up_to| Chat::Expire { up_to }),
-        (user(), device(), message_id(), seq(), wish()).prop_map(
-            |(by, device, change_id, seq, wish)| Chat::Change(ChangeMessage {
+        (user(), device(), message_id(), seq(), message_op()).prop_map(
+            |(by, device, change_id, seq, op)| Chat::Change(ChangeMessage {
                 by,
                 device,
                 change_id,
                 seq,
-                wish,
+                op,
             })
         ),
     ]
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
-    prop_oneof![text(40).prop_map(Wish::Edit), Just(Wish::Delete), text(8).prop_map(Wish::React),]
+fn message_op() -> impl Strategy<Value = MessageOp> {
+    prop_oneof![
+        text(40).prop_map(MessageOp::Edit),
+        Just(MessageOp::Delete),
+        text(8).prop_map(MessageOp::React),
+    ]
 }
 
 fn starts() -> impl Strategy<Value = BTreeMap<ConversationId, chat::Seq>> {
@@ -71,10 +89,23 @@ fn starts() -> impl Strategy<Value = BTreeMap<ConversationId, chat::Seq>> {
 
 fn user_command() -> impl Strategy<Value = UserCommand> {
     prop_oneof![
-        text(60).prop_map(|password_hash| UserCommand::Create { password_hash }),
-        (device(), text(20), digest(), starts()).prop_map(|(device, name, refresh, starts)| {
-            UserCommand::OpenSession { device, name, refresh, starts }
+        (text(60), text(20)).prop_map(|(password_hash, issuer)| UserCommand::Create {
+            password_hash,
+            origin: crate::convert::account_origin(issuer)
         }),
+        (device(), text(20), digest(), starts(), text(60), any::<u64>()).prop_map(
+            |(device, name, refresh, starts, password_hash, address)| {
+                let address = chat::AddressDigest(address);
+                UserCommand::OpenSession {
+                    password_hash,
+                    address,
+                    device,
+                    name,
+                    refresh_digest: refresh,
+                    start_seqs: starts,
+                }
+            }
+        ),
         (device(), digest(), digest()).prop_map(|(device, old, new)| UserCommand::RefreshSession {
             device,
             old,
@@ -99,9 +130,9 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
             keep
         }),
         text(20).prop_map(|display_name| UserCommand::SetProfile { display_name }),
-        (device(), text(20), timestamp(), starts()).prop_map(
-            |(device, name, issued_at, starts)| {
-                UserCommand::AdmitDevice { device, name, issued_at, starts }
+        (device(), text(20), timestamp(), starts(), text(20)).prop_map(
+            |(device, name, issued_at, starts, issuer)| {
+                UserCommand::AdmitDevice { issuer, device, name, issued_at, start_seqs: starts }
             }
         ),
         (device(), digest()).prop_map(|(device, package)| UserCommand::SetKeyPackage {
@@ -115,8 +146,7 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
 fn push_command() -> impl Strategy<Value = PushCommand> {
     let items = proptest::collection::vec((conversation(), seq()), 0..4);
     prop_oneof![
-        (proptest::option::of(device()), target())
-            .prop_map(|(device, target)| PushCommand::Add { device, target }),
+        (device(), target()).prop_map(|(device, target)| PushCommand::Add { device, target }),
         Just(PushCommand::Remove),
         (any::<u64>(), items).prop_map(|(after, items)| PushCommand::Notify { after, items }),
         (any::<u64>(), any::<u64>())
@@ -125,8 +155,8 @@ fn push_command() -> impl Strategy<Value = PushCommand> {
             PushCommand::GiveUp { number, attempts, reason }
         }),
         any::<u64>().prop_map(|from| PushCommand::Replay { from }),
-        any::<u64>().prop_map(|number| PushCommand::Revive { number }),
-        any::<u64>().prop_map(|number| PushCommand::Forget { number }),
+        any::<u64>().prop_map(|number| PushCommand::RetryDeadLetter { number }),
+        any::<u64>().prop_map(|number| PushCommand::DiscardDeadLetter { number }),
     ]
 }
 
@@ -170,8 +200,8 @@ fn command() -> impl Strategy<Value = Command> {
         (conversation(), fence())
             .prop_map(|(conversation, to)| Command::RaiseFence { conversation, to }),
         any::<u64>().prop_map(Command::OutboxDone),
-        (1..u32::MAX, 0..chat::SLOTS, 1..=chat::SLOTS).prop_map(|(to, from, more)| {
-            let end = from.saturating_add(more).min(chat::SLOTS);
+        (1..u32::MAX, 0..chat::SLOTS, 1..=chat::SLOTS).prop_map(|(to, from, count)| {
+            let end = from.saturating_add(count).min(chat::SLOTS);
             Command::Split { to: cluster_config::GroupId(to), slots: from..end }
         }),
     ]
@@ -179,21 +209,21 @@ fn command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn every_command_survives_its_bytes(command in command()) {
+    fn commands_round_trip(command in command()) {
         prop_assert_eq!(decode_command(&command.encode()), Ok(command));
     }
 
     #[test]
-    fn a_message_is_written_as_the_generated_type_writes_it(
+    fn hand_written_encoder_matches_generated_encoder(
         id in conversation(), command in chat_command(),
     ) {
         let bytes = encode_conversation_command(id, &command);
-        let again = log::Command::decode(&bytes[..]).expect("it decodes").encode_to_vec();
-        prop_assert_eq!(&bytes[..], &again[..]);
+        let reencoded = log::Command::decode(&bytes[..]).expect("encoded command decodes").encode_to_vec();
+        prop_assert_eq!(&bytes[..], &reencoded[..]);
     }
 
     #[test]
-    fn the_origin_of_chat_is_its_user_and_conversation_and_nothing_else_has_one(command in command()) {
+    fn only_chat_commands_have_an_origin(command in command()) {
         let expected = match &command {
             Command::Conversation {
                 id,
@@ -201,17 +231,17 @@ proptest! {
                     | Chat::Change(ChangeMessage { by: user, .. })
                     | Chat::Confirm { user, .. }
                     | Chat::ConfirmChanges { user, .. },
-            } => Some(Origin { user: user.as_str().as_bytes(), conversation: id.as_bytes() }),
+            } => Some(CommandOrigin { user: user.as_str().as_bytes(), conversation: id.as_bytes() }),
             _ => None,
         };
         let bytes = command.encode();
-        prop_assert_eq!(origin_of_command(&bytes), expected);
+        prop_assert_eq!(command_origin(&bytes), expected);
     }
 
     #[test]
-    fn damage_never_panics(command in command(), place in any::<usize>(), with in any::<u8>()) {
-        for bytes in damage(&command.encode(), place, with) {
-            origin_of_command(&bytes);
+    fn corrupt_commands_never_panic(command in command(), offset in any::<usize>(), replacement in any::<u8>()) {
+        for bytes in corrupt(&command.encode(), offset, replacement) {
+            command_origin(&bytes);
             if let Ok(command) = decode_command(&bytes) {
                 prop_assert_eq!(decode_command(&command.encode()), Ok(command));
             }
@@ -224,50 +254,53 @@ proptest! {
     }
 }
 
-fn refused_field(command: log::command::Command) -> &'static str {
+fn error_field(command: log::command::Command) -> &'static str {
     let bytes = log::Command { command: Some(command) }.encode_to_vec();
-    decode_command(&bytes).expect_err("it is not whole").field
+    decode_command(&bytes).expect_err("command is invalid").field
 }
 
 #[test]
-fn what_is_missing_or_wrong_is_named() {
+fn decode_error_names_the_invalid_field() {
     assert_eq!(decode_command(&[]).map_err(|error| error.field), Err("command"));
-    let of = |command| log::ConversationCommand {
+    let wrap = |command| log::ConversationCommand {
         conversation: Bytes::from_static(&[0; 16]),
         command: Some(command),
     };
     let conversation = log::command::Command::Conversation;
-    assert_eq!(refused_field(conversation(Default::default())), "command.conversation");
+    assert_eq!(error_field(conversation(Default::default())), "command.conversation");
     let send = log::SendMessage { sender: "alice".into(), device: 1, ..Default::default() };
     let wire = log::conversation_command::Command::SendMessage(send.clone());
-    assert_eq!(refused_field(conversation(of(wire))), "send_message.message_id");
+    assert_eq!(error_field(conversation(wrap(wire))), "send_message.message_id");
     let send = log::SendMessage { message_id: "m".into(), ..send };
     let wire = log::conversation_command::Command::SendMessage(send.clone());
-    assert_eq!(refused_field(conversation(of(wire))), "send_message.body");
+    assert_eq!(error_field(conversation(wrap(wire))), "send_message.body");
     let send = log::SendMessage { device: 0, ..send };
     let wire = log::conversation_command::Command::SendMessage(send);
-    assert_eq!(refused_field(conversation(of(wire))), "send_message.device");
+    assert_eq!(error_field(conversation(wrap(wire))), "send_message.device");
     let user = log::UserCommand { user: "a b".into(), command: None };
-    assert_eq!(refused_field(log::command::Command::User(user)), "command.user");
+    assert_eq!(error_field(log::command::Command::User(user)), "command.user");
     let wire = log::user_command::Command::RemovePush(log::RemovePush { push: 0 });
     let user = log::UserCommand { user: "alice".into(), command: Some(wire) };
-    assert_eq!(refused_field(log::command::Command::User(user)), "remove_push.push");
+    assert_eq!(error_field(log::command::Command::User(user)), "remove_push.push");
 }
 
 #[test]
-fn what_frees_or_ends_something_needs_no_room_and_what_people_say_does() {
-    let user = || UserId::parse("alice").expect("a name");
+fn only_commands_that_add_data_need_disk_space() {
+    let user = || UserId::parse("alice").expect("valid user id");
     let device = chat::DeviceId(1);
-    let change = |wish| {
-        let change_id = chat::MessageId::parse("c").expect("an id");
-        let change = ChangeMessage { by: user(), device, change_id, seq: chat::Seq(1), wish };
-        let id = ConversationId::from_bytes(&[0; 16]).expect("an id");
+    let change = |op| {
+        let change_id = chat::MessageId::parse("c").expect("valid change id");
+        let change = ChangeMessage { by: user(), device, change_id, seq: chat::Seq(1), op };
+        let id = ConversationId::from_bytes(&[0; 16]).expect("valid conversation id");
         Command::Conversation { id, command: Chat::Change(change) }
     };
-    let of_user = |command| Command::User { user: user(), command };
-    assert!(change(Wish::Edit("more".to_owned())).needs_room());
-    assert!(!change(Wish::Delete).needs_room());
-    assert!(of_user(UserCommand::Create { password_hash: String::new() }).needs_room());
-    assert!(!of_user(UserCommand::EndSession { device }).needs_room());
-    assert!(!Command::OutboxDone(1).needs_room());
+    let for_user = |command| Command::User { user: user(), command };
+    assert!(change(MessageOp::Edit("more".to_owned())).needs_disk_space());
+    assert!(!change(MessageOp::Delete).needs_disk_space());
+    let origin = chat::AccountOrigin::Password;
+    assert!(
+        for_user(UserCommand::Create { password_hash: String::new(), origin }).needs_disk_space()
+    );
+    assert!(!for_user(UserCommand::EndSession { device }).needs_disk_space());
+    assert!(!Command::OutboxDone(1).needs_disk_space());
 }

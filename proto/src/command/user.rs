@@ -1,38 +1,48 @@
-//! Commands to user records.
+//! Encoding of commands for user records.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chat::{
-    ChangeNumber, ConversationId, DeviceId, PushCommand, Seq, Timestamp, UserCommand, UserId,
+    AddressDigest, ChangeNumber, ConversationId, DeviceId, PushCommand, Seq, Timestamp,
+    UserCommand, UserId,
 };
 use prost::Message as _;
 
 use super::push;
 use crate::log::{self, user_command::Command as Wire};
-use crate::{DecodeError, read};
+use crate::{DecodeError, convert};
 
-/// The bytes of a command to the record of `user`.
+/// Encodes a command for the record of `user`.
 pub fn encode_user_command(user: &UserId, command: &UserCommand) -> Bytes {
     let command =
-        log::UserCommand { user: user.as_str().to_owned(), command: Some(write(command)) };
+        log::UserCommand { user: user.as_str().to_owned(), command: Some(to_wire(command)) };
     let command = log::command::Command::User(command);
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-fn write(command: &UserCommand) -> Wire {
+#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
+fn to_wire(command: &UserCommand) -> Wire {
     match command {
-        UserCommand::Create { password_hash } => {
-            Wire::Create(log::CreateUser { password_hash: password_hash.clone() })
-        }
-        UserCommand::OpenSession { device, name, refresh, starts } => {
-            Wire::OpenSession(log::OpenSession {
-                device: device.0,
-                device_name: name.clone(),
-                refresh_digest: Bytes::copy_from_slice(&refresh.0),
-                starts: write_starts(starts),
-            })
-        }
+        UserCommand::Create { password_hash, origin } => Wire::Create(log::CreateUser {
+            password_hash: password_hash.clone(),
+            issuer: convert::issuer_field(origin),
+        }),
+        UserCommand::OpenSession {
+            password_hash,
+            address,
+            device,
+            name,
+            refresh_digest: refresh,
+            start_seqs: starts,
+        } => Wire::OpenSession(log::OpenSession {
+            password_hash: password_hash.clone(),
+            address_digest: address.0,
+            device: device.0,
+            device_name: name.clone(),
+            refresh_digest: Bytes::copy_from_slice(&refresh.0),
+            starts: starts_to_wire(starts),
+        }),
         UserCommand::RefreshSession { device, old, new } => {
             Wire::RefreshSession(log::RefreshSession {
                 device: device.0,
@@ -44,13 +54,13 @@ fn write(command: &UserCommand) -> Wire {
             Wire::EndSession(log::EndSession { device: device.0 })
         }
         UserCommand::Link { conversation, to, joined } => {
-            let (peer, group) = read::link_fields(to);
-            let conversation = read::conversation_bytes(*conversation);
+            let (peer, group) = convert::link_fields(to);
+            let conversation = convert::conversation_bytes(*conversation);
             let joined = joined.0;
             Wire::LinkConversation(log::LinkConversation { conversation, peer, group, joined })
         }
         UserCommand::Unlink { conversation, left } => {
-            let conversation = read::conversation_bytes(*conversation);
+            let conversation = convert::conversation_bytes(*conversation);
             Wire::UnlinkConversation(log::UnlinkConversation { conversation, left: left.0 })
         }
         UserCommand::Configure { hide_read } => {
@@ -70,48 +80,47 @@ fn write(command: &UserCommand) -> Wire {
         UserCommand::SetProfile { display_name } => {
             Wire::SetProfile(log::SetProfile { display_name: display_name.clone() })
         }
-        UserCommand::AdmitDevice { device, name, issued_at, starts } => {
+        UserCommand::AdmitDevice { issuer, device, name, issued_at, start_seqs: starts } => {
             Wire::AdmitDevice(log::AdmitDevice {
+                issuer: issuer.clone(),
                 device: device.0,
                 device_name: name.clone(),
                 issued_at_ms: issued_at.0,
-                starts: write_starts(starts),
+                starts: starts_to_wire(starts),
             })
         }
         UserCommand::SetKeyPackage { device, key_package } => {
             let key_package = Bytes::copy_from_slice(key_package);
             Wire::SetKeyPackage(log::SetKeyPackage { device: device.0, key_package })
         }
-        UserCommand::Push { push, command } => push::write(*push, command),
+        UserCommand::Push { push, command } => push::to_wire(*push, command),
     }
 }
 
-/// A command and whose it is, checked.
-pub(super) fn read(command: log::UserCommand) -> Result<(UserId, UserCommand), DecodeError> {
-    let user = read::user("command.user", &command.user)?;
+/// Validates and converts a user command, and returns it with the user's id.
+pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserCommand), DecodeError> {
+    let user = convert::user("command.user", &command.user)?;
     let command = match command.command.ok_or_else(|| DecodeError::missing("command.command"))? {
-        Wire::Create(create) => UserCommand::Create { password_hash: create.password_hash },
-        Wire::OpenSession(open) => UserCommand::OpenSession {
-            device: read::device("open_session.device", open.device)?,
-            refresh: read::digest("open_session.refresh_digest", &open.refresh_digest)?,
-            starts: read_starts("open_session.starts", &open.starts)?,
-            name: open.device_name,
+        Wire::Create(create) => UserCommand::Create {
+            password_hash: create.password_hash,
+            origin: convert::account_origin(create.issuer),
         },
+        Wire::OpenSession(open) => open_session_from_wire(open)?,
         Wire::RefreshSession(refresh) => UserCommand::RefreshSession {
-            device: read::device("refresh_session.device", refresh.device)?,
-            old: read::digest("refresh_session.old_digest", &refresh.old_digest)?,
-            new: read::digest("refresh_session.new_digest", &refresh.new_digest)?,
+            device: convert::device("refresh_session.device", refresh.device)?,
+            old: convert::digest("refresh_session.old_digest", &refresh.old_digest)?,
+            new: convert::digest("refresh_session.new_digest", &refresh.new_digest)?,
         },
         Wire::EndSession(end) => {
-            UserCommand::EndSession { device: read::device("end_session.device", end.device)? }
+            UserCommand::EndSession { device: convert::device("end_session.device", end.device)? }
         }
         Wire::LinkConversation(link) => UserCommand::Link {
-            conversation: read::conversation("link.conversation", &link.conversation)?,
-            to: read::link_to("link.to", &link.peer, &link.group)?,
+            conversation: convert::conversation("link.conversation", &link.conversation)?,
+            to: convert::link_target("link.to", &link.peer, &link.group)?,
             joined: ChangeNumber(link.joined),
         },
         Wire::UnlinkConversation(unlink) => UserCommand::Unlink {
-            conversation: read::conversation("unlink.conversation", &unlink.conversation)?,
+            conversation: convert::conversation("unlink.conversation", &unlink.conversation)?,
             left: ChangeNumber(unlink.left),
         },
         Wire::Configure(configure) => UserCommand::Configure { hide_read: configure.hide_read },
@@ -122,53 +131,71 @@ pub(super) fn read(command: log::UserCommand) -> Result<(UserId, UserCommand), D
         Wire::ChangePassword(change) => UserCommand::ChangePassword {
             old: change.old_hash,
             new: change.new_hash,
-            keep: read::device("change_password.keep", change.keep)?,
+            keep: convert::device("change_password.keep", change.keep)?,
         },
         Wire::SetProfile(profile) => UserCommand::SetProfile { display_name: profile.display_name },
         Wire::AdmitDevice(admit) => UserCommand::AdmitDevice {
-            device: read::device("admit_device.device", admit.device)?,
+            device: convert::device("admit_device.device", admit.device)?,
             issued_at: Timestamp(admit.issued_at_ms),
-            starts: read_starts("admit_device.starts", &admit.starts)?,
+            start_seqs: starts_from_wire("admit_device.starts", &admit.starts)?,
             name: admit.device_name,
+            issuer: admit.issuer,
         },
         Wire::SetKeyPackage(set) => UserCommand::SetKeyPackage {
-            device: read::device("set_key_package.device", set.device)?,
+            device: convert::device("set_key_package.device", set.device)?,
             key_package: set.key_package.into(),
         },
-        Wire::AddPush(add) => push::add(add)?,
-        Wire::RemovePush(it) => push::of("remove_push.push", it.push, PushCommand::Remove)?,
-        Wire::NotifyPush(notify) => push::notify(notify)?,
+        Wire::AddPush(add) => push::add_from_wire(add)?,
+        Wire::RemovePush(remove) => {
+            push::user_command("remove_push.push", remove.push, PushCommand::Remove)?
+        }
+        Wire::NotifyPush(notify) => push::notify_from_wire(notify)?,
         Wire::MarkPushed(log::MarkPushed { push, after, up_to }) => {
-            push::of("mark_pushed.push", push, PushCommand::MarkPushed { after, up_to })?
+            push::user_command("mark_pushed.push", push, PushCommand::MarkPushed { after, up_to })?
         }
-        Wire::GiveUpPush(give) => push::give_up(give)?,
+        Wire::GiveUpPush(give_up) => push::give_up_from_wire(give_up)?,
         Wire::ReplayPush(log::ReplayPush { push, from }) => {
-            push::of("replay_push.push", push, PushCommand::Replay { from })?
+            push::user_command("replay_push.push", push, PushCommand::Replay { from })?
         }
-        Wire::RevivePush(log::RevivePush { push, number }) => {
-            push::of("revive_push.push", push, PushCommand::Revive { number })?
-        }
-        Wire::ForgetPush(log::ForgetPush { push, number }) => {
-            push::of("forget_push.push", push, PushCommand::Forget { number })?
-        }
+        Wire::RetryDeadLetter(log::RetryDeadLetter { push, number }) => push::user_command(
+            "retry_dead_letter.push",
+            push,
+            PushCommand::RetryDeadLetter { number },
+        )?,
+        Wire::DiscardDeadLetter(log::DiscardDeadLetter { push, number }) => push::user_command(
+            "discard_dead_letter.push",
+            push,
+            PushCommand::DiscardDeadLetter { number },
+        )?,
     };
     Ok((user, command))
 }
 
-fn write_starts(starts: &BTreeMap<ConversationId, Seq>) -> Vec<log::DeviceStart> {
+fn open_session_from_wire(open: log::OpenSession) -> Result<UserCommand, DecodeError> {
+    Ok(UserCommand::OpenSession {
+        device: convert::device("open_session.device", open.device)?,
+        refresh_digest: convert::digest("open_session.refresh_digest", &open.refresh_digest)?,
+        start_seqs: starts_from_wire("open_session.starts", &open.starts)?,
+        name: open.device_name,
+        password_hash: open.password_hash,
+        address: AddressDigest(open.address_digest),
+    })
+}
+
+fn starts_to_wire(starts: &BTreeMap<ConversationId, Seq>) -> Vec<log::DeviceStart> {
     let start = |(id, seq): (&ConversationId, &Seq)| log::DeviceStart {
-        conversation: read::conversation_bytes(*id),
+        conversation: convert::conversation_bytes(*id),
         seq: seq.0,
     };
     starts.iter().map(start).collect()
 }
 
-fn read_starts(
+fn starts_from_wire(
     field: &'static str,
     starts: &[log::DeviceStart],
 ) -> Result<BTreeMap<ConversationId, Seq>, DecodeError> {
     let start = |start: &log::DeviceStart| {
-        Ok((read::conversation(field, &start.conversation)?, Seq(start.seq)))
+        Ok((convert::conversation(field, &start.conversation)?, Seq(start.seq)))
     };
     starts.iter().map(start).collect()
 }

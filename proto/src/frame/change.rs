@@ -1,38 +1,38 @@
-//! A client's wish to change a message, checked.
+//! Validation of a client's request to edit, delete or react to a message.
 
-use chat::{ConversationId, MessageId, Seq, Wish};
+use chat::{ConversationId, MessageId, MessageOp, Seq};
 
-use crate::{DecodeError, frames, read};
+use crate::{DecodeError, convert, frames};
 
-/// A [`frames::ChangeMessage`], checked.
+/// A validated [`frames::ChangeMessage`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeRequest {
-    /// The client's mark for the answer.
+    /// The client's request tag, echoed in the response.
     pub tag: u64,
-    /// Where the message is.
+    /// The conversation of the message.
     pub conversation: ConversationId,
-    /// Which it is.
+    /// The seq of the message.
     pub seq: Seq,
-    /// The client's own id of the change.
+    /// The client-chosen id of the change.
     pub change_id: MessageId,
-    /// What is wished.
-    pub wish: Wish,
+    /// The requested operation.
+    pub op: MessageOp,
 }
 
 impl TryFrom<frames::ChangeMessage> for ChangeRequest {
     type Error = DecodeError;
 
     fn try_from(change: frames::ChangeMessage) -> Result<ChangeRequest, DecodeError> {
-        use frames::change_message::Wish as Wire;
+        use frames::change_message::Op as Wire;
         Ok(ChangeRequest {
             tag: change.tag,
-            conversation: read::conversation("conversation", &change.conversation)?,
+            conversation: convert::conversation("conversation", &change.conversation)?,
             seq: Seq(change.seq),
-            change_id: read::message_id("change_id", &change.change_id)?,
-            wish: match change.wish.ok_or_else(|| DecodeError::missing("wish"))? {
-                Wire::Edit(text) => Wish::Edit(text),
-                Wire::Delete(_) => Wish::Delete,
-                Wire::React(reaction) => Wish::React(reaction),
+            change_id: convert::message_id("change_id", &change.change_id)?,
+            op: match change.op.ok_or_else(|| DecodeError::missing("op"))? {
+                Wire::Edit(text) => MessageOp::Edit(text),
+                Wire::Delete(_) => MessageOp::Delete,
+                Wire::React(reaction) => MessageOp::React(reaction),
             },
         })
     }

@@ -1,15 +1,16 @@
-//! Messages on their way out. A message is encoded once for all its recipients; frames are put together from such bytes.
+//! Encoding of messages for delivery. A message is encoded once for all recipients, and `Deliver`
+//! frames are assembled from the shared bytes.
 
 use bytes::Bytes;
 use chat::{Message, Order, Overlay, Seq, Timestamp};
 use prost::Message as _;
 
-use crate::{Addressee, DecodeError, frames, read, wire};
+use crate::{Addressee, DecodeError, convert, frames, wire};
 
-/// The bytes of a [`frames::Message`] over which nothing lies: the same for every recipient, so that they are made once and
-/// shared.
-pub fn message_bytes(message: &Message, to: Addressee<'_>) -> Bytes {
-    let mut out = Vec::with_capacity(wire::body_room(&message.body));
+/// Encodes a [`frames::Message`] that has no overlay. The result is the same for every recipient,
+/// so it can be shared.
+pub fn encode_message(message: &Message, to: Addressee<'_>) -> Bytes {
+    let mut out = Vec::with_capacity(wire::body_capacity(&message.body));
     wire::bytes(&mut out, 1, message.conversation.as_bytes());
     wire::uint64(&mut out, 2, message.seq.0);
     wire::string(&mut out, 3, message.sender.as_str());
@@ -23,18 +24,20 @@ pub fn message_bytes(message: &Message, to: Addressee<'_>) -> Bytes {
     wire::uint64(&mut out, 9, message.at.0);
     wire::nested(&mut out, 10, |out| wire::body(out, &message.body));
     wire::bytes(&mut out, 11, &message.chain.0);
+    wire::bytes(&mut out, 15, convert::salt_bytes(&message.body.salt));
     out.into()
 }
 
-/// The bytes of a [`frames::Message`] as it reads with what lies over it.
-pub fn changed_message_bytes(message: &Message, to: Addressee<'_>, overlay: &Overlay) -> Bytes {
-    frames::Message::of(message, to, Some(overlay)).encode_to_vec().into()
+/// Encodes a [`frames::Message`] with its overlay applied.
+pub fn encode_changed_message(message: &Message, to: Addressee<'_>, overlay: &Overlay) -> Bytes {
+    frames::Message::from_message(message, to, Some(overlay)).encode_to_vec().into()
 }
 
-/// The bytes of a whole [`frames::ServerFrame`] that delivers these messages, each made by [`message_bytes`].
-pub fn deliver_frame(messages: &[Bytes], catching_up: bool) -> Bytes {
-    let room: usize = messages.iter().map(|message| message.len() + 6).sum();
-    let mut out = Vec::with_capacity(room + 16);
+/// Encodes a complete [`frames::ServerFrame`] that delivers `messages`, each produced by
+/// [`encode_message`].
+pub fn encode_deliver_frame(messages: &[Bytes], catching_up: bool) -> Bytes {
+    let capacity: usize = messages.iter().map(|message| message.len() + 6).sum();
+    let mut out = Vec::with_capacity(capacity + 16);
     wire::nested(&mut out, 3, |out| {
         for message in messages {
             wire::bytes_always(out, 1, message);
@@ -45,18 +48,25 @@ pub fn deliver_frame(messages: &[Bytes], catching_up: bool) -> Bytes {
 }
 
 impl frames::Message {
-    /// A message in its outside form, as it reads with what lies over it.
-    pub fn of(message: &Message, to: Addressee<'_>, overlay: Option<&Overlay>) -> frames::Message {
+    /// Converts a stored message to its wire form, with its overlay applied.
+    pub fn from_message(
+        message: &Message,
+        to: Addressee<'_>,
+        overlay: Option<&Overlay>,
+    ) -> frames::Message {
         let mut body = frames::MessageBody::from(message.body.clone());
+        let mut salt = convert::salt_bytes(&message.body.salt);
         if let Some(text) = overlay.and_then(|overlay| overlay.text.as_ref()) {
             body.text.clone_from(text);
+            // With the salt, a reader could search for the text that the edit replaced.
+            salt = &[];
         }
         let (receiver, group) = match to {
             Addressee::Receiver(receiver) => (receiver.to_owned(), String::new()),
             Addressee::Group(group) => (String::new(), group.to_owned()),
         };
         frames::Message {
-            conversation: read::conversation_bytes(message.conversation),
+            conversation: convert::conversation_bytes(message.conversation),
             seq: message.seq.0,
             sender: message.sender.as_str().to_owned(),
             device: message.device.0,
@@ -67,35 +77,41 @@ impl frames::Message {
             at_ms: message.at.0,
             body: Some(body),
             chain: Bytes::copy_from_slice(&message.chain.0),
-            state: overlay.map(|overlay| frames::MessageState::of(message, overlay)),
+            state: overlay.map(|overlay| frames::MessageState::from_overlay(message, overlay)),
+            salt: Bytes::copy_from_slice(salt),
         }
     }
 }
 
-/// A delivered message, checked. Whom it was for is in the frame, and what became of it. Where the body is no longer what
-/// was first said, `erased` has the digest of that.
+/// Validates and converts a delivered message.
+///
+/// The addressee and the message state are not part of the result; the caller reads them from the
+/// frame. If the message was edited or deleted, `erased` holds the digest of the original body.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
-pub fn chat_message(message: frames::Message) -> Result<Message, DecodeError> {
+/// [`DecodeError`] naming the invalid field.
+pub fn message_from_wire(message: frames::Message) -> Result<Message, DecodeError> {
     if message.receiver.is_empty() == message.group.is_empty() {
-        return Err(DecodeError::new("message.receiver", "exactly one of receiver and group"));
+        return Err(DecodeError::new(
+            "message.receiver",
+            "exactly one of receiver and group must be set",
+        ));
     }
     if message.seq == 0 {
         return Err(DecodeError::missing("message.seq"));
     }
     Ok(Message {
-        conversation: read::conversation("message.conversation", &message.conversation)?,
+        conversation: convert::conversation("message.conversation", &message.conversation)?,
         seq: Seq(message.seq),
-        sender: read::user("message.sender", &message.sender)?,
-        device: read::device("message.device", message.device)?,
+        sender: convert::user("message.sender", &message.sender)?,
+        device: convert::device("message.device", message.device)?,
         order: Order(message.order),
-        message_id: read::message_id("message.message_id", &message.message_id)?,
+        message_id: convert::message_id("message.message_id", &message.message_id)?,
         at: Timestamp(message.at_ms),
-        body: read::body("message.body", message.body)?,
-        chain: read::chain("message.chain", &message.chain)?,
+        body: convert::salted_body("message.body", message.body, &message.salt)?,
+        chain: convert::chain("message.chain", &message.chain)?,
         erased: match message.state {
-            Some(state) => read::optional_digest("message.state.digest", &state.digest)?,
+            Some(state) => convert::optional_digest("message.state.digest", &state.digest)?,
             None => None,
         },
     })

@@ -1,32 +1,35 @@
-//! What a client asks for, checked: the first place where its ids become ids. Limits of texts are the machine's to judge.
+//! Validation of send and history requests, which parses their ids into typed ids. Size limits on
+//! text are enforced by the state machine.
 
-use chat::{Body, ConversationId, GroupId, MessageId, Order, Seq, UserId};
+use chat::{Body, ConversationId, Fingerprint, GroupId, MessageId, Order, Seq, UserId};
 
-use crate::{DecodeError, frames, read};
+use crate::{DecodeError, convert, frames};
 
-/// Where a message is to go.
+/// The destination of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SendTo {
-    /// To the direct conversation with this user.
+pub enum SendTarget {
+    /// The direct conversation with this user.
     Receiver(UserId),
-    /// To this group.
+    /// This group.
     Group(GroupId),
-    /// To a conversation that is known by its id.
+    /// The conversation with this id.
     Conversation(ConversationId),
 }
 
-/// A [`frames::Send`], checked.
+/// A validated [`frames::Send`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SendRequest {
-    /// The client's mark for the answer.
+    /// The client's request tag, echoed in the response.
     pub tag: u64,
-    /// Where it is to go.
-    pub to: SendTo,
-    /// `None` when the client does not count.
+    /// The destination.
+    pub to: SendTarget,
+    /// The device's order number, or `None` if the client does not number its messages.
     pub order: Option<Order>,
-    /// The client's own id of it.
+    /// If set, the message is stored only if the device's last stored message has this fingerprint.
+    pub predecessor: Option<Fingerprint>,
+    /// The client-chosen message id.
     pub message_id: MessageId,
-    /// What is said.
+    /// The message content.
     pub body: Body,
 }
 
@@ -36,16 +39,19 @@ impl TryFrom<frames::Send> for SendRequest {
     fn try_from(send: frames::Send) -> Result<SendRequest, DecodeError> {
         use frames::send::To;
         let to = match send.to.ok_or_else(|| DecodeError::missing("to"))? {
-            To::Receiver(receiver) => SendTo::Receiver(read::user("receiver", &receiver)?),
-            To::Group(group) => SendTo::Group(read::group("group", &group)?),
-            To::Conversation(id) => SendTo::Conversation(read::conversation("conversation", &id)?),
+            To::Receiver(receiver) => SendTarget::Receiver(convert::user("receiver", &receiver)?),
+            To::Group(group) => SendTarget::Group(convert::group("group", &group)?),
+            To::Conversation(id) => {
+                SendTarget::Conversation(convert::conversation("conversation", &id)?)
+            }
         };
         Ok(SendRequest {
             tag: send.tag,
             to,
-            order: read::order(send.order),
-            message_id: read::message_id("message_id", &send.message_id)?,
-            body: read::body("body", send.body)?,
+            order: convert::order(send.order),
+            predecessor: send.predecessor.map(Fingerprint),
+            message_id: convert::message_id("message_id", &send.message_id)?,
+            body: convert::body("body", send.body)?,
         })
     }
 }
@@ -54,47 +60,50 @@ impl From<SendRequest> for frames::Send {
     fn from(send: SendRequest) -> frames::Send {
         use frames::send::To;
         let to = match &send.to {
-            SendTo::Receiver(receiver) => To::Receiver(receiver.as_str().to_owned()),
-            SendTo::Group(group) => To::Group(group.as_str().to_owned()),
-            SendTo::Conversation(id) => To::Conversation(read::conversation_bytes(*id)),
+            SendTarget::Receiver(receiver) => To::Receiver(receiver.as_str().to_owned()),
+            SendTarget::Group(group) => To::Group(group.as_str().to_owned()),
+            SendTarget::Conversation(id) => To::Conversation(convert::conversation_bytes(*id)),
         };
         frames::Send {
             tag: send.tag,
             to: Some(to),
             order: send.order.map_or(0, |order| order.0),
+            predecessor: send.predecessor.map(|fingerprint| fingerprint.0),
             message_id: send.message_id.as_str().to_owned(),
             body: Some(send.body.into()),
         }
     }
 }
 
-/// Whose history is asked for.
+/// The conversation whose history is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum HistoryOf {
-    /// The conversation with this user, or of the group of this name: they share one namespace.
+pub enum HistoryTarget {
+    /// The direct conversation with this user, or the group of this name. Users and groups share
+    /// one namespace.
     Peer(UserId),
-    /// A conversation that is known by its id.
+    /// The conversation with this id.
     Conversation(ConversationId),
 }
 
-/// A [`frames::ReadHistory`], checked.
+/// A validated [`frames::ReadHistory`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryRequest {
-    /// The client's mark for the answer.
+    /// The client's request tag, echoed in the response.
     pub tag: u64,
-    /// Whose.
-    pub of: HistoryOf,
-    /// Messages above this sequence; 0 for all.
+    /// The conversation to read.
+    pub target: HistoryTarget,
+    /// Selects the messages after this seq; 0 starts at the beginning.
     pub after: Seq,
-    /// Messages below this sequence, the newest of them; not together with `after`.
+    /// Selects the newest messages before this seq. Cannot be combined with `after`.
     pub before: Option<Seq>,
-    /// Messages on both sides of this sequence, itself included; alone.
+    /// Selects this seq and the messages on both sides of it. Cannot be combined with `after` or
+    /// `before`.
     pub around: Option<Seq>,
-    /// How many, not yet checked against the limit of a page.
+    /// The maximum number of messages. Not yet checked against the page size limit.
     pub limit: u32,
-    /// What the read must see.
+    /// The consistency level of the read.
     pub consistency: frames::Consistency,
-    /// For [`frames::Consistency::AtLeast`]: the sequence that must be visible.
+    /// For [`frames::Consistency::AtLeast`], the seq that must be visible.
     pub at_least: Seq,
 }
 
@@ -103,23 +112,23 @@ impl TryFrom<frames::ReadHistory> for HistoryRequest {
 
     fn try_from(history: frames::ReadHistory) -> Result<HistoryRequest, DecodeError> {
         use frames::read_history::Of;
-        let of = match history.of.ok_or_else(|| DecodeError::missing("of"))? {
-            Of::Peer(peer) => HistoryOf::Peer(read::user("peer", &peer)?),
+        let target = match history.of.ok_or_else(|| DecodeError::missing("of"))? {
+            Of::Peer(peer) => HistoryTarget::Peer(convert::user("peer", &peer)?),
             Of::Conversation(id) => {
-                HistoryOf::Conversation(read::conversation("conversation", &id)?)
+                HistoryTarget::Conversation(convert::conversation("conversation", &id)?)
             }
         };
         if history.after != 0 && history.before != 0 {
-            return Err(DecodeError::new("before", "together with after"));
+            return Err(DecodeError::new("before", "cannot be combined with after"));
         }
         if history.around != 0 && (history.after != 0 || history.before != 0) {
-            return Err(DecodeError::new("around", "together with after or before"));
+            return Err(DecodeError::new("around", "cannot be combined with after or before"));
         }
         let consistency = frames::Consistency::try_from(history.consistency)
             .map_err(|_| DecodeError::new("consistency", "unknown"))?;
         Ok(HistoryRequest {
             tag: history.tag,
-            of,
+            target,
             after: Seq(history.after),
             before: (history.before != 0).then_some(Seq(history.before)),
             around: (history.around != 0).then_some(Seq(history.around)),
@@ -133,13 +142,13 @@ impl TryFrom<frames::ReadHistory> for HistoryRequest {
 impl From<HistoryRequest> for frames::ReadHistory {
     fn from(history: HistoryRequest) -> frames::ReadHistory {
         use frames::read_history::Of;
-        let of = match &history.of {
-            HistoryOf::Peer(peer) => Of::Peer(peer.as_str().to_owned()),
-            HistoryOf::Conversation(id) => Of::Conversation(read::conversation_bytes(*id)),
+        let target = match &history.target {
+            HistoryTarget::Peer(peer) => Of::Peer(peer.as_str().to_owned()),
+            HistoryTarget::Conversation(id) => Of::Conversation(convert::conversation_bytes(*id)),
         };
         frames::ReadHistory {
             tag: history.tag,
-            of: Some(of),
+            of: Some(target),
             after: history.after.0,
             before: history.before.map_or(0, |seq| seq.0),
             limit: history.limit,

@@ -1,5 +1,5 @@
-//! Frames survive their bytes, requests name the field that is wrong, and a delivery put together from shared bytes is the
-//! delivery that the generated type writes.
+//! Tests that frames round-trip, that invalid requests name the invalid field, and that a `Deliver`
+//! frame assembled from shared bytes matches the generated encoder.
 
 use proptest::prelude::*;
 
@@ -7,50 +7,53 @@ use super::*;
 use crate::Addressee;
 use crate::arbitrary::{body, conversation, garbage, group, message, message_id, overlay, user};
 
-fn to() -> impl Strategy<Value = SendTo> {
+fn send_target() -> impl Strategy<Value = SendTarget> {
     prop_oneof![
-        user().prop_map(SendTo::Receiver),
-        group().prop_map(SendTo::Group),
-        conversation().prop_map(SendTo::Conversation),
+        user().prop_map(SendTarget::Receiver),
+        group().prop_map(SendTarget::Group),
+        conversation().prop_map(SendTarget::Conversation),
     ]
 }
 
 proptest! {
     #[test]
-    fn sends_survive_their_frame(
-        tag in any::<u64>(), to in to(), order in 0..3_u64, message_id in message_id(), body in body(),
+    fn send_requests_round_trip(
+        tag in any::<u64>(), to in send_target(), order in 0..3_u64, message_id in message_id(), body in body(),
+        predecessor in proptest::option::of((0..3_u64).prop_map(chat::Fingerprint)),
     ) {
         let order = (order != 0).then_some(chat::Order(order));
-        let send = SendRequest { tag, to, order, message_id, body };
+        let send = SendRequest { tag, to, order, predecessor, message_id, body };
         let bytes = encode_client_frame(ClientFrame::Send(send.clone().into()));
-        let Ok(ClientFrame::Send(back)) = decode_client_frame(bytes) else {
-            return Err(TestCaseError::fail("it was a send"));
+        let Ok(ClientFrame::Send(decoded)) = decode_client_frame(bytes) else {
+            return Err(TestCaseError::fail("expected a Send frame"));
         };
-        prop_assert_eq!(SendRequest::try_from(back), Ok(send));
+        prop_assert_eq!(SendRequest::try_from(decoded), Ok(send));
     }
 
     #[test]
-    fn a_changed_message_still_tells_what_the_chain_covers(
+    fn changed_message_keeps_its_original_digest(
         message in message(), overlay in overlay(), to in user(),
     ) {
         let to = Addressee::Receiver(to.as_str());
-        let bytes = changed_message_bytes(&message, to, &overlay);
-        let told = <frames::Message as prost::Message>::decode(bytes).expect("just written");
-        let read = chat_message(told).expect("all is there");
+        let bytes = encode_changed_message(&message, to, &overlay);
+        let wire = <frames::Message as prost::Message>::decode(bytes).expect("encoded message decodes");
+        let decoded = message_from_wire(wire).expect("message is valid");
         let text = overlay.text.as_ref().unwrap_or(&message.body.text);
-        prop_assert_eq!(&read.body.text, text);
-        prop_assert_eq!(read.digest(), message.digest());
+        prop_assert_eq!(&decoded.body.text, text);
+        prop_assert_eq!(decoded.digest(), message.digest());
+        let salt = if overlay.text.is_some() { chat::Salt::default() } else { message.body.salt };
+        prop_assert_eq!(decoded.body.salt, salt, "the salt is served only with the original text");
     }
 
     #[test]
-    fn a_delivery_of_shared_bytes_is_what_the_generated_type_writes(
+    fn assembled_deliver_frame_matches_generated_encoder(
         messages in proptest::collection::vec((message(), user(), any::<bool>()), 0..4),
         catching_up in any::<bool>(),
     ) {
         let to = |name: &'_ chat::UserId, is_group: bool| -> (String, bool) {
             (name.as_str().to_owned(), is_group)
         };
-        // What lies over a message is told apart: see the test below.
+        // Edited and deleted messages are covered by the test above.
         let plain = |message| chat::Message { erased: None, ..message };
         let messages: Vec<_> =
             messages.into_iter().map(|(m, u, g)| (plain(m), to(&u, g))).collect();
@@ -58,18 +61,18 @@ proptest! {
             if *is_group { Addressee::Group(name) } else { Addressee::Receiver(name) }
         }
         let shared: Vec<Bytes> =
-            messages.iter().map(|(m, to)| message_bytes(m, addressee(to))).collect();
-        let frame = deliver_frame(&shared, catching_up);
+            messages.iter().map(|(m, to)| encode_message(m, addressee(to))).collect();
+        let frame = encode_deliver_frame(&shared, catching_up);
         let deliver = frames::Deliver {
-            messages: messages.iter().map(|(m, to)| frames::Message::of(m, addressee(to), None)).collect(),
+            messages: messages.iter().map(|(m, to)| frames::Message::from_message(m, addressee(to), None)).collect(),
             catching_up,
         };
         prop_assert_eq!(&frame, &encode_server_frame(ServerFrame::Deliver(deliver)));
-        let Ok(Some(ServerFrame::Deliver(back))) = decode_server_frame(frame) else {
-            return Err(TestCaseError::fail("it was a delivery"));
+        let Ok(Some(ServerFrame::Deliver(decoded))) = decode_server_frame(frame) else {
+            return Err(TestCaseError::fail("expected a Deliver frame"));
         };
-        for (back, (message, _)) in back.messages.into_iter().zip(messages) {
-            prop_assert_eq!(chat_message(back), Ok(message));
+        for (decoded, (message, _)) in decoded.messages.into_iter().zip(messages) {
+            prop_assert_eq!(message_from_wire(decoded), Ok(message));
         }
     }
 
@@ -79,31 +82,33 @@ proptest! {
             let _ = SendRequest::try_from(send);
         }
         if let Ok(Some(ServerFrame::Deliver(deliver))) = decode_server_frame(bytes.into()) {
-            deliver.messages.into_iter().for_each(|message| drop(chat_message(message)));
+            deliver.messages.into_iter().for_each(|message| drop(message_from_wire(message)));
         }
     }
 }
 
 #[test]
-fn a_send_names_what_is_wrong_with_it() {
+fn invalid_send_error_names_the_field() {
     use frames::send::To;
-    let field = |send: frames::Send| SendRequest::try_from(send).expect_err("not whole").field;
-    let good = frames::Send {
+    let field =
+        |send: frames::Send| SendRequest::try_from(send).expect_err("request is invalid").field;
+    let valid = frames::Send {
         tag: 1,
         to: Some(To::Receiver("bob".into())),
         order: 1,
+        predecessor: None,
         message_id: "m1".into(),
         body: Some(Default::default()),
     };
-    assert!(SendRequest::try_from(good.clone()).is_ok());
-    assert_eq!(field(frames::Send { to: None, ..good.clone() }), "to");
-    assert_eq!(field(frames::Send { to: Some(To::Group("..".into())), ..good.clone() }), "group");
-    assert_eq!(field(frames::Send { message_id: "x".repeat(129), ..good.clone() }), "message_id");
-    assert_eq!(field(frames::Send { body: None, ..good }), "body");
+    assert!(SendRequest::try_from(valid.clone()).is_ok());
+    assert_eq!(field(frames::Send { to: None, ..valid.clone() }), "to");
+    assert_eq!(field(frames::Send { to: Some(To::Group("..".into())), ..valid.clone() }), "group");
+    assert_eq!(field(frames::Send { message_id: "x".repeat(129), ..valid.clone() }), "message_id");
+    assert_eq!(field(frames::Send { body: None, ..valid }), "body");
 }
 
 #[test]
-fn history_is_read_in_one_direction_at_a_time() {
+fn history_request_rejects_after_with_before() {
     use frames::read_history::Of;
     let both = frames::ReadHistory {
         of: Some(Of::Peer("bob".into())),
@@ -120,7 +125,7 @@ fn history_is_read_in_one_direction_at_a_time() {
 }
 
 #[test]
-fn an_unknown_client_frame_is_refused_and_an_unknown_server_frame_passed_over() {
+fn unknown_client_frame_fails_and_unknown_server_frame_is_skipped() {
     let unknown = Bytes::from_static(&[14 << 3 | 2, 0]);
     assert!(decode_client_frame(unknown.clone()).is_err());
     assert_eq!(decode_server_frame(unknown), Ok(None));

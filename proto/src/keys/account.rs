@@ -1,30 +1,32 @@
-//! `user -> account`. In the slot of the user's name, which is the slot of a group of that name.
+//! Account keys: `user -> account`. The slot is derived from the user id, and a group of the same
+//! name would have the same slot.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::UserId;
 
-use super::parts::{ACCOUNT, Key, Parts};
+use super::encoding::{ACCOUNT, KeyBuilder, KeyReader};
 use crate::DecodeError;
 
-/// The key of an account.
+/// Returns the key of a user's account.
 pub fn user(user: &UserId) -> Bytes {
-    Key::user(user).byte(ACCOUNT).finish()
+    KeyBuilder::user(user).byte(ACCOUNT).finish()
 }
 
-/// All rows of one user: account, devices, links.
+/// Returns the key range of a user's rows: account, devices, conversation list, settings and push
+/// registrations.
 pub fn user_range(user: &UserId) -> Range<Bytes> {
-    Key::user(user).prefix_range()
+    KeyBuilder::user(user).prefix_range()
 }
 
-/// The user whose account lies under this key.
+/// Decodes an account key.
 ///
 /// # Errors
-/// When it is no key of an account.
+/// If `key` is not an account key.
 pub fn decode_user(key: &[u8]) -> Result<UserId, DecodeError> {
-    let mut parts = Parts::of(key, "key.user");
-    let user = parts.user()?;
-    parts.expect(ACCOUNT)?;
-    parts.end(user)
+    let mut reader = KeyReader::new(key, "key.user");
+    let user = reader.user()?;
+    reader.expect(ACCOUNT)?;
+    reader.finish(user)
 }

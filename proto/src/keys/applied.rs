@@ -1,30 +1,31 @@
-//! `group -> applied`: how far a group's log is in the tables.
+//! Applied state keys: `group -> applied state`, which records how much of a Raft group's log is
+//! applied to the tables.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use cluster_config::GroupId;
 
-use super::parts::{APPLIED, Key, Parts};
+use super::encoding::{APPLIED, KeyBuilder, KeyReader};
 use crate::DecodeError;
 
-/// The key of this row of a Raft group.
+/// Returns the key of a Raft group's applied state.
 pub fn applied(group: GroupId) -> Bytes {
-    Key::reserved(APPLIED).u32(group.0).finish()
+    KeyBuilder::reserved(APPLIED).u32(group.0).finish()
 }
 
-/// The keys of this row of all groups.
+/// Returns the key range of the applied states of all groups.
 pub fn applied_range() -> Range<Bytes> {
-    Key::reserved(APPLIED).prefix_range()
+    KeyBuilder::reserved(APPLIED).prefix_range()
 }
 
-/// The group of this key.
+/// Decodes an applied state key.
 ///
 /// # Errors
-/// When it is no such key.
+/// If `key` is not an applied state key.
 pub fn decode_applied(key: &[u8]) -> Result<GroupId, DecodeError> {
-    let mut parts = Parts::of(key, "key.applied");
-    parts.reserved(APPLIED)?;
-    let group = GroupId(parts.u32()?);
-    parts.end(group)
+    let mut reader = KeyReader::new(key, "key.applied");
+    reader.reserved(APPLIED)?;
+    let group = GroupId(reader.u32()?);
+    reader.finish(group)
 }

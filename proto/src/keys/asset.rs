@@ -1,35 +1,35 @@
-//! `asset -> record`. In the slot of the asset's id.
+//! Asset keys: `asset -> record`. The slot is derived from the asset id.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::AssetId;
 
-use super::parts::{ASSET, ASSETS, Key, Parts};
+use super::encoding::{ASSET, ASSETS, KeyBuilder, KeyReader};
 use crate::DecodeError;
 
-/// The key of an asset.
+/// Returns the key of an asset's record.
 pub fn asset(id: AssetId) -> Bytes {
-    Key::slot(id.slot(), ASSETS).byte(ASSET).bytes(id.as_bytes()).finish()
+    KeyBuilder::slot(id.slot(), ASSETS).byte(ASSET).bytes(id.as_bytes()).finish()
 }
 
-/// All assets of one slot, by id.
-pub fn assets_of_slot(slot: u16) -> Range<Bytes> {
-    Key::slot(slot, ASSETS).byte(ASSET).prefix_range()
+/// Returns the key range of all assets in a slot, sorted by id.
+pub fn asset_range(slot: u16) -> Range<Bytes> {
+    KeyBuilder::slot(slot, ASSETS).byte(ASSET).prefix_range()
 }
 
-/// The asset under this key.
+/// Decodes an asset key.
 ///
 /// # Errors
-/// When it is no key of an asset.
+/// If `key` is not an asset key.
 pub fn decode_asset(key: &[u8]) -> Result<AssetId, DecodeError> {
-    let mut parts = Parts::of(key, "key.asset");
-    let slot = parts.u16()?;
-    parts.expect(ASSETS)?;
-    parts.expect(ASSET)?;
-    let id = AssetId::new(parts.array()?);
+    let mut reader = KeyReader::new(key, "key.asset");
+    let slot = reader.u16()?;
+    reader.expect(ASSETS)?;
+    reader.expect(ASSET)?;
+    let id = AssetId::new(reader.array()?);
     if id.slot() != slot {
-        return Err(parts.error("the slot is not the asset's"));
+        return Err(reader.error("the slot does not match the asset id"));
     }
-    parts.end(id)
+    reader.finish(id)
 }

@@ -1,19 +1,19 @@
-//! `conversation, number -> change`, in the order of the numbers.
+//! Change keys: `conversation, number -> change`, sorted by change number.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ChangeNumber, ConversationId};
 
-use super::parts::{CHANGE, CHANGES, Key, Parts};
+use super::encoding::{CHANGE, CHANGES, KeyBuilder, KeyReader};
 use crate::DecodeError;
 
-/// The key of a change.
+/// Returns the key of a change.
 pub fn change(conversation: ConversationId, number: ChangeNumber) -> Bytes {
-    Key::conversation(CHANGES, conversation).byte(CHANGE).u64(number.0).finish()
+    KeyBuilder::conversation(CHANGES, conversation).byte(CHANGE).u64(number.0).finish()
 }
 
-/// The changes `from..to` of a conversation, `to` exclusive.
+/// Returns the key range of a conversation's changes `from..to`.
 pub fn change_range(
     conversation: ConversationId,
     from: ChangeNumber,
@@ -22,14 +22,14 @@ pub fn change_range(
     change(conversation, from)..change(conversation, to)
 }
 
-/// The change under this key.
+/// Decodes a change key.
 ///
 /// # Errors
-/// When it is no key of a change.
+/// If `key` is not a change key.
 pub fn decode_change(key: &[u8]) -> Result<(ConversationId, ChangeNumber), DecodeError> {
-    let mut parts = Parts::of(key, "key.change");
-    let conversation = parts.conversation(CHANGES)?;
-    parts.expect(CHANGE)?;
-    let number = ChangeNumber(parts.u64()?);
-    parts.end((conversation, number))
+    let mut reader = KeyReader::new(key, "key.change");
+    let conversation = reader.conversation(CHANGES)?;
+    reader.expect(CHANGE)?;
+    let number = ChangeNumber(reader.u64()?);
+    reader.finish((conversation, number))
 }

@@ -1,13 +1,13 @@
-//! The one row of group 0: the cluster configuration.
+//! The key of the cluster config, the only row of the metadata group (group 0).
 
 use bytes::Bytes;
 
-use super::parts::{CLUSTER_CONFIG, Key};
+use super::encoding::{CLUSTER_CONFIG, KeyBuilder};
 
-/// Slots as `cluster-config` counts them: the same as `chat` does, asserted beside the key layout.
-pub(super) const SLOTS_OF_THE_CLUSTER: u16 = ::cluster_config::SLOTS;
+/// The slot count of `cluster-config`. The parent module asserts that it equals that of `chat`.
+pub(super) const CLUSTER_SLOTS: u16 = ::cluster_config::SLOTS;
 
-/// The key of the cluster configuration.
+/// Returns the key of the cluster config.
 pub fn cluster_config() -> Bytes {
-    Key::reserved(CLUSTER_CONFIG).finish()
+    KeyBuilder::reserved(CLUSTER_CONFIG).finish()
 }

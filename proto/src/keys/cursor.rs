@@ -1,31 +1,31 @@
-//! `conversation, device -> cursor`: how far the device has got there.
+//! Cursor keys: `conversation, device -> cursor`, the device's delivery and read position.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId};
 
-use super::parts::{CURSOR, Key, Parts, STATE};
+use super::encoding::{CURSOR, KeyBuilder, KeyReader, STATE};
 use crate::DecodeError;
 
-/// The key of a device's cursor.
+/// Returns the key of a device's cursor.
 pub fn cursor(conversation: ConversationId, device: DeviceId) -> Bytes {
-    Key::conversation(STATE, conversation).byte(CURSOR).u64(device.0).finish()
+    KeyBuilder::conversation(STATE, conversation).byte(CURSOR).u64(device.0).finish()
 }
 
-/// All cursors of a conversation, by device.
+/// Returns the key range of a conversation's cursors, sorted by device.
 pub fn cursor_range(conversation: ConversationId) -> Range<Bytes> {
-    Key::conversation(STATE, conversation).byte(CURSOR).prefix_range()
+    KeyBuilder::conversation(STATE, conversation).byte(CURSOR).prefix_range()
 }
 
-/// The cursor under this key.
+/// Decodes a cursor key.
 ///
 /// # Errors
-/// When it is no key of a cursor.
+/// If `key` is not a cursor key.
 pub fn decode_cursor(key: &[u8]) -> Result<(ConversationId, DeviceId), DecodeError> {
-    let mut parts = Parts::of(key, "key.cursor");
-    let conversation = parts.conversation(STATE)?;
-    parts.expect(CURSOR)?;
-    let device = parts.device()?;
-    parts.end((conversation, device))
+    let mut reader = KeyReader::new(key, "key.cursor");
+    let conversation = reader.conversation(STATE)?;
+    reader.expect(CURSOR)?;
+    let device = reader.device()?;
+    reader.finish((conversation, device))
 }

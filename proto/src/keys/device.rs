@@ -1,31 +1,31 @@
-//! `user, device -> device`: the device's name and session.
+//! Device keys: `user, device -> device`, the device's name and session.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{DeviceId, UserId};
 
-use super::parts::{DEVICE, Key, Parts};
+use super::encoding::{DEVICE, KeyBuilder, KeyReader};
 use crate::DecodeError;
 
-/// The key of a device.
+/// Returns the key of a device.
 pub fn device(user: &UserId, device: DeviceId) -> Bytes {
-    Key::user(user).byte(DEVICE).u64(device.0).finish()
+    KeyBuilder::user(user).byte(DEVICE).u64(device.0).finish()
 }
 
-/// All devices of a user, by id.
+/// Returns the key range of a user's devices, sorted by id.
 pub fn device_range(user: &UserId) -> Range<Bytes> {
-    Key::user(user).byte(DEVICE).prefix_range()
+    KeyBuilder::user(user).byte(DEVICE).prefix_range()
 }
 
-/// The device under this key.
+/// Decodes a device key.
 ///
 /// # Errors
-/// When it is no key of a device.
+/// If `key` is not a device key.
 pub fn decode_device(key: &[u8]) -> Result<(UserId, DeviceId), DecodeError> {
-    let mut parts = Parts::of(key, "key.device");
-    let user = parts.user()?;
-    parts.expect(DEVICE)?;
-    let device = parts.device()?;
-    parts.end((user, device))
+    let mut reader = KeyReader::new(key, "key.device");
+    let user = reader.user()?;
+    reader.expect(DEVICE)?;
+    let device = reader.device()?;
+    reader.finish((user, device))
 }

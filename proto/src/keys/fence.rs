@@ -1,23 +1,25 @@
-//! `conversation -> its fence`, apart from the conversation's state: it may be there before the conversation is, and
-//! only messages that name assets ask for it.
+//! Fence keys: `conversation -> fence`.
+//!
+//! The fence is stored apart from the conversation's state because it can exist before the
+//! conversation does, and only messages with attachments read it.
 
 use bytes::Bytes;
 use chat::ConversationId;
 
-use super::parts::{FENCE, Key, Parts};
+use super::encoding::{FENCE, KeyBuilder, KeyReader};
 use crate::DecodeError;
 
-/// The key.
+/// Returns the key of a conversation's fence.
 pub fn fence(conversation: ConversationId) -> Bytes {
-    Key::conversation(FENCE, conversation).finish()
+    KeyBuilder::conversation(FENCE, conversation).finish()
 }
 
-/// The conversation under this key.
+/// Decodes a fence key.
 ///
 /// # Errors
-/// When it is no such key.
+/// If `key` is not a fence key.
 pub fn decode_fence(key: &[u8]) -> Result<ConversationId, DecodeError> {
-    let mut parts = Parts::of(key, "key.fence");
-    let id = parts.conversation(FENCE)?;
-    parts.end(id)
+    let mut reader = KeyReader::new(key, "key.fence");
+    let id = reader.conversation(FENCE)?;
+    reader.finish(id)
 }

@@ -1,23 +1,26 @@
-//! `conversation -> what whoever joins its encryption begins with`. Apart from the conversation's state, which every
-//! message loads, and from its messages, which expire.
+//! Group info keys: `conversation -> MLS GroupInfo`, which a device needs to join an encrypted
+//! conversation.
+//!
+//! The row is stored apart from the conversation's state, which is loaded for every message, and
+//! from its messages, which can expire.
 
 use bytes::Bytes;
 use chat::ConversationId;
 
-use super::parts::{GROUP_INFO, Key, Parts};
+use super::encoding::{GROUP_INFO, KeyBuilder, KeyReader};
 use crate::DecodeError;
 
-/// The key.
+/// Returns the key of a conversation's MLS group info.
 pub fn group_info(conversation: ConversationId) -> Bytes {
-    Key::conversation(GROUP_INFO, conversation).finish()
+    KeyBuilder::conversation(GROUP_INFO, conversation).finish()
 }
 
-/// The conversation under this key.
+/// Decodes a group info key.
 ///
 /// # Errors
-/// When it is no such key.
+/// If `key` is not a group info key.
 pub fn decode_group_info(key: &[u8]) -> Result<ConversationId, DecodeError> {
-    let mut parts = Parts::of(key, "key.group_info");
-    let id = parts.conversation(GROUP_INFO)?;
-    parts.end(id)
+    let mut reader = KeyReader::new(key, "key.group_info");
+    let id = reader.conversation(GROUP_INFO)?;
+    reader.finish(id)
 }

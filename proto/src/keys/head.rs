@@ -1,30 +1,32 @@
-//! `conversation -> head`: what every message of the conversation touches.
+//! Head keys: `conversation -> head`, the part of a conversation's state that every message
+//! updates.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::ConversationId;
 
-use super::parts::{HEAD, Key, Parts, STATE};
+use super::encoding::{HEAD, KeyBuilder, KeyReader, STATE};
 use crate::DecodeError;
 
-/// The key of a conversation's head.
+/// Returns the key of a conversation's head.
 pub fn head(conversation: ConversationId) -> Bytes {
-    Key::conversation(STATE, conversation).byte(HEAD).finish()
+    KeyBuilder::conversation(STATE, conversation).byte(HEAD).finish()
 }
 
-/// The heads of a slot's conversations, with what lies between them: members, producers, cursors.
-pub fn states_of_slot(slot: u16) -> Range<Bytes> {
-    Key::slot(slot, STATE).prefix_range()
+/// Returns the key range of the state of all conversations in a slot: each head followed by its
+/// members, producers and cursors.
+pub fn conversation_states_range(slot: u16) -> Range<Bytes> {
+    KeyBuilder::slot(slot, STATE).prefix_range()
 }
 
-/// The conversation whose head lies under this key.
+/// Decodes a head key.
 ///
 /// # Errors
-/// When it is no key of a head.
+/// If `key` is not a head key.
 pub fn decode_head(key: &[u8]) -> Result<ConversationId, DecodeError> {
-    let mut parts = Parts::of(key, "key.head");
-    let conversation = parts.conversation(STATE)?;
-    parts.expect(HEAD)?;
-    parts.end(conversation)
+    let mut reader = KeyReader::new(key, "key.head");
+    let conversation = reader.conversation(STATE)?;
+    reader.expect(HEAD)?;
+    reader.finish(conversation)
 }

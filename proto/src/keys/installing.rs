@@ -1,23 +1,24 @@
-//! `group -> installing`: a group's staged snapshot is complete and rolls forward into the state.
+//! Snapshot install marker keys: `group -> marker`. The marker records that a group's snapshot is
+//! completely staged, so its installation rolls forward.
 
 use bytes::Bytes;
 use cluster_config::GroupId;
 
-use super::parts::{INSTALLING, Key, Parts};
+use super::encoding::{INSTALLING, KeyBuilder, KeyReader};
 use crate::DecodeError;
 
-/// The key of this row of a Raft group.
+/// Returns the key of a Raft group's snapshot install marker.
 pub fn installing(group: GroupId) -> Bytes {
-    Key::reserved(INSTALLING).u32(group.0).finish()
+    KeyBuilder::reserved(INSTALLING).u32(group.0).finish()
 }
 
-/// The group of this key.
+/// Decodes the key of a snapshot install marker.
 ///
 /// # Errors
-/// When it is no such key.
+/// If `key` is not an install marker key.
 pub fn decode_installing(key: &[u8]) -> Result<GroupId, DecodeError> {
-    let mut parts = Parts::of(key, "key.installing");
-    parts.reserved(INSTALLING)?;
-    let group = GroupId(parts.u32()?);
-    parts.end(group)
+    let mut reader = KeyReader::new(key, "key.installing");
+    reader.reserved(INSTALLING)?;
+    let group = GroupId(reader.u32()?);
+    reader.finish(group)
 }

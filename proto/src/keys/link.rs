@@ -1,31 +1,32 @@
-//! `user, conversation -> link`: a conversation in the user's list.
+//! Conversation list keys: `user, conversation -> link`. A link is one entry of a user's
+//! conversation list.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ConversationId, UserId};
 
-use super::parts::{Key, LINK, Parts};
+use super::encoding::{KeyBuilder, KeyReader, LINK};
 use crate::DecodeError;
 
-/// The key of a link.
+/// Returns the key of an entry of a user's conversation list.
 pub fn link(user: &UserId, conversation: ConversationId) -> Bytes {
-    Key::user(user).byte(LINK).bytes(conversation.as_bytes()).finish()
+    KeyBuilder::user(user).byte(LINK).bytes(conversation.as_bytes()).finish()
 }
 
-/// All links of a user, by conversation.
+/// Returns the key range of a user's conversation list, sorted by conversation.
 pub fn link_range(user: &UserId) -> Range<Bytes> {
-    Key::user(user).byte(LINK).prefix_range()
+    KeyBuilder::user(user).byte(LINK).prefix_range()
 }
 
-/// The link under this key.
+/// Decodes the key of a conversation list entry.
 ///
 /// # Errors
-/// When it is no key of a link.
+/// If `key` is not a conversation list key.
 pub fn decode_link(key: &[u8]) -> Result<(UserId, ConversationId), DecodeError> {
-    let mut parts = Parts::of(key, "key.link");
-    let user = parts.user()?;
-    parts.expect(LINK)?;
-    let conversation = parts.conversation_id()?;
-    parts.end((user, conversation))
+    let mut reader = KeyReader::new(key, "key.link");
+    let user = reader.user()?;
+    reader.expect(LINK)?;
+    let conversation = reader.conversation_id()?;
+    reader.finish((user, conversation))
 }

@@ -1,32 +1,32 @@
-//! `conversation, user -> member`.
+//! Member keys: `conversation, user -> member`.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ConversationId, UserId};
 
-use super::parts::{Key, MEMBER, Parts, STATE};
+use super::encoding::{KeyBuilder, KeyReader, MEMBER, STATE};
 use crate::DecodeError;
 
-/// The key of a membership.
+/// Returns the key of a conversation member.
 pub fn member(conversation: ConversationId, user: &UserId) -> Bytes {
-    let key = Key::conversation(STATE, conversation).byte(MEMBER);
+    let key = KeyBuilder::conversation(STATE, conversation).byte(MEMBER);
     key.bytes(user.as_str().as_bytes()).finish()
 }
 
-/// All memberships of a conversation, by user id.
+/// Returns the key range of a conversation's members, sorted by user id.
 pub fn member_range(conversation: ConversationId) -> Range<Bytes> {
-    Key::conversation(STATE, conversation).byte(MEMBER).prefix_range()
+    KeyBuilder::conversation(STATE, conversation).byte(MEMBER).prefix_range()
 }
 
-/// The membership under this key.
+/// Decodes a member key.
 ///
 /// # Errors
-/// When it is no key of a membership.
+/// If `key` is not a member key.
 pub fn decode_member(key: &[u8]) -> Result<(ConversationId, UserId), DecodeError> {
-    let mut parts = Parts::of(key, "key.member");
-    let conversation = parts.conversation(STATE)?;
-    parts.expect(MEMBER)?;
-    let user = std::str::from_utf8(parts.rest()).map_err(DecodeError::of("key.member"))?;
-    Ok((conversation, UserId::parse(user).map_err(DecodeError::of("key.member"))?))
+    let mut reader = KeyReader::new(key, "key.member");
+    let conversation = reader.conversation(STATE)?;
+    reader.expect(MEMBER)?;
+    let user = std::str::from_utf8(reader.rest()).map_err(DecodeError::for_field("key.member"))?;
+    Ok((conversation, UserId::parse(user).map_err(DecodeError::for_field("key.member"))?))
 }

@@ -1,35 +1,35 @@
-//! `conversation, seq -> message`, in the order of the sequence.
+//! Message keys: `conversation, seq -> message`, sorted by seq.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ConversationId, Seq};
 
-use super::parts::{Key, MESSAGE, Parts};
+use super::encoding::{KeyBuilder, KeyReader, MESSAGE};
 use crate::DecodeError;
 
-/// The key of a message.
+/// Returns the key of a message.
 pub fn message(conversation: ConversationId, seq: Seq) -> Bytes {
-    Key::conversation(MESSAGE, conversation).u64(seq.0).finish()
+    KeyBuilder::conversation(MESSAGE, conversation).u64(seq.0).finish()
 }
 
-/// The messages `from..to` of a conversation, `to` exclusive.
+/// Returns the key range of a conversation's messages `from..to`.
 pub fn message_range(conversation: ConversationId, from: Seq, to: Seq) -> Range<Bytes> {
     message(conversation, from)..message(conversation, to)
 }
 
-/// All messages of a conversation.
-pub fn messages_all(conversation: ConversationId) -> Range<Bytes> {
-    Key::conversation(MESSAGE, conversation).prefix_range()
+/// Returns the key range of all messages of a conversation.
+pub fn all_messages_range(conversation: ConversationId) -> Range<Bytes> {
+    KeyBuilder::conversation(MESSAGE, conversation).prefix_range()
 }
 
-/// The message under this key.
+/// Decodes a message key.
 ///
 /// # Errors
-/// When it is no key of a message.
+/// If `key` is not a message key.
 pub fn decode_message(key: &[u8]) -> Result<(ConversationId, Seq), DecodeError> {
-    let mut parts = Parts::of(key, "key.message");
-    let conversation = parts.conversation(MESSAGE)?;
-    let seq = Seq(parts.u64()?);
-    parts.end((conversation, seq))
+    let mut reader = KeyReader::new(key, "key.message");
+    let conversation = reader.conversation(MESSAGE)?;
+    let seq = Seq(reader.u64()?);
+    reader.finish((conversation, seq))
 }

@@ -1,31 +1,32 @@
-//! `group, number -> outbox item`: what a shard still owes others, in the order in which it came to owe it.
+//! Outbox keys: `group, number -> outbox item`. The outbox holds the updates that a shard still has
+//! to send to other shards, in the order they were created.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use cluster_config::GroupId;
 
-use super::parts::{Key, OUTBOX, Parts};
+use super::encoding::{KeyBuilder, KeyReader, OUTBOX};
 use crate::DecodeError;
 
-/// The key of an outbox item.
+/// Returns the key of an outbox item.
 pub fn outbox(group: GroupId, number: u64) -> Bytes {
-    Key::reserved(OUTBOX).u32(group.0).u64(number).finish()
+    KeyBuilder::reserved(OUTBOX).u32(group.0).u64(number).finish()
 }
 
-/// All items of a group's outbox, oldest first.
+/// Returns the key range of a group's outbox, oldest item first.
 pub fn outbox_range(group: GroupId) -> Range<Bytes> {
-    Key::reserved(OUTBOX).u32(group.0).prefix_range()
+    KeyBuilder::reserved(OUTBOX).u32(group.0).prefix_range()
 }
 
-/// Group and number of this key.
+/// Decodes an outbox key into its group and item number.
 ///
 /// # Errors
-/// When it is no key of an outbox item.
+/// If `key` is not an outbox key.
 pub fn decode_outbox(key: &[u8]) -> Result<(GroupId, u64), DecodeError> {
-    let mut parts = Parts::of(key, "key.outbox");
-    parts.reserved(OUTBOX)?;
-    let group = GroupId(parts.u32()?);
-    let number = parts.u64()?;
-    parts.end((group, number))
+    let mut reader = KeyReader::new(key, "key.outbox");
+    reader.reserved(OUTBOX)?;
+    let group = GroupId(reader.u32()?);
+    let number = reader.u64()?;
+    reader.finish((group, number))
 }

@@ -1,31 +1,32 @@
-//! `conversation, seq -> what lies over the message`, in the order of the sequence.
+//! Overlay keys: `conversation, seq -> overlay`, sorted by seq. An overlay holds the edits,
+//! deletion and reactions of a message.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ConversationId, Seq};
 
-use super::parts::{CHANGES, Key, OVERLAY, Parts};
+use super::encoding::{CHANGES, KeyBuilder, KeyReader, OVERLAY};
 use crate::DecodeError;
 
-/// The key of what lies over a message.
+/// Returns the key of a message's overlay.
 pub fn overlay(conversation: ConversationId, seq: Seq) -> Bytes {
-    Key::conversation(CHANGES, conversation).byte(OVERLAY).u64(seq.0).finish()
+    KeyBuilder::conversation(CHANGES, conversation).byte(OVERLAY).u64(seq.0).finish()
 }
 
-/// What lies over the messages `from..to` of a conversation, `to` exclusive.
+/// Returns the key range of the overlays of a conversation's messages `from..to`.
 pub fn overlay_range(conversation: ConversationId, from: Seq, to: Seq) -> Range<Bytes> {
     overlay(conversation, from)..overlay(conversation, to)
 }
 
-/// The message over which the row under this key lies.
+/// Decodes an overlay key.
 ///
 /// # Errors
-/// When it is no such key.
+/// If `key` is not an overlay key.
 pub fn decode_overlay(key: &[u8]) -> Result<(ConversationId, Seq), DecodeError> {
-    let mut parts = Parts::of(key, "key.overlay");
-    let conversation = parts.conversation(CHANGES)?;
-    parts.expect(OVERLAY)?;
-    let seq = Seq(parts.u64()?);
-    parts.end((conversation, seq))
+    let mut reader = KeyReader::new(key, "key.overlay");
+    let conversation = reader.conversation(CHANGES)?;
+    reader.expect(OVERLAY)?;
+    let seq = Seq(reader.u64()?);
+    reader.finish((conversation, seq))
 }

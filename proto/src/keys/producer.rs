@@ -1,31 +1,32 @@
-//! `conversation, device -> producer`: how many messages the device has sent there.
+//! Producer keys: `conversation, device -> producer state`, which tracks the last message that the
+//! device sent to the conversation.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId};
 
-use super::parts::{Key, PRODUCER, Parts, STATE};
+use super::encoding::{KeyBuilder, KeyReader, PRODUCER, STATE};
 use crate::DecodeError;
 
-/// The key of a device's producer.
+/// Returns the key of a device's producer state.
 pub fn producer(conversation: ConversationId, device: DeviceId) -> Bytes {
-    Key::conversation(STATE, conversation).byte(PRODUCER).u64(device.0).finish()
+    KeyBuilder::conversation(STATE, conversation).byte(PRODUCER).u64(device.0).finish()
 }
 
-/// All producers of a conversation, by device.
+/// Returns the key range of a conversation's producers, sorted by device.
 pub fn producer_range(conversation: ConversationId) -> Range<Bytes> {
-    Key::conversation(STATE, conversation).byte(PRODUCER).prefix_range()
+    KeyBuilder::conversation(STATE, conversation).byte(PRODUCER).prefix_range()
 }
 
-/// The producer under this key.
+/// Decodes a producer key.
 ///
 /// # Errors
-/// When it is no key of a producer.
+/// If `key` is not a producer key.
 pub fn decode_producer(key: &[u8]) -> Result<(ConversationId, DeviceId), DecodeError> {
-    let mut parts = Parts::of(key, "key.producer");
-    let conversation = parts.conversation(STATE)?;
-    parts.expect(PRODUCER)?;
-    let device = parts.device()?;
-    parts.end((conversation, device))
+    let mut reader = KeyReader::new(key, "key.producer");
+    let conversation = reader.conversation(STATE)?;
+    reader.expect(PRODUCER)?;
+    let device = reader.device()?;
+    reader.finish((conversation, device))
 }

@@ -1,110 +1,118 @@
-//! `user -> registered`, `user, registration -> registration`, and what hangs on a registration: notices and dead letters by
-//! number, marks by conversation.
+//! Keys for push notifications: the index of users who have registrations, the registrations
+//! themselves, and each registration's notifications and dead letters (by number) and marks (by
+//! conversation).
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{ConversationId, PushId, UserId};
 
-use super::parts::{DEAD_LETTER, Key, MARK, NOTICE, Parts, REGISTERED, REGISTRATION};
+use super::encoding::{
+    DEAD_LETTER, KeyBuilder, KeyReader, PUSH_MARK, PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER,
+};
 use crate::DecodeError;
 
-/// The key that says that a user has registrations.
-pub fn registered(user: &UserId) -> Bytes {
-    Key::slot(user.slot(), REGISTERED).text(user.as_str()).finish()
+/// Returns the index key which records that `user` has push registrations.
+pub fn push_user(user: &UserId) -> Bytes {
+    KeyBuilder::slot(user.slot(), PUSH_USER).text(user.as_str()).finish()
 }
 
-/// All users of a slot who have registrations, by id.
-pub fn registered_range(slot: u16) -> Range<Bytes> {
-    Key::slot(slot, REGISTERED).prefix_range()
+/// Returns the key range of the users in a slot who have push registrations, sorted by id.
+pub fn push_user_range(slot: u16) -> Range<Bytes> {
+    KeyBuilder::slot(slot, PUSH_USER).prefix_range()
 }
 
-/// The user of whom this key says that they have registrations.
+/// Decodes a key of the push user index.
 ///
 /// # Errors
-/// When it is no such key.
-pub fn decode_registered(key: &[u8]) -> Result<UserId, DecodeError> {
-    let mut parts = Parts::of(key, "key.registered");
-    let user = parts.user_under(REGISTERED)?;
-    parts.end(user)
+/// If `key` is not a push user index key.
+pub fn decode_push_user(key: &[u8]) -> Result<UserId, DecodeError> {
+    let mut reader = KeyReader::new(key, "key.push_user");
+    let user = reader.user_with_kind(PUSH_USER)?;
+    reader.finish(user)
 }
 
-/// The key of a registration.
-pub fn registration(user: &UserId, push: PushId) -> Bytes {
-    Key::user(user).byte(REGISTRATION).u64(push.0).finish()
+/// Returns the key of a push registration.
+pub fn push_registration(user: &UserId, push: PushId) -> Bytes {
+    KeyBuilder::user(user).byte(PUSH_REGISTRATION).u64(push.0).finish()
 }
 
-/// Everything about a user's registrations: themselves, notices, marks, dead letters.
+/// Returns the key range of a user's push registrations with their notifications, marks and dead
+/// letters.
 pub fn push_range(user: &UserId) -> Range<Bytes> {
-    let start = Key::user(user).byte(REGISTRATION).finish();
-    start..Key::user(user).byte(DEAD_LETTER).prefix_range().end
+    let start = KeyBuilder::user(user).byte(PUSH_REGISTRATION).finish();
+    start..KeyBuilder::user(user).byte(DEAD_LETTER).prefix_range().end
 }
 
-/// The registration under this key.
+/// Decodes a push registration key.
 ///
 /// # Errors
-/// When it is no key of a registration.
-pub fn decode_registration(key: &[u8]) -> Result<(UserId, PushId), DecodeError> {
-    let mut parts = Parts::of(key, "key.registration");
-    let (user, push) = of(&mut parts, REGISTRATION)?;
-    parts.end((user, push))
+/// If `key` is not a push registration key.
+pub fn decode_push_registration(key: &[u8]) -> Result<(UserId, PushId), DecodeError> {
+    let mut reader = KeyReader::new(key, "key.registration");
+    let (user, push) = read_registration_prefix(&mut reader, PUSH_REGISTRATION)?;
+    reader.finish((user, push))
 }
 
-/// The key of a notice.
-pub fn notice(user: &UserId, push: PushId, number: u64) -> Bytes {
-    Key::user(user).byte(NOTICE).u64(push.0).u64(number).finish()
+/// Returns the key of a push notification.
+pub fn push_notification(user: &UserId, push: PushId, number: u64) -> Bytes {
+    KeyBuilder::user(user).byte(PUSH_NOTIFICATION).u64(push.0).u64(number).finish()
 }
 
-/// The notice under this key.
+/// Decodes a push notification key.
 ///
 /// # Errors
-/// When it is no key of a notice.
-pub fn decode_notice(key: &[u8]) -> Result<(UserId, PushId, u64), DecodeError> {
-    numbered(key, "key.notice", NOTICE)
+/// If `key` is not a push notification key.
+pub fn decode_push_notification(key: &[u8]) -> Result<(UserId, PushId, u64), DecodeError> {
+    decode_numbered(key, "key.push_notification", PUSH_NOTIFICATION)
 }
 
-/// The key of a mark.
+/// Returns the key of a push mark, the seq up to which a registration has notifications for a
+/// conversation.
 pub fn push_mark(user: &UserId, push: PushId, conversation: ConversationId) -> Bytes {
-    Key::user(user).byte(MARK).u64(push.0).bytes(conversation.as_bytes()).finish()
+    KeyBuilder::user(user).byte(PUSH_MARK).u64(push.0).bytes(conversation.as_bytes()).finish()
 }
 
-/// The mark under this key.
+/// Decodes a push mark key.
 ///
 /// # Errors
-/// When it is no key of a mark.
+/// If `key` is not a push mark key.
 pub fn decode_push_mark(key: &[u8]) -> Result<(UserId, PushId, ConversationId), DecodeError> {
-    let mut parts = Parts::of(key, "key.push_mark");
-    let (user, push) = of(&mut parts, MARK)?;
-    let conversation = parts.conversation_id()?;
-    parts.end((user, push, conversation))
+    let mut reader = KeyReader::new(key, "key.push_mark");
+    let (user, push) = read_registration_prefix(&mut reader, PUSH_MARK)?;
+    let conversation = reader.conversation_id()?;
+    reader.finish((user, push, conversation))
 }
 
-/// The key of a dead letter.
+/// Returns the key of a dead letter.
 pub fn dead_letter(user: &UserId, push: PushId, number: u64) -> Bytes {
-    Key::user(user).byte(DEAD_LETTER).u64(push.0).u64(number).finish()
+    KeyBuilder::user(user).byte(DEAD_LETTER).u64(push.0).u64(number).finish()
 }
 
-/// The dead letter under this key.
+/// Decodes a dead letter key.
 ///
 /// # Errors
-/// When it is no key of a dead letter.
+/// If `key` is not a dead letter key.
 pub fn decode_dead_letter(key: &[u8]) -> Result<(UserId, PushId, u64), DecodeError> {
-    numbered(key, "key.dead_letter", DEAD_LETTER)
+    decode_numbered(key, "key.dead_letter", DEAD_LETTER)
 }
 
-fn numbered(
+fn decode_numbered(
     key: &[u8],
-    what: &'static str,
+    field: &'static str,
     kind: u8,
 ) -> Result<(UserId, PushId, u64), DecodeError> {
-    let mut parts = Parts::of(key, what);
-    let (user, push) = of(&mut parts, kind)?;
-    let number = parts.u64()?;
-    parts.end((user, push, number))
+    let mut reader = KeyReader::new(key, field);
+    let (user, push) = read_registration_prefix(&mut reader, kind)?;
+    let number = reader.u64()?;
+    reader.finish((user, push, number))
 }
 
-fn of(parts: &mut Parts<'_>, kind: u8) -> Result<(UserId, PushId), DecodeError> {
-    let user = parts.user()?;
-    parts.expect(kind)?;
-    Ok((user, PushId(parts.u64()?)))
+fn read_registration_prefix(
+    reader: &mut KeyReader<'_>,
+    kind: u8,
+) -> Result<(UserId, PushId), DecodeError> {
+    let user = reader.user()?;
+    reader.expect(kind)?;
+    Ok((user, PushId(reader.u64()?)))
 }

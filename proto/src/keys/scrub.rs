@@ -1,10 +1,10 @@
-//! The one row that is neither a shard's nor the cluster's: how far this node has come in looking at all its rows.
+//! The key of this node's scrub progress. It is the only row that belongs to no Raft group.
 
 use bytes::Bytes;
 
-use super::parts::{Key, SCRUB};
+use super::encoding::{KeyBuilder, SCRUB};
 
-/// The key of this row.
+/// Returns the key of the scrub progress.
 pub fn scrub() -> Bytes {
-    Key::reserved(SCRUB).finish()
+    KeyBuilder::reserved(SCRUB).finish()
 }

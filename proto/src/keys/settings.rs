@@ -1,23 +1,23 @@
-//! `user -> how they wish it to be`.
+//! Settings keys: `user -> settings`.
 
 use bytes::Bytes;
 use chat::UserId;
 
-use super::parts::{Key, Parts, SETTINGS};
+use super::encoding::{KeyBuilder, KeyReader, SETTINGS};
 use crate::DecodeError;
 
-/// The key of a user's settings.
+/// Returns the key of a user's settings.
 pub fn settings(user: &UserId) -> Bytes {
-    Key::user(user).byte(SETTINGS).finish()
+    KeyBuilder::user(user).byte(SETTINGS).finish()
 }
 
-/// The user whose settings lie under this key.
+/// Decodes a settings key.
 ///
 /// # Errors
-/// When it is no key of settings.
+/// If `key` is not a settings key.
 pub fn decode_settings(key: &[u8]) -> Result<UserId, DecodeError> {
-    let mut parts = Parts::of(key, "key.settings");
-    let user = parts.user()?;
-    parts.expect(SETTINGS)?;
-    parts.end(user)
+    let mut reader = KeyReader::new(key, "key.settings");
+    let user = reader.user()?;
+    reader.expect(SETTINGS)?;
+    reader.finish(user)
 }

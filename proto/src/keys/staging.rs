@@ -1,30 +1,31 @@
-//! `group, key -> row`: a row of a snapshot on its way in, under its future key.
+//! Staging keys: `group, key -> row`. The rows of an incoming snapshot are staged here until it is
+//! installed.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use cluster_config::GroupId;
 
-use super::parts::{Key, Parts, STAGING};
+use super::encoding::{KeyBuilder, KeyReader, STAGING};
 use crate::DecodeError;
 
-/// The key of a staged row that will lie under `key`.
+/// Returns the staging key of the row that will be installed under `key`.
 pub fn staging(group: GroupId, key: &[u8]) -> Bytes {
-    Key::reserved(STAGING).u32(group.0).bytes(key).finish()
+    KeyBuilder::reserved(STAGING).u32(group.0).bytes(key).finish()
 }
 
-/// All staged rows of a group, in the order of their future keys.
+/// Returns the key range of a group's staged rows, sorted by their final keys.
 pub fn staging_range(group: GroupId) -> Range<Bytes> {
-    Key::reserved(STAGING).u32(group.0).prefix_range()
+    KeyBuilder::reserved(STAGING).u32(group.0).prefix_range()
 }
 
-/// Group and future key of this staged row.
+/// Decodes a staging key into its group and the row's final key.
 ///
 /// # Errors
-/// When it is no key of a staged row.
+/// If `key` is not a staging key.
 pub fn decode_staging(key: &[u8]) -> Result<(GroupId, &[u8]), DecodeError> {
-    let mut parts = Parts::of(key, "key.staging");
-    parts.reserved(STAGING)?;
-    let group = GroupId(parts.u32()?);
-    Ok((group, parts.rest()))
+    let mut reader = KeyReader::new(key, "key.staging");
+    reader.reserved(STAGING)?;
+    let group = GroupId(reader.u32()?);
+    Ok((group, reader.rest()))
 }

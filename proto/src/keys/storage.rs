@@ -1,51 +1,52 @@
-//! `user -> what the user keeps` and `user, asset -> what counts for it`. In the slot of the user's name.
+//! Storage accounting keys: `user -> total usage` and `user, asset -> charge`. The slot is derived
+//! from the user id.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{AssetId, UserId};
 
-use super::parts::{ASSETS, KEEPING, KEPT, Key, Parts, TOTAL};
+use super::encoding::{ASSETS, CHARGE, KeyBuilder, KeyReader, STORAGE, USAGE};
 use crate::DecodeError;
 
-fn of(user: &UserId) -> Key {
-    Key::slot(user.slot(), ASSETS).byte(KEEPING).text(user.as_str())
+fn user_prefix(user: &UserId) -> KeyBuilder {
+    KeyBuilder::slot(user.slot(), ASSETS).byte(STORAGE).text(user.as_str())
 }
 
-/// The key of what a user keeps in all.
-pub fn storage(user: &UserId) -> Bytes {
-    of(user).byte(TOTAL).finish()
+/// Returns the key of a user's total storage usage.
+pub fn storage_usage(user: &UserId) -> Bytes {
+    user_prefix(user).byte(USAGE).finish()
 }
 
-/// The key of one asset that a user keeps.
-pub fn kept(user: &UserId, asset: AssetId) -> Bytes {
-    of(user).byte(KEPT).bytes(asset.as_bytes()).finish()
+/// Returns the key of one asset's charge against a user's quota.
+pub fn storage_charge(user: &UserId, asset: AssetId) -> Bytes {
+    user_prefix(user).byte(CHARGE).bytes(asset.as_bytes()).finish()
 }
 
-/// What all users of one slot keep, totals and lines.
-pub fn kept_of_slot(slot: u16) -> Range<Bytes> {
-    Key::slot(slot, ASSETS).byte(KEEPING).prefix_range()
+/// Returns the key range of the usage totals and charges of all users in a slot.
+pub fn storage_range(slot: u16) -> Range<Bytes> {
+    KeyBuilder::slot(slot, ASSETS).byte(STORAGE).prefix_range()
 }
 
-/// The user whose total lies under this key.
+/// Decodes a storage usage key.
 ///
 /// # Errors
-/// When it is no key of a total.
-pub fn decode_storage(key: &[u8]) -> Result<UserId, DecodeError> {
-    let mut parts = Parts::of(key, "key.storage");
-    let user = parts.keeper()?;
-    parts.expect(TOTAL)?;
-    parts.end(user)
+/// If `key` is not a storage usage key.
+pub fn decode_storage_usage(key: &[u8]) -> Result<UserId, DecodeError> {
+    let mut reader = KeyReader::new(key, "key.storage");
+    let user = reader.storage_user()?;
+    reader.expect(USAGE)?;
+    reader.finish(user)
 }
 
-/// User and asset under this key.
+/// Decodes a storage charge key.
 ///
 /// # Errors
-/// When it is no key of an asset that a user keeps.
-pub fn decode_kept(key: &[u8]) -> Result<(UserId, AssetId), DecodeError> {
-    let mut parts = Parts::of(key, "key.kept");
-    let user = parts.keeper()?;
-    parts.expect(KEPT)?;
-    let asset = AssetId::new(parts.array()?);
-    parts.end((user, asset))
+/// If `key` is not a storage charge key.
+pub fn decode_storage_charge(key: &[u8]) -> Result<(UserId, AssetId), DecodeError> {
+    let mut reader = KeyReader::new(key, "key.storage_charge");
+    let user = reader.storage_user()?;
+    reader.expect(CHARGE)?;
+    let asset = AssetId::new(reader.array()?);
+    reader.finish((user, asset))
 }

@@ -1,4 +1,4 @@
-//! Keys survive their bytes, sort like what they are made of, and stay where the layout says.
+//! Tests that keys round-trip, sort like their components and fall into the right ranges.
 
 use proptest::prelude::*;
 
@@ -7,16 +7,20 @@ use crate::arbitrary::{conversation, device, message_id, seq, user};
 
 const PUSH: chat::PushId = chat::PushId(0x0123_4567_89ab_cdef);
 
-fn is_of_push(key: &Key) -> bool {
-    use Key::{DeadLetter, Notice, PushMark, Registration};
-    matches!(key, Registration(..) | Notice(..) | PushMark(..) | DeadLetter(..))
+fn is_push_key(key: &Key) -> bool {
+    use Key::{DeadLetter, PushMark, PushNotification, PushRegistration};
+    matches!(key, PushRegistration(..) | PushNotification(..) | PushMark(..) | DeadLetter(..))
 }
 
-fn all(id: ConversationId, device: chat::DeviceId, user_id: chat::UserId) -> Vec<(Key, Bytes)> {
-    let message_id = chat::MessageId::parse("m 1/ä").expect("legal");
+fn sample_keys(
+    id: ConversationId,
+    device: chat::DeviceId,
+    user_id: chat::UserId,
+) -> Vec<(Key, Bytes)> {
+    let message_id = chat::MessageId::parse("m 1/ä").expect("valid");
     let group = ::cluster_config::GroupId(7);
     let seq = chat::Seq(300);
-    let file = chat::AssetId::new(*id.as_bytes());
+    let asset_id = chat::AssetId::new(*id.as_bytes());
     vec![
         (Key::Head(id), head(id)),
         (Key::Member(id, user_id.clone()), member(id, &user_id)),
@@ -24,6 +28,7 @@ fn all(id: ConversationId, device: chat::DeviceId, user_id: chat::UserId) -> Vec
         (Key::Cursor(id, device), cursor(id, device)),
         (Key::Message(id, seq), message(id, seq)),
         (Key::MessageRef(id, message_id.clone(), device), message_ref(id, &message_id, device)),
+        (Key::Attachment(id, asset_id, seq), attachment(id, asset_id, seq)),
         (Key::User(user_id.clone()), super::user(&user_id)),
         (Key::Device(user_id.clone(), device), super::device(&user_id, device)),
         (Key::Link(user_id.clone(), id), link(&user_id, id)),
@@ -31,15 +36,15 @@ fn all(id: ConversationId, device: chat::DeviceId, user_id: chat::UserId) -> Vec
         (Key::Change(id, chat::ChangeNumber(300)), change(id, chat::ChangeNumber(300))),
         (Key::Overlay(id, seq), overlay(id, seq)),
         (Key::ChangeRef(id, message_id.clone(), device), change_ref(id, &message_id, device)),
-        (Key::Asset(file), asset(file)),
-        (Key::Storage(user_id.clone()), storage(&user_id)),
-        (Key::Kept(user_id.clone(), file), kept(&user_id, file)),
-        (Key::Registered(user_id.clone()), registered(&user_id)),
-        (Key::Registration(user_id.clone(), PUSH), registration(&user_id, PUSH)),
-        (Key::Notice(user_id.clone(), PUSH, 9), notice(&user_id, PUSH, 9)),
+        (Key::Asset(asset_id), asset(asset_id)),
+        (Key::StorageUsage(user_id.clone()), storage_usage(&user_id)),
+        (Key::StorageCharge(user_id.clone(), asset_id), storage_charge(&user_id, asset_id)),
+        (Key::PushUser(user_id.clone()), push_user(&user_id)),
+        (Key::PushRegistration(user_id.clone(), PUSH), push_registration(&user_id, PUSH)),
+        (Key::PushNotification(user_id.clone(), PUSH, 9), push_notification(&user_id, PUSH, 9)),
         (Key::PushMark(user_id.clone(), PUSH, id), push_mark(&user_id, PUSH, id)),
         (Key::DeadLetter(user_id.clone(), PUSH, 9), dead_letter(&user_id, PUSH, 9)),
-        (Key::Retained(id), retained(id)),
+        (Key::Retention(id), retention(id)),
         (Key::GroupInfo(id), group_info(id)),
         (Key::Fence(id), fence(id)),
         (Key::Applied(group), applied(group)),
@@ -57,17 +62,17 @@ fn within(range: &Range<Bytes>, key: &Bytes) -> bool {
 
 proptest! {
     #[test]
-    fn every_key_survives_its_bytes(id in conversation(), device in device(), user in user()) {
-        for (key, bytes) in all(id, device, user) {
+    fn keys_round_trip(id in conversation(), device in device(), user in user()) {
+        for (key, bytes) in sample_keys(id, device, user) {
             prop_assert_eq!(parse(&bytes), Ok(key));
         }
     }
 
     #[test]
-    fn every_kind_reads_its_own_keys_and_no_other(
+    fn each_decoder_accepts_only_its_own_kind(
         id in conversation(), device in device(), user_id in user(),
     ) {
-        for (key, bytes) in all(id, device, user_id) {
+        for (key, bytes) in sample_keys(id, device, user_id) {
             prop_assert_eq!(decode_head(&bytes).is_ok(), matches!(key, Key::Head(_)));
             prop_assert_eq!(decode_member(&bytes).is_ok(), matches!(key, Key::Member(..)));
             prop_assert_eq!(decode_producer(&bytes).is_ok(), matches!(key, Key::Producer(..)));
@@ -82,18 +87,18 @@ proptest! {
             prop_assert_eq!(decode_overlay(&bytes).is_ok(), matches!(key, Key::Overlay(..)));
             prop_assert_eq!(decode_change_ref(&bytes).is_ok(), matches!(key, Key::ChangeRef(..)));
             prop_assert_eq!(decode_asset(&bytes).is_ok(), matches!(key, Key::Asset(_)));
-            prop_assert_eq!(decode_storage(&bytes).is_ok(), matches!(key, Key::Storage(_)));
-            prop_assert_eq!(decode_kept(&bytes).is_ok(), matches!(key, Key::Kept(..)));
+            prop_assert_eq!(decode_storage_usage(&bytes).is_ok(), matches!(key, Key::StorageUsage(_)));
+            prop_assert_eq!(decode_storage_charge(&bytes).is_ok(), matches!(key, Key::StorageCharge(..)));
         }
     }
 
     #[test]
-    fn messages_lie_in_the_order_of_their_sequence(id in conversation(), a in seq(), b in seq()) {
+    fn message_keys_sort_by_seq(id in conversation(), a in seq(), b in seq()) {
         prop_assert_eq!(message(id, a).cmp(&message(id, b)), a.cmp(&b));
     }
 
     #[test]
-    fn changes_and_overlays_lie_in_the_order_of_their_numbers(
+    fn change_and_overlay_keys_sort_by_number(
         id in conversation(), a in seq(), b in seq(),
     ) {
         let number = |seq: chat::Seq| chat::ChangeNumber(seq.0);
@@ -104,7 +109,7 @@ proptest! {
     }
 
     #[test]
-    fn places_of_message_ids_lie_in_the_order_of_the_ids(
+    fn message_ref_keys_sort_by_id_then_device(
         id in conversation(), a in message_id(), b in message_id(), one in device(), other in device(),
     ) {
         let keys = message_ref(id, &a, one).cmp(&message_ref(id, &b, other));
@@ -112,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn members_and_users_lie_in_the_order_of_their_ids(
+    fn member_and_user_keys_sort_by_user_id(
         id in conversation(), a in user(), b in user(),
     ) {
         prop_assert_eq!(member(id, &a).cmp(&member(id, &b)), a.cmp(&b));
@@ -121,46 +126,46 @@ proptest! {
     }
 
     #[test]
-    fn ranges_hold_their_rows_and_no_neighbours(
+    fn ranges_contain_exactly_their_own_keys(
         id in conversation(), neighbour in conversation(), device in device(),
-        user_id in user(), stranger in user(),
+        user_id in user(), other_user in user(),
     ) {
-        prop_assume!(id != neighbour && user_id != stranger);
+        prop_assume!(id != neighbour && user_id != other_user);
         let state = conversation_range(id);
-        for (key, bytes) in all(id, device, user_id.clone()) {
-            let of_state = matches!(
+        for (key, bytes) in sample_keys(id, device, user_id.clone()) {
+            let is_state_key = matches!(
                 key,
                 Key::Head(_) | Key::Member(..) | Key::Producer(..) | Key::Cursor(..)
             );
-            prop_assert_eq!(within(&state, &bytes), of_state, "{:?}", key);
+            prop_assert_eq!(within(&state, &bytes), is_state_key, "{:?}", key);
             prop_assert_eq!(within(&member_range(id), &bytes), matches!(key, Key::Member(..)));
             prop_assert_eq!(within(&producer_range(id), &bytes), matches!(key, Key::Producer(..)));
             prop_assert_eq!(within(&cursor_range(id), &bytes), matches!(key, Key::Cursor(..)));
-            prop_assert_eq!(within(&messages_all(id), &bytes), matches!(key, Key::Message(..)));
-            let of_user = matches!(key, Key::User(_) | Key::Device(..) | Key::Link(..) | Key::Settings(_));
-            let of_user = of_user || is_of_push(&key);
-            prop_assert_eq!(within(&push_range(&user_id), &bytes), is_of_push(&key));
-            let slot = registered_range(user_id.slot());
-            prop_assert_eq!(within(&slot, &bytes), matches!(key, Key::Registered(_)));
-            prop_assert_eq!(within(&user_range(&user_id), &bytes), of_user, "{:?}", key);
+            prop_assert_eq!(within(&all_messages_range(id), &bytes), matches!(key, Key::Message(..)));
+            let is_user_key = matches!(key, Key::User(_) | Key::Device(..) | Key::Link(..) | Key::Settings(_));
+            let is_user_key = is_user_key || is_push_key(&key);
+            prop_assert_eq!(within(&push_range(&user_id), &bytes), is_push_key(&key));
+            let slot = push_user_range(user_id.slot());
+            prop_assert_eq!(within(&slot, &bytes), matches!(key, Key::PushUser(_)));
+            prop_assert_eq!(within(&user_range(&user_id), &bytes), is_user_key, "{:?}", key);
             prop_assert_eq!(within(&device_range(&user_id), &bytes), matches!(key, Key::Device(..)));
             prop_assert_eq!(within(&link_range(&user_id), &bytes), matches!(key, Key::Link(..)));
             prop_assert!(within(&slot_range(0, chat::SLOTS), &bytes) != within(&reserved_range(), &bytes));
         }
-        for (key, bytes) in all(neighbour, device, stranger) {
+        for (key, bytes) in sample_keys(neighbour, device, other_user) {
             prop_assert!(!within(&state, &bytes), "{:?}", key);
-            prop_assert!(!within(&messages_all(id), &bytes), "{:?}", key);
+            prop_assert!(!within(&all_messages_range(id), &bytes), "{:?}", key);
             prop_assert!(!within(&user_range(&user_id), &bytes), "{:?}", key);
         }
     }
 
     #[test]
-    fn slots_hold_their_rows(id in conversation(), device in device(), user_id in user()) {
-        let own = slot_range(id.slot(), id.slot() + 1);
-        prop_assert!(within(&own, &message(id, chat::Seq(1))));
-        prop_assert!(within(&own, &cursor(id, device)));
-        let home = slot_range(user_id.slot(), user_id.slot() + 1);
-        prop_assert!(within(&home, &super::user(&user_id)));
+    fn slot_range_contains_the_keys_of_its_slot(id in conversation(), device in device(), user_id in user()) {
+        let conversation_slot = slot_range(id.slot(), id.slot() + 1);
+        prop_assert!(within(&conversation_slot, &message(id, chat::Seq(1))));
+        prop_assert!(within(&conversation_slot, &cursor(id, device)));
+        let user_slot = slot_range(user_id.slot(), user_id.slot() + 1);
+        prop_assert!(within(&user_slot, &super::user(&user_id)));
         prop_assert!(!within(&slot_range(0, user_id.slot()), &super::user(&user_id)));
     }
 
@@ -170,7 +175,7 @@ proptest! {
     }
 
     #[test]
-    fn nearly_keys_never_panic(
+    fn keys_with_a_valid_prefix_never_panic(
         slot in 0..chat::SLOTS, kind in 0..0x80_u8, rest in proptest::collection::vec(any::<u8>(), 0..40),
     ) {
         for slot in [slot, 0xFFFF] {
@@ -185,16 +190,16 @@ proptest! {
 }
 
 #[test]
-fn a_page_of_messages_excludes_its_end() {
-    let id = ConversationId::group(&chat::GroupId::parse("team").expect("legal"));
+fn message_range_excludes_its_end() {
+    let id = ConversationId::group(&chat::GroupId::parse("team").expect("valid"));
     let page = message_range(id, chat::Seq(3), chat::Seq(5));
-    let held: Vec<u64> =
+    let contained: Vec<u64> =
         (1..8).filter(|seq| within(&page, &message(id, chat::Seq(*seq)))).collect();
-    assert_eq!(held, [3, 4]);
+    assert_eq!(contained, [3, 4]);
 }
 
 #[test]
-fn outboxes_and_staged_rows_of_groups_do_not_mix() {
+fn outbox_and_staging_ranges_are_separate_per_group() {
     let (one, other) = (::cluster_config::GroupId(1), ::cluster_config::GroupId(2));
     assert!(within(&outbox_range(one), &outbox(one, u64::MAX)));
     assert!(!within(&outbox_range(one), &outbox(other, 0)));

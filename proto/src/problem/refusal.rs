@@ -1,4 +1,5 @@
-//! From what machines decide to wire codes. Exhaustive: a new refusal does not compile until it has a code here.
+//! Maps the state machine's refusals and conflicts to problems. The matches are exhaustive, so a
+//! new refusal does not compile until it has a code.
 
 use chat::{Conflict, Refusal};
 
@@ -10,6 +11,7 @@ impl From<&Refusal> for ProblemCode {
             Refusal::NotAMember => ProblemCode::NotAMember,
             Refusal::NoSuchConversation => ProblemCode::NoSuchConversation,
             Refusal::OutOfOrder { .. } => ProblemCode::OutOfOrder,
+            Refusal::WrongPredecessor { .. } => ProblemCode::WrongPredecessor,
             Refusal::BeyondEnd { .. } => ProblemCode::BeyondEnd,
             Refusal::NameTaken => ProblemCode::NameTaken,
             Refusal::NotAllowed => ProblemCode::NotAllowed,
@@ -35,21 +37,26 @@ impl From<&Refusal> for ProblemCode {
             Refusal::NoSuchDevice => ProblemCode::NoSuchDevice,
             Refusal::StaleRefresh => ProblemCode::StaleRefresh,
             Refusal::NoSuchAsset => ProblemCode::NotFound,
-            // Sessions say that the message is to be repeated; whoever cannot do that has no right to the asset.
+            // Sessions turn a stale grant into a retryable error before it gets here. Callers that
+            // cannot retry see the asset as inaccessible.
             Refusal::AssetNotAccessible | Refusal::StaleGrant => ProblemCode::AssetNotAccessible,
             Refusal::TooManyGrants { .. } => ProblemCode::TooManyGrants,
             Refusal::QuotaExceeded { .. } => ProblemCode::QuotaExceeded,
-            // Both say that ids in one request contradict each other.
+            // Both mean that the ids in the request contradict each other.
             Refusal::NotTheReceiver | Refusal::WrongConversation => ProblemCode::InvalidRequest,
         }
     }
 }
 
 impl From<&Refusal> for Problem {
+    #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
     fn from(refusal: &Refusal) -> Problem {
         let code = ProblemCode::from(refusal);
         let detail = match refusal {
             Refusal::OutOfOrder { expected } => format!("the next order number is {expected}"),
+            Refusal::WrongPredecessor { last } => {
+                format!("the last message of this device has the fingerprint {last}")
+            }
             Refusal::BeyondEnd { last } => format!("the last sequence is {last}"),
             Refusal::TooLarge { limit } | Refusal::QuotaExceeded { limit } => {
                 format!("at most {limit} bytes")
@@ -65,10 +72,17 @@ impl From<&Refusal> for Problem {
             | Refusal::TooManyGrants { limit } => format!("at most {limit}"),
             Refusal::StaleEpoch { epoch } => format!("the epoch is {epoch}"),
             Refusal::StaleMembers { change } => {
-                format!("know the members as of change {change}, then change the keys again")
+                format!(
+                    "catch up to change {change} to learn the current members, then rotate \
+                     the keys again"
+                )
             }
-            Refusal::NotTheReceiver => "the receiver is not the other user there".to_owned(),
-            Refusal::WrongConversation => "the conversation is not that of these names".to_owned(),
+            Refusal::NotTheReceiver => {
+                "the receiver is not the other user of this conversation".to_owned()
+            }
+            Refusal::WrongConversation => {
+                "the conversation id does not match the users or group in the request".to_owned()
+            }
             Refusal::NoSuchAsset => "there is no such asset".to_owned(),
             Refusal::AssetNotAccessible
             | Refusal::StaleGrant
@@ -90,6 +104,7 @@ impl From<&Refusal> for Problem {
         let mut problem = Problem::new(code, detail);
         problem.expected = match refusal {
             Refusal::OutOfOrder { expected } => Some(expected.0),
+            Refusal::WrongPredecessor { last } => Some(*last),
             Refusal::BeyondEnd { last } => Some(last.0),
             Refusal::StaleEpoch { epoch } => Some(epoch.0),
             Refusal::StaleMembers { change } => Some(change.0),
@@ -139,10 +154,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_has_a_code_that_forbids_blind_repetition() {
+    fn no_refusal_is_retryable() {
         for refusal in Refusal::each() {
             let problem = Problem::from(&refusal);
-            assert!(!problem.code.retryable(), "{refusal}: a refusal is definite");
+            assert!(!problem.code.retryable(), "{refusal}: a refusal must not be retryable");
             assert_eq!(problem.expected.unwrap_or(0), refusal.number(), "{refusal}");
             assert!(!problem.detail.is_empty());
         }

@@ -1,4 +1,4 @@
-//! A problem on each wire.
+//! Encodes a problem for HTTP, for the JSON protocol and for the binary protocol.
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -10,35 +10,36 @@ impl Problem {
     /// Media type of [`Problem::to_json`].
     pub const MEDIA_TYPE: &'static str = "application/problem+json";
 
-    /// The RFC 9457 body: `type, title, status, detail, code, retryable` and what else there is to say.
+    /// Returns the RFC 9457 body: `type`, `title`, `status`, `detail`, `code`, `retryable`, and any
+    /// optional fields that are set.
     pub fn to_json(&self) -> Bytes {
-        let mut body = self.members();
+        let mut body = self.common_fields();
         body.insert("type".into(), self.code.uri().into());
         body.insert("title".into(), self.code.title().into());
         body.insert("status".into(), self.code.status().into());
         Bytes::from(Value::Object(body).to_string())
     }
 
-    /// The `error` object of a payload item.
+    /// Returns the `error` object for a payload item of the JSON protocol.
     pub fn to_error_object(&self) -> Value {
-        Value::Object(self.members())
+        Value::Object(self.common_fields())
     }
 
-    fn members(&self) -> Map<String, Value> {
-        let mut members = Map::new();
-        members.insert("code".into(), self.code.as_str().into());
-        members.insert("detail".into(), self.detail.as_str().into());
-        members.insert("retryable".into(), self.code.retryable().into());
+    fn common_fields(&self) -> Map<String, Value> {
+        let mut fields = Map::new();
+        fields.insert("code".into(), self.code.as_str().into());
+        fields.insert("detail".into(), self.detail.as_str().into());
+        fields.insert("retryable".into(), self.code.retryable().into());
         if let Some(after) = self.retry_after_ms() {
-            members.insert("retry_after_ms".into(), after.into());
+            fields.insert("retry_after_ms".into(), after.into());
         }
         if let Some(expected) = self.expected {
-            members.insert("expected".into(), expected.into());
+            fields.insert("expected".into(), expected.into());
         }
         if let Some(field) = &self.field {
-            members.insert("field".into(), json!(field));
+            fields.insert("field".into(), json!(field));
         }
-        members
+        fields
     }
 }
 
@@ -62,8 +63,8 @@ impl From<Problem> for frames::Problem {
 }
 
 impl frames::Problem {
-    /// The code, if this version knows it. A newer node may send codes that an older client does not know; such a client
-    /// goes by `retryable` and `unknown`.
+    /// Returns the code, or `None` if this build does not know it. A newer node can send unknown
+    /// codes; the client then relies on `retryable` and `unknown`.
     pub fn known_code(&self) -> Option<ProblemCode> {
         ProblemCode::from_code(&self.code)
     }
@@ -76,20 +77,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_reads_as_rfc_9457() {
-        let problem = Problem::new(ProblemCode::OutOfOrder, "order 9 leaves a gap").expecting(7);
-        let body: Value = serde_json::from_slice(&problem.to_json()).expect("it is JSON");
-        let wanted = json!({
+    fn problem_renders_as_rfc_9457() {
+        let problem =
+            Problem::new(ProblemCode::OutOfOrder, "order 9 leaves a gap").with_expected(7);
+        let body: Value = serde_json::from_slice(&problem.to_json()).expect("valid JSON");
+        let expected = json!({
             "type": "urn:synod:problem:out_of_order", "title": "The order number leaves a gap",
             "status": 409, "detail": "order 9 leaves a gap", "code": "out_of_order",
             "retryable": false, "expected": 7
         });
-        assert_eq!(body, wanted);
+        assert_eq!(body, expected);
     }
 
     #[test]
-    fn a_hint_is_rounded_up() {
-        let problem = Problem::of(ProblemCode::Overloaded).after(Duration::from_micros(1_200));
+    fn retry_delay_is_rounded_up() {
+        let problem = Problem::from_code(ProblemCode::Overloaded)
+            .with_retry_after(Duration::from_micros(1_200));
         assert_eq!(problem.retry_after_ms(), Some(2));
         let frame = frames::Problem::from(&problem);
         assert_eq!((frame.retry_after_ms, frame.retryable, frame.unknown), (2, true, false));

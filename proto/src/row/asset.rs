@@ -1,12 +1,12 @@
-//! Asset, fence of a conversation, storage of a user, asset that a user keeps.
+//! Encoding of asset records, conversation fences, resumable uploads and storage accounting.
 
 use bytes::Bytes;
-use chat::{Asset, Fence, Holder, Kept, Storage, Timestamp, UserId};
+use chat::{Asset, AssetCharge, Fence, Holder, StorageUsage, Timestamp, UserId};
 use prost::Message as _;
 
-use crate::{DecodeError, read, rows};
+use crate::{DecodeError, convert, rows};
 
-/// The bytes of an asset's record.
+/// Encodes an asset record.
 pub fn encode_asset(asset: &Asset) -> Bytes {
     let fences = asset.grants.values().map(|fence| fence.0);
     let is_fenced = fences.clone().any(|fence| fence != 0);
@@ -17,31 +17,36 @@ pub fn encode_asset(asset: &Asset) -> Bytes {
         media_type: asset.media_type.clone(),
         created_at_ms: asset.created_at.0,
         holders: asset.holders.iter().map(|holder| holder.0).collect(),
-        grants: asset.grants.keys().map(|id| read::conversation_bytes(*id)).collect(),
-        // A release that knows of no fences reads what was written before there was one.
+        grants: asset.grants.keys().map(|id| convert::conversation_bytes(*id)).collect(),
+        // Omit all-zero fences, so that the row is the same as in releases without fences.
         fences: if is_fenced { fences.collect() } else { Vec::new() },
     };
     row.encode_to_vec().into()
 }
 
-/// The record that these bytes mean.
+/// Decodes an asset record.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] naming the invalid field.
 pub fn decode_asset(bytes: &[u8]) -> Result<Asset, DecodeError> {
-    let row = rows::Asset::decode(bytes).map_err(DecodeError::of("asset"))?;
+    let row = rows::Asset::decode(bytes).map_err(DecodeError::for_field("asset"))?;
     let fences = match row.fences.len() {
         0 => vec![0; row.grants.len()],
         count if count == row.grants.len() => row.fences,
-        count => return Err(DecodeError::new("asset.fences", format!("{count} are not one each"))),
+        count => {
+            return Err(DecodeError::new(
+                "asset.fences",
+                format!("expected one fence per grant, found {count}"),
+            ));
+        }
     };
     let grants = row.grants.iter().zip(fences).map(|(id, fence)| {
-        read::conversation("asset.grants", id).map(|conversation| (conversation, Fence(fence)))
+        convert::conversation("asset.grants", id).map(|conversation| (conversation, Fence(fence)))
     });
     Ok(Asset {
-        owner: read::user("asset.owner", &row.owner)?,
+        owner: convert::user("asset.owner", &row.owner)?,
         size: row.size,
-        sha256: read::digest("asset.sha256", &row.sha256)?,
+        sha256: convert::digest("asset.sha256", &row.sha256)?,
         created_at: Timestamp(row.created_at_ms),
         holders: row.holders.into_iter().map(Holder).collect(),
         grants: grants.collect::<Result<_, _>>()?,
@@ -49,35 +54,35 @@ pub fn decode_asset(bytes: &[u8]) -> Result<Asset, DecodeError> {
     })
 }
 
-/// The bytes of a conversation's fence.
+/// Encodes a conversation's fence.
 pub fn encode_fence(fence: Fence) -> Bytes {
     rows::Fence { number: fence.0 }.encode_to_vec().into()
 }
 
-/// The fence that these bytes mean.
+/// Decodes a conversation's fence.
 ///
 /// # Errors
-/// [`DecodeError`] when they mean none.
+/// [`DecodeError`] if the row is malformed.
 pub fn decode_fence(bytes: &[u8]) -> Result<Fence, DecodeError> {
-    rows::Fence::decode(bytes).map(|row| Fence(row.number)).map_err(DecodeError::of("fence"))
+    rows::Fence::decode(bytes).map(|row| Fence(row.number)).map_err(DecodeError::for_field("fence"))
 }
 
-/// What was announced of an upload in steps.
+/// The metadata that a client declares when it creates a resumable upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Upload {
-    /// Whose it is.
+pub struct UploadMetadata {
+    /// The uploading user.
     pub owner: UserId,
-    /// How many bytes it will have.
+    /// The total size in bytes.
     pub size: u64,
-    /// The declared type.
+    /// The declared media type.
     pub media_type: String,
-    /// When it began.
+    /// When the upload was created.
     pub created_at: Timestamp,
 }
 
-/// The bytes of an upload's announcement.
-pub fn encode_upload(upload: &Upload) -> Bytes {
-    let row = rows::Upload {
+/// Encodes the metadata of a resumable upload.
+pub fn encode_upload(upload: &UploadMetadata) -> Bytes {
+    let row = rows::UploadMetadata {
         owner: upload.owner.as_str().to_owned(),
         size: upload.size,
         media_type: upload.media_type.clone(),
@@ -86,44 +91,45 @@ pub fn encode_upload(upload: &Upload) -> Bytes {
     row.encode_to_vec().into()
 }
 
-/// The announcement that these bytes mean.
+/// Decodes the metadata of a resumable upload.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
-pub fn decode_upload(bytes: &[u8]) -> Result<Upload, DecodeError> {
-    let row = rows::Upload::decode(bytes).map_err(DecodeError::of("upload"))?;
-    Ok(Upload {
-        owner: read::user("upload.owner", &row.owner)?,
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_upload(bytes: &[u8]) -> Result<UploadMetadata, DecodeError> {
+    let row = rows::UploadMetadata::decode(bytes).map_err(DecodeError::for_field("upload"))?;
+    Ok(UploadMetadata {
+        owner: convert::user("upload.owner", &row.owner)?,
         size: row.size,
         media_type: row.media_type,
         created_at: Timestamp(row.created_at_ms),
     })
 }
 
-/// The bytes of what a user keeps in all.
-pub fn encode_storage(storage: &Storage) -> Bytes {
-    rows::Storage { bytes: storage.bytes, assets: storage.assets }.encode_to_vec().into()
+/// Encodes a user's total storage usage.
+pub fn encode_storage_usage(usage: &StorageUsage) -> Bytes {
+    rows::StorageUsage { bytes: usage.bytes, assets: usage.assets }.encode_to_vec().into()
 }
 
-/// What these bytes say that a user keeps.
+/// Decodes a user's total storage usage.
 ///
 /// # Errors
-/// [`DecodeError`] when they say nothing of it.
-pub fn decode_storage(bytes: &[u8]) -> Result<Storage, DecodeError> {
-    let row = rows::Storage::decode(bytes).map_err(DecodeError::of("storage"))?;
-    Ok(Storage { bytes: row.bytes, assets: row.assets })
+/// [`DecodeError`] if the row is malformed.
+pub fn decode_storage_usage(bytes: &[u8]) -> Result<StorageUsage, DecodeError> {
+    let row = rows::StorageUsage::decode(bytes).map_err(DecodeError::for_field("storage"))?;
+    Ok(StorageUsage { bytes: row.bytes, assets: row.assets })
 }
 
-/// The bytes of an asset that a user keeps.
-pub fn encode_kept(kept: &Kept) -> Bytes {
-    rows::Kept { bytes: kept.bytes, at_ms: kept.at.0 }.encode_to_vec().into()
+/// Encodes one asset's charge against a user's quota.
+pub fn encode_storage_charge(charge: &AssetCharge) -> Bytes {
+    rows::StorageCharge { bytes: charge.bytes, at_ms: charge.at.0 }.encode_to_vec().into()
 }
 
-/// What these bytes say of an asset that a user keeps.
+/// Decodes one asset's charge against a user's quota.
 ///
 /// # Errors
-/// [`DecodeError`] when they say nothing of it.
-pub fn decode_kept(bytes: &[u8]) -> Result<Kept, DecodeError> {
-    let row = rows::Kept::decode(bytes).map_err(DecodeError::of("kept"))?;
-    Ok(Kept { bytes: row.bytes, at: Timestamp(row.at_ms) })
+/// [`DecodeError`] if the row is malformed.
+pub fn decode_storage_charge(bytes: &[u8]) -> Result<AssetCharge, DecodeError> {
+    let row =
+        rows::StorageCharge::decode(bytes).map_err(DecodeError::for_field("storage_charge"))?;
+    Ok(AssetCharge { bytes: row.bytes, at: Timestamp(row.at_ms) })
 }

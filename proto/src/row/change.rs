@@ -1,65 +1,65 @@
-//! Changes, what lies over messages, and the places of change ids.
+//! Encoding of changes, message overlays and the change id index.
 
 use bytes::Bytes;
 use chat::{
-    Change, ChangeNumber, ConversationId, EarlierChange, Overlay, Reaction, Seq, Timestamp,
+    Change, ChangeDedupRecord, ChangeNumber, ConversationId, Overlay, Reaction, Seq, Timestamp,
 };
 use prost::Message as _;
 
-use crate::{DecodeError, change, frames, read, rows};
+use crate::{DecodeError, change, convert, frames, rows};
 
-/// The bytes of a change's row; conversation and number are in its key.
+/// Encodes a change. Its conversation and number are in the key.
 pub fn encode_change(change: &Change) -> Bytes {
     let row = rows::Change {
         by: change.by.as_str().to_owned(),
         at_ms: change.at.0,
         after: change.after.0,
-        what: Some(frames::What::from(&change.what)),
+        kind: Some(frames::ChangeKind::from(&change.kind)),
     };
     row.encode_to_vec().into()
 }
 
-/// The change that these bytes mean, under the key of `conversation` and `number`.
+/// Decodes the change stored under the key for `conversation` and `number`.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] naming the invalid field.
 pub fn decode_change(
     conversation: ConversationId,
     number: ChangeNumber,
     bytes: &[u8],
 ) -> Result<Change, DecodeError> {
-    let row = rows::Change::decode(bytes).map_err(DecodeError::of("change"))?;
+    let row = rows::Change::decode(bytes).map_err(DecodeError::for_field("change"))?;
     Ok(Change {
         conversation,
         number,
-        by: read::user("change.by", &row.by)?,
+        by: convert::user("change.by", &row.by)?,
         at: Timestamp(row.at_ms),
         after: Seq(row.after),
-        what: change::what("change.what", row.what)?,
+        kind: change::kind("change.kind", row.kind)?,
     })
 }
 
-/// The bytes of what lies over a message.
+/// Encodes a message's overlay.
 pub fn encode_overlay(overlay: &Overlay) -> Bytes {
     let row = rows::Overlay {
         text: overlay.text.clone(),
         edits: overlay.edits.iter().map(|number| number.0).collect(),
         edited_at_ms: overlay.edited_at.0,
         deleted: overlay.deleted.unwrap_or_default().0,
-        reactions: change::reactions(overlay),
+        reactions: change::reactions_to_wire(overlay),
     };
     row.encode_to_vec().into()
 }
 
-/// What lies over a message, of these bytes.
+/// Decodes a message's overlay.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] naming the invalid field.
 pub fn decode_overlay(bytes: &[u8]) -> Result<Overlay, DecodeError> {
-    let row = rows::Overlay::decode(bytes).map_err(DecodeError::of("overlay"))?;
-    let reaction = |one: frames::Reaction| {
-        let user = read::user("overlay.reactions", &one.user)?;
-        Ok((user, Reaction { text: one.text, change: ChangeNumber(one.change) }))
+    let row = rows::Overlay::decode(bytes).map_err(DecodeError::for_field("overlay"))?;
+    let reaction = |wire: frames::Reaction| {
+        let user = convert::user("overlay.reactions", &wire.user)?;
+        Ok((user, Reaction { text: wire.text, change: ChangeNumber(wire.change) }))
     };
     Ok(Overlay {
         text: row.text,
@@ -70,25 +70,29 @@ pub fn decode_overlay(bytes: &[u8]) -> Result<Overlay, DecodeError> {
     })
 }
 
-/// The bytes of a change id's place.
-pub fn encode_earlier_change(earlier: &EarlierChange) -> Bytes {
+/// Encodes an entry of the change id index.
+pub fn encode_change_ref(change_ref: &ChangeDedupRecord) -> Bytes {
     let row = rows::ChangeRef {
-        number: earlier.number.0,
-        digest: Bytes::copy_from_slice(&earlier.digest.0),
-        at_ms: earlier.at.0,
+        number: change_ref.number.0,
+        digest: Bytes::copy_from_slice(&change_ref.digest.0),
+        at_ms: change_ref.at.0,
+        text_digest: change_ref
+            .text_digest
+            .map_or_else(Bytes::new, |text| Bytes::copy_from_slice(&text.0)),
     };
     row.encode_to_vec().into()
 }
 
-/// The place that these bytes mean.
+/// Decodes an entry of the change id index.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
-pub fn decode_earlier_change(bytes: &[u8]) -> Result<EarlierChange, DecodeError> {
-    let row = rows::ChangeRef::decode(bytes).map_err(DecodeError::of("change_ref"))?;
-    Ok(EarlierChange {
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_change_ref(bytes: &[u8]) -> Result<ChangeDedupRecord, DecodeError> {
+    let row = rows::ChangeRef::decode(bytes).map_err(DecodeError::for_field("change_ref"))?;
+    Ok(ChangeDedupRecord {
         number: ChangeNumber(row.number),
         at: Timestamp(row.at_ms),
-        digest: read::digest("change_ref.digest", &row.digest)?,
+        digest: convert::digest("change_ref.digest", &row.digest)?,
+        text_digest: convert::optional_digest("change_ref.text_digest", &row.text_digest)?,
     })
 }

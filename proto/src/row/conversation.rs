@@ -1,26 +1,28 @@
-//! Head, member, producer, cursor.
+//! Encoding of conversation rows: head, retention index, MLS group info, members, producers and
+//! cursors.
 
 use bytes::Bytes;
 use chat::{
-    ChangeNumber, Cursor, Encryption, Epoch, Head, History, Kind, Member, Message, Order, Producer,
-    Retention, Seq, Timestamp,
+    ChangeNumber, ConversationHead, ConversationKind, Cursor, EncryptionState, Epoch, Fingerprint,
+    HistoryVisibility, Member, Message, Order, Producer, Retention, Seq, Timestamp,
 };
 use prost::Message as _;
 
-use crate::{DecodeError, change, read, rows, wire};
+use crate::{DecodeError, change, convert, rows, wire};
 
-/// The bytes of a head. Written with each entry, hence without a copy.
-pub fn encode_head(head: &Head) -> Bytes {
+/// Encodes a conversation's head. It is written for every entry, so it is encoded by hand to avoid
+/// copies.
+pub fn encode_head(head: &ConversationHead) -> Bytes {
     let mut out = Vec::with_capacity(128);
     match &head.kind {
-        Kind::Direct { low, high } => wire::nested(&mut out, 1, |out| {
+        ConversationKind::Direct { low, high } => wire::nested(&mut out, 1, |out| {
             wire::string(out, 1, low.as_str());
             wire::string(out, 2, high.as_str());
         }),
-        Kind::Group { group, name, history } => wire::nested(&mut out, 2, |out| {
+        ConversationKind::Group { group, name, history } => wire::nested(&mut out, 2, |out| {
             wire::string(out, 1, group.as_str());
             wire::string(out, 2, name);
-            wire::boolean(out, 3, *history == History::All);
+            wire::boolean(out, 3, *history == HistoryVisibility::All);
         }),
     }
     wire::uint64(&mut out, 3, head.last_seq.0);
@@ -29,7 +31,7 @@ pub fn encode_head(head: &Head) -> Bytes {
     wire::uint64(&mut out, 6, head.created_at.0);
     wire::uint64(&mut out, 10, head.last_change.0);
     wire::uint64(&mut out, 11, head.last_change_at.0);
-    wire::uint64(&mut out, 20, change::seconds(head.retention));
+    wire::uint64(&mut out, 20, change::retention_to_wire(head.retention));
     wire::uint64(&mut out, 21, head.expired.0);
     if let Some(encryption) = &head.encryption {
         wire::nested(&mut out, 30, |out| {
@@ -38,159 +40,171 @@ pub fn encode_head(head: &Head) -> Bytes {
             wire::uint64(out, 3, encryption.removal.0);
         });
     }
-    wire::cut(out)
+    wire::shrink_to_bytes(out)
 }
 
-/// The head that these bytes mean.
+/// Decodes a conversation's head.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
-pub fn decode_head(bytes: &[u8]) -> Result<Head, DecodeError> {
-    let row = rows::Head::decode(bytes).map_err(DecodeError::of("head"))?;
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_head(bytes: &[u8]) -> Result<ConversationHead, DecodeError> {
+    let row = rows::Head::decode(bytes).map_err(DecodeError::for_field("head"))?;
     let kind = match row.kind.ok_or_else(|| DecodeError::missing("head.kind"))? {
-        rows::head::Kind::Direct(direct) => Kind::Direct {
-            low: read::user("head.low", &direct.low)?,
-            high: read::user("head.high", &direct.high)?,
+        rows::head::Kind::Direct(direct) => ConversationKind::Direct {
+            low: convert::user("head.low", &direct.low)?,
+            high: convert::user("head.high", &direct.high)?,
         },
-        rows::head::Kind::Group(group) => Kind::Group {
-            group: read::group("head.group", &group.group)?,
+        rows::head::Kind::Group(group) => ConversationKind::Group {
+            group: convert::group("head.group", &group.group)?,
             name: group.name,
-            history: if group.history_all { History::All } else { History::SinceJoin },
+            history: if group.history_all {
+                HistoryVisibility::All
+            } else {
+                HistoryVisibility::SinceJoin
+            },
         },
     };
-    Ok(Head {
+    Ok(ConversationHead {
         kind,
         last_seq: Seq(row.last_seq),
         last_at: Timestamp(row.last_at_ms),
-        chain: read::chain("head.chain", &row.chain)?,
+        chain: convert::chain("head.chain", &row.chain)?,
         created_at: Timestamp(row.created_at_ms),
         last_change: ChangeNumber(row.last_change),
         last_change_at: Timestamp(row.last_change_at_ms),
-        retention: change::retention(row.retention_seconds),
-        expired: Seq(row.expired),
-        encryption: row.encryption.map(|row| Encryption {
+        retention: change::retention_from_wire(row.retention_seconds),
+        expired: Seq(row.expired_up_to),
+        encryption: row.encryption.map(|row| EncryptionState {
             epoch: Epoch(row.epoch),
-            oldest: Epoch(row.oldest),
-            removal: ChangeNumber(row.removal),
+            oldest: Epoch(row.oldest_epoch),
+            removal: ChangeNumber(row.last_removal),
         }),
     })
 }
 
-/// The bytes that say that messages are not kept for ever.
-pub fn encode_retained(retention: Retention) -> Bytes {
-    rows::Retained { seconds: retention.0 }.encode_to_vec().into()
+/// Encodes an entry of the retention index.
+pub fn encode_retention(retention: Retention) -> Bytes {
+    rows::Retention { seconds: retention.0 }.encode_to_vec().into()
 }
 
-/// For how long messages are kept, by these bytes.
+/// Decodes an entry of the retention index.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
-pub fn decode_retained(bytes: &[u8]) -> Result<Retention, DecodeError> {
-    let row = rows::Retained::decode(bytes).map_err(DecodeError::of("retained"))?;
-    change::retention(row.seconds).ok_or_else(|| DecodeError::missing("retained.seconds"))
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_retention(bytes: &[u8]) -> Result<Retention, DecodeError> {
+    let row = rows::Retention::decode(bytes).map_err(DecodeError::for_field("retention"))?;
+    change::retention_from_wire(row.seconds)
+        .ok_or_else(|| DecodeError::missing("retention.seconds"))
 }
 
-/// What whoever joins a conversation's encryption begins with.
+/// The MLS state that a device needs to join an encrypted conversation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupInfo {
-    /// The epoch that it tells of.
+    /// The epoch that `info` describes.
     pub epoch: Epoch,
-    /// The handshake that made it.
+    /// The seq of the handshake that produced it.
     pub seq: Seq,
-    /// The MLS `GroupInfo`, with the ratchet tree.
+    /// The MLS `GroupInfo`, including the ratchet tree.
     pub info: Bytes,
 }
 
 impl GroupInfo {
-    /// What a message leaves behind for those who join later; `None` when it changes no keys.
-    pub fn of(message: &Message) -> Option<GroupInfo> {
-        let sealed = message.body.sealed.as_ref()?;
+    /// Extracts the group info from a handshake. Returns `None` for any other message.
+    pub fn from_message(message: &Message) -> Option<GroupInfo> {
+        let sealed = message.body.encrypted.as_ref()?;
         let info = Bytes::copy_from_slice(&sealed.handshake()?.group_info);
         Some(GroupInfo { epoch: sealed.epoch.next(), seq: message.seq, info })
     }
 }
 
-/// The bytes of a group info.
+/// Encodes a conversation's MLS group info.
 pub fn encode_group_info(group: &GroupInfo) -> Bytes {
     let (epoch, seq, info) = (group.epoch.0, group.seq.0, group.info.clone());
     rows::GroupInfo { epoch, seq, info }.encode_to_vec().into()
 }
 
-/// The group info that these bytes mean.
+/// Decodes a conversation's MLS group info.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] if the row is malformed.
 pub fn decode_group_info(bytes: &[u8]) -> Result<GroupInfo, DecodeError> {
-    let row = rows::GroupInfo::decode(bytes).map_err(DecodeError::of("group_info"))?;
+    let row = rows::GroupInfo::decode(bytes).map_err(DecodeError::for_field("group_info"))?;
     Ok(GroupInfo { epoch: Epoch(row.epoch), seq: Seq(row.seq), info: row.info })
 }
 
-/// The bytes of a membership.
+/// Encodes a conversation member.
 pub fn encode_member(member: &Member) -> Bytes {
     let row = rows::Member {
-        role: change::role_number(member.role),
+        role: change::role_to_wire(member.role),
         joined_at_seq: member.joined_at.0,
         joined_change: member.joined_change.0,
     };
     row.encode_to_vec().into()
 }
 
-/// The membership that these bytes mean.
+/// Decodes a conversation member.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] naming the invalid field.
 pub fn decode_member(bytes: &[u8]) -> Result<Member, DecodeError> {
-    let row = rows::Member::decode(bytes).map_err(DecodeError::of("member"))?;
+    let row = rows::Member::decode(bytes).map_err(DecodeError::for_field("member"))?;
     Ok(Member {
-        role: change::role("member.role", row.role)?,
+        role: change::role_from_wire("member.role", row.role)?,
         joined_at: Seq(row.joined_at_seq),
         joined_change: ChangeNumber(row.joined_change),
     })
 }
 
-/// The bytes of a producer. Written with each message, hence without a copy.
+/// Encodes a device's producer state. It is written for every message, so it is encoded by hand to
+/// avoid copies.
 pub fn encode_producer(producer: &Producer) -> Bytes {
-    let mut out = Vec::with_capacity(producer.user.as_str().len() + 8);
+    let mut out = Vec::with_capacity(producer.user.as_str().len() + 16);
     wire::string(&mut out, 1, producer.user.as_str());
     wire::uint64(&mut out, 2, producer.last_order.0);
-    wire::cut(out)
+    wire::uint64(&mut out, 3, producer.last_message.0);
+    wire::shrink_to_bytes(out)
 }
 
-/// The producer that these bytes mean.
+/// Decodes a device's producer state.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] naming the invalid field.
 pub fn decode_producer(bytes: &[u8]) -> Result<Producer, DecodeError> {
-    let row = rows::Producer::decode(bytes).map_err(DecodeError::of("producer"))?;
-    let user = read::user("producer.user", &row.user)?;
-    Ok(Producer { user, last_order: Order(row.last_order) })
+    let row = rows::Producer::decode(bytes).map_err(DecodeError::for_field("producer"))?;
+    let user = convert::user("producer.user", &row.user)?;
+    Ok(Producer {
+        user,
+        last_order: Order(row.last_order),
+        last_message: Fingerprint(row.last_message),
+    })
 }
 
-/// The bytes of a cursor. Written with each confirmation, hence without a copy.
+/// Encodes a cursor. It is written for every confirmation, so it is encoded by hand to avoid
+/// copies.
 pub fn encode_cursor(cursor: &Cursor) -> Bytes {
     let mut out = Vec::with_capacity(cursor.user.as_str().len() + 16);
     wire::string(&mut out, 1, cursor.user.as_str());
     wire::uint64(&mut out, 2, cursor.delivered.0);
     wire::uint64(&mut out, 3, cursor.read.0);
     wire::uint64(&mut out, 10, cursor.changes.0);
-    if cursor.shown != cursor.read {
-        wire::uint64_always(&mut out, 11, cursor.shown.0);
+    if cursor.public_read != cursor.read {
+        wire::uint64_always(&mut out, 11, cursor.public_read.0);
     }
-    wire::cut(out)
+    wire::shrink_to_bytes(out)
 }
 
-/// The cursor that these bytes mean.
+/// Decodes a cursor.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] naming the invalid field.
 pub fn decode_cursor(bytes: &[u8]) -> Result<Cursor, DecodeError> {
-    let row = rows::Cursor::decode(bytes).map_err(DecodeError::of("cursor"))?;
-    let user = read::user("cursor.user", &row.user)?;
+    let row = rows::Cursor::decode(bytes).map_err(DecodeError::for_field("cursor"))?;
+    let user = convert::user("cursor.user", &row.user)?;
     Ok(Cursor {
         user,
         delivered: Seq(row.delivered),
         read: Seq(row.read),
-        shown: Seq(row.shown.unwrap_or(row.read)),
+        public_read: Seq(row.public_read.unwrap_or(row.read)),
         changes: ChangeNumber(row.changes),
     })
 }

@@ -1,29 +1,29 @@
-//! Rows of a Raft group: outbox items, applied state.
+//! Encoding of a Raft group's own rows: outbox items and the applied state.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use chat::Owed;
+use chat::OutboxOp;
 use prost::Message as _;
 
-use crate::{DecodeError, read, rows};
+use crate::{DecodeError, convert, rows};
 
-/// The bytes of an outbox item.
-pub fn encode_owed(owed: &Owed) -> Bytes {
-    let row = match owed {
-        Owed::Link { user, conversation, to } => {
-            let (peer, group) = read::link_fields(to);
+/// Encodes an outbox item.
+pub fn encode_outbox_item(item: &OutboxOp) -> Bytes {
+    let row = match item {
+        OutboxOp::Link { user, conversation, to } => {
+            let (peer, group) = convert::link_fields(to);
             rows::OutboxItem {
                 user: user.as_str().to_owned(),
-                conversation: read::conversation_bytes(*conversation),
+                conversation: convert::conversation_bytes(*conversation),
                 peer,
                 group,
                 unlink: false,
             }
         }
-        Owed::Unlink { user, conversation } => rows::OutboxItem {
+        OutboxOp::Unlink { user, conversation } => rows::OutboxItem {
             user: user.as_str().to_owned(),
-            conversation: read::conversation_bytes(*conversation),
+            conversation: convert::conversation_bytes(*conversation),
             unlink: true,
             ..rows::OutboxItem::default()
         },
@@ -31,43 +31,44 @@ pub fn encode_owed(owed: &Owed) -> Bytes {
     row.encode_to_vec().into()
 }
 
-/// The outbox item that these bytes mean.
+/// Decodes an outbox item.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
-pub fn decode_owed(bytes: &[u8]) -> Result<Owed, DecodeError> {
-    let row = rows::OutboxItem::decode(bytes).map_err(DecodeError::of("outbox"))?;
-    let user = read::user("outbox.user", &row.user)?;
-    let conversation = read::conversation("outbox.conversation", &row.conversation)?;
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_outbox_item(bytes: &[u8]) -> Result<OutboxOp, DecodeError> {
+    let row = rows::OutboxItem::decode(bytes).map_err(DecodeError::for_field("outbox"))?;
+    let user = convert::user("outbox.user", &row.user)?;
+    let conversation = convert::conversation("outbox.conversation", &row.conversation)?;
     if row.unlink {
-        return Ok(Owed::Unlink { user, conversation });
+        return Ok(OutboxOp::Unlink { user, conversation });
     }
-    let to = read::link_to("outbox.to", &row.peer, &row.group)?;
-    Ok(Owed::Link { user, conversation, to })
+    let to = convert::link_target("outbox.to", &row.peer, &row.group)?;
+    Ok(OutboxOp::Link { user, conversation, to })
 }
 
-/// The bytes of a group's applied state.
+/// Encodes a group's applied state.
 pub fn encode_applied(applied: &rows::AppliedState) -> Bytes {
     applied.encode_to_vec().into()
 }
 
-/// The applied state that these bytes mean.
+/// Decodes a group's applied state.
 ///
 /// # Errors
-/// [`DecodeError`] when they are none, or name slots that do not exist.
+/// [`DecodeError`] if the row is malformed or its slot range is invalid.
 pub fn decode_applied(bytes: &[u8]) -> Result<rows::AppliedState, DecodeError> {
-    let row = rows::AppliedState::decode(bytes).map_err(DecodeError::of("applied"))?;
-    slots_of(&row)?;
+    let row = rows::AppliedState::decode(bytes).map_err(DecodeError::for_field("applied"))?;
+    owned_slots(&row)?;
     Ok(row)
 }
 
-/// The slots that an applied state names; `None`: those that the group had at first.
+/// Returns the slots that the group owns according to its applied state. `None` means its initial
+/// slots.
 ///
 /// # Errors
-/// [`DecodeError`] when they do not exist.
-pub fn slots_of(row: &rows::AppliedState) -> Result<Option<Range<u16>>, DecodeError> {
+/// [`DecodeError`] if the slot range is invalid.
+pub fn owned_slots(row: &rows::AppliedState) -> Result<Option<Range<u16>>, DecodeError> {
     if (row.slots_from, row.slots_end) == (0, 0) {
         return Ok(None);
     }
-    read::slots("applied.slots", row.slots_from, row.slots_end).map(Some)
+    convert::slots("applied.slots", row.slots_from, row.slots_end).map(Some)
 }

@@ -1,31 +1,33 @@
-//! Registrations for pushes, with what hangs on them.
+//! Encoding of push registrations and their notifications, marks and dead letters.
 
 use bytes::Bytes;
-use chat::{DeadLetter, DeviceId, Notice, Registration, Seq, Target, Timestamp};
+use chat::{DeadLetter, PushNotification, PushRegistration, PushTarget, Seq, Timestamp};
 use prost::Message as _;
 
 use crate::rows::push_target::Target as Wire;
-use crate::{DecodeError, read, rows};
+use crate::{DecodeError, convert, rows};
 
-/// The bytes that say how many registrations a user has; a row that is there says at least 1.
-pub fn encode_registered(count: u32) -> Bytes {
-    rows::Registered { count }.encode_to_vec().into()
+/// Encodes an entry of the push user index: the user's number of registrations. The row exists only
+/// if that is at least 1.
+pub fn encode_push_user(count: u32) -> Bytes {
+    rows::PushUser { count }.encode_to_vec().into()
 }
 
-/// How many registrations these bytes say.
+/// Decodes an entry of the push user index into the user's number of registrations.
 ///
 /// # Errors
-/// [`DecodeError`] when they say nothing.
-pub fn decode_registered(bytes: &[u8]) -> Result<u32, DecodeError> {
-    let row = rows::Registered::decode(bytes).map_err(DecodeError::of("registered"))?;
+/// [`DecodeError`] if the row is malformed.
+pub fn decode_push_user(bytes: &[u8]) -> Result<u32, DecodeError> {
+    let row = rows::PushUser::decode(bytes).map_err(DecodeError::for_field("push_user"))?;
     Ok(row.count)
 }
 
-/// The bytes of a registration without its notices, marks and dead letters, which have rows of their own.
-pub fn encode_registration(registration: &Registration) -> Bytes {
-    let row = rows::Registration {
-        device: registration.device.map_or(0, |device| device.0),
-        target: Some(push_target(&registration.target)),
+/// Encodes a push registration without its notifications, marks and dead letters, which have their
+/// own rows.
+pub fn encode_push_registration(registration: &PushRegistration) -> Bytes {
+    let row = rows::PushRegistration {
+        device: registration.device.0,
+        target: Some(push_target_to_wire(&registration.target)),
         created_at_ms: registration.created_at.0,
         last: registration.last,
         done: registration.done,
@@ -33,55 +35,60 @@ pub fn encode_registration(registration: &Registration) -> Bytes {
     row.encode_to_vec().into()
 }
 
-/// The registration that these bytes mean, without notices, marks and dead letters.
+/// Decodes a push registration. Its notifications, marks and dead letters are left empty.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
-pub fn decode_registration(bytes: &[u8]) -> Result<Registration, DecodeError> {
-    let row = rows::Registration::decode(bytes).map_err(DecodeError::of("registration"))?;
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_push_registration(bytes: &[u8]) -> Result<PushRegistration, DecodeError> {
+    let row =
+        rows::PushRegistration::decode(bytes).map_err(DecodeError::for_field("registration"))?;
     if row.done > row.last {
-        return Err(DecodeError::new("registration.done", "more is done than there was"));
+        return Err(DecodeError::new(
+            "registration.done",
+            "exceeds the number of the last notification",
+        ));
     }
     let target = row.target.ok_or_else(|| DecodeError::missing("registration.target"))?;
-    let target = read_push_target("registration.target", target)?;
-    let device = (row.device != 0).then_some(DeviceId(row.device));
+    let target = push_target_from_wire("registration.target", target)?;
+    let device = convert::device("registration.device", row.device)?;
     let created_at = Timestamp(row.created_at_ms);
-    let new = Registration::new(device, target, created_at);
-    Ok(Registration { last: row.last, done: row.done, ..new })
+    let new = PushRegistration::new(device, target, created_at);
+    Ok(PushRegistration { last: row.last, done: row.done, ..new })
 }
 
-/// The bytes of a notice.
-pub fn encode_notice(notice: &Notice) -> Bytes {
-    self::notice(notice).encode_to_vec().into()
+/// Encodes a push notification.
+pub fn encode_push_notification(notification: &PushNotification) -> Bytes {
+    self::notification(notification).encode_to_vec().into()
 }
 
-/// The notice that these bytes mean.
+/// Decodes a push notification.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
-pub fn decode_notice(bytes: &[u8]) -> Result<Notice, DecodeError> {
-    let row = rows::Notice::decode(bytes).map_err(DecodeError::of("notice"))?;
-    read_notice("notice.conversation", &row)
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_push_notification(bytes: &[u8]) -> Result<PushNotification, DecodeError> {
+    let row = rows::PushNotification::decode(bytes)
+        .map_err(DecodeError::for_field("push_notification"))?;
+    notification_from_wire("push_notification.conversation", &row)
 }
 
-/// The bytes of a mark.
+/// Encodes a push mark, the seq up to which a registration has notifications for a conversation.
 pub fn encode_push_mark(seq: Seq) -> Bytes {
     rows::PushMark { seq: seq.0 }.encode_to_vec().into()
 }
 
-/// The mark that these bytes mean.
+/// Decodes a push mark.
 ///
 /// # Errors
-/// [`DecodeError`] when they are none.
+/// [`DecodeError`] if the row is malformed.
 pub fn decode_push_mark(bytes: &[u8]) -> Result<Seq, DecodeError> {
-    let row = rows::PushMark::decode(bytes).map_err(DecodeError::of("push_mark"))?;
+    let row = rows::PushMark::decode(bytes).map_err(DecodeError::for_field("push_mark"))?;
     Ok(Seq(row.seq))
 }
 
-/// The bytes of a dead letter.
+/// Encodes a dead letter.
 pub fn encode_dead_letter(letter: &DeadLetter) -> Bytes {
     let row = rows::DeadLetter {
-        notice: Some(notice(&letter.notice)),
+        notification: Some(notification(&letter.notification)),
         at_ms: letter.at.0,
         attempts: letter.attempts,
         reason: letter.reason.clone(),
@@ -89,68 +96,72 @@ pub fn encode_dead_letter(letter: &DeadLetter) -> Bytes {
     row.encode_to_vec().into()
 }
 
-/// The dead letter that these bytes mean.
+/// Decodes a dead letter.
 ///
 /// # Errors
-/// [`DecodeError`] with the field that is wrong.
+/// [`DecodeError`] naming the invalid field.
 pub fn decode_dead_letter(bytes: &[u8]) -> Result<DeadLetter, DecodeError> {
-    let row = rows::DeadLetter::decode(bytes).map_err(DecodeError::of("dead_letter"))?;
-    let notice = row.notice.ok_or_else(|| DecodeError::missing("dead_letter.notice"))?;
+    let row = rows::DeadLetter::decode(bytes).map_err(DecodeError::for_field("dead_letter"))?;
+    let notification =
+        row.notification.ok_or_else(|| DecodeError::missing("dead_letter.notification"))?;
     Ok(DeadLetter {
-        notice: read_notice("dead_letter.notice", &notice)?,
+        notification: notification_from_wire("dead_letter.notification", &notification)?,
         at: Timestamp(row.at_ms),
         attempts: row.attempts,
         reason: row.reason,
     })
 }
 
-fn notice(notice: &Notice) -> rows::Notice {
-    rows::Notice {
-        conversation: read::conversation_bytes(notice.conversation),
-        seq: notice.seq.0,
-        at_ms: notice.at.0,
+fn notification(notification: &PushNotification) -> rows::PushNotification {
+    rows::PushNotification {
+        conversation: convert::conversation_bytes(notification.conversation),
+        seq: notification.seq.0,
+        at_ms: notification.at.0,
     }
 }
 
-fn read_notice(field: &'static str, row: &rows::Notice) -> Result<Notice, DecodeError> {
-    let conversation = read::conversation(field, &row.conversation)?;
-    Ok(Notice { conversation, seq: Seq(row.seq), at: Timestamp(row.at_ms) })
+fn notification_from_wire(
+    field: &'static str,
+    row: &rows::PushNotification,
+) -> Result<PushNotification, DecodeError> {
+    let conversation = convert::conversation(field, &row.conversation)?;
+    Ok(PushNotification { conversation, seq: Seq(row.seq), at: Timestamp(row.at_ms) })
 }
 
-pub(crate) fn push_target(target: &Target) -> rows::PushTarget {
+pub(crate) fn push_target_to_wire(target: &PushTarget) -> rows::PushTarget {
     let token = |token: &String| rows::DeviceToken { token: token.clone() };
     let target = match target {
-        Target::Webhook { url, secret } => Wire::Webhook(rows::Webhook {
+        PushTarget::Webhook { url, secret } => Wire::Webhook(rows::Webhook {
             url: url.clone(),
             secret: Bytes::copy_from_slice(secret),
         }),
-        Target::WebPush { endpoint, key, auth } => Wire::WebPush(rows::WebPush {
+        PushTarget::WebPush { endpoint, key, auth } => Wire::WebPush(rows::WebPush {
             endpoint: endpoint.clone(),
             key: Bytes::copy_from_slice(key),
             auth: Bytes::copy_from_slice(auth),
         }),
-        Target::Apns { token: it } => Wire::Apns(token(it)),
-        Target::Fcm { token: it } => Wire::Fcm(token(it)),
+        PushTarget::Apns { token: value } => Wire::Apns(token(value)),
+        PushTarget::Fcm { token: value } => Wire::Fcm(token(value)),
     };
     rows::PushTarget { target: Some(target) }
 }
 
-pub(crate) fn read_push_target(
+pub(crate) fn push_target_from_wire(
     field: &'static str,
     target: rows::PushTarget,
-) -> Result<Target, DecodeError> {
-    let length = |_| DecodeError::new(field, "a key is not of its length");
+) -> Result<PushTarget, DecodeError> {
+    let wrong_length = |_| DecodeError::new(field, "a key has the wrong length");
     match target.target.ok_or_else(|| DecodeError::missing(field))? {
-        Wire::Webhook(it) => {
-            let secret = it.secret[..].try_into().map_err(length)?;
-            Ok(Target::Webhook { url: it.url, secret })
+        Wire::Webhook(wire) => {
+            let secret = wire.secret[..].try_into().map_err(wrong_length)?;
+            Ok(PushTarget::Webhook { url: wire.url, secret })
         }
-        Wire::WebPush(it) => Ok(Target::WebPush {
-            endpoint: it.endpoint,
-            key: it.key[..].try_into().map_err(length)?,
-            auth: it.auth[..].try_into().map_err(length)?,
+        Wire::WebPush(wire) => Ok(PushTarget::WebPush {
+            endpoint: wire.endpoint,
+            key: wire.key[..].try_into().map_err(wrong_length)?,
+            auth: wire.auth[..].try_into().map_err(wrong_length)?,
         }),
-        Wire::Apns(it) => Ok(Target::Apns { token: it.token }),
-        Wire::Fcm(it) => Ok(Target::Fcm { token: it.token }),
+        Wire::Apns(wire) => Ok(PushTarget::Apns { token: wire.token }),
+        Wire::Fcm(wire) => Ok(PushTarget::Fcm { token: wire.token }),
     }
 }

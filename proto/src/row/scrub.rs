@@ -1,4 +1,4 @@
-//! How far a node has come in looking at all its rows.
+//! Encoding of a node's scrub progress.
 
 use bytes::Bytes;
 use chat::Timestamp;
@@ -6,28 +6,29 @@ use prost::Message as _;
 
 use crate::{DecodeError, rows};
 
-/// Where a node goes on with its look at every row, also after a restart.
+/// The position of the scrubber, which periodically reads every row. It is persisted so that a pass
+/// resumes after a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Scrub {
-    /// The next slot, below [`chat::SLOTS`].
+pub struct ScrubProgress {
+    /// The next slot to scrub, below [`chat::SLOTS`].
     pub slot: u16,
-    /// When the round was begun that it belongs to.
-    pub begun_at: Timestamp,
+    /// When the current pass started.
+    pub started_at: Timestamp,
 }
 
-/// The bytes of a place in a round.
-pub fn encode_scrub(scrub: Scrub) -> Bytes {
-    let Scrub { slot, begun_at } = scrub;
-    rows::Scrub { slot: slot.into(), begun_at_ms: begun_at.0 }.encode_to_vec().into()
+/// Encodes the scrub progress.
+pub fn encode_scrub(scrub: ScrubProgress) -> Bytes {
+    let ScrubProgress { slot, started_at } = scrub;
+    rows::ScrubProgress { slot: slot.into(), started_at_ms: started_at.0 }.encode_to_vec().into()
 }
 
-/// The place that these bytes mean.
+/// Decodes the scrub progress.
 ///
 /// # Errors
-/// [`DecodeError`] when they mean none, or a slot that does not exist.
-pub fn decode_scrub(bytes: &[u8]) -> Result<Scrub, DecodeError> {
-    let row = rows::Scrub::decode(bytes).map_err(DecodeError::of("scrub"))?;
+/// [`DecodeError`] if the row is malformed or its slot is out of range.
+pub fn decode_scrub(bytes: &[u8]) -> Result<ScrubProgress, DecodeError> {
+    let row = rows::ScrubProgress::decode(bytes).map_err(DecodeError::for_field("scrub"))?;
     let slot = u16::try_from(row.slot).ok().filter(|slot| *slot < chat::SLOTS);
-    let slot = slot.ok_or_else(|| DecodeError::new("scrub.slot", "there is no such slot"))?;
-    Ok(Scrub { slot, begun_at: Timestamp(row.begun_at_ms) })
+    let slot = slot.ok_or_else(|| DecodeError::new("scrub.slot", "slot out of range"))?;
+    Ok(ScrubProgress { slot, started_at: Timestamp(row.started_at_ms) })
 }

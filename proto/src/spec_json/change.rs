@@ -1,156 +1,159 @@
-//! Changes in a text client's words: `{"connection_id","changes":[{…}]}`, both ways. A key of their own, so that a client
-//! that knows nothing of changes never takes one for a message; the payload beside it is empty.
+//! Changes in the JSON protocol: `{"connection_id","changes":[{…}]}` in both directions.
+//!
+//! Changes have their own key, next to an empty `payload`, so a client that does not support them
+//! never mistakes one for a message.
 
 use chat::{
-    CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, Overlay, Retention,
-    Role, Seq, Timestamp, UserId, What, Wish,
+    CanonicalId, Change, ChangeKind, ChangeNumber, ConversationId, Message, MessageId, MessageOp,
+    Overlay, Retention, Role, Seq, Timestamp, UserId,
 };
 use serde_json::{Map, Value, json};
 
-use super::item::{self, BadJson};
-use super::writer::Writer;
+use super::item::{self, JsonError};
+use super::writer::JsonWriter;
 use crate::Problem;
 
-/// A wish to change a message.
+/// A request to edit, delete or react to a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeItem {
-    /// The client's own id of the change.
+    /// The client-chosen id of the change.
     pub change_id: MessageId,
-    /// Which message.
+    /// The message to change.
     pub message: CanonicalId,
-    /// What is wished.
-    pub wish: Wish,
+    /// The requested operation.
+    pub op: MessageOp,
 }
 
-/// A wish that was not understood, with what of it can be echoed.
+/// A change request that could not be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BadChange {
-    /// As the client wrote it, if it was a text.
+pub struct InvalidChange {
+    /// The change id to echo in the response, if it was a string of valid length.
     pub change_id: Option<String>,
-    /// What is wrong.
-    pub error: BadJson,
+    /// The parse error.
+    pub error: JsonError,
 }
 
-/// Seconds of a day.
+/// The number of seconds in a day.
 pub const DAY_SECONDS: u64 = 24 * 3600;
 
-/// Longest change id that is echoed in a refusal.
+/// Maximum length of a change id that is echoed in an error response.
 const ECHO_BYTES_MAX: usize = chat::limits::MESSAGE_ID_BYTES_MAX;
 
-/// Reads one item, whose place in the list is `index`.
-pub(super) fn read(index: usize, value: Value) -> Result<ChangeItem, Box<BadChange>> {
+/// Parses the item at `index` of the `changes` list.
+pub(super) fn parse_item(index: usize, value: Value) -> Result<ChangeItem, Box<InvalidChange>> {
     let Some(mut fields) = item::fields(value) else {
-        let error = BadJson::new(&format!("changes[{index}]"), "must be an object");
-        return Err(Box::new(BadChange { change_id: None, error }));
+        let error = JsonError::new(&format!("changes[{index}]"), "must be an object");
+        return Err(Box::new(InvalidChange { change_id: None, error }));
     };
     let change_id = match fields.get("changeId") {
         Some(Value::String(text)) if text.len() <= ECHO_BYTES_MAX => Some(text.clone()),
         _ => None,
     };
-    change(&mut fields).map_err(|error| Box::new(BadChange { change_id, error }))
+    parse_change(&mut fields).map_err(|error| Box::new(InvalidChange { change_id, error }))
 }
 
-fn change(fields: &mut Map<String, Value>) -> Result<ChangeItem, BadJson> {
-    let change_id = item::required(item::text(fields, "changeId")?, "changeId")?;
-    let change_id = item::parsed("changeId", MessageId::parse(&change_id))?;
-    let message = message(fields)?;
-    let text = item::text(fields, "messageText")?;
-    let reaction = item::text(fields, "reaction")?;
-    let wish = match item::required(item::text(fields, "kind")?, "kind")?.as_str() {
-        "edit" => Wish::Edit(item::required(text, "messageText")?),
-        "delete" => Wish::Delete,
-        "react" => Wish::React(item::required(reaction, "reaction")?),
-        _ => return Err(BadJson::new("kind", "must be edit, delete or react")),
+fn parse_change(fields: &mut Map<String, Value>) -> Result<ChangeItem, JsonError> {
+    let change_id = item::required(item::take_string(fields, "changeId")?, "changeId")?;
+    let change_id = item::valid_id("changeId", MessageId::parse(&change_id))?;
+    let message = parse_target(fields)?;
+    let text = item::take_string(fields, "messageText")?;
+    let reaction = item::take_string(fields, "reaction")?;
+    let op = match item::required(item::take_string(fields, "kind")?, "kind")?.as_str() {
+        "edit" => MessageOp::Edit(item::required(text, "messageText")?),
+        "delete" => MessageOp::Delete,
+        "react" => MessageOp::React(item::required(reaction, "reaction")?),
+        _ => return Err(JsonError::new("kind", "must be edit, delete or react")),
     };
-    Ok(ChangeItem { change_id, message, wish })
+    Ok(ChangeItem { change_id, message, op })
 }
 
-/// By `canonicalId`, or by `conversationId` and `sequence`.
-fn message(fields: &mut Map<String, Value>) -> Result<CanonicalId, BadJson> {
-    if let Some(id) = item::text(fields, "canonicalId")? {
-        return item::parsed("canonicalId", id.parse());
+/// Parses the target message, given by `canonicalId` or by `conversationId` and `sequence`.
+fn parse_target(fields: &mut Map<String, Value>) -> Result<CanonicalId, JsonError> {
+    if let Some(id) = item::take_string(fields, "canonicalId")? {
+        return item::valid_id("canonicalId", id.parse());
     }
-    let conversation = item::required(item::text(fields, "conversationId")?, "conversationId")?;
-    let seq = item::required(item::number(fields, "sequence")?, "sequence")?;
-    let conversation = item::parsed("conversationId", conversation.parse::<ConversationId>())?;
+    let conversation =
+        item::required(item::take_string(fields, "conversationId")?, "conversationId")?;
+    let seq = item::required(item::take_u64(fields, "sequence")?, "sequence")?;
+    let conversation = item::valid_id("conversationId", conversation.parse::<ConversationId>())?;
     Ok(CanonicalId { conversation, seq: Seq(seq) })
 }
 
-/// One `{"connection_id","payload":[],"changes":[…]}`, item by item.
+/// Builds a `{"connection_id","payload":[],"changes":[…]}` frame item by item.
 #[derive(Debug)]
-pub struct Changes {
-    out: Writer,
+pub struct ChangesBuilder {
+    out: JsonWriter,
     items: usize,
 }
 
-impl Changes {
-    /// A frame on this connection.
-    pub fn new(connection_id: &str) -> Changes {
-        let mut out = Writer::with_capacity(256);
+impl ChangesBuilder {
+    /// Starts a frame for the given connection.
+    pub fn new(connection_id: &str) -> ChangesBuilder {
+        let mut out = JsonWriter::with_capacity(256);
         out.open(b'{');
-        out.name("connection_id");
-        out.text(connection_id);
-        out.no_payload();
-        out.name("changes");
+        out.key("connection_id");
+        out.string(connection_id);
+        out.empty_payload();
+        out.key("changes");
         out.open(b'[');
-        Changes { out, items: 0 }
+        ChangesBuilder { out, items: 0 }
     }
 
-    /// Whether no item was added: such a frame is not worth sending.
+    /// Returns whether no item has been added. An empty frame need not be sent.
     pub fn is_empty(&self) -> bool {
         self.items == 0
     }
 
-    /// How long the frame is so far.
-    pub fn bytes(&self) -> usize {
+    /// Returns the size of the frame so far, in bytes.
+    pub fn size_bytes(&self) -> usize {
         self.out.len()
     }
 
-    /// A change happened.
-    pub fn happened(&mut self, change: &Change) {
+    /// Adds a change that was applied to a conversation.
+    pub fn add_change(&mut self, change: &Change) {
         self.items += 1;
         write_change(&mut self.out, change);
     }
 
-    /// A wish came true, just now or before.
-    pub fn stored(&mut self, item: &ChangeItem, number: ChangeNumber, at: Timestamp) {
+    /// Adds the response to a change request that was applied, now or by an earlier attempt.
+    pub fn add_stored(&mut self, item: &ChangeItem, number: ChangeNumber, at: Timestamp) {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
-        write_wish(out, item);
-        out.name("change");
+        write_request_echo(out, item);
+        out.key("change");
         out.number(number.0);
-        out.name("timestamp");
-        out.moment(at);
+        out.key("timestamp");
+        out.timestamp(at);
         out.close(b'}');
     }
 
-    /// A wish did not come true, or is not known to have.
-    pub fn failed(&mut self, item: &ChangeItem, problem: &Problem) {
+    /// Adds the response to a change request that failed or whose outcome is unknown.
+    pub fn add_failed(&mut self, item: &ChangeItem, problem: &Problem) {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
-        write_wish(out, item);
-        out.name("error");
+        write_request_echo(out, item);
+        out.key("error");
         out.json(&problem.to_error_object());
         out.close(b'}');
     }
 
-    /// A wish was not understood.
-    pub fn not_understood(&mut self, bad: &BadChange) {
+    /// Adds the response to a change request that could not be parsed.
+    pub fn add_invalid(&mut self, invalid: &InvalidChange) {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
-        if let Some(change_id) = &bad.change_id {
-            out.name("changeId");
-            out.text(change_id);
+        if let Some(change_id) = &invalid.change_id {
+            out.key("changeId");
+            out.string(change_id);
         }
-        out.name("error");
-        out.json(&Problem::from(&bad.error).to_error_object());
+        out.key("error");
+        out.json(&Problem::from(&invalid.error).to_error_object());
         out.close(b'}');
     }
 
-    /// The whole frame as text.
+    /// Closes the frame and returns its JSON.
     pub fn finish(mut self) -> String {
         self.out.close(b']');
         self.out.close(b'}');
@@ -158,18 +161,19 @@ impl Changes {
     }
 }
 
-/// The body of `GET /v1/conversations/{id}/changes`: ascending, and where the next page begins.
+/// Returns the body of `GET /v1/conversations/{id}/changes`: the changes in ascending order and the
+/// start of the next page.
 pub fn changes_page<'a>(
     changes: impl IntoIterator<Item = &'a Change>,
     next_after: Option<ChangeNumber>,
 ) -> String {
-    let mut out = Writer::with_capacity(256);
+    let mut out = JsonWriter::with_capacity(256);
     out.open(b'{');
-    out.name("changes");
+    out.key("changes");
     out.open(b'[');
     changes.into_iter().for_each(|change| write_change(&mut out, change));
     out.close(b']');
-    out.name("next_after");
+    out.key("next_after");
     match next_after {
         Some(number) => out.number(number.0),
         None => out.null(),
@@ -178,102 +182,103 @@ pub fn changes_page<'a>(
     out.finish()
 }
 
-fn write_wish(out: &mut Writer, item: &ChangeItem) {
-    out.name("changeId");
-    out.text(item.change_id.as_str());
-    write_message(out, item.message);
-    out.name("kind");
-    out.text(match item.wish {
-        Wish::Edit(_) => "edit",
-        Wish::Delete => "delete",
-        Wish::React(_) => "react",
+fn write_request_echo(out: &mut JsonWriter, item: &ChangeItem) {
+    out.key("changeId");
+    out.string(item.change_id.as_str());
+    write_message_ids(out, item.message);
+    out.key("kind");
+    out.string(match item.op {
+        MessageOp::Edit(_) => "edit",
+        MessageOp::Delete => "delete",
+        MessageOp::React(_) => "react",
     });
 }
 
-fn write_message(out: &mut Writer, message: CanonicalId) {
-    out.name("conversationId");
-    out.plain(message.conversation);
-    out.name("sequence");
+fn write_message_ids(out: &mut JsonWriter, message: CanonicalId) {
+    out.key("conversationId");
+    out.unescaped_string(message.conversation);
+    out.key("sequence");
     out.number(message.seq.0);
-    out.name("canonicalId");
-    out.plain(message);
+    out.key("canonicalId");
+    out.unescaped_string(message);
 }
 
-pub(super) fn write_change(out: &mut Writer, change: &Change) {
+pub(super) fn write_change(out: &mut JsonWriter, change: &Change) {
     out.open(b'{');
-    match change.what.seq() {
-        Some(seq) => write_message(out, CanonicalId { conversation: change.conversation, seq }),
+    match change.kind.seq() {
+        Some(seq) => write_message_ids(out, CanonicalId { conversation: change.conversation, seq }),
         None => {
-            out.name("conversationId");
-            out.plain(change.conversation);
+            out.key("conversationId");
+            out.unescaped_string(change.conversation);
         }
     }
-    out.name("change");
+    out.key("change");
     out.number(change.number.0);
-    out.name("by");
-    out.text(change.by.as_str());
-    out.name("timestamp");
-    out.moment(change.at);
-    write_what(out, &change.what);
+    out.key("by");
+    out.string(change.by.as_str());
+    out.key("timestamp");
+    out.timestamp(change.at);
+    write_change_kind(out, &change.kind);
     out.close(b'}');
 }
 
-fn write_what(out: &mut Writer, what: &What) {
-    let kind = |out: &mut Writer, kind: &str| {
-        out.name("kind");
-        out.text(kind);
+fn write_change_kind(out: &mut JsonWriter, change_kind: &ChangeKind) {
+    let kind = |out: &mut JsonWriter, kind: &str| {
+        out.key("kind");
+        out.string(kind);
     };
-    match what {
-        What::Edited { text, .. } => {
+    match change_kind {
+        ChangeKind::Edited { text, .. } => {
             kind(out, "edited");
             if let Some(text) = text {
-                out.name("messageText");
-                out.text(text);
+                out.key("messageText");
+                out.string(text);
             }
         }
-        What::Deleted { .. } => kind(out, "deleted"),
-        What::Reacted { reaction, .. } => {
+        ChangeKind::Deleted { .. } => kind(out, "deleted"),
+        ChangeKind::Reacted { reaction, .. } => {
             kind(out, "reacted");
-            out.name("reaction");
-            out.text(reaction);
+            out.key("reaction");
+            out.string(reaction);
         }
-        What::Renamed { name } => {
+        ChangeKind::Renamed { name } => {
             kind(out, "renamed");
-            out.name("name");
-            out.text(name);
+            out.key("name");
+            out.string(name);
         }
-        What::RoleSet { member, role } => {
+        ChangeKind::RoleSet { member, role } => {
             kind(out, "role");
-            out.name("userId");
-            out.text(member.as_str());
-            out.name("role");
-            out.text(role_name(*role));
+            out.key("userId");
+            out.string(member.as_str());
+            out.key("role");
+            out.string(role_name(*role));
         }
-        What::Added { members } => {
+        ChangeKind::Added { members } => {
             kind(out, "added");
-            out.name("members");
+            out.key("members");
             out.open(b'[');
-            members.iter().for_each(|member| out.text(member.as_str()));
+            members.iter().for_each(|member| out.string(member.as_str()));
             out.close(b']');
         }
-        What::RetentionSet { retention } => {
+        ChangeKind::RetentionSet { retention } => {
             kind(out, "retention");
-            out.name("retention");
+            out.key("retention");
             out.json(&retention_json(*retention));
         }
-        What::Removed { member, promoted } => {
+        ChangeKind::Removed { member, promoted } => {
             kind(out, "removed");
-            out.name("userId");
-            out.text(member.as_str());
+            out.key("userId");
+            out.string(member.as_str());
             if let Some(promoted) = promoted {
-                out.name("promoted");
-                out.text(promoted.as_str());
+                out.key("promoted");
+                out.string(promoted.as_str());
             }
         }
     }
 }
 
-/// For how long messages are kept: `{"days":n}` where that is whole days, else `{"seconds":n}`; `null`: for ever.
+/// Returns a retention period as JSON: `{"days":n}` for whole days, otherwise `{"seconds":n}`, or
+/// `null` if messages never expire.
 pub fn retention_json(retention: Option<Retention>) -> Value {
     match retention {
         None => Value::Null,
@@ -284,7 +289,7 @@ pub fn retention_json(retention: Option<Retention>) -> Value {
     }
 }
 
-/// A role by its name.
+/// Returns the JSON name of a role.
 pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Owner => "owner",
@@ -293,75 +298,76 @@ pub fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// The role of this name.
-pub fn role_of(name: &str) -> Option<Role> {
+/// Parses the JSON name of a role.
+pub fn parse_role(name: &str) -> Option<Role> {
     [Role::Owner, Role::Admin, Role::Member].into_iter().find(|role| role_name(*role) == name)
 }
 
-/// What a message refers to and what became of it: nothing for a plain one.
-pub(super) fn write_state(out: &mut Writer, message: &Message, overlay: Option<&Overlay>) {
-    write_refers(out, message);
+/// Writes the reply, thread, mention, deletion, edit and reaction fields of a message, omitting
+/// those that do not apply.
+pub(super) fn write_state(out: &mut JsonWriter, message: &Message, overlay: Option<&Overlay>) {
+    write_references(out, message);
     let Some(overlay) = overlay else { return };
     if overlay.deleted.is_some() {
-        out.name("deleted");
+        out.key("deleted");
         out.boolean(true);
     }
     if !overlay.edits.is_empty() {
-        out.name("edited");
+        out.key("edited");
         out.boolean(true);
-        out.name("editedAt");
-        out.moment(overlay.edited_at);
+        out.key("editedAt");
+        out.timestamp(overlay.edited_at);
     }
     if !overlay.reactions.is_empty() {
-        out.name("reactions");
+        out.key("reactions");
         out.open(b'[');
         for (user, reaction) in &overlay.reactions {
             out.open(b'{');
-            out.name("userId");
-            out.text(user.as_str());
-            out.name("reaction");
-            out.text(&reaction.text);
+            out.key("userId");
+            out.string(user.as_str());
+            out.key("reaction");
+            out.string(&reaction.text);
             out.close(b'}');
         }
         out.close(b']');
     }
 }
 
-fn write_refers(out: &mut Writer, message: &Message) {
+fn write_references(out: &mut JsonWriter, message: &Message) {
     let body = &message.body;
     for (name, seq) in [("replyTo", body.reply_to), ("threadId", body.thread)] {
         if let Some(seq) = seq {
-            out.name(name);
-            out.plain(CanonicalId { conversation: message.conversation, seq });
+            out.key(name);
+            out.unescaped_string(CanonicalId { conversation: message.conversation, seq });
         }
     }
     if !body.mentions.is_empty() {
-        out.name("mentions");
+        out.key("mentions");
         out.open(b'[');
-        body.mentions.iter().for_each(|user| out.text(user.as_str()));
+        body.mentions.iter().for_each(|user| out.string(user.as_str()));
         out.close(b']');
     }
 }
 
-/// `{"connection_id","payload":[],"typing":{…}}`: somebody is writing, or no more.
-pub fn typing(
+/// Returns the typing indicator frame, `{"connection_id","payload":[],"typing":{…}}`.
+pub fn typing_frame(
     connection_id: &str,
     conversation: ConversationId,
     user: &UserId,
     on: bool,
 ) -> String {
-    let mut out = Writer::with_capacity(192);
+    let mut out = JsonWriter::with_capacity(192);
     out.open(b'{');
-    out.name("connection_id");
-    out.text(connection_id);
-    out.no_payload();
-    out.name("typing");
+    out.key("connection_id");
+    out.string(connection_id);
+    out.empty_payload();
+    out.key("typing");
     out.open(b'{');
-    out.name("conversationId");
-    out.plain(conversation);
-    out.name("userId");
-    out.text(user.as_str());
-    out.name("on");
+    out.key("conversationId");
+    out.unescaped_string(conversation);
+    out.key("userId");
+    out.string(user.as_str());
+    out.key("on");
     out.boolean(on);
     out.close(b'}');
     out.close(b'}');

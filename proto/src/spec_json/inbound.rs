@@ -1,4 +1,4 @@
-//! One text frame of a client.
+//! Parses the text frames that a client sends.
 
 use std::collections::BTreeSet;
 
@@ -6,140 +6,149 @@ use chat::{ConversationId, GroupId, UserId};
 use serde_json::{Map, Value};
 
 use super::PAYLOAD_ITEMS_MAX;
-use super::change::{self, BadChange, ChangeItem};
-use super::item::{self, BadItem, BadJson, Item, SentTo};
+use super::change::{self, ChangeItem, InvalidChange};
+use super::item::{self, InvalidItem, JsonError, PayloadItem, Recipient};
 use super::presence;
 
-/// What a client said in one text frame.
+/// A parsed text frame from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Inbound {
-    /// `{"token":"…","resume":"…"}`: who speaks, where headers cannot say it.
+pub enum InboundFrame {
+    /// `{"token":"…","resume":"…"}`: authenticates a client that cannot set headers.
     Token {
         /// The access token.
         token: String,
-        /// What an earlier link was given for this one; empty when there was none and this one wants to be given some.
+        /// The resume token from an earlier connection. An empty string means that the client has
+        /// none yet and wants to receive them.
         resume: Option<String>,
-        /// What the frame says beside it: some clients name their token in every frame. Who speaks is known even if that is wrong.
-        said: Option<Result<Box<Inbound>, BadJson>>,
+        /// The rest of the frame, if any, because some clients send their token in every frame. A
+        /// parse error here does not invalidate the token.
+        content: Option<Result<Box<InboundFrame>, JsonError>>,
     },
     /// `{"connection_id":"…","payload":[…]}`.
     Payload {
-        /// As the client wrote it; the session says whether it must match.
+        /// The connection id as the client sent it. The session decides whether it must match.
         connection_id: Option<String>,
-        /// In the order of the payload. A bad item stands where it stood.
-        items: Vec<Result<Item, Box<BadItem>>>,
+        /// The items in payload order. An invalid item keeps its position.
+        items: Vec<Result<PayloadItem, Box<InvalidItem>>>,
     },
-    /// `{"connection_id","changes":[…]}`, in the order of the list.
-    Changes(Vec<Result<ChangeItem, Box<BadChange>>>),
+    /// `{"connection_id","changes":[…]}`, with the items in list order.
+    Changes(Vec<Result<ChangeItem, Box<InvalidChange>>>),
     /// `{"connection_id","typing":{…}}`.
-    Typing(TypingIn),
-    /// `{"connection_id","watch":{"users":[…]}}`: all who are to be watched from now on.
+    Typing(TypingRequest),
+    /// `{"connection_id","watch":{"users":[…]}}`: replaces the set of users whose presence is
+    /// watched.
     Watch(BTreeSet<UserId>),
 }
 
-/// The client's user is writing, or no more.
+/// A typing indicator from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TypingIn {
-    /// Where.
-    pub to: TypingWhere,
-    /// Or no more.
+pub struct TypingRequest {
+    /// The conversation that the user is typing in.
+    pub to: TypingTarget,
+    /// True if the user is typing, false if the user stopped.
     pub on: bool,
 }
 
-/// Where somebody is writing.
+/// The conversation of a typing indicator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TypingWhere {
-    /// In this conversation.
+pub enum TypingTarget {
+    /// Given by its id.
     Conversation(ConversationId),
-    /// As a message would be sent.
-    To(SentTo),
+    /// Given by a user or group, as for a message.
+    Recipient(Recipient),
 }
 
-/// Reads one text frame.
+/// Parses one text frame.
 ///
 /// # Errors
-/// [`BadJson`] when the frame as a whole is not one of the two forms. Bad items are told one by one.
-pub fn parse(text: &str) -> Result<Inbound, BadJson> {
-    let no_json = |error| BadJson::new("", format!("the frame is not JSON: {error}"));
-    let value: Value = serde_json::from_str(text).map_err(no_json)?;
+/// [`JsonError`] if the frame as a whole is invalid. Invalid items are reported individually inside
+/// the result.
+pub fn parse(text: &str) -> Result<InboundFrame, JsonError> {
+    let syntax_error = |error| JsonError::new("", format!("the frame is not JSON: {error}"));
+    let value: Value = serde_json::from_str(text).map_err(syntax_error)?;
     let Some(mut fields) = item::fields(value) else {
-        return Err(BadJson::new("", "the frame must be a JSON object"));
+        return Err(JsonError::new("", "the frame must be a JSON object"));
     };
-    let Some(token) = item::text(&mut fields, "token")? else { return said(fields) };
-    let resume = item::text(&mut fields, "resume")?;
-    let words = ["payload", "changes", "typing", "watch"];
-    let says = words.iter().any(|word| fields.contains_key(*word));
-    let said = says.then(|| said(fields).map(Box::new));
-    Ok(Inbound::Token { token, resume, said })
+    let Some(token) = item::take_string(&mut fields, "token")? else {
+        return parse_content(fields);
+    };
+    let resume = item::take_string(&mut fields, "resume")?;
+    let content_keys = ["payload", "changes", "typing", "watch"];
+    let has_content = content_keys.iter().any(|key| fields.contains_key(*key));
+    let content = has_content.then(|| parse_content(fields).map(Box::new));
+    Ok(InboundFrame::Token { token, resume, content })
 }
 
-/// What a frame says of whoever is known.
-fn said(mut fields: Map<String, Value>) -> Result<Inbound, BadJson> {
-    let connection_id = item::text(&mut fields, "connection_id")?;
-    // Frames of a node have an empty payload beside what else they say; a client may write them alike.
+/// Parses the fields of a frame other than its token.
+fn parse_content(mut fields: Map<String, Value>) -> Result<InboundFrame, JsonError> {
+    let connection_id = item::take_string(&mut fields, "connection_id")?;
+    // A node sends an empty payload next to other content, and a client may do the same.
     let has_items = match fields.get("payload") {
         Some(Value::Array(items)) => !items.is_empty(),
         payload => payload.is_some(),
     };
     if !has_items {
         if let Some(changes) = fields.remove("changes") {
-            let items = list("changes", changes)?.into_iter().enumerate();
-            let items = items.map(|(index, value)| change::read(index, value)).collect();
-            return Ok(Inbound::Changes(items));
+            let items = parse_list("changes", changes)?.into_iter().enumerate();
+            let items = items.map(|(index, value)| change::parse_item(index, value)).collect();
+            return Ok(InboundFrame::Changes(items));
         }
         if let Some(typing) = fields.remove("typing") {
-            return self::typing(typing).map(Inbound::Typing);
+            return self::parse_typing(typing).map(InboundFrame::Typing);
         }
         if let Some(watch) = fields.remove("watch") {
-            return presence::watch(watch).map(Inbound::Watch);
+            return presence::parse_watch(watch).map(InboundFrame::Watch);
         }
     }
     match fields.remove("payload") {
-        None => Err(BadJson::new("payload", "missing")),
+        None => Err(JsonError::new("payload", "missing")),
         Some(payload) => {
-            let items = list("payload", payload)?.into_iter().enumerate();
-            let items = items.map(|(index, value)| item::read(index, value)).collect();
-            Ok(Inbound::Payload { connection_id, items })
+            let items = parse_list("payload", payload)?.into_iter().enumerate();
+            let items = items.map(|(index, value)| item::parse_item(index, value)).collect();
+            Ok(InboundFrame::Payload { connection_id, items })
         }
     }
 }
 
-fn list(field: &str, value: Value) -> Result<Vec<Value>, BadJson> {
+fn parse_list(field: &str, value: Value) -> Result<Vec<Value>, JsonError> {
     match value {
         Value::Array(items) if items.len() > PAYLOAD_ITEMS_MAX => {
-            Err(BadJson::new(field, format!("at most {PAYLOAD_ITEMS_MAX} items")))
+            Err(JsonError::new(field, format!("at most {PAYLOAD_ITEMS_MAX} items")))
         }
         Value::Array(items) => Ok(items),
-        _ => Err(BadJson::new(field, "must be a list")),
+        _ => Err(JsonError::new(field, "must be a list")),
     }
 }
 
-fn typing(value: Value) -> Result<TypingIn, BadJson> {
+fn parse_typing(value: Value) -> Result<TypingRequest, JsonError> {
     let Some(mut fields) = item::fields(value) else {
-        return Err(BadJson::new("typing", "must be an object"));
+        return Err(JsonError::new("typing", "must be an object"));
     };
-    let on = item::boolean(&mut fields, "on")?;
-    Ok(TypingIn { to: typing_where(&mut fields)?, on: item::required(on, "on")? })
+    let on = item::take_bool(&mut fields, "on")?;
+    Ok(TypingRequest { to: parse_typing_target(&mut fields)?, on: item::required(on, "on")? })
 }
 
-/// By exactly one of three names.
-fn typing_where(fields: &mut Map<String, Value>) -> Result<TypingWhere, BadJson> {
-    let conversation = item::text(fields, "conversationId")?;
-    let receiver = item::text(fields, "receiverId")?;
-    match (conversation, receiver, item::text(fields, "groupId")?) {
+/// Requires exactly one of `conversationId`, `receiverId` and `groupId`.
+fn parse_typing_target(fields: &mut Map<String, Value>) -> Result<TypingTarget, JsonError> {
+    let conversation = item::take_string(fields, "conversationId")?;
+    let receiver = item::take_string(fields, "receiverId")?;
+    match (conversation, receiver, item::take_string(fields, "groupId")?) {
         (Some(id), None, None) => {
-            let id = item::parsed("conversationId", id.parse::<ConversationId>())?;
-            Ok(TypingWhere::Conversation(id))
+            let id = item::valid_id("conversationId", id.parse::<ConversationId>())?;
+            Ok(TypingTarget::Conversation(id))
         }
         (None, Some(user), None) => {
-            let user = item::parsed("receiverId", UserId::parse(&user))?;
-            Ok(TypingWhere::To(SentTo::Receiver(user)))
+            let user = item::valid_id("receiverId", UserId::parse(&user))?;
+            Ok(TypingTarget::Recipient(Recipient::Receiver(user)))
         }
         (None, None, Some(group)) => {
-            let group = item::parsed("groupId", GroupId::parse(&group))?;
-            Ok(TypingWhere::To(SentTo::Group(group)))
+            let group = item::valid_id("groupId", GroupId::parse(&group))?;
+            Ok(TypingTarget::Recipient(Recipient::Group(group)))
         }
-        (None, None, None) => Err(BadJson::new("conversationId", "missing")),
-        _ => Err(BadJson::new("conversationId", "together with another name")),
+        (None, None, None) => Err(JsonError::new("conversationId", "missing")),
+        _ => Err(JsonError::new(
+            "conversationId",
+            "only one of conversationId, receiverId and groupId may be set",
+        )),
     }
 }

@@ -1,4 +1,4 @@
-//! One item of an inbound payload: a message, or a confirmation.
+//! Parses one item of an inbound payload: a message or a confirmation.
 
 use std::collections::BTreeSet;
 
@@ -9,322 +9,343 @@ use serde_json::{Map, Value};
 
 use crate::{Problem, ProblemCode};
 
-/// JSON that is not what it should be.
+/// A JSON frame or field is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
-pub struct BadJson {
-    /// The field that is wrong; empty when the whole is no JSON object.
+pub struct JsonError {
+    /// The invalid field. Empty if the frame itself is not a JSON object.
     pub field: String,
-    /// What is wrong with it.
+    /// Why it is invalid.
     pub reason: String,
 }
 
-impl BadJson {
-    pub(super) fn new(field: &str, reason: impl Into<String>) -> BadJson {
-        BadJson { field: field.to_owned(), reason: reason.into() }
+impl JsonError {
+    pub(super) fn new(field: &str, reason: impl Into<String>) -> JsonError {
+        JsonError { field: field.to_owned(), reason: reason.into() }
     }
 }
 
-impl From<&BadJson> for Problem {
-    fn from(bad: &BadJson) -> Problem {
+impl From<&JsonError> for Problem {
+    fn from(error: &JsonError) -> Problem {
         let problem = |detail| Problem::new(ProblemCode::InvalidRequest, detail);
-        match bad.field.is_empty() {
-            true => problem(bad.reason.clone()),
-            false => problem(bad.to_string()).about(bad.field.clone()),
+        match error.field.is_empty() {
+            true => problem(error.reason.clone()),
+            false => problem(error.to_string()).with_field(error.field.clone()),
         }
     }
 }
 
-/// An item that was refused, with what of it can be echoed to its sender.
+/// A payload item that could not be parsed, with the fields to echo in the response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BadItem {
-    /// It was meant as a confirmation: nothing is said of a message.
-    pub confirms: bool,
-    /// The fields that name it, as the client wrote them, as far as they are legible.
-    pub named: Vec<(&'static str, Value)>,
-    /// What is wrong.
-    pub error: BadJson,
+pub struct InvalidItem {
+    /// Whether the item was meant as a confirmation. The response then has no message status
+    /// fields.
+    pub is_confirm: bool,
+    /// The item's identifying fields as the client sent them, omitting those with a wrong type or
+    /// length.
+    pub id_fields: Vec<(&'static str, Value)>,
+    /// The parse error.
+    pub error: JsonError,
 }
 
-/// One item of a payload.
+/// A parsed payload item.
 #[expect(
     clippy::large_enum_variant,
-    reason = "an item is moved once, from its frame to the session; a box would cost each message more"
+    reason = "an item is moved only once, and boxing would add an allocation per message"
 )]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Item {
-    /// A message on its way in.
+pub enum PayloadItem {
+    /// A message to send.
     Message(MessageItem),
-    /// How far the device has got.
+    /// A delivery or read confirmation.
     Confirm(ConfirmItem),
-    /// Which changes the device has: everything up to this number.
+    /// Confirms that the device has all changes up to this number.
     ConfirmChanges(ConversationId, ChangeNumber),
 }
 
-/// Whom a client sends to.
+/// The user or group that a client sends to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SentTo {
+pub enum Recipient {
     /// `receiverId`.
     Receiver(UserId),
     /// `groupId`.
     Group(GroupId),
 }
 
-/// A message on its way in.
+/// A message that a client wants to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MessageItem {
-    /// Who says it; must be who is logged in, which the session checks. May be left out.
+    /// The optional `senderId`. The session checks that it is the authenticated user.
     pub sender: Option<UserId>,
-    /// Where to.
-    pub to: SentTo,
-    /// The client's own id.
+    /// The recipient.
+    pub to: Recipient,
+    /// The client-chosen message id.
     pub message_id: MessageId,
-    /// `orderNumber`, if the client counts.
+    /// The `orderNumber`, if the client numbers its messages.
     pub order: Option<Order>,
-    /// What is said.
+    /// The message content.
     pub body: Body,
-    /// The conversations of the messages that it names by their canonical ids: all must be its own.
-    pub within: BTreeSet<ConversationId>,
+    /// The conversations of the canonical ids in `replyTo` and `threadId`. Each must be the
+    /// message's own conversation.
+    pub referenced_conversations: BTreeSet<ConversationId>,
 }
 
-/// A confirmation: covers everything up to `seq`.
+/// A confirmation of all messages up to and including `seq`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfirmItem {
-    /// Where.
+    /// The conversation.
     pub conversation: ConversationId,
-    /// Up to where.
+    /// The highest confirmed seq.
     pub seq: Seq,
-    /// Read, and hence delivered; otherwise delivered only.
+    /// True for read, which implies delivered; false for delivered only.
     pub read: bool,
 }
 
-/// What names a message to its sender.
-const MESSAGE: [&str; 4] = ["senderId", "receiverId", "groupId", "messageId"];
-/// What names a confirmation.
-const CONFIRMATION: [&str; 3] = ["conversationId", "sequence", "change"];
-/// Those of them that are numbers; all others are texts.
-const COUNTED: [&str; 2] = ["sequence", "change"];
-/// Longest piece of a client's text that is echoed in a refusal.
+/// The fields that identify a message to its sender.
+const MESSAGE_ID_FIELDS: [&str; 4] = ["senderId", "receiverId", "groupId", "messageId"];
+/// The fields that identify a confirmation.
+const CONFIRM_ID_FIELDS: [&str; 3] = ["conversationId", "sequence", "change"];
+/// The identifying fields that are numbers. The others are strings.
+const NUMERIC_ID_FIELDS: [&str; 2] = ["sequence", "change"];
+/// Maximum length of a string that is echoed in an error response.
 const ECHO_BYTES_MAX: usize = chat::limits::MESSAGE_ID_BYTES_MAX;
-/// What is said of a message that is encrypted: in this form its text would be empty and the rest of it lost.
-const SEALED: &str =
-    "is sent in binary frames only: on /chat?encoding=binary, by QUIC or by WebTransport";
+/// The error for an encrypted message. Accepting it would store an empty text and drop the
+/// ciphertext.
+const SEALED_UNSUPPORTED: &str =
+    "encrypted messages require binary frames: use /chat?encoding=binary, QUIC or WebTransport";
 
-/// The fields of an object. What is `null` counts as absent, wherever it stands.
+/// Returns the fields of a JSON object, dropping those that are `null`. Returns `None` for other
+/// values.
 pub(super) fn fields(value: Value) -> Option<Map<String, Value>> {
     let Value::Object(mut fields) = value else { return None };
     fields.retain(|_, value| !value.is_null());
     Some(fields)
 }
 
-/// Reads one item, whose place in the payload is `index`.
-pub(super) fn read(index: usize, value: Value) -> Result<Item, Box<BadItem>> {
+/// Parses the item at `index` of the payload.
+pub(super) fn parse_item(index: usize, value: Value) -> Result<PayloadItem, Box<InvalidItem>> {
     let Some(mut fields) = fields(value) else {
-        let error = BadJson::new(&format!("payload[{index}]"), "must be an object");
-        return Err(Box::new(BadItem { confirms: false, named: Vec::new(), error }));
+        let error = JsonError::new(&format!("payload[{index}]"), "must be an object");
+        return Err(Box::new(InvalidItem { is_confirm: false, id_fields: Vec::new(), error }));
     };
-    let confirms = is_confirmation(&fields);
-    let names = if confirms { &CONFIRMATION[..] } else { &MESSAGE[..] };
+    let is_confirm = is_confirmation(&fields);
+    let names = if is_confirm { &CONFIRM_ID_FIELDS[..] } else { &MESSAGE_ID_FIELDS[..] };
     let echo = |name: &&'static str| {
-        let value = fields.get(*name).filter(|value| is_legible(name, value))?;
+        let value = fields.get(*name).filter(|value| can_echo(name, value))?;
         Some((*name, value.clone()))
     };
-    let named: Vec<_> = names.iter().filter_map(echo).collect();
-    let read = match confirms {
-        true if fields.contains_key("change") => confirm_changes(&mut fields),
-        true => confirm(&mut fields),
-        false => message(&mut fields),
+    let id_fields: Vec<_> = names.iter().filter_map(echo).collect();
+    let result = match is_confirm {
+        true if fields.contains_key("change") => parse_confirm_changes(&mut fields),
+        true => parse_confirm(&mut fields),
+        false => parse_message(&mut fields),
     };
-    read.map_err(|error| Box::new(BadItem { confirms, named, error }))
+    result.map_err(|error| Box::new(InvalidItem { is_confirm, id_fields, error }))
 }
 
-/// Whether a field can be echoed: it is what it should be, and short.
-fn is_legible(name: &str, value: &Value) -> bool {
+/// Returns whether an identifying field has the right type and is short enough to echo.
+fn can_echo(name: &str, value: &Value) -> bool {
     match value {
-        Value::String(text) => !COUNTED.contains(&name) && text.len() <= ECHO_BYTES_MAX,
-        value => COUNTED.contains(&name) && whole(value).is_some(),
+        Value::String(text) => !NUMERIC_ID_FIELDS.contains(&name) && text.len() <= ECHO_BYTES_MAX,
+        value => NUMERIC_ID_FIELDS.contains(&name) && whole_number(value).is_some(),
     }
 }
 
-/// A confirmation names a place and says that it was reached, whatever else it repeats of the message. What names a place
-/// and says nothing at all was meant as one: its sender is told what it lacks.
+/// Returns whether an item is a confirmation.
+///
+/// It is one if it has a position and `delivered` or `read` is true, even if it also repeats the
+/// message's fields. An item with a position field but no message content counts too, so that the
+/// error names what the confirmation lacks.
 fn is_confirmation(fields: &Map<String, Value>) -> bool {
     let has = |field: &str| fields.contains_key(field);
     let is_true = |field: &str| fields.get(field) == Some(&Value::Bool(true));
-    let place = has("conversationId") && (has("sequence") || has("change"));
-    if place && (is_true("delivered") || is_true("read")) {
+    let has_position = has("conversationId") && (has("sequence") || has("change"));
+    if has_position && (is_true("delivered") || is_true("read")) {
         return true;
     }
-    let names = has("sequence") || has("conversationId") || has("change");
-    names && !has("messageText") && !has("attachmentURI")
+    let has_position_field = has("sequence") || has("conversationId") || has("change");
+    has_position_field && !has("messageText") && !has("attachmentURI")
 }
 
-fn message(fields: &mut Map<String, Value>) -> Result<Item, BadJson> {
+fn parse_message(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonError> {
     if fields.contains_key("sealed") {
-        return Err(BadJson::new("sealed", SEALED));
+        return Err(JsonError::new("sealed", SEALED_UNSUPPORTED));
     }
-    let sender = text(fields, "senderId")?.filter(|id| !id.is_empty());
-    let receiver = text(fields, "receiverId")?.filter(|id| !id.is_empty());
-    let group = text(fields, "groupId")?.filter(|id| !id.is_empty());
-    let message_id = required(text(fields, "messageId")?, "messageId")?;
-    let order = number(fields, "orderNumber")?;
-    let uris = uris(fields)?;
-    let attachment = boolean(fields, "attachment")?.unwrap_or(!uris.is_empty());
-    let mut within = BTreeSet::new();
-    let reply_to = refers(fields, "replyTo", &mut within)?;
-    let thread = refers(fields, "threadId", &mut within)?;
-    let mentions = mentions(fields)?;
-    let said = text(fields, "messageText")?;
-    if said.is_none() && uris.is_empty() {
-        return Err(BadJson::new("messageText", "missing"));
+    let sender = take_string(fields, "senderId")?.filter(|id| !id.is_empty());
+    let receiver = take_string(fields, "receiverId")?.filter(|id| !id.is_empty());
+    let group = take_string(fields, "groupId")?.filter(|id| !id.is_empty());
+    let message_id = required(take_string(fields, "messageId")?, "messageId")?;
+    let order = take_u64(fields, "orderNumber")?;
+    let uris = take_attachment_uris(fields)?;
+    let attachment = take_bool(fields, "attachment")?.unwrap_or(!uris.is_empty());
+    let mut referenced_conversations = BTreeSet::new();
+    let reply_to = take_reference(fields, "replyTo", &mut referenced_conversations)?;
+    let thread = take_reference(fields, "threadId", &mut referenced_conversations)?;
+    let mentions = take_mentions(fields)?;
+    let message_text = take_string(fields, "messageText")?;
+    if message_text.is_none() && uris.is_empty() {
+        return Err(JsonError::new("messageText", "missing"));
     }
     let to = match (receiver, group) {
-        (Some(receiver), None) => SentTo::Receiver(parsed("receiverId", UserId::parse(&receiver))?),
-        (None, Some(group)) => SentTo::Group(parsed("groupId", GroupId::parse(&group))?),
-        (None, None) => return Err(BadJson::new("receiverId", "missing, and so is groupId")),
-        (Some(_), Some(_)) => return Err(BadJson::new("groupId", "together with receiverId")),
+        (Some(receiver), None) => {
+            Recipient::Receiver(valid_id("receiverId", UserId::parse(&receiver))?)
+        }
+        (None, Some(group)) => Recipient::Group(valid_id("groupId", GroupId::parse(&group))?),
+        (None, None) => {
+            return Err(JsonError::new("receiverId", "either receiverId or groupId is required"));
+        }
+        (Some(_), Some(_)) => {
+            return Err(JsonError::new("groupId", "cannot be combined with receiverId"));
+        }
     };
     if order == Some(0) {
-        return Err(BadJson::new("orderNumber", "must be 1 or more"));
+        return Err(JsonError::new("orderNumber", "must be 1 or more"));
     }
-    Ok(Item::Message(MessageItem {
-        sender: sender.map(|id| parsed("senderId", UserId::parse(&id))).transpose()?,
+    Ok(PayloadItem::Message(MessageItem {
+        sender: sender.map(|id| valid_id("senderId", UserId::parse(&id))).transpose()?,
         to,
-        message_id: parsed("messageId", MessageId::parse(&message_id))?,
+        message_id: valid_id("messageId", MessageId::parse(&message_id))?,
         order: order.map(Order),
         body: Body {
-            text: said.unwrap_or_default(),
-            client_timestamp: text(fields, "timestamp")?.unwrap_or_default(),
+            text: message_text.unwrap_or_default(),
+            client_timestamp: take_string(fields, "timestamp")?.unwrap_or_default(),
             attachment,
             attachment_uris: uris,
+            salt: chat::Salt::default(),
             reply_to,
             thread,
             mentions,
-            sealed: None,
+            encrypted: None,
         },
-        within,
+        referenced_conversations,
     }))
 }
 
-/// A message by its sequence or by its canonical id.
-fn refers(
+/// Takes a reference to a message, given as a seq or a canonical id. The conversation of a
+/// canonical id is added to `referenced_conversations`.
+fn take_reference(
     fields: &mut Map<String, Value>,
     field: &str,
-    within: &mut BTreeSet<ConversationId>,
-) -> Result<Option<Seq>, BadJson> {
-    let wrong = || BadJson::new(field, "must be a sequence or a canonicalId");
+    referenced_conversations: &mut BTreeSet<ConversationId>,
+) -> Result<Option<Seq>, JsonError> {
+    let invalid = || JsonError::new(field, "must be a sequence or a canonicalId");
     match fields.remove(field) {
         None => Ok(None),
-        Some(number @ Value::Number(_)) => match whole(&number) {
+        Some(number @ Value::Number(_)) => match whole_number(&number) {
             Some(seq) if seq > 0 => Ok(Some(Seq(seq))),
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         },
         Some(Value::String(text)) if text.is_empty() => Ok(None),
         Some(Value::String(text)) => {
-            let id: CanonicalId = parsed(field, text.parse())?;
-            within.insert(id.conversation);
+            let id: CanonicalId = valid_id(field, text.parse())?;
+            referenced_conversations.insert(id.conversation);
             Ok(Some(id.seq))
         }
-        Some(_) => Err(wrong()),
+        Some(_) => Err(invalid()),
     }
 }
 
-fn mentions(fields: &mut Map<String, Value>) -> Result<BTreeSet<UserId>, BadJson> {
-    let wrong = || BadJson::new("mentions", "must be a list of users");
+fn take_mentions(fields: &mut Map<String, Value>) -> Result<BTreeSet<UserId>, JsonError> {
+    let invalid = || JsonError::new("mentions", "must be a list of users");
     match fields.remove("mentions") {
         None => Ok(BTreeSet::new()),
         Some(Value::Array(list)) => {
             let user = |value| match value {
-                Value::String(user) => parsed("mentions", UserId::parse(&user)),
-                _ => Err(wrong()),
+                Value::String(user) => valid_id("mentions", UserId::parse(&user)),
+                _ => Err(invalid()),
             };
             list.into_iter().map(user).collect()
         }
-        Some(_) => Err(wrong()),
+        Some(_) => Err(invalid()),
     }
 }
 
-fn confirm_changes(fields: &mut Map<String, Value>) -> Result<Item, BadJson> {
-    let conversation = required(text(fields, "conversationId")?, "conversationId")?;
-    let change = required(number(fields, "change")?, "change")?;
-    let conversation = parsed("conversationId", conversation.parse::<ConversationId>())?;
-    if boolean(fields, "delivered")? != Some(true) {
-        return Err(BadJson::new("delivered", "must be true"));
+fn parse_confirm_changes(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonError> {
+    let conversation = required(take_string(fields, "conversationId")?, "conversationId")?;
+    let change = required(take_u64(fields, "change")?, "change")?;
+    let conversation = valid_id("conversationId", conversation.parse::<ConversationId>())?;
+    if take_bool(fields, "delivered")? != Some(true) {
+        return Err(JsonError::new("delivered", "must be true"));
     }
-    Ok(Item::ConfirmChanges(conversation, ChangeNumber(change)))
+    Ok(PayloadItem::ConfirmChanges(conversation, ChangeNumber(change)))
 }
 
-fn confirm(fields: &mut Map<String, Value>) -> Result<Item, BadJson> {
-    let conversation = required(text(fields, "conversationId")?, "conversationId")?;
-    let seq = required(number(fields, "sequence")?, "sequence")?;
-    let delivered = boolean(fields, "delivered")?.unwrap_or(false);
-    let read = boolean(fields, "read")?.unwrap_or(false);
+fn parse_confirm(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonError> {
+    let conversation = required(take_string(fields, "conversationId")?, "conversationId")?;
+    let seq = required(take_u64(fields, "sequence")?, "sequence")?;
+    let delivered = take_bool(fields, "delivered")?.unwrap_or(false);
+    let read = take_bool(fields, "read")?.unwrap_or(false);
     if !delivered && !read {
-        return Err(BadJson::new("delivered", "one of delivered and read must be true"));
+        return Err(JsonError::new("delivered", "one of delivered and read must be true"));
     }
-    Ok(Item::Confirm(ConfirmItem {
-        conversation: parsed("conversationId", conversation.parse::<ConversationId>())?,
+    Ok(PayloadItem::Confirm(ConfirmItem {
+        conversation: valid_id("conversationId", conversation.parse::<ConversationId>())?,
         seq: Seq(seq),
         read,
     }))
 }
 
-pub(super) fn text(
+pub(super) fn take_string(
     fields: &mut Map<String, Value>,
     field: &str,
-) -> Result<Option<String>, BadJson> {
+) -> Result<Option<String>, JsonError> {
     match fields.remove(field) {
         None => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
-        Some(_) => Err(BadJson::new(field, "must be a string")),
+        Some(_) => Err(JsonError::new(field, "must be a string")),
     }
 }
 
-pub(super) fn boolean(
+pub(super) fn take_bool(
     fields: &mut Map<String, Value>,
     field: &str,
-) -> Result<Option<bool>, BadJson> {
+) -> Result<Option<bool>, JsonError> {
     match fields.remove(field) {
         None => Ok(None),
         Some(Value::Bool(value)) => Ok(Some(value)),
-        Some(_) => Err(BadJson::new(field, "must be true or false")),
+        Some(_) => Err(JsonError::new(field, "must be true or false")),
     }
 }
 
-pub(super) fn number(fields: &mut Map<String, Value>, field: &str) -> Result<Option<u64>, BadJson> {
+pub(super) fn take_u64(
+    fields: &mut Map<String, Value>,
+    field: &str,
+) -> Result<Option<u64>, JsonError> {
     let Some(value) = fields.remove(field) else { return Ok(None) };
-    let wrong = || BadJson::new(field, "must be a whole number, 0 or more");
-    whole(&value).map(Some).ok_or_else(wrong)
+    let invalid = || JsonError::new(field, "must be a whole number, 0 or more");
+    whole_number(&value).map(Some).ok_or_else(invalid)
 }
 
-/// A whole number, 0 or more. `5.0` is one too: so JSON Schema has it, and some languages write them no other way.
-pub fn whole(value: &Value) -> Option<u64> {
-    // As a decimal a whole float has no point, and what is none is no integer.
+/// Returns the value as a non-negative integer. `5.0` is accepted too, as in JSON Schema, because
+/// some languages write integers that way.
+pub fn whole_number(value: &Value) -> Option<u64> {
+    // A float without a fraction is formatted without a decimal point; any other float fails to
+    // parse.
     value.as_u64().or_else(|| value.as_f64()?.to_string().parse().ok())
 }
 
-/// A string or a list of strings; the empty string is no URI.
-fn uris(fields: &mut Map<String, Value>) -> Result<Vec<String>, BadJson> {
-    let wrong = || BadJson::new("attachmentURI", "must be a string or a list of strings");
+/// Takes `attachmentURI`, a string or a list of strings. Empty strings are dropped.
+fn take_attachment_uris(fields: &mut Map<String, Value>) -> Result<Vec<String>, JsonError> {
+    let invalid = || JsonError::new("attachmentURI", "must be a string or a list of strings");
     let listed = match fields.remove("attachmentURI") {
         None => Vec::new(),
         Some(Value::String(uri)) => vec![uri],
         Some(Value::Array(list)) => {
             let uri = |value| match value {
                 Value::String(uri) => Ok(uri),
-                _ => Err(wrong()),
+                _ => Err(invalid()),
             };
             list.into_iter().map(uri).collect::<Result<_, _>>()?
         }
-        Some(_) => return Err(wrong()),
+        Some(_) => return Err(invalid()),
     };
     Ok(listed.into_iter().filter(|uri| !uri.is_empty()).collect())
 }
 
-pub(super) fn required<T>(value: Option<T>, field: &str) -> Result<T, BadJson> {
-    value.ok_or_else(|| BadJson::new(field, "missing"))
+pub(super) fn required<T>(value: Option<T>, field: &str) -> Result<T, JsonError> {
+    value.ok_or_else(|| JsonError::new(field, "missing"))
 }
 
-pub(super) fn parsed<T>(field: &str, value: Result<T, chat::IdError>) -> Result<T, BadJson> {
-    value.map_err(|error| BadJson::new(field, error.to_string()))
+pub(super) fn valid_id<T>(field: &str, value: Result<T, chat::IdError>) -> Result<T, JsonError> {
+    value.map_err(|error| JsonError::new(field, error.to_string()))
 }

@@ -1,4 +1,5 @@
-//! What a text client is told: answers, pushed status, messages, pages of history.
+//! Builds the JSON that a node sends to clients: responses, status updates, messages and history
+//! pages.
 
 use chat::{
     CanonicalId, Change, ChangeNumber, ConversationId, Message, Order, Overlay, Seq, Timestamp,
@@ -6,139 +7,142 @@ use chat::{
 };
 
 use super::change::{write_change, write_state};
-use super::item::BadItem;
+use super::item::InvalidItem;
 use super::sealed::write_sealed;
-use super::writer::Writer;
+use super::writer::JsonWriter;
 use crate::{Addressee, Problem};
 
-/// Room that the fields of one item take beside its text, so that the buffer seldom grows.
+/// Estimated size of an item without its text, used to presize buffers.
 const ITEM_BYTES: usize = 512;
 
-/// What every answer about a message repeats of it.
+/// The identifying fields that every response about a message repeats.
 #[derive(Debug, Clone, Copy)]
-pub struct Echo<'a> {
-    /// Who sent it.
+pub struct MessageEcho<'a> {
+    /// The sender's user id.
     pub sender: &'a str,
-    /// Whom it is for.
+    /// The addressee.
     pub to: Addressee<'a>,
-    /// The client's own id of it.
+    /// The client-chosen message id.
     pub message_id: &'a str,
 }
 
-impl<'a> Echo<'a> {
-    /// The echo of a stored message.
-    pub fn of(message: &'a Message, to: Addressee<'a>) -> Echo<'a> {
+impl<'a> MessageEcho<'a> {
+    /// Returns the identifying fields of a stored message.
+    pub fn from_message(message: &'a Message, to: Addressee<'a>) -> MessageEcho<'a> {
         let sender = message.sender.as_str();
-        Echo { sender, to, message_id: message.message_id.as_str() }
+        MessageEcho { sender, to, message_id: message.message_id.as_str() }
     }
 }
 
-/// How far a message has got: `delivered` and `read` are true when every other member has it.
+/// The delivery status of a message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Standing {
-    /// On a device of every other member.
+pub struct DeliveryStatus {
+    /// Whether the message was delivered to a device of every other member.
     pub delivered: bool,
-    /// Read by every other member.
+    /// Whether every other member has read the message.
     pub read: bool,
-    /// In a group: by how many others, delivered and read.
+    /// In a group, how many other members have received it and how many have read it.
     pub counts: Option<(u64, u64)>,
 }
 
-/// One `{"connection_id","payload":[…]}`, item by item. With [`Payload::catching_up`], the same items as
-/// `{"connection_id","messages":[{"payload":[…]}]}`.
+/// Builds a `{"connection_id","payload":[…]}` frame item by item. [`PayloadBuilder::catching_up`]
+/// wraps the same items as `{"connection_id","messages":[{"payload":[…]}]}`.
 #[derive(Debug)]
-pub struct Payload {
-    out: Writer,
+pub struct PayloadBuilder {
+    out: JsonWriter,
     items: usize,
     catching_up: bool,
 }
 
-/// `{"connection_id":"…","resume":"…"}`: the first thing a client is told once it is known, and what it is given for its
-/// next link. With `reset`, what it came with says nothing any more.
-pub fn connected(connection_id: &str, resume: &str, reset: bool) -> String {
-    let mut out = Writer::with_capacity(connection_id.len() + resume.len() + 48);
+/// Returns `{"connection_id":"…","resume":"…"}`, the first frame after authentication.
+///
+/// `resume` is the token for the client's next connection and is omitted if empty. `reset` signals
+/// that the token the client presented is no longer valid.
+pub fn connected_frame(connection_id: &str, resume: &str, reset: bool) -> String {
+    let mut out = JsonWriter::with_capacity(connection_id.len() + resume.len() + 48);
     out.open(b'{');
-    out.name("connection_id");
-    out.text(connection_id);
+    out.key("connection_id");
+    out.string(connection_id);
     if !resume.is_empty() {
-        out.name("resume");
-        out.text(resume);
+        out.key("resume");
+        out.string(resume);
     }
     if reset {
-        out.name("reset");
+        out.key("reset");
         out.boolean(true);
     }
     out.close(b'}');
     out.finish()
 }
 
-impl Payload {
-    /// A frame on this connection.
-    pub fn new(connection_id: &str) -> Payload {
-        let out = Payload::begin(connection_id);
-        Payload::items(out, false)
+impl PayloadBuilder {
+    /// Starts a frame for the given connection.
+    pub fn new(connection_id: &str) -> PayloadBuilder {
+        let out = PayloadBuilder::open_frame(connection_id);
+        PayloadBuilder::open_payload(out, false)
     }
 
-    /// A frame that delivers what was stored before the connection began.
-    pub fn catching_up(connection_id: &str) -> Payload {
-        let mut out = Payload::begin(connection_id);
-        out.name("messages");
+    /// Starts a frame that delivers messages stored before the connection was opened.
+    pub fn catching_up(connection_id: &str) -> PayloadBuilder {
+        let mut out = PayloadBuilder::open_frame(connection_id);
+        out.key("messages");
         out.open(b'[');
         out.open(b'{');
-        Payload::items(out, true)
+        PayloadBuilder::open_payload(out, true)
     }
 
-    fn begin(connection_id: &str) -> Writer {
-        let mut out = Writer::with_capacity(ITEM_BYTES + connection_id.len());
+    fn open_frame(connection_id: &str) -> JsonWriter {
+        let mut out = JsonWriter::with_capacity(ITEM_BYTES + connection_id.len());
         out.open(b'{');
-        out.name("connection_id");
-        out.text(connection_id);
+        out.key("connection_id");
+        out.string(connection_id);
         out
     }
 
-    fn items(mut out: Writer, catching_up: bool) -> Payload {
-        out.name("payload");
+    fn open_payload(mut out: JsonWriter, catching_up: bool) -> PayloadBuilder {
+        out.key("payload");
         out.open(b'[');
-        Payload { out, items: 0, catching_up }
+        PayloadBuilder { out, items: 0, catching_up }
     }
 
-    /// How many items were added.
+    /// Returns the number of items added.
     pub fn len(&self) -> usize {
         self.items
     }
 
-    /// Whether no item was added: such a frame is not worth sending.
+    /// Returns whether no item has been added. An empty frame need not be sent.
     pub fn is_empty(&self) -> bool {
         self.items == 0
     }
 
-    /// How long the frame is so far.
-    pub fn bytes(&self) -> usize {
+    /// Returns the size of the frame so far, in bytes.
+    pub fn size_bytes(&self) -> usize {
         self.out.len()
     }
 
-    /// A message is stored, at its place for ever. Also what is pushed again as `standing` changes.
-    pub fn stored(
+    /// Adds the acknowledgement of a stored message. The same item is sent again whenever `status`
+    /// changes.
+    pub fn add_stored(
         &mut self,
-        echo: Echo<'_>,
-        place: CanonicalId,
+        echo: MessageEcho<'_>,
+        canonical_id: CanonicalId,
         order: Order,
         at: Timestamp,
-        standing: Standing,
+        status: DeliveryStatus,
     ) {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
         write_echo(out, echo);
-        out.name("timestamp");
-        out.moment(at);
-        write_standing(out, standing);
-        write_place(out, place, order);
+        out.key("timestamp");
+        out.timestamp(at);
+        write_status(out, status);
+        write_position(out, canonical_id, order);
         out.close(b'}');
     }
 
-    /// A message was not stored, or not known to be.
-    pub fn failed(&mut self, echo: Echo<'_>, problem: &Problem) {
+    /// Adds the response to a send that failed or whose outcome is unknown.
+    pub fn add_failed(&mut self, echo: MessageEcho<'_>, problem: &Problem) {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
@@ -147,64 +151,69 @@ impl Payload {
         out.close(b'}');
     }
 
-    /// An item was not understood; what of it was legible is repeated.
-    pub fn not_understood(&mut self, bad: &BadItem) {
+    /// Adds the response to an item that could not be parsed, echoing its valid identifying fields.
+    pub fn add_invalid(&mut self, invalid: &InvalidItem) {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
-        for &(name, ref value) in &bad.named {
-            out.name(name);
+        for &(name, ref value) in &invalid.id_fields {
+            out.key(name);
             out.json(value);
         }
-        let problem = Problem::from(&bad.error);
-        match bad.confirms {
+        let problem = Problem::from(&invalid.error);
+        match invalid.is_confirm {
             true => write_error(out, &problem),
             false => write_failure(out, &problem),
         }
         out.close(b'}');
     }
 
-    /// A message for its recipient: the full entity, as it reads now.
-    pub fn message(
+    /// Adds a complete message for a recipient, with its overlay applied.
+    pub fn add_message(
         &mut self,
         message: &Message,
         overlay: Option<&Overlay>,
         to: Addressee<'_>,
-        standing: Standing,
+        status: DeliveryStatus,
     ) {
         self.items += 1;
-        write_message(&mut self.out, Entity { message, overlay, to, standing });
+        write_message(&mut self.out, MessageView { message, overlay, to, status });
     }
 
-    /// A confirmation was taken: where the device stands now.
-    pub fn confirmed(&mut self, conversation: ConversationId, delivered: Seq, read: Seq) {
+    /// Adds the response to an accepted confirmation: the device's current cursors.
+    pub fn add_confirmed(&mut self, conversation: ConversationId, delivered: Seq, read: Seq) {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
-        out.name("conversationId");
-        out.plain(conversation);
-        out.name("deliveredUpTo");
+        out.key("conversationId");
+        out.unescaped_string(conversation);
+        out.key("deliveredUpTo");
         out.number(delivered.0);
-        out.name("readUpTo");
+        out.key("readUpTo");
         out.number(read.0);
         out.close(b'}');
     }
 
-    /// A confirmation was refused.
-    pub fn not_confirmed(&mut self, conversation: ConversationId, seq: Seq, problem: &Problem) {
+    /// Adds the response to a failed confirmation.
+    pub fn add_confirm_failed(
+        &mut self,
+        conversation: ConversationId,
+        seq: Seq,
+        problem: &Problem,
+    ) {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
-        out.name("conversationId");
-        out.plain(conversation);
-        out.name("sequence");
+        out.key("conversationId");
+        out.unescaped_string(conversation);
+        out.key("sequence");
         out.number(seq.0);
         write_error(out, problem);
         out.close(b'}');
     }
 
-    /// A confirmation of changes was refused.
-    pub fn changes_not_confirmed(
+    /// Adds the response to a failed confirmation of changes.
+    pub fn add_confirm_changes_failed(
         &mut self,
         conversation: ConversationId,
         change: ChangeNumber,
@@ -213,15 +222,15 @@ impl Payload {
         self.items += 1;
         let out = &mut self.out;
         out.open(b'{');
-        out.name("conversationId");
-        out.plain(conversation);
-        out.name("change");
+        out.key("conversationId");
+        out.unescaped_string(conversation);
+        out.key("change");
         out.number(change.0);
         write_error(out, problem);
         out.close(b'}');
     }
 
-    /// The whole frame as text.
+    /// Closes the frame and returns its JSON.
     pub fn finish(mut self) -> String {
         self.out.close(b']');
         if self.catching_up {
@@ -233,101 +242,104 @@ impl Payload {
     }
 }
 
-/// A message as somebody sees it.
+/// A message with everything needed to render it for a client.
 #[derive(Debug, Clone, Copy)]
-pub struct Entity<'a> {
-    /// The message.
+pub struct MessageView<'a> {
+    /// The stored message.
     pub message: &'a Message,
-    /// What lies over it.
+    /// Its edits, deletion and reactions.
     pub overlay: Option<&'a Overlay>,
-    /// Whom it is for.
+    /// Its addressee.
     pub to: Addressee<'a>,
-    /// How far it has got.
-    pub standing: Standing,
+    /// Its delivery status.
+    pub status: DeliveryStatus,
 }
 
-/// Where the next page begins, or that there is none.
+/// The pagination cursors of a history page. `None` means that there is no further page in that
+/// direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Paging {
-    /// The page was asked for with `after_id`, or from the beginning.
+pub enum NextPage {
+    /// The page was requested with `after_id`, or from the beginning.
     After(Option<CanonicalId>),
-    /// The page was asked for with `before_id`.
+    /// The page was requested with `before_id`.
     Before(Option<CanonicalId>),
-    /// The page was asked for with `around_id`: before it, and after it.
+    /// The page was requested with `around_id`. Holds the cursors before and after the page.
     Around(Option<CanonicalId>, Option<CanonicalId>),
 }
 
-/// The body of `GET /messages/…`: ascending by sequence. `{"messages":[{"payload":[…]}],"next_after_id":…}`, and where
-/// messages have `expired`, up to which.
+/// Returns the body of `GET /messages/…`:
+/// `{"messages":[{"payload":[…]}],"next_after_id":…}`, in ascending seq order. If `expired` is not
+/// 0, it is added as `expiredUpTo`.
 pub fn history_page<'a>(
-    messages: impl IntoIterator<Item = Entity<'a>>,
-    paging: Paging,
+    messages: impl IntoIterator<Item = MessageView<'a>>,
+    paging: NextPage,
     expired: Seq,
 ) -> String {
     let mut messages = messages.into_iter().peekable();
-    let mut out = Writer::with_capacity(ITEM_BYTES);
+    let mut out = JsonWriter::with_capacity(ITEM_BYTES);
     out.open(b'{');
-    out.name("messages");
+    out.key("messages");
     out.open(b'[');
     if messages.peek().is_some() {
         out.open(b'{');
-        out.name("payload");
+        out.key("payload");
         out.open(b'[');
-        messages.for_each(|entity| write_message(&mut out, entity));
+        messages.for_each(|view| write_message(&mut out, view));
         out.close(b']');
         out.close(b'}');
     }
     out.close(b']');
-    let edges = match paging {
-        Paging::After(next) => [Some(("next_after_id", next)), None],
-        Paging::Before(next) => [Some(("next_before_id", next)), None],
-        Paging::Around(before, after) => {
+    let cursors = match paging {
+        NextPage::After(next) => [Some(("next_after_id", next)), None],
+        NextPage::Before(next) => [Some(("next_before_id", next)), None],
+        NextPage::Around(before, after) => {
             [Some(("next_before_id", before)), Some(("next_after_id", after))]
         }
     };
-    for (name, next) in edges.into_iter().flatten() {
-        out.name(name);
+    for (name, next) in cursors.into_iter().flatten() {
+        out.key(name);
         match next {
-            Some(id) => out.plain(id),
+            Some(id) => out.unescaped_string(id),
             None => out.null(),
         }
     }
     if expired > Seq(0) {
-        out.name("expiredUpTo");
+        out.key("expiredUpTo");
         out.number(expired.0);
     }
     out.close(b'}');
     out.finish()
 }
 
-/// What `GET /v1/messages/{canonicalId}` tells.
+/// The content of a `GET /v1/messages/{canonicalId}` response.
 #[derive(Debug)]
 pub struct MessageDetail<'a> {
-    /// The message, as it reads now.
-    pub entity: Entity<'a>,
-    /// What became of it, change by change; `None` where nobody asked.
+    /// The message in its current state.
+    pub view: MessageView<'a>,
+    /// The changes to the message in order, or `None` if they were not requested.
     pub trail: Option<&'a [Change]>,
-    /// In a group: who has it, and who has read it.
-    pub reached: Option<(Vec<&'a UserId>, Vec<&'a UserId>)>,
+    /// In a group, the members who have received the message and those who have read it.
+    pub receipts: Option<(Vec<&'a UserId>, Vec<&'a UserId>)>,
 }
 
-/// The body of `GET /v1/messages/{canonicalId}`: the entity with its `trail`, in groups with `deliveredTo` and `readBy`.
+/// Returns the body of `GET /v1/messages/{canonicalId}`: the message with its `trail` and, in
+/// groups, `deliveredTo` and `readBy`.
 pub fn message_detail(detail: &MessageDetail<'_>) -> String {
-    let mut out = Writer::with_capacity(ITEM_BYTES + detail.entity.message.body.text.len());
+    let mut out = JsonWriter::with_capacity(ITEM_BYTES + detail.view.message.body.text.len());
     out.open(b'{');
-    write_message_fields(&mut out, detail.entity);
+    write_message_fields(&mut out, detail.view);
     if let Some(trail) = detail.trail {
-        out.name("trail");
+        out.key("trail");
         out.open(b'[');
         trail.iter().for_each(|change| write_change(&mut out, change));
         out.close(b']');
     }
-    if let Some((delivered_to, read_by)) = &detail.reached {
+    if let Some((delivered_to, read_by)) = &detail.receipts {
         for (name, users) in [("deliveredTo", delivered_to), ("readBy", read_by)] {
-            out.name(name);
+            out.key(name);
             out.open(b'[');
             for user in users {
-                out.text(user.as_str());
+                out.string(user.as_str());
             }
             out.close(b']');
         }
@@ -336,92 +348,93 @@ pub fn message_detail(detail: &MessageDetail<'_>) -> String {
     out.finish()
 }
 
-fn write_message(out: &mut Writer, entity: Entity<'_>) {
+fn write_message(out: &mut JsonWriter, view: MessageView<'_>) {
     out.open(b'{');
-    write_message_fields(out, entity);
+    write_message_fields(out, view);
     out.close(b'}');
 }
 
-fn write_message_fields(out: &mut Writer, entity: Entity<'_>) {
-    let Entity { message, overlay, to, standing } = entity;
+fn write_message_fields(out: &mut JsonWriter, view: MessageView<'_>) {
+    let MessageView { message, overlay, to, status } = view;
     let body = &message.body;
-    write_echo(out, Echo::of(message, to));
-    // The client's own time as it wrote it, beside the server's, which always is.
-    out.name("timestamp");
+    write_echo(out, MessageEcho::from_message(message, to));
+    // `timestamp` is the client's own string if it sent one; `serverTimestamp` is always the
+    // server's time.
+    out.key("timestamp");
     match body.client_timestamp.as_str() {
-        "" => out.moment(message.at),
-        own => out.text(own),
+        "" => out.timestamp(message.at),
+        client_timestamp => out.string(client_timestamp),
     }
-    out.name("serverTimestamp");
-    out.moment(message.at);
-    out.name("attachment");
+    out.key("serverTimestamp");
+    out.timestamp(message.at);
+    out.key("attachment");
     out.boolean(body.attachment);
-    out.name("attachmentURI");
+    out.key("attachmentURI");
     out.open(b'[');
     for uri in &body.attachment_uris {
-        out.text(uri);
+        out.string(uri);
     }
     out.close(b']');
-    out.name("messageText");
-    out.text(overlay.and_then(|overlay| overlay.text.as_ref()).unwrap_or(&body.text));
-    if let Some(sealed) = &body.sealed {
+    out.key("messageText");
+    out.string(overlay.and_then(|overlay| overlay.text.as_ref()).unwrap_or(&body.text));
+    if let Some(sealed) = &body.encrypted {
         write_sealed(out, sealed);
     }
     write_state(out, message, overlay);
-    write_standing(out, standing);
-    write_place(out, message.canonical_id(), message.order);
+    write_status(out, status);
+    write_position(out, message.canonical_id(), message.order);
 }
 
-fn write_echo(out: &mut Writer, echo: Echo<'_>) {
-    out.name("senderId");
-    out.text(echo.sender);
+fn write_echo(out: &mut JsonWriter, echo: MessageEcho<'_>) {
+    out.key("senderId");
+    out.string(echo.sender);
     let (name, to) = match echo.to {
         Addressee::Receiver(receiver) => ("receiverId", receiver),
         Addressee::Group(group) => ("groupId", group),
     };
-    out.name(name);
-    out.text(to);
-    out.name("messageId");
-    out.text(echo.message_id);
+    out.key(name);
+    out.string(to);
+    out.key("messageId");
+    out.string(echo.message_id);
 }
 
-fn write_standing(out: &mut Writer, standing: Standing) {
-    out.name("receivedServer");
+fn write_status(out: &mut JsonWriter, status: DeliveryStatus) {
+    out.key("receivedServer");
     out.boolean(true);
-    out.name("delivered");
-    out.boolean(standing.delivered);
-    out.name("read");
-    out.boolean(standing.read);
-    if let Some((delivered, read)) = standing.counts {
-        out.name("deliveredCount");
+    out.key("delivered");
+    out.boolean(status.delivered);
+    out.key("read");
+    out.boolean(status.read);
+    if let Some((delivered, read)) = status.counts {
+        out.key("deliveredCount");
         out.number(delivered);
-        out.name("readCount");
+        out.key("readCount");
         out.number(read);
     }
 }
 
-fn write_place(out: &mut Writer, place: CanonicalId, order: Order) {
-    out.name("conversationId");
-    out.plain(place.conversation);
-    out.name("sequence");
-    out.number(place.seq.0);
-    out.name("canonicalId");
-    out.plain(place);
-    out.name("orderNumber");
+fn write_position(out: &mut JsonWriter, canonical_id: CanonicalId, order: Order) {
+    out.key("conversationId");
+    out.unescaped_string(canonical_id.conversation);
+    out.key("sequence");
+    out.number(canonical_id.seq.0);
+    out.key("canonicalId");
+    out.unescaped_string(canonical_id);
+    out.key("orderNumber");
     out.number(order.0);
 }
 
-fn write_failure(out: &mut Writer, problem: &Problem) {
-    out.name("receivedServer");
+fn write_failure(out: &mut JsonWriter, problem: &Problem) {
+    out.key("receivedServer");
     out.boolean(false);
-    out.name("delivered");
+    out.key("delivered");
     out.boolean(false);
-    out.name("read");
+    out.key("read");
     out.boolean(false);
     write_error(out, problem);
 }
 
-fn write_error(out: &mut Writer, problem: &Problem) {
-    out.name("error");
+fn write_error(out: &mut JsonWriter, problem: &Problem) {
+    out.key("error");
     out.json(&problem.to_error_object());
 }

@@ -1,65 +1,68 @@
-//! Who is watched, and how they are: `{"connection_id","watch":{"users":[…]}}` in, `{"connection_id","presence":[…]}` out.
+//! Presence in the JSON protocol. A client sends `{"connection_id","watch":{"users":[…]}}` and
+//! receives `{"connection_id","presence":[…]}`.
 
 use std::collections::BTreeSet;
 
 use chat::{Timestamp, UserId};
 use serde_json::Value;
 
-use super::item::{self, BadJson};
-use super::writer::Writer;
+use super::item::{self, JsonError};
+use super::writer::JsonWriter;
 use crate::Problem;
 
-/// Reads the list of those who are to be watched. How many may be is not judged here.
-pub(super) fn watch(value: Value) -> Result<BTreeSet<UserId>, BadJson> {
+/// Parses the list of users to watch. Its length is not checked here.
+pub(super) fn parse_watch(value: Value) -> Result<BTreeSet<UserId>, JsonError> {
     let Some(mut fields) = item::fields(value) else {
-        return Err(BadJson::new("watch", "must be an object"));
+        return Err(JsonError::new("watch", "must be an object"));
     };
     let Some(Value::Array(users)) = fields.remove("users") else {
-        return Err(BadJson::new("users", "must be a list"));
+        return Err(JsonError::new("users", "must be a list"));
     };
     let user = |value| match value {
-        Value::String(name) => item::parsed("users", UserId::parse(&name)),
-        _ => Err(BadJson::new("users", "must be a list of strings")),
+        Value::String(name) => item::valid_id("users", UserId::parse(&name)),
+        _ => Err(JsonError::new("users", "must be a list of strings")),
     };
     users.into_iter().map(user).collect()
 }
 
-/// How a user is, or why that is not told.
+/// One user's entry in a presence frame.
 #[derive(Debug, Clone, PartialEq)]
-pub enum SeenItem {
-    /// Online or not, and the last sign of life if there ever was one.
-    Seen(bool, Option<Timestamp>),
-    /// Why not.
+pub enum PresenceItem {
+    /// Whether the user is online, and the time of the last activity if there was any.
+    Status(bool, Option<Timestamp>),
+    /// The client may not see this user's presence.
     Refused(Problem),
 }
 
-/// `{"connection_id","presence":[{"userId","online","lastSeen"}]}`, with `error` for those who are not told of.
-pub fn presence<'a>(
+/// Returns
+/// `{"connection_id","presence":[{"userId","online","lastSeen"}]}`. A refused user has an `error`
+/// object instead of the status.
+pub fn presence_frame<'a>(
     connection_id: &str,
-    items: impl IntoIterator<Item = (&'a UserId, SeenItem)>,
+    items: impl IntoIterator<Item = (&'a UserId, PresenceItem)>,
 ) -> String {
-    let mut out = Writer::with_capacity(256);
+    let mut out = JsonWriter::with_capacity(256);
     out.open(b'{');
-    out.name("connection_id");
-    out.text(connection_id);
-    out.name("presence");
+    out.key("connection_id");
+    out.string(connection_id);
+    out.key("presence");
     out.open(b'[');
     for (user, item) in items {
         out.open(b'{');
-        out.name("userId");
-        out.text(user.as_str());
+        out.key("userId");
+        out.string(user.as_str());
         match item {
-            SeenItem::Seen(online, last_seen) => {
-                out.name("online");
+            PresenceItem::Status(online, last_seen) => {
+                out.key("online");
                 out.boolean(online);
-                out.name("lastSeen");
+                out.key("lastSeen");
                 match last_seen {
-                    Some(at) => out.moment(at),
+                    Some(at) => out.timestamp(at),
                     None => out.null(),
                 }
             }
-            SeenItem::Refused(problem) => {
-                out.name("error");
+            PresenceItem::Refused(problem) => {
+                out.key("error");
                 out.json(&problem.to_error_object());
             }
         }

@@ -1,26 +1,28 @@
-//! What is end-to-end encrypted, as text clients see it: they keep it or pass it on to who has the keys.
+//! End-to-end encrypted content in the JSON protocol. It is written as base64, so a client can
+//! store it or pass it to a device that has the keys.
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
-use chat::{Sealed, Secret};
+use chat::{EncryptedPayload, MlsContent};
 
-use super::writer::Writer;
+use super::writer::JsonWriter;
 
-/// `"sealed":{"epoch","message"}` or `"sealed":{"epoch","handshake":{"commit","welcome","groupInfo","change"}}`.
-pub(super) fn write_sealed(out: &mut Writer, sealed: &Sealed) {
-    out.name("sealed");
+/// Writes `"sealed":{"epoch","message"}` or `"sealed":{"epoch","handshake":{…}}`, where the
+/// handshake has `commit`, `welcome`, `groupInfo` and `change`.
+pub(super) fn write_sealed(out: &mut JsonWriter, sealed: &EncryptedPayload) {
+    out.key("sealed");
     out.open(b'{');
-    out.name("epoch");
+    out.key("epoch");
     out.number(sealed.epoch.0);
-    match &sealed.what {
-        Secret::Message(message) => write_bytes(out, "message", message),
-        Secret::Handshake(handshake) => {
-            out.name("handshake");
+    match &sealed.content {
+        MlsContent::Message(message) => write_base64(out, "message", message),
+        MlsContent::Handshake(handshake) => {
+            out.key("handshake");
             out.open(b'{');
-            write_bytes(out, "commit", &handshake.commit);
-            write_bytes(out, "welcome", &handshake.welcome);
-            write_bytes(out, "groupInfo", &handshake.group_info);
-            out.name("change");
+            write_base64(out, "commit", &handshake.commit);
+            write_base64(out, "welcome", &handshake.welcome);
+            write_base64(out, "groupInfo", &handshake.group_info);
+            out.key("change");
             out.number(handshake.change.0);
             out.close(b'}');
         }
@@ -28,7 +30,7 @@ pub(super) fn write_sealed(out: &mut Writer, sealed: &Sealed) {
     out.close(b'}');
 }
 
-fn write_bytes(out: &mut Writer, name: &'static str, bytes: &[u8]) {
-    out.name(name);
-    out.plain(Base64Display::new(bytes, &STANDARD));
+fn write_base64(out: &mut JsonWriter, name: &'static str, bytes: &[u8]) {
+    out.key(name);
+    out.unescaped_string(Base64Display::new(bytes, &STANDARD));
 }

@@ -1,4 +1,4 @@
-//! JSON straight into a buffer: objects, lists and scalars, commas where they belong. Shapes are the caller's.
+//! A minimal streaming JSON writer. It inserts commas; the caller is responsible for the structure.
 
 use std::fmt::{Display, Write as _};
 
@@ -6,15 +6,15 @@ use chat::Timestamp;
 
 use super::time;
 
-/// A buffer that JSON is written into.
+/// Writes JSON into an in-memory buffer.
 #[derive(Debug, Default)]
-pub(super) struct Writer {
+pub(super) struct JsonWriter {
     out: Vec<u8>,
 }
 
-impl Writer {
-    pub(super) fn with_capacity(bytes: usize) -> Writer {
-        Writer { out: Vec::with_capacity(bytes) }
+impl JsonWriter {
+    pub(super) fn with_capacity(bytes: usize) -> JsonWriter {
+        JsonWriter { out: Vec::with_capacity(bytes) }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -23,7 +23,7 @@ impl Writer {
 
     pub(super) fn open(&mut self, bracket: u8) {
         debug_assert!(matches!(bracket, b'{' | b'['));
-        self.separate();
+        self.write_separator();
         self.out.push(bracket);
     }
 
@@ -32,68 +32,70 @@ impl Writer {
         self.out.push(bracket);
     }
 
-    /// The name of a field; its value must follow. Names are written here in the source and need no escape.
-    pub(super) fn name(&mut self, name: &'static str) {
-        self.separate();
+    /// Writes an object key, which must be followed by its value. Keys are literals and are not
+    /// escaped.
+    pub(super) fn key(&mut self, key: &'static str) {
+        self.write_separator();
         self.out.push(b'"');
-        self.out.extend_from_slice(name.as_bytes());
+        self.out.extend_from_slice(key.as_bytes());
         self.out.extend_from_slice(b"\":");
     }
 
-    pub(super) fn text(&mut self, value: &str) {
-        self.separate();
-        serde_json::to_writer(&mut self.out, value).expect("a buffer takes all there is");
+    pub(super) fn string(&mut self, value: &str) {
+        self.write_separator();
+        serde_json::to_writer(&mut self.out, value).expect("writing to a Vec cannot fail");
     }
 
-    /// A value whose text needs no escape: ids in hexadecimal.
-    pub(super) fn plain(&mut self, value: impl Display) {
-        self.separate();
+    /// Writes a string that needs no escaping, such as a hex id or base64.
+    pub(super) fn unescaped_string(&mut self, value: impl Display) {
+        self.write_separator();
         self.out.push(b'"');
         self.display(value);
         self.out.push(b'"');
     }
 
     pub(super) fn number(&mut self, value: u64) {
-        self.separate();
+        self.write_separator();
         self.display(value);
     }
 
     pub(super) fn boolean(&mut self, value: bool) {
-        self.separate();
+        self.write_separator();
         self.out.extend_from_slice(if value { b"true" } else { b"false" });
     }
 
     pub(super) fn null(&mut self) {
-        self.separate();
+        self.write_separator();
         self.out.extend_from_slice(b"null");
     }
 
-    pub(super) fn moment(&mut self, at: Timestamp) {
-        self.separate();
+    pub(super) fn timestamp(&mut self, at: Timestamp) {
+        self.write_separator();
         self.out.push(b'"');
         time::write(&mut self.out, at);
         self.out.push(b'"');
     }
 
-    /// An empty payload: a client that knows nothing but messages looks for one in every frame, and passes over the rest.
-    pub(super) fn no_payload(&mut self) {
-        self.name("payload");
+    /// Writes `"payload":[]`. A client that only supports messages expects a payload in every frame
+    /// and ignores the other keys.
+    pub(super) fn empty_payload(&mut self) {
+        self.key("payload");
         self.open(b'[');
         self.close(b']');
     }
 
-    /// JSON that was made elsewhere.
+    /// Writes an existing JSON value.
     pub(super) fn json(&mut self, value: &serde_json::Value) {
-        self.separate();
-        serde_json::to_writer(&mut self.out, value).expect("a buffer takes all there is");
+        self.write_separator();
+        serde_json::to_writer(&mut self.out, value).expect("writing to a Vec cannot fail");
     }
 
     pub(super) fn finish(self) -> String {
-        String::from_utf8(self.out).expect("JSON of texts is UTF-8")
+        String::from_utf8(self.out).expect("the writer produces only UTF-8")
     }
 
-    /// A comma, unless something was just opened or named.
-    fn separate(&mut self) {
+    /// Writes a comma, unless the last token was an opening bracket or a key.
+    fn write_separator(&mut self) {
         if !matches!(self.out.last(), None | Some(b'{' | b'[' | b':')) {
             self.out.push(b',');
         }
@@ -107,6 +109,6 @@ impl Writer {
                 Ok(())
             }
         }
-        write!(Adapter(&mut self.out), "{value}").expect("a buffer takes all there is");
+        write!(Adapter(&mut self.out), "{value}").expect("writing to a Vec cannot fail");
     }
 }

@@ -1,16 +1,20 @@
-//! Bytes that were written once are read for ever, and are still what is written today.
+//! Golden tests for format stability: bytes that were once written must still decode, and the
+//! encoders must still produce them.
 //!
-//! Each family has a file in `golden/`, a line for each message: its name, then its bytes in hexadecimal. A line is never
-//! changed; a new message gets a new line, which `SYNOD_REWRITE=1 cargo test -p proto --test golden` appends.
+//! Each family of samples has a file in `golden/` with one line per sample: its name and its bytes
+//! in hex. Existing lines never change. To append lines for new samples, run `SYNOD_REWRITE=1 cargo
+//! test -p proto --test golden`.
+
+#![allow(clippy::too_many_lines, reason = "the samples are long tables")]
 
 mod samples;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use samples::{Family, families};
+use samples::{SampleFamily, families};
 
-fn path(family: &Family) -> PathBuf {
+fn path(family: &SampleFamily) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden").join(format!("{}.hex", family.name))
 }
 
@@ -19,50 +23,53 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    assert!(text.len().is_multiple_of(2), "whole bytes");
+    assert!(text.len().is_multiple_of(2), "odd number of hex digits");
     let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal");
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-fn kept(family: &Family) -> BTreeMap<String, Vec<u8>> {
+fn read_golden(family: &SampleFamily) -> BTreeMap<String, Vec<u8>> {
     let text = std::fs::read_to_string(path(family)).unwrap_or_default();
     let lines = text.lines().filter(|line| !line.is_empty());
     let lines = lines.map(|line| {
-        let (name, bytes) = line.split_once(' ').expect("a name and bytes");
+        let (name, bytes) = line.split_once(' ').expect("line has a name and hex bytes");
         (name.to_owned(), unhex(bytes))
     });
-    let mut kept = BTreeMap::new();
+    let mut golden = BTreeMap::new();
     for (name, bytes) in lines {
-        assert!(kept.insert(name.clone(), bytes).is_none(), "{name} is kept once");
+        assert!(golden.insert(name.clone(), bytes).is_none(), "duplicate golden line {name}");
     }
-    kept
+    golden
 }
 
 #[test]
-fn what_was_written_once_is_still_written_and_read() {
+fn golden_bytes_are_still_encoded_and_decoded() {
     for family in families() {
         if std::env::var_os("SYNOD_REWRITE").is_some() {
             append_new_lines(&family);
         }
-        let mut kept = kept(&family);
+        let mut golden = read_golden(&family);
         for sample in &family.samples {
             let name = format!("{}/{}", family.name, sample.name);
-            let bytes = kept.remove(sample.name);
-            let bytes = bytes.unwrap_or_else(|| panic!("{name} is not in golden/: append it"));
-            assert_eq!(hex(&sample.bytes), hex(&bytes), "{name} is written otherwise today");
-            (sample.read)(&bytes).unwrap_or_else(|error| panic!("{name} is not read: {error}"));
+            let bytes = golden.remove(sample.name);
+            let bytes = bytes.unwrap_or_else(|| {
+                panic!("{name} is missing from golden/: run with SYNOD_REWRITE=1 to append it")
+            });
+            assert_eq!(hex(&sample.bytes), hex(&bytes), "the encoding of {name} has changed");
+            (sample.check_decode)(&bytes)
+                .unwrap_or_else(|error| panic!("{name} no longer decodes: {error}"));
         }
-        let left: Vec<&String> = kept.keys().collect();
-        assert!(left.is_empty(), "{}: nobody reads {left:?} any more", family.name);
+        let unused: Vec<&String> = golden.keys().collect();
+        assert!(unused.is_empty(), "{}: golden lines {unused:?} have no sample", family.name);
     }
 }
 
-/// Appends the lines of messages that have none yet; what is there is never changed.
-fn append_new_lines(family: &Family) {
-    let kept = kept(family);
+/// Appends a line for each sample that has none. Existing lines are never changed.
+fn append_new_lines(family: &SampleFamily) {
+    let golden = read_golden(family);
     let mut text = std::fs::read_to_string(path(family)).unwrap_or_default();
-    for sample in family.samples.iter().filter(|sample| !kept.contains_key(sample.name)) {
+    for sample in family.samples.iter().filter(|sample| !golden.contains_key(sample.name)) {
         text.push_str(&format!("{} {}\n", sample.name, hex(&sample.bytes)));
     }
-    std::fs::write(path(family), text).expect("the folder of golden bytes is writable");
+    std::fs::write(path(family), text).expect("the golden directory is writable");
 }

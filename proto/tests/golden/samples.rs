@@ -1,4 +1,4 @@
-//! One value of each message that outlives a call, with how it is read.
+//! Sample values of every wire and storage format, each with its encoding and its decoder.
 
 mod backup;
 mod cluster;
@@ -11,82 +11,81 @@ mod rows;
 use std::sync::Arc;
 
 use chat::{
-    Body, Chain, Change, ChangeNumber, ConversationId, DeviceId, Epoch, GroupId, Handshake,
-    Message, MessageId, Order, Overlay, Reaction, Role, Sealed, Secret, Seq, Target, Timestamp,
-    UserId, What,
+    Body, Chain, Change, ChangeKind, ChangeNumber, ConversationId, DeviceId, EncryptedPayload,
+    Epoch, GroupId, Handshake, Message, MessageId, MlsContent, Order, Overlay, PushTarget,
+    Reaction, Role, Seq, Timestamp, UserId,
 };
 
-/// Messages that lie in one place.
-pub(crate) struct Family {
-    /// The file in `golden/`.
+/// The samples that share one golden file.
+pub(crate) struct SampleFamily {
+    /// The file name in `golden/`, without the extension.
     pub(crate) name: &'static str,
-    /// The messages.
     pub(crate) samples: Vec<Sample>,
 }
 
-type Read = Box<dyn Fn(&[u8]) -> Result<(), String>>;
+type DecodeCheck = Box<dyn Fn(&[u8]) -> Result<(), String>>;
 
-/// One message.
+/// One encoded value.
 pub(crate) struct Sample {
-    /// Its line.
+    /// The name of its line in the golden file.
     pub(crate) name: &'static str,
-    /// Its bytes as they are written today.
+    /// The output of the current encoder.
     pub(crate) bytes: Vec<u8>,
-    /// Reads bytes and says in what they differ from the value.
-    pub(crate) read: Read,
+    /// Decodes the given bytes and returns an error if the result differs from the sample's value.
+    pub(crate) check_decode: DecodeCheck,
 }
 
 fn sample<T, E>(
     name: &'static str,
     value: T,
     bytes: impl AsRef<[u8]>,
-    read: impl Fn(&[u8]) -> Result<T, E> + 'static,
+    decode: impl Fn(&[u8]) -> Result<T, E> + 'static,
 ) -> Sample
 where
     T: PartialEq + std::fmt::Debug + 'static,
     E: std::fmt::Display,
 {
-    let read = move |bytes: &[u8]| match read(bytes) {
+    let decode = move |bytes: &[u8]| match decode(bytes) {
         Ok(found) if found == value => Ok(()),
-        Ok(found) => Err(format!("{found:?} instead of {value:?}")),
+        Ok(found) => Err(format!("decoded {found:?}, expected {value:?}")),
         Err(error) => Err(error.to_string()),
     };
-    Sample { name, bytes: bytes.as_ref().to_vec(), read: Box::new(read) }
+    Sample { name, bytes: bytes.as_ref().to_vec(), check_decode: Box::new(decode) }
 }
 
-pub(crate) fn families() -> Vec<Family> {
+pub(crate) fn families() -> Vec<SampleFamily> {
     vec![
-        Family { name: "log", samples: log::samples() },
-        Family { name: "rows", samples: rows::samples() },
-        Family { name: "keys", samples: keys::samples() },
-        Family { name: "frames", samples: frames::samples() },
-        Family { name: "peer", samples: peer::samples() },
-        Family { name: "cluster", samples: cluster::samples() },
-        Family { name: "backup", samples: backup::samples() },
+        SampleFamily { name: "log", samples: log::samples() },
+        SampleFamily { name: "rows", samples: rows::samples() },
+        SampleFamily { name: "keys", samples: keys::samples() },
+        SampleFamily { name: "frames", samples: frames::samples() },
+        SampleFamily { name: "peer", samples: peer::samples() },
+        SampleFamily { name: "cluster", samples: cluster::samples() },
+        SampleFamily { name: "backup", samples: backup::samples() },
     ]
 }
 
 fn user(name: &str) -> UserId {
-    UserId::parse(name).expect("legal")
+    UserId::parse(name).expect("valid")
 }
 
 fn team() -> GroupId {
-    GroupId::parse("team").expect("legal")
+    GroupId::parse("team").expect("valid")
 }
 
 fn direct() -> ConversationId {
     ConversationId::direct(&user("alice"), &user("bob"))
 }
 
-/// A place of each kind.
-fn targets() -> [Target; 4] {
+/// One push target of each kind.
+fn push_targets() -> [PushTarget; 4] {
     let mut key = [5; 65];
     key[0] = 4;
     [
-        Target::Webhook { url: "https://example.org/hook".into(), secret: [3; 32] },
-        Target::WebPush { endpoint: "https://push.example.org/1".into(), key, auth: [6; 16] },
-        Target::Apns { token: "a0b1".into() },
-        Target::Fcm { token: "c2:d3".into() },
+        PushTarget::Webhook { url: "https://example.org/hook".into(), secret: [3; 32] },
+        PushTarget::WebPush { endpoint: "https://push.example.org/1".into(), key, auth: [6; 16] },
+        PushTarget::Apns { token: "a0b1".into() },
+        PushTarget::Fcm { token: "c2:d3".into() },
     ]
 }
 
@@ -100,8 +99,8 @@ fn body() -> Body {
     }
 }
 
-/// A body that refers to all it can.
-fn referring() -> Body {
+/// A body with a reply, a thread and mentions.
+fn body_with_references() -> Body {
     Body {
         reply_to: Some(Seq(299)),
         thread: Some(Seq(7)),
@@ -110,47 +109,46 @@ fn referring() -> Body {
     }
 }
 
-/// What only the members can read: something said, and two changes of the keys.
-fn secrets() -> [(&'static str, Body); 3] {
-    let sealed = |epoch, what| Body {
+/// End-to-end encrypted bodies: a message and two handshakes.
+fn encrypted_bodies() -> [(&'static str, Body); 3] {
+    let sealed = |epoch, content| Body {
         client_timestamp: "9:47PM 12-1-2023".into(),
-        sealed: Some(Arc::new(Sealed { epoch: Epoch(epoch), what })),
+        encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(epoch), content })),
         ..Body::default()
     };
-    let founding =
-        Handshake { welcome: vec![2; 3], group_info: vec![3; 4], ..Handshake::default() };
-    let next = Handshake { commit: vec![1; 200], change: ChangeNumber(9), ..founding.clone() };
+    let initial = Handshake { welcome: vec![2; 3], group_info: vec![3; 4], ..Handshake::default() };
+    let next = Handshake { commit: vec![1; 200], change: ChangeNumber(9), ..initial.clone() };
     [
-        ("sealed", sealed(3, Secret::Message(vec![4; 5]))),
-        ("founding", sealed(0, Secret::Handshake(founding))),
-        ("handshake", sealed(3, Secret::Handshake(next))),
+        ("sealed", sealed(3, MlsContent::Message(vec![4; 5]))),
+        ("founding", sealed(0, MlsContent::Handshake(initial))),
+        ("handshake", sealed(3, MlsContent::Handshake(next))),
     ]
 }
 
 /// One change of each kind.
-fn changes() -> Vec<(&'static str, What)> {
+fn changes() -> Vec<(&'static str, ChangeKind)> {
     let seq = Seq(300);
     vec![
-        ("edited", What::Edited { seq, text: Some("Hello!".into()) }),
-        ("edited_emptied", What::Edited { seq, text: None }),
-        ("deleted", What::Deleted { seq }),
-        ("reacted", What::Reacted { seq, reaction: "\u{1F44B}".into() }),
-        ("renamed", What::Renamed { name: "The crew".into() }),
-        ("role_set", What::RoleSet { member: user("bob"), role: Role::Admin }),
-        ("added", What::Added { members: [user("bob"), user("carol")].into() }),
-        ("retention_set", What::RetentionSet { retention: Some(chat::Retention(86_400)) }),
-        ("removed", What::Removed { member: user("bob"), promoted: Some(user("carol")) }),
+        ("edited", ChangeKind::Edited { seq, text: Some("Hello!".into()) }),
+        ("edited_emptied", ChangeKind::Edited { seq, text: None }),
+        ("deleted", ChangeKind::Deleted { seq }),
+        ("reacted", ChangeKind::Reacted { seq, reaction: "\u{1F44B}".into() }),
+        ("renamed", ChangeKind::Renamed { name: "The crew".into() }),
+        ("role_set", ChangeKind::RoleSet { member: user("bob"), role: Role::Admin }),
+        ("added", ChangeKind::Added { members: [user("bob"), user("carol")].into() }),
+        ("retention_set", ChangeKind::RetentionSet { retention: Some(chat::Retention(86_400)) }),
+        ("removed", ChangeKind::Removed { member: user("bob"), promoted: Some(user("carol")) }),
     ]
 }
 
-fn change(what: What) -> Change {
+fn change(kind: ChangeKind) -> Change {
     Change {
         conversation: direct(),
         number: ChangeNumber(9),
         by: user("alice"),
         at: Timestamp(1_700_000_000_000),
         after: Seq(300),
-        what,
+        kind,
     }
 }
 
@@ -173,7 +171,7 @@ fn message() -> Message {
         sender: user("alice"),
         device: DeviceId(0x0123_4567_89ab_cdef),
         order: Order(17),
-        message_id: MessageId::parse("Pqwnkilsx=").expect("legal"),
+        message_id: MessageId::parse("Pqwnkilsx=").expect("valid"),
         at: Timestamp(1_700_000_000_000),
         body: body(),
         chain: Chain([7; 32]),

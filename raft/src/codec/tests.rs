@@ -1,5 +1,5 @@
-//! Claims about the encodings: what is written is read back, bytes once written stay readable, and no
-//! bytes at all make the decoders panic.
+//! Tests that encodings round-trip, that the disk format is stable, and that no input makes a
+//! decoder panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,12 +25,12 @@ fn payloads() -> impl Strategy<Value = EntryPayload> {
     prop_oneof![
         Just(EntryPayload::Blank),
         prop::collection::vec(any::<u8>(), 0..200)
-            .prop_map(|bytes| EntryPayload::Normal(Data(bytes.into()))),
+            .prop_map(|bytes| EntryPayload::Normal(EntryData(bytes.into()))),
         memberships().prop_map(EntryPayload::Membership),
     ]
 }
 
-fn appends() -> impl Strategy<Value = AppendRequest> {
+fn appends() -> impl Strategy<Value = AppendEntriesRequest> {
     let entries = prop::collection::vec((payloads(), any::<bool>()), 0..8);
     (prop::option::of(log_ids()), entries).prop_map(|(previous, payloads)| {
         let mut at = previous;
@@ -46,11 +46,11 @@ fn appends() -> impl Strategy<Value = AppendRequest> {
         let entries = entries.collect();
         let leader_id = leader_id(2000, 3);
         let vote = Vote { leader_id, committed: true };
-        AppendRequest { vote, prev_log_id: previous, entries, leader_commit: previous }
+        AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: previous }
     })
 }
 
-fn same_append(left: &AppendRequest, right: &AppendRequest) -> bool {
+fn same_append(left: &AppendEntriesRequest, right: &AppendEntriesRequest) -> bool {
     left.vote == right.vote
         && left.prev_log_id == right.prev_log_id
         && left.entries == right.entries
@@ -60,87 +60,87 @@ fn same_append(left: &AppendRequest, right: &AppendRequest) -> bool {
 proptest! {
     #[test]
     fn appends_round_trip(append in appends()) {
-        let bytes = encode_call(GroupId(7), Call::Append(append.clone()));
-        let (group, call) = decode_call(bytes).expect("our own");
+        let bytes = encode_request(GroupId(7), RpcRequest::AppendEntries(append.clone()));
+        let (group, request) = decode_request(bytes).expect("round trip");
         prop_assert_eq!(group, GroupId(7));
-        let Call::Append(decoded) = call else { panic!("not an append") };
+        let RpcRequest::AppendEntries(decoded) = request else { panic!("not an append") };
         prop_assert!(same_append(&append, &decoded));
     }
 
     #[test]
     fn records_round_trip(id in log_ids(), payload in payloads()) {
         let entry = Entry { log_id: id, payload };
-        let decoded = decode_record(encode_record(entry.clone())).expect("our own");
+        let decoded = decode_record(encode_record(entry.clone())).expect("round trip");
         prop_assert_eq!(entry, decoded);
     }
 
     #[test]
     fn vote_requests_round_trip(
-        term in 0..1000u64, node in 0..9u64, last in prop::option::of(log_ids()), mark: bool,
+        term in 0..1000u64, node in 0..9u64, last in prop::option::of(log_ids()), is_transfer: bool,
     ) {
         let vote = Vote { leader_id: leader_id(term, node), committed: false };
         let mut request = VoteRequest::new(vote, last);
-        request.leadership_transfer = mark;
-        let bytes = encode_call(GroupId(1), Call::Vote(request.clone()));
-        let (_, Call::Vote(decoded)) = decode_call(bytes).expect("our own") else {
+        request.leadership_transfer = is_transfer;
+        let bytes = encode_request(GroupId(1), RpcRequest::Vote(request.clone()));
+        let (_, RpcRequest::Vote(decoded)) = decode_request(bytes).expect("round trip") else {
             panic!("not a vote request")
         };
         prop_assert_eq!(&request, &decoded);
-        let bytes = encode_call(GroupId(1), Call::PreVote(request.clone()));
-        prop_assert!(matches!(decode_call(bytes), Ok((_, Call::PreVote(d))) if d == request));
-        let transfer = TransferRequest::new(vote, node, last);
-        let bytes = encode_call(GroupId(1), Call::Transfer(transfer.clone()));
-        prop_assert!(matches!(decode_call(bytes), Ok((_, Call::Transfer(d))) if d == transfer));
+        let bytes = encode_request(GroupId(1), RpcRequest::PreVote(request.clone()));
+        prop_assert!(matches!(decode_request(bytes), Ok((_, RpcRequest::PreVote(d))) if d == request));
+        let transfer = TransferLeaderRequest::new(vote, node, last);
+        let bytes = encode_request(GroupId(1), RpcRequest::TransferLeader(transfer.clone()));
+        prop_assert!(matches!(decode_request(bytes), Ok((_, RpcRequest::TransferLeader(d))) if d == transfer));
     }
 
     #[test]
-    fn answers_round_trip(id in log_ids(), granted: bool) {
+    fn responses_round_trip(id in log_ids(), granted: bool) {
         let vote = Vote { leader_id: id.leader_id, committed: granted };
-        let answers = [
-            AppendResponse::Success,
-            AppendResponse::PartialSuccess(Some(id)),
-            AppendResponse::PartialSuccess(None),
-            AppendResponse::Conflict,
-            AppendResponse::HigherVote(vote),
+        let responses = [
+            AppendEntriesResponse::Success,
+            AppendEntriesResponse::PartialSuccess(Some(id)),
+            AppendEntriesResponse::PartialSuccess(None),
+            AppendEntriesResponse::Conflict,
+            AppendEntriesResponse::HigherVote(vote),
         ];
-        for answer in answers {
-            let bytes = encode_answer(&Answer::Append(answer.clone()));
-            let decoded = decode_answer(bytes).expect("our own");
-            prop_assert!(matches!(decoded, Answer::Append(decoded) if decoded == answer));
+        for response in responses {
+            let bytes = encode_response(&RpcResponse::AppendEntries(response.clone()));
+            let decoded = decode_response(bytes).expect("round trip");
+            prop_assert!(matches!(decoded, RpcResponse::AppendEntries(decoded) if decoded == response));
         }
-        let answer = VoteResponse::new(vote, Some(id), granted);
-        let decoded = decode_answer(encode_answer(&Answer::Vote(answer.clone()))).expect("our own");
-        prop_assert!(matches!(decoded, Answer::Vote(decoded) if decoded == answer));
+        let response = VoteResponse::new(vote, Some(id), granted);
+        let decoded = decode_response(encode_response(&RpcResponse::Vote(response.clone()))).expect("round trip");
+        prop_assert!(matches!(decoded, RpcResponse::Vote(decoded) if decoded == response));
         let at = position(&id);
-        let decoded = decode_answer(encode_answer(&Answer::ReadIndex(at))).expect("our own");
-        prop_assert!(matches!(decoded, Answer::ReadIndex(decoded) if decoded == at));
-        prop_assert_eq!(decode_vote(encode_vote(&vote)).expect("our own"), vote);
-        prop_assert_eq!(decode_position(encode_position(&id)).expect("our own"), id);
+        let decoded = decode_response(encode_response(&RpcResponse::ReadIndex(at))).expect("round trip");
+        prop_assert!(matches!(decoded, RpcResponse::ReadIndex(decoded) if decoded == at));
+        prop_assert_eq!(decode_vote(encode_vote(&vote)).expect("round trip"), vote);
+        prop_assert_eq!(decode_position(encode_position(&id)).expect("round trip"), id);
     }
 
     #[test]
     fn applied_memberships_round_trip(id in log_ids(), membership in memberships()) {
         let stored = StoredMembership::new(Some(id), membership);
-        let decoded = decode_membership(encode_membership(&stored)).expect("our own");
+        let decoded = decode_membership(encode_membership(&stored)).expect("round trip");
         prop_assert_eq!(stored, decoded);
     }
 
     #[test]
-    fn snapshot_heads_round_trip(id in log_ids(), membership in memberships(), after: u64) {
+    fn snapshot_headers_round_trip(id in log_ids(), membership in memberships(), after: u64) {
         let vote = Vote { leader_id: id.leader_id, committed: true };
         let membership = StoredMembership::new(Some(id), membership);
-        let head = SnapshotHead { group: GroupId(3), vote, last: id, membership, after };
-        prop_assert_eq!(decode_head(encode_head(&head)).expect("our own"), head);
+        let header = SnapshotHeader { group: GroupId(3), vote, last: id, membership, row_offset: after };
+        prop_assert_eq!(decode_snapshot_header(encode_snapshot_header(&header)).expect("round trip"), header);
     }
 
     #[test]
-    fn chunks_round_trip_and_a_flipped_bit_is_found(
+    fn chunks_round_trip_and_bit_flips_are_detected(
         rows in prop::collection::vec((any::<Vec<u8>>(), any::<Vec<u8>>()), 0..20), bit: usize,
     ) {
         let rows: Vec<(Bytes, Bytes)> =
             rows.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
         let bytes = encode_rows(rows.clone());
-        prop_assert_eq!(decode_chunk(bytes.clone()).expect("our own"), Chunk::Rows(rows));
+        prop_assert_eq!(decode_chunk(bytes.clone()).expect("round trip"), SnapshotChunk::Rows(rows));
         let mut flipped = bytes.to_vec();
         let bit = bit % (flipped.len() * 8);
         flipped[bit / 8] ^= 1 << (bit % 8);
@@ -148,12 +148,12 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_decoder_panic(bytes: Vec<u8>, kind: u8, index: u64) {
+    fn decoders_never_panic_on_arbitrary_bytes(bytes: Vec<u8>, kind: u8, index: u64) {
         let bytes = Bytes::from(bytes);
-        // Whether these are errors is another question; they must return.
-        let _ = decode_call(bytes.clone());
-        let _ = decode_answer(bytes.clone());
-        let _ = decode_head(bytes.clone());
+        // The results do not matter; the decoders only have to return.
+        let _ = decode_request(bytes.clone());
+        let _ = decode_response(bytes.clone());
+        let _ = decode_snapshot_header(bytes.clone());
         let _ = decode_vote(bytes.clone());
         let _ = decode_position(bytes.clone());
         let _ = decode_membership(bytes.clone());
@@ -163,11 +163,11 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_call_is_an_error_or_another_sound_call(append in appends(), at: usize, byte: u8) {
-        let mut bytes = encode_call(GroupId(7), Call::Append(append)).to_vec();
+    fn corrupted_append_is_rejected_or_still_well_formed(append in appends(), at: usize, byte: u8) {
+        let mut bytes = encode_request(GroupId(7), RpcRequest::AppendEntries(append)).to_vec();
         let at = at % bytes.len();
         bytes[at] = byte;
-        if let Ok((_, Call::Append(append))) = decode_call(bytes.into()) {
+        if let Ok((_, RpcRequest::AppendEntries(append))) = decode_request(bytes.into()) {
             let mut before = append.prev_log_id;
             for entry in &append.entries {
                 assert_eq!(entry.log_id.index, before.map_or(0, |id| id.index + 1));
@@ -179,46 +179,52 @@ proptest! {
 }
 
 #[test]
-fn an_end_counts_its_rows() {
-    assert_eq!(decode_chunk(encode_end(42)).expect("our own"), Chunk::End(42));
-    assert_eq!(decode_chunk(encode_pause(42)).expect("our own"), Chunk::Pause(42));
+fn end_chunks_carry_the_row_count() {
+    assert_eq!(decode_chunk(encode_end(42)).expect("round trip"), SnapshotChunk::End(42));
+    assert_eq!(
+        decode_chunk(encode_end_of_part(42)).expect("round trip"),
+        SnapshotChunk::EndOfPart(42)
+    );
 }
 
 #[test]
-fn entries_with_a_hole_are_refused() {
+fn append_with_index_gap_is_rejected() {
     let leader = leader_id(1, 1);
     let entry = |index| Entry {
         log_id: log_id(Position { term: 1, node: 1, index }),
         payload: EntryPayload::Blank,
     };
-    let append = AppendRequest {
+    let append = AppendEntriesRequest {
         vote: Vote { leader_id: leader, committed: true },
         prev_log_id: None,
         entries: vec![entry(0), entry(2)],
         leader_commit: None,
     };
-    let decoded = decode_call(encode_call(GroupId(1), Call::Append(append)));
+    let decoded = decode_request(encode_request(GroupId(1), RpcRequest::AppendEntries(append)));
     assert!(matches!(decoded, Err(Error::Malformed { .. })));
 }
 
 #[test]
-fn a_snapshot_beyond_its_leader_is_refused() {
+fn snapshot_newer_than_its_senders_vote_is_rejected() {
     let last = log_id(Position { term: 5, node: 1, index: 9 });
     let nodes = BTreeSet::from([1u64]);
     let membership = Membership::new(vec![nodes.clone()], nodes).expect("one voter");
     let membership = StoredMembership::new(Some(last), membership);
     let vote = Vote { leader_id: leader_id(4, 1), committed: true };
-    let head = SnapshotHead { group: GroupId(1), vote, last, membership, after: 0 };
-    assert!(matches!(decode_head(encode_head(&head)), Err(Error::Malformed { .. })));
+    let header = SnapshotHeader { group: GroupId(1), vote, last, membership, row_offset: 0 };
+    assert!(matches!(
+        decode_snapshot_header(encode_snapshot_header(&header)),
+        Err(Error::Malformed { .. })
+    ));
 }
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What is on disks for ever. A difference here means that older data can no longer be read.
+/// Pins the disk format. A failure means that existing data can no longer be read.
 #[test]
-fn bytes_on_disk_are_what_they_always_were() {
+fn disk_format_is_stable() {
     let id = log_id(Position { term: 3, node: 2, index: 300 });
     let voters = BTreeSet::from([1u64, 2, 3]);
     let membership = Membership::new(vec![voters.clone()], voters).expect("three voters");
@@ -230,7 +236,7 @@ fn bytes_on_disk_are_what_they_always_were() {
     let record = |payload| encode_record(Entry { log_id: id, payload });
     let blank = record(EntryPayload::Blank);
     assert_eq!((blank.kind, hex(&blank.payload)), (0, String::new()));
-    let entry = record(EntryPayload::Normal(Data("abc".into())));
+    let entry = record(EntryPayload::Normal(EntryData("abc".into())));
     assert_eq!((entry.kind, hex(&entry.payload)), (1, "616263".into()));
     let membership = record(EntryPayload::Membership(membership));
     assert_eq!((membership.kind, hex(&membership.payload)), (2, "0a050a03010203".into()));

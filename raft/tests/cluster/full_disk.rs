@@ -1,4 +1,5 @@
-//! A node whose disk is full leads nothing, stops nobody and does not end; what is refused where most disks are full.
+//! Tests full disks. A node with a full disk gives up leadership, keeps running and does not block
+//! the others. When a quorum lacks space, commands are rejected.
 
 use std::time::Duration;
 
@@ -9,183 +10,206 @@ use tokio::time::{Instant, timeout};
 
 use crate::harness::{
     Cluster, eventually,
-    nodes::{ALL, preferred},
-    table::place,
+    nodes::{ALL_NODES, preferred_leader},
+    state_machine::encode_index,
 };
 
 const GROUPS: u32 = 4;
 const GROUP: GroupId = GroupId(1);
-/// What is promised.
-const WITHIN: Duration = Duration::from_secs(10);
-/// An answer is there by then, if one comes.
-const ANSWERED: Duration = Duration::from_secs(1);
-/// Somebody else's file. Of a disk that small half is kept, and of that half may be used for some.
-const OTHERS_BYTES: u64 = 8 << 20;
-/// What is free of such a disk when more than half of what is kept is gone.
-const SPENT_BYTES: u64 = 1 << 20;
+/// How quickly the cluster must react to a full disk.
+const DEADLINE: Duration = Duration::from_secs(10);
+/// Long enough for any proposal that is going to complete.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The size of an unrelated file on the disk. A disk this small has half of its capacity as the
+/// reserve, and some commands may use half of that.
+const FILLER_BYTES: u64 = 8 << 20;
+/// Free space that is less than half of such a disk's reserve.
+const CRITICAL_FREE_BYTES: u64 = 1 << 20;
 
-/// A group is given back almost at once, so that a test need not wait to see that it is not.
-fn eager(config: &mut Config) {
-    config.balance_after = Duration::from_millis(50);
+/// Transfers leadership back almost immediately, so that a test quickly sees when that does not
+/// happen.
+fn fast_rebalance(config: &mut Config) {
+    config.rebalance_delay = Duration::from_millis(50);
 }
 
 fn groups() -> impl Iterator<Item = GroupId> {
     (1..=GROUPS).map(GroupId)
 }
 
-fn leads(cluster: &Cluster, node: NodeId) -> bool {
+fn leads_any_group(cluster: &Cluster, node: NodeId) -> bool {
     groups().any(|group| cluster.group(node, group).status().is_leader)
 }
 
-/// Leaves so many bytes of a node's disk free.
-fn leave(cluster: &Cluster, node: NodeId, free: u64) {
+/// Limits a node's disk so that `free` bytes remain.
+fn set_free_space(cluster: &Cluster, node: NodeId, free: u64) {
     let disk = cluster.disk(node);
-    let others = disk.create("others").and_then(|file| file.set_len(OTHERS_BYTES));
-    others.expect("there is room still");
+    let filler = disk.create("others").and_then(|file| file.set_len(FILLER_BYTES));
+    filler.expect("the disk has space for the file");
     disk.set_capacity(disk.used() + free);
 }
 
-/// Whether a command is refused for want of room.
-async fn is_refused(cluster: &Cluster, command: &'static str) -> bool {
+/// Returns whether `command` is rejected for lack of disk space.
+async fn is_rejected(cluster: &Cluster, command: &'static str) -> bool {
     let leader = cluster.leader(GROUP).await;
-    // What was taken just before waits for room.
-    let answer = timeout(ANSWERED, cluster.group(leader, GROUP).propose(command.into())).await;
-    matches!(answer, Ok(Err(ProposeError::NoRoom { .. })))
+    // A command that was admitted just before the disk filled up waits for space.
+    let result =
+        timeout(PROPOSE_TIMEOUT, cluster.group(leader, GROUP).propose(command.into())).await;
+    matches!(result, Ok(Err(ProposeError::LowDiskSpace { .. })))
 }
 
-async fn settled(cluster: &Cluster, group: GroupId) {
-    eventually("each group is led by whom it prefers", || async {
-        cluster.leader(group).await == preferred(group)
+async fn wait_for_preferred_leader(cluster: &Cluster, group: GroupId) {
+    eventually("the preferred leader leads", || async {
+        cluster.leader(group).await == preferred_leader(group)
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_full_disk_of_one_node_stops_neither_the_others_nor_that_node() {
-    let cluster = Cluster::start(GROUPS, eager).await;
+async fn one_full_disk_stops_neither_the_cluster_nor_its_node() {
+    let cluster = Cluster::start(GROUPS, fast_rebalance).await;
     for group in groups() {
-        settled(&cluster, group).await;
+        wait_for_preferred_leader(&cluster, group).await;
     }
     let full = NodeId(1);
-    leave(&cluster, full, 0);
-    let gone = async {
-        while leads(&cluster, full) {
+    set_free_space(&cluster, full, 0);
+    let stepped_down = async {
+        while leads_any_group(&cluster, full) {
             for group in groups() {
                 cluster.write(group, "said meanwhile").await;
             }
         }
     };
-    timeout(WITHIN, gone).await.expect("it still leads");
-    // More than the segments hold that it has: an entry that could not be written would end it.
+    timeout(DEADLINE, stepped_down).await.expect("the full node gives up leadership in time");
+    // Write more than its existing segments can hold. A failed append would be fatal.
     let long = "long ".repeat(4_000);
     for _ in 0..60 {
         cluster.write(GROUP, &long).await;
     }
-    let others = cluster.converged(&ALL[1..], GROUP, 60).await.len();
-    assert!(cluster.table(full, GROUP).list().len() < others, "it had no room for all of it");
-    assert!(cluster.raft(full).stopped().now_or_never().is_none(), "it lives");
-    assert!(cluster.group(full, GROUP).status().voters.contains(&full), "and votes");
-    // There is room, and it has everything at once, but is given nothing back: that may be a pause between two merges.
+    let committed = cluster.wait_converged(&ALL_NODES[1..], GROUP, 60).await.len();
+    assert!(cluster.table(full, GROUP).list().len() < committed, "the full node has fallen behind");
+    assert!(
+        cluster.raft(full).wait_for_fatal_error().now_or_never().is_none(),
+        "the full node is still running"
+    );
+    assert!(
+        cluster.group(full, GROUP).status().voters.contains(&full),
+        "the full node is still a voter"
+    );
+    // With free space it catches up immediately, but does not regain leadership yet: the space may
+    // be used again by the next compaction.
     cluster.disk(full).set_capacity(u64::MAX);
-    cluster.converged(&ALL, GROUP, others).await;
-    let until = Instant::now() + Duration::from_secs(1);
-    while Instant::now() < until {
+    cluster.wait_converged(&ALL_NODES, GROUP, committed).await;
+    let deadline = Instant::now() + Duration::from_secs(1);
+    while Instant::now() < deadline {
         cluster.write(GROUP, "and afterwards").await;
-        assert!(!leads(&cluster, full));
+        assert!(!leads_any_group(&cluster, full));
     }
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn while_most_disks_are_low_only_what_frees_something_is_taken_and_then_nothing() {
-    let cluster = Cluster::start(1, eager).await;
+async fn low_quorum_accepts_only_reserve_commands_and_full_quorum_none() {
+    let cluster = Cluster::start(1, fast_rebalance).await;
     cluster.write(GROUP, "before").await;
-    leave(&cluster, ALL[0], OTHERS_BYTES / 2);
-    eventually("one is low", || async { cluster.raft(ALL[0]).condition().low_disk }).await;
-    let said = async {
+    set_free_space(&cluster, ALL_NODES[0], FILLER_BYTES / 2);
+    eventually("one node reports low disk space", || async {
+        cluster.raft(ALL_NODES[0]).health().low_disk
+    })
+    .await;
+    let writes = async {
         for _ in 0..5 {
             cluster.write(GROUP, "said meanwhile").await;
         }
     };
-    timeout(WITHIN, said).await.expect("one of three stops nobody");
-    leave(&cluster, ALL[1], OTHERS_BYTES / 2);
-    eventually("messages are refused", || is_refused(&cluster, "more")).await;
-    let freed = timeout(WITHIN, cluster.write(GROUP, "free something")).await;
-    freed.expect("it may use what is kept");
-    for node in ALL {
-        leave(&cluster, node, 0);
+    timeout(DEADLINE, writes).await.expect("one low disk of three blocks nothing");
+    set_free_space(&cluster, ALL_NODES[1], FILLER_BYTES / 2);
+    eventually("ordinary commands are rejected", || is_rejected(&cluster, "more")).await;
+    let freed = timeout(DEADLINE, cluster.write(GROUP, "free something")).await;
+    freed.expect("the command may use the reserve");
+    for node in ALL_NODES {
+        set_free_space(&cluster, node, 0);
     }
-    eventually("all is refused", || is_refused(&cluster, "free more")).await;
-    for node in ALL {
+    eventually("all commands are rejected", || is_rejected(&cluster, "free more")).await;
+    for node in ALL_NODES {
         cluster.disk(node).set_capacity(u64::MAX);
     }
     let after = cluster.write(GROUP, "after").await;
-    let list = cluster.converged(&ALL, GROUP, 8).await;
-    assert_eq!(place(list.len() - 1), after, "nothing that was refused appears later");
+    let list = cluster.wait_converged(&ALL_NODES, GROUP, 8).await;
+    assert_eq!(encode_index(list.len() - 1), after, "no rejected command is applied later");
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn what_a_voter_keeps_is_not_spent_on_messages_when_another_one_is_gone() {
-    let mut cluster = Cluster::start(1, eager).await;
+async fn reserve_of_a_voter_needed_for_quorum_is_protected() {
+    let mut cluster = Cluster::start(1, fast_rebalance).await;
     cluster.write(GROUP, "before").await;
-    let (low, gone) = (ALL[0], ALL[1]);
-    cluster.kill(gone).await;
-    cluster.notice_lost(gone);
+    let (low, dead) = (ALL_NODES[0], ALL_NODES[1]);
+    cluster.kill(dead).await;
+    cluster.report_down(dead);
     cluster.write(GROUP, "two are enough").await;
-    leave(&cluster, low, OTHERS_BYTES / 2);
-    eventually("messages are refused", || is_refused(&cluster, "more")).await;
-    eventually("the third one leads", || async { cluster.leader(GROUP).await != low }).await;
-    let freed = timeout(WITHIN, cluster.write(GROUP, "free something")).await;
-    freed.expect("it may use what is kept");
-    leave(&cluster, low, SPENT_BYTES);
-    eventually("all is refused", || is_refused(&cluster, "free more")).await;
-    cluster.boot(gone).await;
-    cluster.notice_back(gone);
-    let after = timeout(WITHIN, cluster.write(GROUP, "after")).await;
-    after.expect("two with room are enough");
+    set_free_space(&cluster, low, FILLER_BYTES / 2);
+    eventually("ordinary commands are rejected", || is_rejected(&cluster, "more")).await;
+    eventually("the third node becomes the leader", || async {
+        cluster.leader(GROUP).await != low
+    })
+    .await;
+    let freed = timeout(DEADLINE, cluster.write(GROUP, "free something")).await;
+    freed.expect("the command may use the reserve");
+    set_free_space(&cluster, low, CRITICAL_FREE_BYTES);
+    eventually("all commands are rejected", || is_rejected(&cluster, "free more")).await;
+    cluster.boot(dead).await;
+    cluster.report_up(dead);
+    let after = timeout(DEADLINE, cluster.write(GROUP, "after")).await;
+    after.expect("two voters with space are a quorum");
     cluster.disk(low).set_capacity(u64::MAX);
-    cluster.converged(&ALL, GROUP, 4).await;
+    cluster.wait_converged(&ALL_NODES, GROUP, 4).await;
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn where_all_disks_are_full_another_leads_when_the_leader_dies_and_readers_are_served() {
-    let mut cluster = Cluster::start(1, eager).await;
+async fn failover_and_reads_work_when_all_disks_are_full() {
+    let mut cluster = Cluster::start(1, fast_rebalance).await;
     for number in 0..40 {
         cluster.write(GROUP, &format!("{number}")).await;
     }
-    cluster.converged(&ALL, GROUP, 40).await;
-    for node in ALL {
-        leave(&cluster, node, SPENT_BYTES);
+    cluster.wait_converged(&ALL_NODES, GROUP, 40).await;
+    for node in ALL_NODES {
+        set_free_space(&cluster, node, CRITICAL_FREE_BYTES);
     }
-    let is_spent = |node: &NodeId| cluster.raft(*node).condition().spent_disk;
-    eventually("nothing is left", || async { ALL.iter().all(is_spent) }).await;
-    let gone = cluster.leader(GROUP).await;
-    cluster.kill(gone).await;
-    cluster.notice_lost(gone);
+    let is_critical = |node: &NodeId| cluster.raft(*node).health().critical_disk;
+    eventually("all disks are critically full", || async { ALL_NODES.iter().all(is_critical) })
+        .await;
+    let dead = cluster.leader(GROUP).await;
+    cluster.kill(dead).await;
+    cluster.report_down(dead);
     let next = cluster.leader(GROUP).await;
-    let reads = || async { cluster.group(next, GROUP).linearize().await.is_ok() };
-    eventually("what was said is read", reads).await;
+    let reads = || async { cluster.group(next, GROUP).ensure_linearizable().await.is_ok() };
+    eventually("linearizable reads succeed", reads).await;
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn what_a_full_disk_refused_is_not_sent_to_it_again_before_there_is_room() {
-    let cluster = Cluster::start(1, eager).await;
-    settled(&cluster, GROUP).await;
-    let full = ALL[2];
-    leave(&cluster, full, SPENT_BYTES);
-    eventually("it says so", || async { cluster.raft(full).condition().spent_disk }).await;
+async fn rejected_entries_are_not_resent_until_the_disk_has_space() {
+    let cluster = Cluster::start(1, fast_rebalance).await;
+    wait_for_preferred_leader(&cluster, GROUP).await;
+    let full = ALL_NODES[2];
+    set_free_space(&cluster, full, CRITICAL_FREE_BYTES);
+    eventually("the node reports a critically full disk", || async {
+        cluster.raft(full).health().critical_disk
+    })
+    .await;
     cluster.write(GROUP, "too much").await;
-    eventually("it is refused", || async { cluster.wire.refusals() > 0 }).await;
-    let refused = cluster.wire.refusals();
-    let until = Instant::now() + Duration::from_secs(2);
-    while Instant::now() < until {
+    eventually("the follower rejects the entry", || async {
+        cluster.network.disk_full_rejections() > 0
+    })
+    .await;
+    let rejections = cluster.network.disk_full_rejections();
+    let deadline = Instant::now() + Duration::from_secs(2);
+    while Instant::now() < deadline {
         cluster.write(GROUP, "more").await;
     }
-    assert_eq!(cluster.wire.refusals(), refused);
+    assert_eq!(cluster.network.disk_full_rejections(), rejections);
     cluster.disk(full).set_capacity(u64::MAX);
-    cluster.converged(&ALL, GROUP, 2).await;
+    cluster.wait_converged(&ALL_NODES, GROUP, 2).await;
     cluster.stop().await;
 }

@@ -1,16 +1,18 @@
-//! Several nodes in one process, over a network in memory that can be cut. Each test is a claim about
-//! what a caller of this room may rely on; all wait for conditions with a deadline.
+//! Integration tests of the crate's public guarantees, with several nodes in one process and an
+//! in-memory network that can be partitioned.
 
-mod damage;
+mod bootstrap;
+mod corruption;
+mod damaged_tail;
 mod failover;
 mod full_disk;
 mod harness;
-mod members;
-mod moments;
-mod propose;
+mod probing;
+mod proposals;
 mod reads;
-mod refounding;
+mod reconfiguration;
 mod restart;
 mod slow_disk;
 mod snapshots;
-mod splitting;
+mod split;
+mod views;

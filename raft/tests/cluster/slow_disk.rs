@@ -1,82 +1,92 @@
-//! A node whose disk is slow leads nothing, and does not go back and forth.
+//! Tests that a node with a slow disk gives up leadership, and that leadership does not flap.
 
 use std::time::Duration;
 
 use raft::{Config, GroupId, NodeId};
 
-use crate::harness::{Cluster, eventually, nodes::preferred};
+use crate::harness::{Cluster, eventually, nodes::preferred_leader};
 
 const GROUPS: u32 = 6;
-const SLOW: Duration = Duration::from_millis(150);
-/// What is promised.
-const WITHIN: Duration = Duration::from_secs(10);
+const SLOW_FSYNC: Duration = Duration::from_millis(150);
+/// How quickly a slow node must give up leadership.
+const DEADLINE: Duration = Duration::from_secs(10);
 
-/// A group is given back almost at once, so that a test need not wait to see that it is not.
-fn eager(config: &mut Config) {
-    config.balance_after = Duration::from_millis(50);
+/// Transfers leadership back almost immediately, so that a test quickly sees when that does not
+/// happen.
+fn fast_rebalance(config: &mut Config) {
+    config.rebalance_delay = Duration::from_millis(50);
 }
 
-/// How many groups a node leads.
-fn led(cluster: &Cluster, node: NodeId) -> usize {
-    let led = |group: &GroupId| cluster.group(node, *group).status().is_leader;
-    groups().filter(led).count()
+/// Returns how many groups `node` leads.
+fn leader_count(cluster: &Cluster, node: NodeId) -> usize {
+    let is_leader = |group: &GroupId| cluster.group(node, *group).status().is_leader;
+    groups().filter(is_leader).count()
 }
 
 fn groups() -> impl Iterator<Item = GroupId> {
     (1..=GROUPS).map(GroupId)
 }
 
-async fn settled(cluster: &Cluster) {
+async fn wait_for_preferred_leaders(cluster: &Cluster) {
     for group in groups() {
-        eventually("each group is led by whom it prefers", || async {
-            cluster.leader(group).await == preferred(group)
+        eventually("each group has its preferred leader", || async {
+            cluster.leader(group).await == preferred_leader(group)
         })
         .await;
     }
 }
 
 #[tokio::test]
-async fn a_node_whose_disk_is_slow_leads_nothing_within_ten_seconds_and_takes_nothing_back() {
-    let cluster = Cluster::start(GROUPS, eager).await;
-    settled(&cluster).await;
+async fn slow_node_gives_up_leadership_and_does_not_regain_it_soon() {
+    let cluster = Cluster::start(GROUPS, fast_rebalance).await;
+    wait_for_preferred_leaders(&cluster).await;
     let slow = NodeId(1);
-    cluster.dial(slow).turn(SLOW);
-    let begun = tokio::time::Instant::now();
-    while led(&cluster, slow) > 0 {
+    cluster.latency(slow).set(SLOW_FSYNC);
+    let started = tokio::time::Instant::now();
+    while leader_count(&cluster, slow) > 0 {
         for group in groups() {
             cluster.write(group, "said meanwhile").await;
         }
-        assert!(begun.elapsed() < WITHIN, "it still leads {}", led(&cluster, slow));
+        assert!(
+            started.elapsed() < DEADLINE,
+            "the slow node still leads {} groups",
+            leader_count(&cluster, slow)
+        );
     }
-    assert!(cluster.raft(slow).condition().slow_disk);
-    // It is quick again, and still nobody gives it anything: that may be a pause between two bad spells.
-    cluster.dial(slow).turn(Duration::ZERO);
-    let until = tokio::time::Instant::now() + Duration::from_secs(2);
-    while tokio::time::Instant::now() < until {
+    assert!(cluster.raft(slow).health().slow_disk);
+    // The disk is fast again, but the node does not regain leadership yet: the recovery may be
+    // temporary.
+    cluster.latency(slow).set(Duration::ZERO);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
+    while tokio::time::Instant::now() < deadline {
         cluster.write(GroupId(1), "and afterwards").await;
-        assert_eq!(led(&cluster, slow), 0);
-        assert!(cluster.group(slow, GroupId(1)).status().voters.contains(&slow), "it votes");
+        assert_eq!(leader_count(&cluster, slow), 0);
+        assert!(
+            cluster.group(slow, GroupId(1)).status().voters.contains(&slow),
+            "it is still a voter"
+        );
     }
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn where_every_disk_is_slow_nobody_hands_over_and_the_cluster_serves() {
-    let cluster = Cluster::start(GROUPS, eager).await;
-    settled(&cluster).await;
+async fn leadership_is_stable_when_all_disks_are_slow() {
+    let cluster = Cluster::start(GROUPS, fast_rebalance).await;
+    wait_for_preferred_leaders(&cluster).await;
     let all = cluster.running();
-    all.iter().for_each(|node| cluster.dial(*node).turn(SLOW));
-    eventually("everybody is slow", || async {
+    all.iter().for_each(|node| cluster.latency(*node).set(SLOW_FSYNC));
+    eventually("all nodes report a slow disk", || async {
         cluster.write(GroupId(1), "said").await;
-        all.iter().all(|node| cluster.raft(*node).condition().slow_disk)
+        all.iter().all(|node| cluster.raft(*node).health().slow_disk)
     })
     .await;
-    // Whoever became slow first may still be handing over to those who were not yet.
+    // The first node that became slow may still be transferring leadership to nodes that were not
+    // slow yet.
     let terms = || groups().map(|group| cluster.group(all[0], group).status().term);
-    eventually("no leadership moves for a second", || async {
+    eventually("no leader changes for a second", || async {
         let before: Vec<u64> = terms().collect();
-        let until = tokio::time::Instant::now() + Duration::from_secs(1);
-        while tokio::time::Instant::now() < until {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(1);
+        while tokio::time::Instant::now() < deadline {
             cluster.write(GroupId(2), "said").await;
         }
         terms().eq(before)

@@ -1,204 +1,222 @@
-//! Claims about snapshots and purges.
+//! Tests snapshot transfer, snapshot installation and log purging.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft::{Config, GroupId, NodeId, Place};
+use raft::{Config, GroupId, NodeId, ThreadingMode};
 use store::{MemoryDisk, disk::Disk as _};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Cluster, eventually, nodes::ALL, table::Step, wire::Wire};
+use crate::harness::{
+    Cluster, eventually, network::TestNetwork, nodes::ALL_NODES, state_machine::BlockPoint,
+};
 
 const GROUP: GroupId = GroupId(1);
 const OTHER: GroupId = GroupId(2);
-/// Whoever is not held up needs much less.
-const MEANWHILE: Duration = Duration::from_secs(10);
+/// Much longer than an operation takes if it is not blocked.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Snapshots often and keeps almost nothing, in small chunks.
-fn eager(config: &mut Config) {
+/// Takes snapshots often, retains almost no log, and uses small chunks.
+fn frequent_snapshots(config: &mut Config) {
     config.snapshot_entries = 50;
-    config.keep_entries = 10;
+    config.retain_entries = 10;
     config.chunk_bytes = 64;
 }
 
-/// The same, with all groups of a node on a thread that it has for them.
-fn eager_on_one_thread(config: &mut Config) {
-    eager(config);
-    config.place = Place::Threads(1);
-    // Tests hold entries on purpose.
-    config.commit_patience = 2 * MEANWHILE;
+/// Like `frequent_snapshots`, with all groups of a node on one dedicated thread.
+fn frequent_snapshots_on_one_thread(config: &mut Config) {
+    frequent_snapshots(config);
+    config.threading = ThreadingMode::Dedicated(1);
+    // These tests block entries on purpose.
+    config.commit_timeout = 2 * PROGRESS_TIMEOUT;
 }
 
-/// Kills a follower and writes so many commands that the log would not serve it any more.
-async fn leave_behind(cluster: &mut Cluster, commands: u64) -> NodeId {
-    let away = NodeId(3);
-    cluster.kill(away).await;
-    cluster.notice_lost(away);
+/// Kills a follower and writes until the entries that it needs are purged. Returns the follower.
+async fn make_follower_lag(cluster: &mut Cluster, commands: u64) -> NodeId {
+    let lagging = NodeId(3);
+    cluster.kill(lagging).await;
+    cluster.report_down(lagging);
     for number in 0..commands {
         cluster.write(GROUP, &format!("{number}")).await;
     }
     let leader = cluster.leader(GROUP).await;
-    let purged = || async { cluster.purged(leader, GROUP) >= commands - 100 };
+    let purged = || async { cluster.purged_entries(leader, GROUP) >= commands - 100 };
     eventually("the log is purged", purged).await;
-    away
+    lagging
 }
 
 #[tokio::test]
-async fn a_follower_behind_the_purged_log_catches_up_by_snapshot() {
-    let mut cluster = Cluster::start(1, eager).await;
+async fn follower_behind_the_purged_log_catches_up_by_snapshot() {
+    let mut cluster = Cluster::start(1, frequent_snapshots).await;
     cluster.write(GROUP, "before").await;
     cluster.leader(GROUP).await;
-    let away = leave_behind(&mut cluster, 300).await;
-    cluster.boot(away).await;
-    cluster.notice_back(away);
-    cluster.converged(&ALL, GROUP, 301).await;
-    assert!(cluster.wire.snapshots() > 0, "it must have needed one");
-    // What was installed is durable, and the log goes on from there.
+    let lagging = make_follower_lag(&mut cluster, 300).await;
+    cluster.boot(lagging).await;
+    cluster.report_up(lagging);
+    cluster.wait_converged(&ALL_NODES, GROUP, 301).await;
+    assert!(cluster.network.snapshots() > 0, "a snapshot was sent");
+    // The installed snapshot is durable, and the log continues after it.
     cluster.write(GROUP, "after").await;
-    cluster.kill(away).await;
-    cluster.lose_power(away, 7);
-    cluster.boot(away).await;
-    let list = cluster.converged(&ALL, GROUP, 302).await;
+    cluster.kill(lagging).await;
+    cluster.lose_power(lagging, 7);
+    cluster.boot(lagging).await;
+    let list = cluster.wait_converged(&ALL_NODES, GROUP, 302).await;
     assert_eq!(list[301], Bytes::from("after"));
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn the_other_groups_of_a_thread_go_on_while_one_installs_a_snapshot() {
-    let mut cluster = Cluster::start(2, eager_on_one_thread).await;
-    let away = leave_behind(&mut cluster, 300).await;
-    let (open, gate) = std::sync::mpsc::channel();
-    let table = cluster.table(away, GROUP);
-    table.hold(Step::Install, gate);
-    cluster.boot(away).await;
-    cluster.notice_back(away);
-    eventually("it installs", || async { !table.waits_to_be_held(Step::Install) }).await;
+async fn snapshot_install_does_not_block_other_groups_on_the_thread() {
+    let mut cluster = Cluster::start(2, frequent_snapshots_on_one_thread).await;
+    let lagging = make_follower_lag(&mut cluster, 300).await;
+    let (release, gate) = std::sync::mpsc::channel();
+    let store = cluster.table(lagging, GROUP);
+    store.block_next(BlockPoint::Install, gate);
+    cluster.boot(lagging).await;
+    cluster.report_up(lagging);
+    eventually("the installation starts", || async {
+        !store.is_block_pending(BlockPoint::Install)
+    })
+    .await;
     cluster.write(OTHER, "meanwhile").await;
-    cluster.converged(&ALL, OTHER, 1).await;
-    assert!(table.list().len() < 300, "it installs still");
-    drop(open);
-    cluster.converged(&ALL, GROUP, 300).await;
+    cluster.wait_converged(&ALL_NODES, OTHER, 1).await;
+    assert!(store.list().len() < 300, "the installation is still blocked");
+    drop(release);
+    cluster.wait_converged(&ALL_NODES, GROUP, 300).await;
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_barrier_that_takes_long_holds_up_neither_its_group_nor_others_of_the_thread() {
-    let cluster = Cluster::start(2, eager_on_one_thread).await;
+async fn slow_flush_blocks_neither_its_group_nor_others() {
+    let cluster = Cluster::start(2, frequent_snapshots_on_one_thread).await;
     cluster.write(GROUP, "first").await;
     let leader = cluster.leader(GROUP).await;
-    let (open, gate) = std::sync::mpsc::channel();
-    let table = cluster.table(leader, GROUP);
-    table.hold(Step::Flush, gate);
+    let (release, gate) = std::sync::mpsc::channel();
+    let store = cluster.table(leader, GROUP);
+    store.block_next(BlockPoint::Flush, gate);
     let mut written = 1;
-    while table.waits_to_be_held(Step::Flush) {
+    while store.is_block_pending(BlockPoint::Flush) {
         cluster.write(GROUP, "until a snapshot is due").await;
         written += 1;
     }
-    let durable = table.disk.lock().expect("not poisoned").list.len();
+    let durable = store.disk.lock().expect("not poisoned").list.len();
     let meanwhile = async {
         cluster.write(GROUP, "the same").await;
         cluster.write(OTHER, "another").await;
-        let (_, mut rows) = cluster.group(leader, GROUP).view().await.expect("it runs");
+        let (_, mut rows) =
+            cluster.group(leader, GROUP).view().await.expect("the group is running");
         rows.next_chunk(usize::MAX).expect("memory is readable").map(|rows| rows.len())
     };
-    let viewed = timeout(MEANWHILE, meanwhile).await.expect("the thread stands still");
-    assert_eq!(viewed, Some(written + 1));
-    assert_eq!(table.disk.lock().expect("not poisoned").list.len(), durable, "it goes on still");
-    drop(open);
-    cluster.converged(&ALL, GROUP, written + 1).await;
+    let rows_in_view =
+        timeout(PROGRESS_TIMEOUT, meanwhile).await.expect("the thread is not blocked");
+    assert_eq!(rows_in_view, Some(written + 1));
+    assert_eq!(
+        store.disk.lock().expect("not poisoned").list.len(),
+        durable,
+        "the flush is still blocked"
+    );
+    drop(release);
+    cluster.wait_converged(&ALL_NODES, GROUP, written + 1).await;
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_group_whose_tables_are_behind_holds_up_nobody_else() {
-    let cluster = Cluster::start(2, eager_on_one_thread).await;
+async fn blocked_apply_does_not_block_other_groups() {
+    let cluster = Cluster::start(2, frequent_snapshots_on_one_thread).await;
     for group in [GROUP, OTHER] {
         cluster.write(group, "first").await;
     }
     let leader = cluster.leader(GROUP).await;
-    let (open, gate) = std::sync::mpsc::channel();
-    let table = cluster.table(leader, GROUP);
-    table.hold(Step::Apply, gate);
+    let (release, gate) = std::sync::mpsc::channel();
+    let store = cluster.table(leader, GROUP);
+    store.block_next(BlockPoint::Apply, gate);
     let late = cluster.group(leader, GROUP).submit("late".into()).expect("it leads");
-    eventually("it waits for the disk", || async { !table.waits_to_be_held(Step::Apply) }).await;
+    eventually("the apply call blocks", || async { !store.is_block_pending(BlockPoint::Apply) })
+        .await;
     let meanwhile = async {
         cluster.write(OTHER, "meanwhile").await;
-        cluster.converged(&ALL, OTHER, 2).await
+        cluster.wait_converged(&ALL_NODES, OTHER, 2).await
     };
-    timeout(MEANWHILE, meanwhile).await.expect("the thread stands still");
-    drop(open);
-    late.await.expect("it was late and no more");
+    timeout(PROGRESS_TIMEOUT, meanwhile).await.expect("the thread is not blocked");
+    drop(release);
+    late.await.expect("the delayed command succeeds");
     cluster.stop().await;
 }
 
-/// A follower that needs a snapshot of 600 rows: about a hundred chunks, in five parts. How many transfers and
-/// chunks that took.
-async fn catch_up(disturb: fn(&Wire)) -> (u64, u64) {
-    let mut cluster = Cluster::start(1, eager).await;
-    let away = leave_behind(&mut cluster, 600).await;
-    disturb(&cluster.wire);
-    cluster.boot(away).await;
-    cluster.notice_back(away);
-    cluster.converged(&ALL, GROUP, 600).await;
-    // The log goes on when the leader knows that the snapshot is there.
+/// Lets a follower catch up with a snapshot of 600 rows, which is about a hundred chunks in five
+/// parts. Returns the number of transfers and chunks that were sent.
+async fn catch_up_by_snapshot(inject_fault: fn(&TestNetwork)) -> (u64, u64) {
+    let mut cluster = Cluster::start(1, frequent_snapshots).await;
+    let lagging = make_follower_lag(&mut cluster, 600).await;
+    inject_fault(&cluster.network);
+    cluster.boot(lagging).await;
+    cluster.report_up(lagging);
+    cluster.wait_converged(&ALL_NODES, GROUP, 600).await;
+    // Log replication resumes once the leader knows that the snapshot is installed.
     cluster.write(GROUP, "after").await;
-    cluster.converged(&ALL, GROUP, 601).await;
-    let took = (cluster.wire.snapshots(), cluster.wire.chunks());
+    cluster.wait_converged(&ALL_NODES, GROUP, 601).await;
+    let counts = (cluster.network.snapshots(), cluster.network.chunks());
     cluster.stop().await;
-    took
+    counts
 }
 
 #[tokio::test]
-async fn a_link_that_breaks_costs_a_part_of_a_snapshot_and_not_all_that_was_sent() {
-    let (_, whole) = catch_up(|_| ()).await;
-    assert!(whole > 95, "too few chunks to tell: {whole}");
-    let (_, broken) = catch_up(|wire| wire.break_at(90)).await;
-    assert!(broken > whole && broken < whole + 40, "{broken} chunks instead of {whole}");
+async fn broken_connection_resends_only_one_snapshot_part() {
+    let (_, baseline) = catch_up_by_snapshot(|_| ()).await;
+    assert!(baseline > 95, "too few chunks for a meaningful test: {baseline}");
+    let (_, broken) = catch_up_by_snapshot(|network| network.break_at(90)).await;
+    assert!(broken > baseline && broken < baseline + 40, "{broken} chunks instead of {baseline}");
 }
 
 #[tokio::test]
-async fn a_snapshot_that_was_installed_unheard_is_not_sent_again() {
-    let (transfers, whole) = catch_up(|_| ()).await;
-    // The last part begins behind the 101st chunk.
-    let (repeated, unheard) = catch_up(|wire| wire.lose_answer_at(102)).await;
-    assert!(repeated > transfers, "it was not asked again: {repeated} transfers");
-    assert!(unheard < whole + 40, "{unheard} chunks instead of {whole}");
+async fn lost_final_response_does_not_restart_the_snapshot() {
+    let (transfers, baseline) = catch_up_by_snapshot(|_| ()).await;
+    // The last part starts after chunk 101.
+    let (repeated, chunks) = catch_up_by_snapshot(|network| network.lose_response_at(102)).await;
+    assert!(repeated > transfers, "the last part was not retried: {repeated} transfers");
+    assert!(chunks < baseline + 40, "{chunks} chunks instead of {baseline}");
 }
 
 #[tokio::test]
-async fn a_link_that_breaks_late_in_a_long_installation_costs_one_part_and_is_answered_at_its_end()
-{
-    /// Longer than a link may be down.
-    const LONG: Duration = Duration::from_secs(11);
-    let mut cluster = Cluster::start(1, eager_on_one_thread).await;
-    let away = leave_behind(&mut cluster, 600).await;
-    let (open, gate) = std::sync::mpsc::channel();
-    let table = cluster.table(away, GROUP);
-    table.hold(Step::Install, gate);
-    cluster.boot(away).await;
-    cluster.notice_back(away);
-    eventually("it installs", || async { !table.waits_to_be_held(Step::Install) }).await;
-    let (answered, whole) = (cluster.wire.snapshots(), cluster.wire.chunks());
-    // Whatever began anew would be of a later state.
+async fn disconnect_during_long_install_resends_one_part_and_waits() {
+    /// Longer than the sender's reconnect timeout.
+    const LONG_INSTALL: Duration = Duration::from_secs(11);
+    let mut cluster = Cluster::start(1, frequent_snapshots_on_one_thread).await;
+    let lagging = make_follower_lag(&mut cluster, 600).await;
+    let (release, gate) = std::sync::mpsc::channel();
+    let store = cluster.table(lagging, GROUP);
+    store.block_next(BlockPoint::Install, gate);
+    cluster.boot(lagging).await;
+    cluster.report_up(lagging);
+    eventually("the installation starts", || async {
+        !store.is_block_pending(BlockPoint::Install)
+    })
+    .await;
+    let (transfers, baseline) = (cluster.network.snapshots(), cluster.network.chunks());
+    // After this write, a restarted transfer would send a newer snapshot.
     cluster.write(GROUP, "meanwhile").await;
-    sleep(LONG).await;
-    cluster.wire.hang_up();
+    sleep(LONG_INSTALL).await;
+    cluster.network.disconnect_transfers();
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(cluster.wire.snapshots(), answered, "it says that it has what it may yet lose");
-    drop(open);
-    cluster.converged(&ALL, GROUP, 601).await;
-    let again = cluster.wire.chunks() - whole;
-    assert!(again < 40, "{again} of {whole} chunks were sent again");
+    assert_eq!(
+        cluster.network.snapshots(),
+        transfers,
+        "the snapshot was acknowledged before it was durable"
+    );
+    drop(release);
+    cluster.wait_converged(&ALL_NODES, GROUP, 601).await;
+    let resent = cluster.network.chunks() - baseline;
+    assert!(resent < 40, "{resent} of {baseline} chunks were sent again");
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn whoever_is_behind_in_many_groups_is_sent_two_snapshots_at_once_and_gets_all() {
-    let mut cluster = Cluster::start(6, eager).await;
+async fn lagging_node_receives_at_most_two_snapshots_at_a_time() {
+    let mut cluster = Cluster::start(6, frequent_snapshots).await;
     let groups = (1..=6).map(GroupId);
-    let away = NodeId(3);
-    cluster.kill(away).await;
-    cluster.notice_lost(away);
+    let lagging = NodeId(3);
+    cluster.kill(lagging).await;
+    cluster.report_down(lagging);
     for number in 0..200 {
         for group in groups.clone() {
             cluster.write(group, &format!("{number}")).await;
@@ -206,89 +224,99 @@ async fn whoever_is_behind_in_many_groups_is_sent_two_snapshots_at_once_and_gets
     }
     for group in groups.clone() {
         let leader = cluster.leader(group).await;
-        let purged = || async { cluster.purged(leader, group) >= 100 };
+        let purged = || async { cluster.purged_entries(leader, group) >= 100 };
         eventually("the log is purged", purged).await;
     }
-    // Each of the two leaders has several to send, and none of them is over before the next one begins.
-    cluster.wire.slow_down(Duration::from_millis(20));
-    cluster.boot(away).await;
-    cluster.notice_back(away);
+    // Each of the two leaders has several snapshots to send. Slow them down so that they overlap.
+    cluster.network.set_chunk_delay(Duration::from_millis(20));
+    cluster.boot(lagging).await;
+    cluster.report_up(lagging);
     for group in groups {
-        cluster.converged(&ALL, group, 200).await;
+        cluster.wait_converged(&ALL_NODES, group, 200).await;
     }
-    assert_eq!(cluster.wire.arriving_max(), 2);
+    assert_eq!(cluster.network.incoming_snapshots_max(), 2);
     cluster.stop().await;
 }
 
-/// Leaves hardly anything free of a node's disk.
-fn fill(cluster: &Cluster, node: NodeId) -> MemoryDisk {
+/// Leaves a node with almost no free disk space.
+fn fill_disk(cluster: &Cluster, node: NodeId) -> MemoryDisk {
     let disk = cluster.disk(node).clone();
-    let others = disk.create("others").and_then(|file| file.set_len(64 << 20));
-    others.expect("there is room still");
-    // Half is kept of a disk that small.
+    let filler = disk.create("others").and_then(|file| file.set_len(64 << 20));
+    filler.expect("the disk has space for the file");
+    // A disk this small has half of its capacity as the reserve.
     disk.set_capacity(disk.used() + (4 << 20));
     disk
 }
 
 #[tokio::test]
-async fn for_whoever_says_that_it_has_no_room_no_snapshot_is_read() {
-    let mut cluster = Cluster::start(1, eager).await;
-    let away = leave_behind(&mut cluster, 300).await;
-    let disk = fill(&cluster, away);
-    cluster.boot(away).await;
-    cluster.notice_back(away);
-    eventually("it says so", || async { cluster.raft(away).condition().low_disk }).await;
-    let table = cluster.table(cluster.leader(GROUP).await, GROUP);
-    let before = table.views();
+async fn no_snapshot_is_read_for_a_node_reporting_low_disk() {
+    let mut cluster = Cluster::start(1, frequent_snapshots).await;
+    let lagging = make_follower_lag(&mut cluster, 300).await;
+    let disk = fill_disk(&cluster, lagging);
+    cluster.boot(lagging).await;
+    cluster.report_up(lagging);
+    eventually("the node reports low disk space", || async {
+        cluster.raft(lagging).health().low_disk
+    })
+    .await;
+    let store = cluster.table(cluster.leader(GROUP).await, GROUP);
+    let before = store.view_count();
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert!(table.views() <= before + 1, "one may have been under way, and not one a second");
+    assert!(
+        store.view_count() <= before + 1,
+        "one view may have been in flight, but not one per second"
+    );
     disk.set_capacity(u64::MAX);
-    cluster.converged(&ALL, GROUP, 300).await;
+    cluster.wait_converged(&ALL_NODES, GROUP, 300).await;
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_nearly_full_disk_takes_no_snapshot_until_it_has_room() {
-    let mut cluster = Cluster::start(1, eager).await;
-    let away = leave_behind(&mut cluster, 300).await;
-    let disk = fill(&cluster, away);
-    // Who says so is not offered any; this one is not heard.
-    cluster.wire.hush();
-    cluster.boot(away).await;
-    cluster.notice_back(away);
-    eventually("it was offered again", || async { cluster.wire.snapshots() > 2 }).await;
-    assert_eq!(cluster.table(away, GROUP).list(), Vec::<Bytes>::new(), "it took one");
+async fn node_with_low_disk_refuses_snapshots_until_it_has_space() {
+    let mut cluster = Cluster::start(1, frequent_snapshots).await;
+    let lagging = make_follower_lag(&mut cluster, 300).await;
+    let disk = fill_disk(&cluster, lagging);
+    // The leader sends no snapshot to a node that reports low disk space, so hide the report.
+    cluster.network.hide_health();
+    cluster.boot(lagging).await;
+    cluster.report_up(lagging);
+    eventually("the snapshot is retried", || async { cluster.network.snapshots() > 2 }).await;
+    assert_eq!(
+        cluster.table(lagging, GROUP).list(),
+        Vec::<Bytes>::new(),
+        "no snapshot was installed"
+    );
     disk.set_capacity(u64::MAX);
-    cluster.converged(&ALL, GROUP, 300).await;
+    cluster.wait_converged(&ALL_NODES, GROUP, 300).await;
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn nodes_that_know_no_parts_are_sent_a_snapshot_as_one() {
-    let (_, chunks) = catch_up(Wire::take_whole_only).await;
-    assert!(chunks > 95 + 2, "the refused part, and then all: {chunks}");
+async fn sender_falls_back_to_a_single_transfer_for_older_nodes() {
+    let (_, chunks) = catch_up_by_snapshot(TestNetwork::disable_snapshot_parts).await;
+    assert!(chunks > 95 + 2, "expected the refused part and then the whole snapshot: {chunks}");
 }
 
 #[tokio::test]
-async fn nothing_is_purged_that_the_machine_could_still_lose() {
-    let mut cluster = Cluster::start(1, eager).await;
+async fn log_is_never_purged_beyond_the_flushed_state() {
+    let mut cluster = Cluster::start(1, frequent_snapshots).await;
     for round in 0..4 {
         for number in 0..120 {
             cluster.write(GROUP, &format!("{round}.{number}")).await;
         }
-        // A snapshot may be short of 50 entries, a purge of 20 more.
-        let enough = (round as u64 + 1) * 120 - 75;
+        // The snapshot may lag by up to 50 entries, and the purge by 20 more.
+        let min_purged = (round as u64 + 1) * 120 - 75;
         eventually("all logs are purged", || async {
-            ALL.iter().all(|node| cluster.purged(*node, GROUP) >= enough)
+            ALL_NODES.iter().all(|node| cluster.purged_entries(*node, GROUP) >= min_purged)
         })
         .await;
-        // If the log had been purged beyond the flush, this node could not open again.
-        for node in ALL {
+        // If the log had been purged beyond the last flush, the node could not restart.
+        for node in ALL_NODES {
             cluster.kill(node).await;
             cluster.lose_power(node, node.0);
             cluster.boot(node).await;
         }
-        cluster.converged(&ALL, GROUP, (round + 1) * 120).await;
+        cluster.wait_converged(&ALL_NODES, GROUP, (round + 1) * 120).await;
     }
     cluster.stop().await;
 }

@@ -1,20 +1,22 @@
-//! The file of a blob: a header, then segments of one length but for the last. Where a segment lies follows from its
-//! number; what it is (in the middle, the last, the end of a draft) is authenticated with it and not written.
+//! The blob file format: a header followed by segments, all of the same size except the last.
+//!
+//! A segment's offset follows from its index. Its role (middle, last, or tail of a paused write) is
+//! not stored, but is covered by its authentication tag or checksum.
 //!
 //! ```text
-//! 0    7 bytes magic, 1 byte version, 1 byte: 1 = sealed, 7 bytes zero
-//! 16   segments: up to 64 KiB of bytes and what sealing adds (33 bytes), or a CRC-32C (4 bytes)
+//! 0    7 bytes magic, 1 byte version, 1 byte: 1 = encrypted, 7 bytes zero
+//! 16   segments: up to 64 KiB of data plus encryption overhead (33 bytes) or a CRC-32C (4 bytes)
 //! ```
 
 use std::sync::Arc;
 
 use crate::disk::DiskFile;
+use crate::encryption::ENCRYPTION_OVERHEAD_BYTES;
 use crate::error::StoreError;
-use crate::journal::RecordSeal;
-use crate::seal::SEALED_BYTES_MORE;
+use crate::journal::RecordCipher;
 
-/// Plain bytes of one segment: small enough that a short piece costs little, large enough that the sealing's 33 bytes
-/// and one system call for each do not matter.
+/// Plaintext bytes per segment: small enough for short reads to be cheap, and large enough for the
+/// 33 bytes of encryption overhead and one system call per segment to be negligible.
 pub const SEGMENT_BYTES: usize = 64 << 10;
 
 pub(super) const HEADER_BYTES: u64 = 16;
@@ -22,141 +24,151 @@ const MAGIC: &[u8; 7] = b"SYNBLOB";
 const VERSION: u8 = 1;
 const CRC_BYTES: usize = 4;
 
-/// What a segment is. The end of a draft becomes the last one by being written anew.
+/// A segment's role in its blob. The tail of a paused write is rewritten when it becomes a middle
+/// or last segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    /// Others follow.
+pub(super) enum SegmentRole {
+    /// More segments follow.
     Middle,
-    /// None follows.
+    /// The last segment of a finished blob.
     Last,
-    /// The draft was paused here.
+    /// The tail of a paused write.
     Paused,
 }
 
-/// How a blob's segments are written and read.
+/// Writes, reads and verifies the segments of one blob.
 #[derive(Clone)]
-pub(super) struct Frame {
+pub(super) struct SegmentCodec {
     pub(super) name: Arc<str>,
-    pub(super) seal: Option<Arc<dyn RecordSeal>>,
+    pub(super) cipher: Option<Arc<dyn RecordCipher>>,
 }
 
-/// Where the segments of a whole blob lie.
+/// Plaintext size and segment count of a finished blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Layout {
+pub(super) struct BlobLayout {
     pub(super) bytes: u64,
     pub(super) segments: u64,
 }
 
-impl Layout {
-    /// Plain bytes of one segment.
-    pub(super) fn length_of(&self, index: u64) -> usize {
-        let before = index * SEGMENT_BYTES as u64;
-        let rest = usize::try_from(self.bytes - before).unwrap_or(usize::MAX);
-        rest.min(SEGMENT_BYTES)
+impl BlobLayout {
+    /// Returns the plaintext length of segment `index`.
+    pub(super) fn segment_len(&self, index: u64) -> usize {
+        let start = index * SEGMENT_BYTES as u64;
+        let remaining = usize::try_from(self.bytes - start).unwrap_or(usize::MAX);
+        remaining.min(SEGMENT_BYTES)
     }
 }
 
-impl Frame {
+impl SegmentCodec {
     pub(super) fn header(&self) -> [u8; HEADER_BYTES as usize] {
         let mut header = [0; HEADER_BYTES as usize];
         header[..7].copy_from_slice(MAGIC);
         header[7] = VERSION;
-        header[8] = u8::from(self.seal.is_some());
+        header[8] = u8::from(self.cipher.is_some());
         header
     }
 
     pub(super) fn check_header(&self, file: &dyn DiskFile) -> Result<(), StoreError> {
         let mut header = [0; HEADER_BYTES as usize];
-        file.read_at(&mut header, 0).map_err(|error| self.failed("read", &error))?;
+        file.read_at(&mut header, 0).map_err(|error| self.io_error("read", &error))?;
         if header[..7] != *MAGIC {
-            return Err(self.damaged(0, "this is no blob"));
+            return Err(self.corruption_error(0, "not a blob file"));
         }
         if header[7] != VERSION {
             let (found, expected) = (u32::from(header[7]), u32::from(VERSION));
-            return Err(StoreError::WrongVersion { file: self.file(), found, expected });
+            return Err(StoreError::WrongVersion { file: self.display_path(), found, expected });
         }
         if header != self.header() {
-            return Err(self.damaged(8, "it is sealed, or not, as this node is not"));
+            return Err(self.corruption_error(
+                8,
+                "the header does not match this node's encryption-at-rest setting",
+            ));
         }
         Ok(())
     }
 
-    /// What a file of this length holds, if it is whole.
-    pub(super) fn layout(&self, length: u64) -> Result<Layout, StoreError> {
+    /// Computes the layout of a blob from its file length. Fails if no complete blob has that
+    /// length.
+    pub(super) fn layout(&self, length: u64) -> Result<BlobLayout, StoreError> {
         let body = length.checked_sub(HEADER_BYTES);
-        let body = body.ok_or_else(|| self.damaged(length, "it ends within its header"))?;
+        let body = body.ok_or_else(|| {
+            self.corruption_error(length, "the file is truncated inside its header")
+        })?;
         let (full, rest) = (body / self.stride(), body % self.stride());
-        let more = self.more() as u64;
+        let overhead = self.overhead() as u64;
         let bytes = full * SEGMENT_BYTES as u64;
         match rest {
-            0 if full > 0 => Ok(Layout { bytes, segments: full }),
-            rest if rest > more || (rest == more && full == 0) => {
-                Ok(Layout { bytes: bytes + rest - more, segments: full + 1 })
+            0 if full > 0 => Ok(BlobLayout { bytes, segments: full }),
+            rest if rest > overhead || (rest == overhead && full == 0) => {
+                Ok(BlobLayout { bytes: bytes + rest - overhead, segments: full + 1 })
             }
-            _ => Err(self.damaged(length, "it ends within a segment")),
+            _ => Err(self.corruption_error(length, "the file is truncated inside a segment")),
         }
     }
 
-    /// Where a segment begins.
-    pub(super) fn place(&self, index: u64) -> u64 {
+    /// Returns the file offset of segment `index`.
+    pub(super) fn segment_offset(&self, index: u64) -> u64 {
         HEADER_BYTES + index * self.stride()
     }
 
     fn stride(&self) -> u64 {
-        (SEGMENT_BYTES + self.more()) as u64
+        (SEGMENT_BYTES + self.overhead()) as u64
     }
 
-    /// How much longer a segment is than its plain bytes.
-    pub(super) fn more(&self) -> usize {
-        if self.seal.is_some() { SEALED_BYTES_MORE } else { CRC_BYTES }
+    /// Returns the bytes that encryption or the checksum adds to a segment.
+    pub(super) fn overhead(&self) -> usize {
+        if self.cipher.is_some() { ENCRYPTION_OVERHEAD_BYTES } else { CRC_BYTES }
     }
 
     pub(super) fn write(
         &self,
         file: &dyn DiskFile,
         index: u64,
-        plain: &[u8],
-        role: Role,
+        plaintext: &[u8],
+        role: SegmentRole,
     ) -> Result<u64, StoreError> {
-        assert!(plain.len() <= SEGMENT_BYTES, "a segment has a limit");
-        assert!(role != Role::Middle || plain.len() == SEGMENT_BYTES, "only the end is short");
-        let place = self.place(index);
-        self.write_at(file, place, &self.name_of(index, role), plain)
+        assert!(plaintext.len() <= SEGMENT_BYTES, "segment too long");
+        assert!(
+            role != SegmentRole::Middle || plaintext.len() == SEGMENT_BYTES,
+            "only the last segment may be short"
+        );
+        let offset = self.segment_offset(index);
+        self.write_at(file, offset, &self.associated_data(index, role), plaintext)
     }
 
-    /// A segment that is the whole of a file.
-    pub(super) fn write_alone(
+    /// Writes the tail of a paused write as the only content of `file`.
+    pub(super) fn write_tail(
         &self,
         file: &dyn DiskFile,
         index: u64,
-        plain: &[u8],
+        plaintext: &[u8],
     ) -> Result<u64, StoreError> {
-        self.write_at(file, 0, &self.name_of(index, Role::Paused), plain)
+        self.write_at(file, 0, &self.associated_data(index, SegmentRole::Paused), plaintext)
     }
 
-    /// Reads back what [`Frame::write_alone`] wrote under the same number.
-    pub(super) fn read_alone(
+    /// Reads what [`SegmentCodec::write_tail`] wrote with the same `index`.
+    pub(super) fn read_tail(
         &self,
         file: &dyn DiskFile,
         index: u64,
         length: usize,
     ) -> Result<Vec<u8>, StoreError> {
-        self.read_at(file, 0, &self.name_of(index, Role::Paused), length)
+        self.read_at(file, 0, &self.associated_data(index, SegmentRole::Paused), length)
     }
 
     fn write_at(
         &self,
         file: &dyn DiskFile,
-        place: u64,
-        name: &[u8],
-        plain: &[u8],
+        offset: u64,
+        aad: &[u8],
+        plaintext: &[u8],
     ) -> Result<u64, StoreError> {
-        let written = match &self.seal {
-            Some(seal) => seal.seal(name, plain),
-            None => [plain, &crc(name, plain).to_be_bytes()].concat(),
+        let encoded = match &self.cipher {
+            Some(cipher) => cipher.seal(aad, plaintext),
+            None => [plaintext, &crc(aad, plaintext).to_be_bytes()].concat(),
         };
-        file.write_at(&written, place).map_err(|error| self.failed("write", &error))?;
-        Ok(place + written.len() as u64)
+        file.write_at(&encoded, offset).map_err(|error| self.io_error("write", &error))?;
+        Ok(offset + encoded.len() as u64)
     }
 
     pub(super) fn read(
@@ -164,54 +176,54 @@ impl Frame {
         file: &dyn DiskFile,
         index: u64,
         length: usize,
-        role: Role,
+        role: SegmentRole,
     ) -> Result<Vec<u8>, StoreError> {
-        self.read_at(file, self.place(index), &self.name_of(index, role), length)
+        self.read_at(file, self.segment_offset(index), &self.associated_data(index, role), length)
     }
 
     fn read_at(
         &self,
         file: &dyn DiskFile,
-        place: u64,
-        name: &[u8],
+        offset: u64,
+        aad: &[u8],
         length: usize,
     ) -> Result<Vec<u8>, StoreError> {
-        let mut written = vec![0; length + self.more()];
-        file.read_at(&mut written, place).map_err(|error| self.failed("read", &error))?;
-        let altered = || self.damaged(place, "a segment is not what was written there");
-        match &self.seal {
-            // Which key it was is known to the sealer alone; for a blob it is damage either way.
-            Some(seal) => seal.open(name, &written).map_err(|_| altered()),
+        let mut encoded = vec![0; length + self.overhead()];
+        file.read_at(&mut encoded, offset).map_err(|error| self.io_error("read", &error))?;
+        let corrupt = || self.corruption_error(offset, "a segment failed its integrity check");
+        match &self.cipher {
+            // For a blob, an unknown key and modified data are both reported as corruption.
+            Some(cipher) => cipher.open(aad, &encoded).map_err(|_| corrupt()),
             None => {
-                let check = written.split_off(length);
-                let sound = check == crc(name, &written).to_be_bytes();
-                if sound { Ok(written) } else { Err(altered()) }
+                let checksum = encoded.split_off(length);
+                let is_valid = checksum == crc(aad, &encoded).to_be_bytes();
+                if is_valid { Ok(encoded) } else { Err(corrupt()) }
             }
         }
     }
 
-    fn name_of(&self, index: u64, role: Role) -> Vec<u8> {
+    fn associated_data(&self, index: u64, role: SegmentRole) -> Vec<u8> {
         let role = match role {
-            Role::Middle => "middle",
-            Role::Last => "last",
-            Role::Paused => "paused",
+            SegmentRole::Middle => "middle",
+            SegmentRole::Last => "last",
+            SegmentRole::Paused => "paused",
         };
         format!("synod blob {} {index} {role}", self.name).into_bytes()
     }
 
-    fn file(&self) -> String {
+    fn display_path(&self) -> String {
         format!("assets/{}", self.name)
     }
 
-    pub(super) fn failed(&self, action: &'static str, error: &std::io::Error) -> StoreError {
-        StoreError::while_doing(action, self.file(), error)
+    pub(super) fn io_error(&self, action: &'static str, error: &std::io::Error) -> StoreError {
+        StoreError::io_during(action, self.display_path(), error)
     }
 
-    fn damaged(&self, offset: u64, what: &str) -> StoreError {
-        StoreError::corrupt(self.file(), offset, what)
+    fn corruption_error(&self, offset: u64, reason: &str) -> StoreError {
+        StoreError::corrupt(self.display_path(), offset, reason)
     }
 }
 
-fn crc(name: &[u8], plain: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(name), plain)
+fn crc(aad: &[u8], plaintext: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(aad), plaintext)
 }

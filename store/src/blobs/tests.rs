@@ -1,13 +1,14 @@
-//! What is finished survives any end of the process or the power; what is not finished leaves nothing.
+//! Tests that finished blobs survive crashes and power loss, and that unfinished writes leave no
+//! files behind.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::MemoryDisk;
-use crate::seal::{Entropy, NodeKey, Sealer};
+use crate::encryption::{DataCipher, Entropy, NodeKey};
 
 const NAME: &str = "ab0123";
-const EDGES: [usize; 7] = [
+const BOUNDARY_LENGTHS: [usize; 7] = [
     0,
     1,
     SEGMENT_BYTES - 1,
@@ -17,79 +18,84 @@ const EDGES: [usize; 7] = [
     2 * SEGMENT_BYTES + 77,
 ];
 
-struct Counted(std::sync::atomic::AtomicU8);
+struct CountingEntropy(std::sync::atomic::AtomicU8);
 
-impl Entropy for Counted {
+impl Entropy for CountingEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill_with(|| self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
     }
 }
 
-fn sealer(folder: &std::path::Path) -> Arc<dyn RecordSeal> {
-    let entropy = Counted(Default::default());
-    let key = NodeKey::load_or_create(&folder.join("node.key"), &entropy).expect("a key");
-    Arc::new(Sealer::open(&folder.join("data.keys"), key, Box::new(entropy)).expect("a ring"))
+fn new_cipher(dir: &std::path::Path) -> Arc<dyn RecordCipher> {
+    let entropy = CountingEntropy(Default::default());
+    let key = NodeKey::load_or_create(&dir.join("node.key"), &entropy).expect("a key");
+    Arc::new(DataCipher::open(&dir.join("data.keys"), key, Box::new(entropy)).expect("a ring"))
 }
 
-fn blobs(disk: &MemoryDisk, seal: Option<Arc<dyn RecordSeal>>) -> Blobs {
-    Blobs::new(Arc::new(OneFolder(Arc::new(disk.clone()))), seal)
+fn blob_store(disk: &MemoryDisk, cipher: Option<Arc<dyn RecordCipher>>) -> BlobStore {
+    BlobStore::new(Arc::new(SingleBlobDir(Arc::new(disk.clone()))), cipher)
 }
 
-fn bytes(length: usize) -> Vec<u8> {
+fn test_bytes(length: usize) -> Vec<u8> {
     (0..length).map(|at| u8::try_from(at % 251).expect("below 251")).collect()
 }
 
-fn write(blobs: &Blobs, content: &[u8]) {
-    let mut draft = blobs.create(NAME).expect("a draft");
-    for piece in content.chunks(50_000) {
-        draft.append(piece).expect("room");
+fn write_blob(blobs: &BlobStore, content: &[u8]) {
+    let mut writer = blobs.create(NAME).expect("a writer");
+    for chunk in content.chunks(50_000) {
+        writer.append(chunk).expect("enough space");
     }
-    assert_eq!(draft.finish().expect("a disk"), content.len() as u64);
+    assert_eq!(writer.finish().expect("the disk works"), content.len() as u64);
 }
 
 #[test]
-fn every_length_reads_back_in_every_piece_sealed_or_not() {
-    let folder = tempfile::tempdir().expect("a folder");
-    for seal in [None, Some(sealer(folder.path()))] {
-        for length in EDGES {
+fn any_range_reads_back_with_and_without_encryption() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for cipher in [None, Some(new_cipher(dir.path()))] {
+        for length in BOUNDARY_LENGTHS {
             let disk = MemoryDisk::default();
-            let blobs = blobs(&disk, seal.clone());
-            let content = bytes(length);
-            write(&blobs, &content);
+            let blobs = blob_store(&disk, cipher.clone());
+            let content = test_bytes(length);
+            write_blob(&blobs, &content);
             let blob = blobs.open(NAME).expect("a disk").expect("a blob");
             assert_eq!(blob.bytes(), length as u64);
-            assert_eq!(blob.read(0, length).expect("sound"), content);
-            for at in EDGES.into_iter().filter(|at| *at < length) {
-                let rest = blob.read(at as u64, length - at).expect("sound");
+            assert_eq!(blob.read(0, length).expect("intact"), content);
+            for at in BOUNDARY_LENGTHS.into_iter().filter(|at| *at < length) {
+                let rest = blob.read(at as u64, length - at).expect("intact");
                 assert_eq!(rest, content[at..], "from {at} of {length}");
-                assert_eq!(blob.read(at as u64, 1).expect("sound")[0], content[at]);
+                assert_eq!(blob.read(at as u64, 1).expect("intact")[0], content[at]);
             }
-            let text = disk.contents(NAME).expect("a file");
-            let shows = length > 300 && text.windows(200).any(|part| part == &content[..200]);
-            assert_eq!(shows, length > 300 && seal.is_none(), "what is sealed cannot be read");
+            let stored = disk.contents(NAME).expect("a file");
+            let has_plaintext =
+                length > 300 && stored.windows(200).any(|part| part == &content[..200]);
+            assert_eq!(
+                has_plaintext,
+                length > 300 && cipher.is_none(),
+                "plaintext is on disk only without encryption"
+            );
         }
     }
 }
 
 #[test]
-fn a_blob_that_is_altered_cut_off_or_moved_is_not_read() {
+fn modified_truncated_or_renamed_blob_fails_to_read() {
     let disk = MemoryDisk::default();
-    let blobs = blobs(&disk, None);
-    write(&blobs, &bytes(2 * SEGMENT_BYTES));
-    let whole = disk.contents(NAME).expect("a file");
+    let blobs = blob_store(&disk, None);
+    write_blob(&blobs, &test_bytes(2 * SEGMENT_BYTES));
+    let intact = disk.contents(NAME).expect("a file");
     let read = |name: &str| {
         let blob = blobs.open(name)?.expect("a file");
         blob.read(0, usize::try_from(blob.bytes()).expect("small"))
     };
     assert!(read(NAME).is_ok());
-    // Cut off at the end of a segment: the length alone would be legal.
-    let cut = whole.len() - SEGMENT_BYTES - 4;
-    disk.put(NAME, whole[..cut].to_vec());
+    // Truncate at a segment boundary, where the file length alone is valid.
+    let cut = intact.len() - SEGMENT_BYTES - 4;
+    disk.put(NAME, intact[..cut].to_vec());
     assert!(read(NAME).is_err());
-    disk.put("ab9999", whole.clone());
+    disk.put("ab9999", intact.clone());
     assert!(read("ab9999").is_err(), "under another name");
-    for at in [0, 7, 8, 20, whole.len() - 1] {
-        let mut altered = whole.clone();
+    for at in [0, 7, 8, 20, intact.len() - 1] {
+        let mut altered = intact.clone();
         altered[at] ^= 4;
         disk.put(NAME, altered);
         assert!(read(NAME).is_err(), "byte {at}");
@@ -97,131 +103,131 @@ fn a_blob_that_is_altered_cut_off_or_moved_is_not_read() {
 }
 
 #[test]
-fn what_is_finished_survives_a_power_loss_and_a_draft_leaves_nothing() {
+fn power_loss_keeps_finished_blobs_and_discards_partial_ones() {
     for seed in 0..20 {
         let disk = MemoryDisk::default();
-        let blobs_before = blobs(&disk, None);
-        write(&blobs_before, &bytes(70_000));
-        let mut draft = blobs_before.create("ab7777").expect("a draft");
-        draft.append(&bytes(200_000)).expect("room");
-        std::mem::forget(draft);
+        let blobs_before = blob_store(&disk, None);
+        write_blob(&blobs_before, &test_bytes(70_000));
+        let mut writer = blobs_before.create("ab7777").expect("a writer");
+        writer.append(&test_bytes(200_000)).expect("enough space");
+        std::mem::forget(writer);
         let disk = disk.power_loss(seed);
-        let blobs = blobs(&disk, None);
-        blobs.sweep().expect("a disk");
+        let blobs = blob_store(&disk, None);
+        blobs.remove_abandoned().expect("a disk");
         assert_eq!(blobs.names().expect("a disk"), [NAME]);
-        assert_eq!(disk.list().expect("a disk"), [NAME], "no draft is left");
+        assert_eq!(disk.list().expect("a disk"), [NAME], "no partial file is left");
         let blob = blobs.open(NAME).expect("a disk").expect("a blob");
-        assert_eq!(blob.read(0, 70_000).expect("sound"), bytes(70_000));
+        assert_eq!(blob.read(0, 70_000).expect("intact"), test_bytes(70_000));
     }
 }
 
 #[test]
-fn what_an_earlier_process_left_goes_while_others_are_written() {
+fn abandoned_files_are_removed_but_active_writes_are_not() {
     let disk = MemoryDisk::default();
-    let mut left = blobs(&disk, None).create("ab7777").expect("a draft");
-    left.append(&bytes(200_000)).expect("room");
-    std::mem::forget(left);
-    let blobs = blobs(&disk, None);
-    let mut draft = blobs.create(NAME).expect("a draft");
-    draft.append(&bytes(200_000)).expect("room");
-    assert_eq!(blobs.clone().sweep_in("ab").expect("a disk"), 1);
-    assert_eq!(draft.finish().expect("it is there"), 200_000);
+    let mut abandoned = blob_store(&disk, None).create("ab7777").expect("a writer");
+    abandoned.append(&test_bytes(200_000)).expect("enough space");
+    std::mem::forget(abandoned);
+    let blobs = blob_store(&disk, None);
+    let mut writer = blobs.create(NAME).expect("a writer");
+    writer.append(&test_bytes(200_000)).expect("enough space");
+    assert_eq!(blobs.clone().remove_abandoned_in("ab").expect("a disk"), 1);
+    assert_eq!(writer.finish().expect("the partial file still exists"), 200_000);
     assert_eq!(disk.list().expect("a disk"), [NAME]);
-    assert_eq!(blobs.sweep().expect("a disk"), 0);
+    assert_eq!(blobs.remove_abandoned().expect("a disk"), 0);
 }
 
 #[test]
-fn blobs_are_listed_one_folder_at_a_time() {
+fn blobs_are_listed_one_directory_at_a_time() {
     let disk = MemoryDisk::default();
-    let blobs = blobs(&disk, None);
+    let blobs = blob_store(&disk, None);
     for name in ["ab1", "cd1", "ab2"] {
-        blobs.create(name).expect("a draft").finish().expect("a disk");
+        blobs.create(name).expect("a writer").finish().expect("a disk");
     }
-    assert_eq!(blobs.folders().expect("a disk"), ["ab", "cd"]);
+    assert_eq!(blobs.dir_names().expect("a disk"), ["ab", "cd"]);
     assert_eq!(blobs.names_in("ab").expect("a disk"), ["ab1", "ab2"]);
     assert_eq!(blobs.names_in("cd").expect("a disk"), ["cd1"]);
     assert_eq!(blobs.names().expect("a disk"), ["ab1", "ab2", "cd1"]);
 }
 
 #[test]
-fn a_draft_that_is_dropped_or_fails_leaves_nothing() {
+fn dropped_or_failed_writer_leaves_no_file() {
     let disk = MemoryDisk::default();
-    let blobs = blobs(&disk, None);
-    let mut draft = blobs.create(NAME).expect("a draft");
-    draft.append(b"abc").expect("room");
-    drop(draft);
+    let blobs = blob_store(&disk, None);
+    let mut writer = blobs.create(NAME).expect("a writer");
+    writer.append(b"abc").expect("enough space");
+    drop(writer);
     assert!(disk.list().expect("a disk").is_empty());
     disk.set_capacity(disk.used() + 100);
-    let mut draft = blobs.create(NAME).expect("a draft");
-    let full = draft.append(&bytes(3 * SEGMENT_BYTES));
+    let mut writer = blobs.create(NAME).expect("a writer");
+    let full = writer.append(&test_bytes(3 * SEGMENT_BYTES));
     assert!(matches!(full, Err(StoreError::Full { .. })), "{full:?}");
-    drop(draft);
+    drop(writer);
     disk.set_capacity(u64::MAX);
     assert!(disk.list().expect("a disk").is_empty());
     assert!(blobs.open(NAME).expect("a disk").is_none());
 }
 
 #[test]
-fn what_may_wait_for_room_leaves_some_to_what_may_not() {
+fn append_unless_disk_low_leaves_the_disk_reserve_free() {
     let disk = MemoryDisk::default();
-    let blobs = blobs(&disk, None);
+    let blobs = blob_store(&disk, None);
     let capacity = 40 * SEGMENT_BYTES as u64;
     disk.set_capacity(capacity);
-    let mut draft = blobs.create(NAME).expect("a draft");
-    let piece = bytes(SEGMENT_BYTES);
+    let mut writer = blobs.create(NAME).expect("a writer");
+    let chunk = test_bytes(SEGMENT_BYTES);
     let refused = loop {
-        if let Err(error) = draft.append_if_room(&piece) {
+        if let Err(error) = writer.append_unless_disk_low(&chunk) {
             break error;
         }
     };
     assert!(matches!(refused, StoreError::Full { .. }), "{refused:?}");
-    let left = capacity - disk.used();
-    assert!((capacity / 3..=capacity / 2).contains(&left), "{left} of {capacity}");
-    draft.append(&piece).expect("there is room for what has to be written");
+    let free = capacity - disk.used();
+    assert!((capacity / 3..=capacity / 2).contains(&free), "{free} of {capacity}");
+    writer.append(&chunk).expect("a plain append may use the reserve");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn a_paused_draft_goes_on_where_it_was_whatever_is_lost(
+    fn paused_write_resumes_after_power_loss(
         steps in proptest::collection::vec(0..100_000_usize, 1..5), seed in any::<u64>(),
         unsaved in 0..150_000_usize,
     ) {
         let mut disk = MemoryDisk::default();
-        let content = bytes(steps.iter().sum());
+        let content = test_bytes(steps.iter().sum());
         let mut written = 0;
         for (count, step) in steps.iter().enumerate() {
-            let blobs = blobs(&disk, None);
-            let mut heard = Vec::new();
-            let mut draft = match count {
-                0 => blobs.create_resumable(NAME).expect("a draft"),
+            let blobs = blob_store(&disk, None);
+            let mut replayed = Vec::new();
+            let mut writer = match count {
+                0 => blobs.create_resumable(NAME).expect("a writer"),
                 _ => {
-                    let draft = blobs.resume(NAME, |piece| heard.extend_from_slice(piece));
-                    draft.expect("a disk").expect("it was paused")
+                    let writer = blobs.resume(NAME, |chunk| replayed.extend_from_slice(chunk));
+                    writer.expect("a disk").expect("it was paused")
                 }
             };
-            // At least what was paused; what came after it may have survived too.
-            prop_assert!(draft.bytes() >= written as u64);
-            prop_assert_eq!(&heard[..written.min(heard.len())], &content[..written.min(heard.len())]);
-            prop_assert_eq!(heard.len() as u64, draft.bytes());
-            let have = usize::try_from(draft.bytes()).expect("small");
+            // Everything before the pause survives; later data may survive too.
+            prop_assert!(writer.bytes() >= written as u64);
+            prop_assert_eq!(&replayed[..written.min(replayed.len())], &content[..written.min(replayed.len())]);
+            prop_assert_eq!(replayed.len() as u64, writer.bytes());
+            let have = usize::try_from(writer.bytes()).expect("small");
             if have > written {
-                // Not part of what is written here.
+                // Unsynced filler survived, and it is not part of `content`.
                 return Ok(());
             }
-            draft.append(&content[written..written + step]).expect("room");
-            draft.pause().expect("a disk");
+            writer.append(&content[written..written + step]).expect("enough space");
+            writer.pause().expect("a disk");
             written += step;
-            draft.append(&vec![0xEE; unsaved]).expect("room");
-            std::mem::forget(draft);
+            writer.append(&vec![0xEE; unsaved]).expect("enough space");
+            std::mem::forget(writer);
             disk = disk.power_loss(seed);
         }
-        let blobs = blobs(&disk, None);
-        let draft = blobs.resume(NAME, |_| ()).expect("a disk").expect("it was paused");
-        if draft.bytes() == written as u64 {
-            draft.finish().expect("a disk");
+        let blobs = blob_store(&disk, None);
+        let writer = blobs.resume(NAME, |_| ()).expect("a disk").expect("it was paused");
+        if writer.bytes() == written as u64 {
+            writer.finish().expect("a disk");
             let blob = blobs.open(NAME).expect("a disk").expect("a blob");
-            prop_assert_eq!(blob.read(0, written).expect("sound"), content);
+            prop_assert_eq!(blob.read(0, written).expect("intact"), content);
         }
     }
 }

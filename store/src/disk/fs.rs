@@ -1,12 +1,11 @@
-//! The real disk: one folder of a real file system and real threads.
+//! [`Disk`] implementation for one directory of a real file system, with real threads.
 //!
-//! Adapter of the port in `disk.rs`. It keeps no state beyond the folder, never retries, and
-//! refuses network file systems unless it is told otherwise, because their barriers and locks mean
-//! less than they say.
+//! It has no state besides the path and never retries. It rejects network file systems by default,
+//! because their fsync and locking guarantees are unreliable.
 
-use super::{Disk, DiskFile, DiskLock, DiskThread, FileLock, Pace, Space, Work};
+use super::{Disk, DiskFile, DiskLock, DiskSpace, DiskThread, ExecutionMode, FileLock, ThreadTask};
 use crate::error::StoreError;
-use crate::figures::{SYNC_SECONDS, since_first_asked, timed};
+use crate::stats::{SYNC_SECONDS, monotonic_now, timed};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -15,7 +14,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Magic numbers of file systems that are served over a network (statfs(2)).
+/// The statfs(2) magic numbers of network file systems.
 const NETWORK_FILE_SYSTEMS: [u64; 6] = [
     0x6969,      // NFS
     0x517b,      // SMB
@@ -25,76 +24,76 @@ const NETWORK_FILE_SYSTEMS: [u64; 6] = [
     0x0102_1997, // 9P
 ];
 
-/// One folder of a real file system.
+/// A directory on a real file system.
 #[derive(Clone, Debug)]
 pub struct FsDisk {
-    folder: PathBuf,
-    /// Whether files may be written; if not, none is made either.
+    dir: PathBuf,
+    /// If false, files are opened read-only and no lock file is created.
     writable: bool,
 }
 
 impl FsDisk {
-    /// Opens `folder`, creating it (and its parents) when missing.
+    /// Opens `dir`, creating it and its parents if necessary.
     ///
     /// # Errors
-    /// [`StoreError::Io`] when the folder cannot be made or lies on a network file system.
-    pub fn open(folder: impl Into<PathBuf>) -> Result<Self, StoreError> {
-        let disk = Self::open_anywhere(folder)?;
-        let status = rustix::fs::statfs(&disk.folder)
-            .map_err(|error| StoreError::while_doing("inspect", &disk.folder, &error.into()))?;
+    /// [`StoreError::Io`] if the directory cannot be created or is on a network file system.
+    pub fn open(dir: impl Into<PathBuf>) -> Result<Self, StoreError> {
+        let disk = Self::open_allowing_network_fs(dir)?;
+        let status = rustix::fs::statfs(&disk.dir)
+            .map_err(|error| StoreError::io_during("inspect", &disk.dir, &error.into()))?;
         if NETWORK_FILE_SYSTEMS.contains(&(status.f_type as u64)) {
-            let refusal = io::Error::new(
+            let error = io::Error::new(
                 io::ErrorKind::Unsupported,
-                "it lies on a network file system, whose barriers cannot be relied on; use a local disk",
+                "it is on a network file system, where fsync is unreliable; use a local disk",
             );
-            return Err(StoreError::while_doing("use", &disk.folder, &refusal));
+            return Err(StoreError::io_during("use", &disk.dir, &error));
         }
         Ok(disk)
     }
 
-    /// As [`FsDisk::open`], on any file system. What a power loss does then is between you and your
-    /// server.
+    /// Like [`FsDisk::open`], but accepts any file system. Durability after a power loss then
+    /// depends on the file server.
     ///
     /// # Errors
-    /// [`StoreError::Io`] when the folder cannot be made.
-    pub fn open_anywhere(folder: impl Into<PathBuf>) -> Result<Self, StoreError> {
-        let folder = folder.into();
-        let failed = |error| StoreError::while_doing("create", &folder, &error);
-        let missing: Vec<_> = folder.ancestors().take_while(|path| !path.exists()).collect();
+    /// [`StoreError::Io`] if the directory cannot be created.
+    pub fn open_allowing_network_fs(dir: impl Into<PathBuf>) -> Result<Self, StoreError> {
+        let dir = dir.into();
+        let failed = |error| StoreError::io_during("create", &dir, &error);
+        let missing: Vec<_> = dir.ancestors().take_while(|path| !path.exists()).collect();
         if !missing.is_empty() {
-            std::fs::create_dir_all(&folder).map_err(failed)?;
+            std::fs::create_dir_all(&dir).map_err(failed)?;
         }
-        // The name of a new folder must survive too: it is in its parent.
+        // A new directory is durable only once its parent is synced.
         for parent in missing.iter().filter_map(|path| path.parent()) {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             File::open(parent).and_then(|parent| parent.sync_all()).map_err(failed)?;
         }
-        Ok(Self { folder, writable: true })
+        Ok(Self { dir, writable: true })
     }
 
-    /// A folder that is looked at and not changed: nothing is made, and files are opened for reading alone.
+    /// Uses `dir` for inspection: does not create it, and opens files read-only.
     #[must_use]
-    pub fn to_read(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into(), writable: false }
+    pub fn read_only(dir: impl Into<PathBuf>) -> Self {
+        Self { dir: dir.into(), writable: false }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        debug_assert!(!name.contains('/'), "names of the port have no separators");
-        self.folder.join(name)
+        debug_assert!(!name.contains('/'), "file names must not contain path separators");
+        self.dir.join(name)
     }
 
-    /// The folder.
+    /// Returns the directory's path.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 }
 
 struct FsFile(File);
 
 impl DiskFile for FsFile {
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(into, offset)
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.0.read_exact_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -119,7 +118,7 @@ struct FsThread(JoinHandle<()>);
 impl DiskThread for FsThread {
     fn join(self: Box<Self>) {
         if self.0.thread().id() == std::thread::current().id() {
-            return; // The last handle was dropped by a completion that ran on this very thread.
+            return; // A completion callback on this very thread dropped the last handle.
         }
         if let Err(panic) = self.0.join() {
             std::panic::resume_unwind(panic);
@@ -150,7 +149,7 @@ impl Disk for FsDisk {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(&self.folder)? {
+        for entry in std::fs::read_dir(&self.dir)? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
                 names.push(entry.file_name().to_string_lossy().into_owned());
@@ -160,43 +159,43 @@ impl Disk for FsDisk {
         Ok(names)
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
-        File::open(&self.folder)?.sync_all()
+    fn sync_dir(&self) -> io::Result<()> {
+        File::open(&self.dir)?.sync_all()
     }
 
     fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLock>> {
         let mut options = OpenOptions::new();
         options.read(true).write(self.writable).create(self.writable).truncate(false);
-        Ok(Box::new(FileLock::take(options.open(self.path(name))?)?))
+        Ok(Box::new(FileLock::try_acquire(options.open(self.path(name))?)?))
     }
 
-    fn space(&self) -> Option<Space> {
-        let status = rustix::fs::statvfs(&self.folder).ok()?;
-        Some(Space {
+    fn space(&self) -> Option<DiskSpace> {
+        let status = rustix::fs::statvfs(&self.dir).ok()?;
+        Some(DiskSpace {
             free_bytes: status.f_bavail.saturating_mul(status.f_frsize),
             total_bytes: status.f_blocks.saturating_mul(status.f_frsize),
         })
     }
 
     fn location(&self) -> String {
-        self.folder.display().to_string()
+        self.dir.display().to_string()
     }
 
     fn now(&self) -> Duration {
-        since_first_asked()
+        monotonic_now()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the adapter in which a thread may wait")]
-    fn rest(&self, time: Duration) {
-        std::thread::sleep(time);
+    #[expect(clippy::disallowed_methods, reason = "the real disk may block its thread")]
+    fn sleep(&self, duration: Duration) {
+        std::thread::sleep(duration);
     }
 
-    fn pace(&self) -> Pace {
-        Pace::Threads
+    fn execution_mode(&self) -> ExecutionMode {
+        ExecutionMode::Threads
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the adapter that gives the journal its threads")]
-    fn spawn(&self, name: &str, work: Work) -> io::Result<Box<dyn DiskThread>> {
+    #[expect(clippy::disallowed_methods, reason = "the real disk starts the journal's threads")]
+    fn spawn(&self, name: &str, work: ThreadTask) -> io::Result<Box<dyn DiskThread>> {
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(work)?;
         Ok(Box::new(FsThread(thread)))
     }

@@ -1,20 +1,21 @@
-//! A file that one holder at a time has locked. However its process ends, the operating system unlocks it.
+//! Exclusive advisory file lock. The operating system releases it when the process exits, for
+//! whatever reason.
 
 use std::fs::{File, TryLockError};
 use std::io;
 
 use super::DiskLock;
 
-/// Held, and nothing else.
+/// Guard for a locked file; unlocks it on drop.
 #[derive(Debug)]
 pub struct FileLock(File);
 
 impl FileLock {
-    /// Locks a file, without waiting.
+    /// Locks `file` without blocking.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] when somebody has it; or the disk failed.
-    pub fn take(file: File) -> io::Result<Self> {
+    /// [`io::ErrorKind::WouldBlock`] if it is already locked, or any other I/O error.
+    pub fn try_acquire(file: File) -> io::Result<Self> {
         match file.try_lock() {
             Ok(()) => Ok(Self(file)),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -27,7 +28,8 @@ impl DiskLock for FileLock {}
 
 impl Drop for FileLock {
     fn drop(&mut self) {
-        // A program that is just being started shares the open file until it runs: to close it here would leave the lock there.
+        // Unlock explicitly: a forked child shares the descriptor until it calls exec, so closing
+        // it here would not release the lock.
         let _ = self.0.unlock();
     }
 }
@@ -37,16 +39,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_still_shares_the_open_file_does_not_keep_the_lock() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let open = || File::create(folder.path().join("lock")).expect("writable");
+    fn drop_unlocks_despite_a_duplicated_descriptor() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || File::create(dir.path().join("lock")).expect("writable");
         let file = open();
         let shared = file.try_clone().expect("another handle");
-        let lock = FileLock::take(file).expect("free");
-        let refused = FileLock::take(open()).expect_err("held");
+        let lock = FileLock::try_acquire(file).expect("free");
+        let refused = FileLock::try_acquire(open()).expect_err("held");
         assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
         drop(lock);
-        FileLock::take(open()).expect("free again");
+        FileLock::try_acquire(open()).expect("free again");
         drop(shared);
     }
 }

@@ -1,13 +1,14 @@
-//! The simulated disk: files in memory that can be killed, lose power, fail and fill up.
+//! In-memory [`Disk`] for tests and deterministic simulation. It can simulate a killed process,
+//! power loss, I/O errors and a full disk.
 //!
-//! Adapter of the port in `disk.rs`, for tests and for the deterministic simulation. A *kill* keeps
-//! everything that was written (the operating system survives); a *power loss* keeps what was
-//! synced and, of the rest, a random subset of blocks and even of sectors within a block, and of
-//! the changes of names. A failed barrier behaves as on Linux: the pages are marked clean, so that
-//! a later barrier succeeds although the bytes never reached the disk. It has no threads, no clock
-//! and no randomness of its own: the caller brings the seed.
+//! A *kill* keeps everything that was written, because the page cache survives. A *power loss*
+//! keeps what was synced, plus a random subset of the unsynced blocks, of the sectors within a
+//! block, and of the directory changes. A failed fsync behaves as on Linux: dirty pages are marked
+//! clean, so a later fsync succeeds although the data never reached the disk.
+//!
+//! There are no threads, no clock and no source of randomness: the caller supplies the seed.
 
-use super::{Disk, DiskFile, DiskLock, DiskThread, Pace, Space, Work};
+use super::{Disk, DiskFile, DiskLock, DiskSpace, DiskThread, ExecutionMode, ThreadTask};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,105 +18,107 @@ mod inode;
 
 use inode::{Inode, SplitMix};
 
-/// What the next operation of a kind does instead of succeeding.
+/// An I/O error to inject with [`MemoryDisk::fail_next`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// The next barrier fails, and its bytes are lost to every later one.
+pub enum InjectedFault {
+    /// The next fsync fails, and no later fsync persists the data it covered.
     Sync,
-    /// The next write fails after half of its bytes.
+    /// The next write fails after writing half of its bytes.
     Write,
     /// The next read fails.
     Read,
 }
 
 #[derive(Clone)]
-enum NameChange {
+enum DirChange {
     Create(String, u64),
     Rename(String, String),
     Remove(String),
 }
 
-struct State {
+struct DiskState {
     inodes: BTreeMap<u64, Inode>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    unsynced: Vec<NameChange>,
+    unsynced: Vec<DirChange>,
     next_inode: u64,
-    life: u64,
+    incarnation: u64,
     locked: BTreeSet<String>,
-    faults: Vec<Fault>,
+    faults: Vec<InjectedFault>,
     operations_left: Option<u64>,
     operations: u64,
     capacity: u64,
-    pace: Pace,
+    execution_mode: ExecutionMode,
 }
 
-/// A simulated disk. Clones share it: keep one to reopen it after a kill or a power loss.
+/// A simulated disk. Clones share its state: keep one to reopen the disk after a kill or a power
+/// loss.
 #[derive(Clone)]
 pub struct MemoryDisk {
-    state: Arc<Mutex<State>>,
-    life: u64,
+    state: Arc<Mutex<DiskState>>,
+    incarnation: u64,
 }
 
 impl Default for MemoryDisk {
     fn default() -> Self {
-        Self::new(Pace::Inline)
+        Self::new(ExecutionMode::Inline)
     }
 }
 
 impl MemoryDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     ///
     /// # Panics
-    /// With [`Pace::Threads`]: a simulated disk has none.
+    /// If given `ExecutionMode::Threads`, which a simulated disk does not support.
     #[must_use]
-    pub fn new(pace: Pace) -> Self {
-        assert!(pace != Pace::Threads, "a simulated disk has no threads");
-        let state = State {
+    pub fn new(execution_mode: ExecutionMode) -> Self {
+        assert!(execution_mode != ExecutionMode::Threads, "a simulated disk has no threads");
+        let state = DiskState {
             inodes: BTreeMap::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
             unsynced: Vec::new(),
             next_inode: 1,
-            life: 0,
+            incarnation: 0,
             locked: BTreeSet::new(),
             faults: Vec::new(),
             operations_left: None,
             operations: 0,
             capacity: u64::MAX,
-            pace,
+            execution_mode,
         };
-        Self { state: Arc::new(Mutex::new(state)), life: 0 }
+        Self { state: Arc::new(Mutex::new(state)), incarnation: 0 }
     }
 
-    /// Ends the life of all handles, as SIGKILL does: what was written stays, locks are released.
-    /// The returned handle is the next life.
+    /// Simulates SIGKILL: written data is kept, locks are released and all existing handles fail
+    /// from now on. Returns the handle for the restarted process.
     #[must_use]
     pub fn kill(&self) -> Self {
         let mut state = self.state.lock();
-        state.life += 1;
+        state.incarnation += 1;
         state.locked.clear();
         state.faults.clear();
         state.operations_left = None;
         state.inodes.values_mut().for_each(|inode| inode.handles = 0);
-        Self { state: Arc::clone(&self.state), life: state.life }
+        Self { state: Arc::clone(&self.state), incarnation: state.incarnation }
     }
 
-    /// As [`MemoryDisk::kill`], and of what was not synced a random subset is lost.
+    /// Like [`MemoryDisk::kill`], but also loses a subset of the unsynced changes, chosen by
+    /// `seed`.
     #[must_use]
     pub fn power_loss(&self, seed: u64) -> Self {
         let next = self.kill();
-        let mut random = SplitMix(seed);
+        let mut rng = SplitMix(seed);
         let mut state = self.state.lock();
         let mut names = std::mem::take(&mut state.durable_names);
         for change in std::mem::take(&mut state.unsynced) {
-            if random.below(2) == 1 {
-                change_name(&mut names, change);
+            if rng.below(2) == 1 {
+                apply_dir_change(&mut names, change);
             }
         }
         state.inodes.retain(|id, _| names.values().any(|inode| inode == id));
         for inode in state.inodes.values_mut() {
-            inode.lose_power(&mut random);
+            inode.lose_power(&mut rng);
         }
         state.durable_names.clone_from(&names);
         state.names = names;
@@ -123,106 +126,108 @@ impl MemoryDisk {
         next
     }
 
-    /// Lets `operations` more changes (writes, barriers, changes of names and lengths) happen; all
-    /// later ones fail, as if the machine had stopped there. Follow with [`MemoryDisk::kill`] or
+    /// Allows `operations` more mutations (writes, fsyncs, directory and length changes) and fails
+    /// all later ones, as if the machine had stopped. Follow with [`MemoryDisk::kill`] or
     /// [`MemoryDisk::power_loss`].
     pub fn stop_after(&self, operations: u64) {
         self.state.lock().operations_left = Some(operations);
     }
 
-    /// How many changes there were so far.
+    /// Returns the number of mutations so far.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
     }
 
-    /// Makes the next operation of its kind fail.
-    pub fn fail_next(&self, fault: Fault) {
+    /// Makes the next operation of the given kind fail.
+    pub fn fail_next(&self, fault: InjectedFault) {
         self.state.lock().faults.push(fault);
     }
 
-    /// Bounds the sum of all files; growth beyond fails as on a full disk.
+    /// Limits the total size of all files. Growing beyond it fails as on a full disk.
     pub fn set_capacity(&self, bytes: u64) {
         self.state.lock().capacity = bytes;
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all files in bytes.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.state.lock().used()
     }
 
-    /// A disk of its own with what programs see on this one now.
+    /// Returns an independent disk with the currently visible contents of this one, synced or not.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let copied = Self::new(Pace::Inline);
+        let copy = Self::new(ExecutionMode::Inline);
         let state = self.state.lock();
         for (name, inode) in &state.names {
-            copied.put(name, state.inodes[inode].bytes().to_vec());
+            copy.put(name, state.inodes[inode].bytes().to_vec());
         }
         drop(state);
-        copied
+        copy
     }
 
-    /// A disk of its own with what would be left if the power failed now and nothing survived that was not synced.
+    /// Returns an independent disk with only the synced contents of this one: what a power loss
+    /// would leave if no unsynced change survived.
     #[must_use]
-    pub fn platter(&self) -> Self {
-        let copied = Self::new(Pace::Inline);
+    pub fn durable_copy(&self) -> Self {
+        let copy = Self::new(ExecutionMode::Inline);
         let state = self.state.lock();
         for (name, inode) in &state.durable_names {
-            copied.put(name, state.inodes[inode].platter().to_vec());
+            copy.put(name, state.inodes[inode].durable_bytes().to_vec());
         }
         drop(state);
-        copied
+        copy
     }
 
-    /// A copy of a file, for a test that damages it.
+    /// Returns a copy of a file's contents.
     ///
     /// # Errors
-    /// `NotFound`.
+    /// `NotFound` if the file does not exist.
     pub fn contents(&self, name: &str) -> io::Result<Vec<u8>> {
         let state = self.state.lock();
         Ok(state.inodes[&state.inode(name)?].bytes().to_vec())
     }
 
-    /// Flips the bits of `mask` in one byte of a file, in memory and on the platter, as decay does.
+    /// Simulates bit rot: XORs `mask` into one byte of a file, in both its cached and its durable
+    /// contents.
     ///
     /// # Errors
-    /// `NotFound`, also when the file is shorter.
-    pub fn damage(&self, name: &str, offset: u64, mask: u8) -> io::Result<()> {
+    /// `NotFound` if the file does not exist or is too short.
+    pub fn flip_bits(&self, name: &str, offset: u64, mask: u8) -> io::Result<()> {
         let mut state = self.state.lock();
         let inode = state.inode(name)?;
-        file(&mut state, inode)?.damage(offset, mask)
+        inode_mut(&mut state, inode)?.flip_bits(offset, mask)
     }
 
-    /// Puts a file on the disk, durably, as damage does: past all barriers.
+    /// Creates or replaces a file durably, without an fsync. Tests use it to plant corrupt files.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.state.lock();
         let id = state.next_inode;
         state.next_inode += 1;
-        state.inodes.insert(id, Inode::durable(bytes));
+        state.inodes.insert(id, Inode::with_durable_contents(bytes));
         state.names.insert(name.to_owned(), id);
         state.durable_names.insert(name.to_owned(), id);
     }
 }
 
-fn change_name(names: &mut BTreeMap<String, u64>, change: NameChange) {
+fn apply_dir_change(names: &mut BTreeMap<String, u64>, change: DirChange) {
     match change {
-        NameChange::Create(name, inode) => {
+        DirChange::Create(name, inode) => {
             names.insert(name, inode);
         }
-        NameChange::Rename(from, to) => {
+        DirChange::Rename(from, to) => {
             if let Some(inode) = names.remove(&from) {
                 names.insert(to, inode);
             }
         }
-        NameChange::Remove(name) => {
+        DirChange::Remove(name) => {
             names.remove(&name);
         }
     }
 }
 
-impl State {
+impl DiskState {
     fn used(&self) -> u64 {
         let named: BTreeSet<u64> = self.names.values().copied().collect();
         named.iter().map(|id| self.inodes[id].bytes().len() as u64).sum()
@@ -232,9 +237,9 @@ impl State {
         self.names.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Counts a change and says whether the machine still runs.
-    fn change(&mut self, life: u64) -> io::Result<()> {
-        self.alive(life)?;
+    /// Counts a mutation. Fails if the simulated process was killed or the machine has stopped.
+    fn begin_mutation(&mut self, incarnation: u64) -> io::Result<()> {
+        self.check_alive(incarnation)?;
         match &mut self.operations_left {
             Some(0) => return Err(io::Error::other("the simulated machine has stopped")),
             Some(left) => *left -= 1,
@@ -244,31 +249,32 @@ impl State {
         Ok(())
     }
 
-    fn alive(&self, life: u64) -> io::Result<()> {
-        if self.life == life {
+    fn check_alive(&self, incarnation: u64) -> io::Result<()> {
+        if self.incarnation == incarnation {
             return Ok(());
         }
         Err(io::Error::other("the simulated process was killed"))
     }
 
-    fn take_fault(&mut self, fault: Fault) -> io::Result<()> {
-        let Some(at) = self.faults.iter().position(|planned| *planned == fault) else {
+    fn take_fault(&mut self, fault: InjectedFault) -> io::Result<()> {
+        let Some(at) = self.faults.iter().position(|injected| *injected == fault) else {
             return Ok(());
         };
         self.faults.remove(at);
-        Err(io::Error::other(format!("planned fault: {fault:?}")))
+        Err(io::Error::other(format!("injected fault: {fault:?}")))
     }
 
-    fn rename(&mut self, change: NameChange) {
+    fn record_dir_change(&mut self, change: DirChange) {
         self.unsynced.push(change.clone());
-        change_name(&mut self.names, change);
+        apply_dir_change(&mut self.names, change);
     }
 
-    /// Frees files that have no name, now or after any power loss, and no handle.
-    fn collect(&mut self) {
+    /// Frees inodes that have no open handle and no name, neither now nor after any possible power
+    /// loss.
+    fn free_unreferenced_inodes(&mut self) {
         let created = self.unsynced.iter().filter_map(|change| match change {
-            NameChange::Create(_, inode) => Some(inode),
-            NameChange::Rename(..) | NameChange::Remove(_) => None,
+            DirChange::Create(_, inode) => Some(inode),
+            DirChange::Rename(..) | DirChange::Remove(_) => None,
         });
         let named: BTreeSet<u64> = self
             .names
@@ -280,7 +286,7 @@ impl State {
         self.inodes.retain(|id, inode| inode.handles > 0 || named.contains(id));
     }
 
-    fn handle(&mut self, disk: &MemoryDisk, inode: u64) -> Arc<dyn DiskFile> {
+    fn open_handle(&mut self, disk: &MemoryDisk, inode: u64) -> Arc<dyn DiskFile> {
         if let Some(file) = self.inodes.get_mut(&inode) {
             file.handles += 1;
         }
@@ -294,79 +300,82 @@ struct MemoryFile {
 }
 
 impl MemoryFile {
-    fn with<T>(&self, use_it: impl FnOnce(&mut State, u64) -> io::Result<T>) -> io::Result<T> {
+    fn with_state<T>(
+        &self,
+        operation: impl FnOnce(&mut DiskState, u64) -> io::Result<T>,
+    ) -> io::Result<T> {
         let mut state = self.disk.state.lock();
-        state.alive(self.disk.life)?;
-        use_it(&mut state, self.inode)
+        state.check_alive(self.disk.incarnation)?;
+        operation(&mut state, self.inode)
     }
 }
 
 impl Drop for MemoryFile {
     fn drop(&mut self) {
         let mut state = self.disk.state.lock();
-        if state.life != self.disk.life {
+        if state.incarnation != self.disk.incarnation {
             return;
         }
         if let Some(file) = state.inodes.get_mut(&self.inode) {
             file.handles -= 1;
         }
-        state.collect();
+        state.free_unreferenced_inodes();
     }
 }
 
-fn file(state: &mut State, inode: u64) -> io::Result<&mut Inode> {
+fn inode_mut(state: &mut DiskState, inode: u64) -> io::Result<&mut Inode> {
     state.inodes.get_mut(&inode).ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
 impl DiskFile for MemoryFile {
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        self.with(|state, inode| {
-            state.take_fault(Fault::Read)?;
-            file(state, inode)?.read(into, offset)
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.with_state(|state, inode| {
+            state.take_fault(InjectedFault::Read)?;
+            inode_mut(state, inode)?.read(buffer, offset)
         })
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.with(|state, inode| {
-            state.change(self.disk.life)?;
+        self.with_state(|state, inode| {
+            state.begin_mutation(self.disk.incarnation)?;
             let end = offset + bytes.len() as u64;
-            let growth = end.saturating_sub(file(state, inode)?.bytes().len() as u64);
+            let growth = end.saturating_sub(inode_mut(state, inode)?.bytes().len() as u64);
             if state.used().saturating_add(growth) > state.capacity {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            if let Err(error) = state.take_fault(Fault::Write) {
-                file(state, inode)?.write(&bytes[..bytes.len() / 2], offset);
+            if let Err(error) = state.take_fault(InjectedFault::Write) {
+                inode_mut(state, inode)?.write(&bytes[..bytes.len() / 2], offset);
                 return Err(error);
             }
-            file(state, inode)?.write(bytes, offset);
+            inode_mut(state, inode)?.write(bytes, offset);
             Ok(())
         })
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.with(|state, inode| {
-            state.change(self.disk.life)?;
-            if let Err(error) = state.take_fault(Fault::Sync) {
-                file(state, inode)?.forget_dirty();
+        self.with_state(|state, inode| {
+            state.begin_mutation(self.disk.incarnation)?;
+            if let Err(error) = state.take_fault(InjectedFault::Sync) {
+                inode_mut(state, inode)?.mark_clean();
                 return Err(error);
             }
-            file(state, inode)?.sync();
+            inode_mut(state, inode)?.sync();
             Ok(())
         })
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.with(|state, inode| Ok(file(state, inode)?.bytes().len() as u64))
+        self.with_state(|state, inode| Ok(inode_mut(state, inode)?.bytes().len() as u64))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.with(|state, inode| {
-            state.change(self.disk.life)?;
-            let growth = len.saturating_sub(file(state, inode)?.bytes().len() as u64);
+        self.with_state(|state, inode| {
+            state.begin_mutation(self.disk.incarnation)?;
+            let growth = len.saturating_sub(inode_mut(state, inode)?.bytes().len() as u64);
             if state.used().saturating_add(growth) > state.capacity {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            file(state, inode)?.set_len(len);
+            inode_mut(state, inode)?.set_len(len);
             Ok(())
         })
     }
@@ -382,7 +391,7 @@ impl DiskLock for MemoryLock {}
 impl Drop for MemoryLock {
     fn drop(&mut self) {
         let mut state = self.disk.state.lock();
-        if state.life == self.disk.life {
+        if state.incarnation == self.disk.incarnation {
             state.locked.remove(&self.name);
         }
     }
@@ -391,77 +400,77 @@ impl Drop for MemoryLock {
 impl Disk for MemoryDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state.lock();
-        state.alive(self.life)?;
+        state.check_alive(self.incarnation)?;
         let inode = state.inode(name)?;
-        Ok(state.handle(self, inode))
+        Ok(state.open_handle(self, inode))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state.lock();
-        state.change(self.life)?;
+        state.begin_mutation(self.incarnation)?;
         let inode = state.next_inode;
         state.next_inode += 1;
         state.inodes.insert(inode, Inode::default());
-        state.rename(NameChange::Create(name.to_owned(), inode));
-        Ok(state.handle(self, inode))
+        state.record_dir_change(DirChange::Create(name.to_owned(), inode));
+        Ok(state.open_handle(self, inode))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.change(self.life)?;
+        state.begin_mutation(self.incarnation)?;
         state.inode(from)?;
-        state.rename(NameChange::Rename(from.to_owned(), to.to_owned()));
+        state.record_dir_change(DirChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.change(self.life)?;
+        state.begin_mutation(self.incarnation)?;
         state.inode(name)?;
-        state.rename(NameChange::Remove(name.to_owned()));
+        state.record_dir_change(DirChange::Remove(name.to_owned()));
         Ok(())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
         let state = self.state.lock();
-        state.alive(self.life)?;
+        state.check_alive(self.incarnation)?;
         Ok(state.names.keys().cloned().collect())
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.change(self.life)?;
-        state.take_fault(Fault::Sync)?;
+        state.begin_mutation(self.incarnation)?;
+        state.take_fault(InjectedFault::Sync)?;
         state.durable_names = state.names.clone();
         state.unsynced.clear();
-        state.collect();
+        state.free_unreferenced_inodes();
         Ok(())
     }
 
     fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLock>> {
         let mut state = self.state.lock();
-        state.alive(self.life)?;
+        state.check_alive(self.incarnation)?;
         if !state.locked.insert(name.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(Box::new(MemoryLock { disk: self.clone(), name: name.to_owned() }))
     }
 
-    fn space(&self) -> Option<Space> {
+    fn space(&self) -> Option<DiskSpace> {
         let state = self.state.lock();
         let free_bytes = state.capacity.saturating_sub(state.used());
-        Some(Space { free_bytes, total_bytes: state.capacity })
+        Some(DiskSpace { free_bytes, total_bytes: state.capacity })
     }
 
     fn location(&self) -> String {
         "memory".to_owned()
     }
 
-    fn pace(&self) -> Pace {
-        self.state.lock().pace
+    fn execution_mode(&self) -> ExecutionMode {
+        self.state.lock().execution_mode
     }
 
-    fn spawn(&self, _name: &str, _work: Work) -> io::Result<Box<dyn DiskThread>> {
+    fn spawn(&self, _name: &str, _work: ThreadTask) -> io::Result<Box<dyn DiskThread>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }
@@ -471,22 +480,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_synced_is_seen_by_programs_and_is_not_on_the_platter() {
+    fn unsynced_changes_are_visible_but_not_durable() {
         let disk = MemoryDisk::default();
-        let (old, new) = (disk.create("old").expect("room"), disk.create("new").expect("room"));
-        disk.remove("new").expect("it is there");
-        disk.sync_folder().expect("no fault is planned");
-        old.write_at(b"durable", 0).expect("room");
-        old.sync_data().expect("no fault is planned");
-        old.write_at(b"pending", 0).expect("room");
+        let (old, new) =
+            (disk.create("old").expect("enough space"), disk.create("new").expect("enough space"));
+        disk.remove("new").expect("the file exists");
+        disk.sync_dir().expect("no fault is injected");
+        old.write_at(b"durable", 0).expect("enough space");
+        old.sync_data().expect("no fault is injected");
+        old.write_at(b"pending", 0).expect("enough space");
         drop(new);
-        disk.create("later").expect("room");
-        let (copy, platter) = (disk.copy(), disk.platter());
-        assert_eq!(copy.contents("old").expect("it is there"), b"pending");
-        assert_eq!(platter.contents("old").expect("it is there"), b"durable");
-        assert!(copy.contents("later").is_ok() && platter.contents("later").is_err());
-        // They are disks of their own.
-        copy.open("old").expect("it is there").write_at(b"elsewhere", 0).expect("room");
-        assert_eq!(disk.contents("old").expect("it is there"), b"pending");
+        disk.create("later").expect("enough space");
+        let (copy, durable) = (disk.copy(), disk.durable_copy());
+        assert_eq!(copy.contents("old").expect("the file exists"), b"pending");
+        assert_eq!(durable.contents("old").expect("the file exists"), b"durable");
+        assert!(copy.contents("later").is_ok() && durable.contents("later").is_err());
+        // Copies are independent of the original.
+        copy.open("old").expect("the file exists").write_at(b"elsewhere", 0).expect("enough space");
+        assert_eq!(disk.contents("old").expect("the file exists"), b"pending");
     }
 }

@@ -1,158 +1,166 @@
-//! One group's log as its callers see it: an index of all entries in memory and the payloads of
-//! recent ones.
+//! The in-memory state of one group's log: an index of all entries and a cache of recent payloads.
 //!
-//! Law: what a call submitted is visible when the call returns, before it is durable. Every entry
-//! is in the cache until the writer has told its place on disk, so that a read never misses. The
-//! index is bounded by the caller's purges, the cache by the configuration.
+//! A submitted change is visible as soon as the call returns, before it is durable. An entry stays
+//! cached at least until the writer has published its location on disk, so it is always readable.
+//! Purges bound the index, and the configuration bounds the cache.
 
-use super::format::Kind;
-use super::segments::{Place, Segments};
-use super::written::Written;
+use super::format::RecordKind;
+use super::metadata::GroupMetadata;
+use super::segments::{RecordLocation, SegmentSet};
 use super::{GroupState, LogPosition};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 
-/// One entry in the index.
+/// The index's information about one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Slot {
+pub(crate) struct IndexSlot {
     pub(crate) term: u64,
     pub(crate) node: u64,
-    /// Where it is on disk; segment 0 while the writer has not told.
-    pub(crate) place: Place,
-    /// Tells an entry from one that had the same index and was truncated.
+    /// Location on disk. Its segment is 0 until the writer publishes it.
+    pub(crate) location: RecordLocation,
+    /// Distinguishes this entry from a truncated one with the same index.
     pub(crate) generation: u32,
     pub(crate) entry_kind: u8,
 }
 
-/// One group, shared by its handles, the writer and the chores.
+/// One Raft group, shared by its handles, the writer and the maintenance thread.
 pub(crate) struct Group {
     pub(crate) id: u32,
-    state: Mutex<Entries>,
+    state: Mutex<LogIndex>,
 }
 
-/// What the mutex of a group guards.
-pub(crate) struct Entries {
-    /// State as of the last call, ahead of the writer's.
-    pub(crate) written: Written,
-    slots: VecDeque<Slot>,
-    /// Payloads of the last entries.
+/// A group's metadata, entry index and payload cache.
+pub(crate) struct LogIndex {
+    /// Includes all submitted calls, so it runs ahead of the writer's copy.
+    pub(crate) metadata: GroupMetadata,
+    slots: VecDeque<IndexSlot>,
+    /// Payloads of the newest entries.
     cache: VecDeque<Bytes>,
     cache_bytes: usize,
     generation: u32,
 }
 
 impl Group {
-    pub(crate) fn new(id: u32, written: Written, slots: VecDeque<Slot>) -> Self {
-        debug_assert_eq!(written.entries(), slots.len() as u64);
+    pub(crate) fn new(id: u32, metadata: GroupMetadata, slots: VecDeque<IndexSlot>) -> Self {
+        debug_assert_eq!(metadata.entry_count(), slots.len() as u64);
         let state =
-            Entries { written, slots, cache: VecDeque::new(), cache_bytes: 0, generation: 0 };
+            LogIndex { metadata, slots, cache: VecDeque::new(), cache_bytes: 0, generation: 0 };
         Self { id, state: Mutex::new(state) }
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Entries> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LogIndex> {
         self.state.lock()
     }
 
-    /// The writer tells where it put entries: `(index, place, kind)` in the order of the operation.
-    pub(crate) fn publish(
+    /// Records where the writer put the entries of one operation, given as
+    /// `(kind, index, location)`, and trims the cache.
+    pub(crate) fn publish_locations(
         &self,
         generation: u32,
-        places: impl Iterator<Item = (Kind, u64, Place)>,
-        segments: &Segments,
+        locations: impl Iterator<Item = (RecordKind, u64, RecordLocation)>,
+        segments: &SegmentSet,
         cache_bytes_max: usize,
     ) {
-        let mut entries = self.state.lock();
+        let mut log = self.state.lock();
         let mut live = segments.live();
-        for (kind, index, place) in places {
-            let Some(slot) = entries.slot_mut(index) else {
+        for (kind, index, location) in locations {
+            let Some(slot) = log.slot_mut(index) else {
                 continue;
             };
-            let wanted = match kind {
-                Kind::Entry => slot.generation == generation && !slot.place.is_known(),
-                // A copy is as good as the entry, if the entry is still the one that was copied.
-                Kind::Moved => slot.generation <= generation && slot.place.is_known(),
+            let is_current = match kind {
+                RecordKind::Entry => slot.generation == generation && !slot.location.is_known(),
+                // Use the copy only if the entry was not replaced after it was copied.
+                RecordKind::Moved => slot.generation <= generation && slot.location.is_known(),
                 _ => false,
             };
-            if wanted {
-                live.remove(slot.place);
-                live.add(place);
-                slot.place = place;
+            if is_current {
+                live.remove(slot.location);
+                live.add(location);
+                slot.location = location;
             }
         }
         drop(live);
-        entries.evict(cache_bytes_max);
+        log.evict(cache_bytes_max);
     }
 }
 
-impl Entries {
+impl LogIndex {
     pub(crate) fn generation(&self) -> u32 {
         self.generation
     }
 
-    pub(crate) fn slot(&self, index: u64) -> Option<&Slot> {
-        let at = index.checked_sub(self.written.first)?;
+    pub(crate) fn slot(&self, index: u64) -> Option<&IndexSlot> {
+        let at = index.checked_sub(self.metadata.first)?;
         self.slots.get(usize::try_from(at).ok()?)
     }
 
-    fn slot_mut(&mut self, index: u64) -> Option<&mut Slot> {
-        let at = index.checked_sub(self.written.first)?;
+    fn slot_mut(&mut self, index: u64) -> Option<&mut IndexSlot> {
+        let at = index.checked_sub(self.metadata.first)?;
         self.slots.get_mut(usize::try_from(at).ok()?)
     }
 
-    pub(crate) fn slots(&self) -> impl Iterator<Item = (u64, &Slot)> {
-        (self.written.first..).zip(&self.slots)
+    pub(crate) fn slots(&self) -> impl Iterator<Item = (u64, &IndexSlot)> {
+        (self.metadata.first..).zip(&self.slots)
     }
 
-    /// The payload, if it is in memory.
+    /// Returns the payload if it is cached.
     pub(crate) fn cached(&self, index: u64) -> Option<&Bytes> {
-        let at = usize::try_from(index.checked_sub(self.written.first)?).ok()?;
+        let at = usize::try_from(index.checked_sub(self.metadata.first)?).ok()?;
         self.cache.get(at.checked_sub(self.slots.len() - self.cache.len())?)
     }
 
-    /// Where the position of `index` is known: an entry or the purged position.
+    /// Returns the position of `index` if it is an entry or the purged position.
     pub(crate) fn position(&self, index: u64) -> Option<LogPosition> {
-        if let Some(purged) = self.written.purged.filter(|purged| purged.index == index) {
+        if let Some(purged) = self.metadata.purged.filter(|purged| purged.index == index) {
             return Some(purged);
         }
         self.slot(index).map(|slot| LogPosition { term: slot.term, node: slot.node, index })
     }
 
-    /// Adds entries; `written` is the state with them.
-    pub(crate) fn extend(&mut self, written: Written, added: impl Iterator<Item = (Slot, Bytes)>) {
+    /// Appends entries. `metadata` must already include them.
+    pub(crate) fn extend(
+        &mut self,
+        metadata: GroupMetadata,
+        added: impl Iterator<Item = (IndexSlot, Bytes)>,
+    ) {
         for (slot, payload) in added {
             self.cache_bytes += payload.len();
-            self.slots.push_back(Slot { generation: self.generation, ..slot });
+            self.slots.push_back(IndexSlot { generation: self.generation, ..slot });
             self.cache.push_back(payload);
         }
-        self.written = written;
-        assert_eq!(self.written.entries(), self.slots.len() as u64, "the index has every entry");
+        self.metadata = metadata;
+        assert_eq!(
+            self.metadata.entry_count(),
+            self.slots.len() as u64,
+            "the index has every entry"
+        );
     }
 
-    /// Brings index and cache in line with `written` after entries were removed, at the front or at
-    /// the back.
-    pub(crate) fn shrink(&mut self, first_before: u64, segments: &Segments) {
-        let entries = usize::try_from(self.written.entries()).expect("the index is in memory");
-        let gone = self.written.first.saturating_sub(first_before);
-        let at_front = usize::try_from(gone).unwrap_or(usize::MAX).min(self.slots.len());
+    /// Updates the index and the cache to match `metadata` after a purge or a truncation.
+    pub(crate) fn drop_removed_entries(&mut self, previous_first: u64, segments: &SegmentSet) {
+        let entry_count =
+            usize::try_from(self.metadata.entry_count()).expect("the index is in memory");
+        let purged_count = self.metadata.first.saturating_sub(previous_first);
+        let at_front = usize::try_from(purged_count).unwrap_or(usize::MAX).min(self.slots.len());
         let mut live = segments.live();
         for slot in self.slots.drain(..at_front) {
-            live.remove(slot.place);
+            live.remove(slot.location);
         }
         while self.cache.len() > self.slots.len() {
             self.cache_bytes -= self.cache.pop_front().map_or(0, |payload| payload.len());
         }
-        if self.slots.len() > entries {
-            // Whatever the writer still tells about the removed entries is out of date.
+        if self.slots.len() > entry_count {
+            // Invalidates locations that the writer has yet to publish for the truncated entries.
             self.generation += 1;
         }
-        while self.slots.len() > entries {
+        while self.slots.len() > entry_count {
             if let Some(slot) = self.slots.pop_back() {
-                live.remove(slot.place);
+                live.remove(slot.location);
             }
             self.cache_bytes -= self.cache.pop_back().map_or(0, |payload| payload.len());
         }
-        assert_eq!(entries, self.slots.len(), "the index has every entry and no other");
+        assert_eq!(entry_count, self.slots.len(), "the index has every entry and no other");
     }
 
     fn evict(&mut self, cache_bytes_max: usize) {
@@ -161,7 +169,7 @@ impl Entries {
             let Some(slot) = self.slots.get(oldest) else {
                 return;
             };
-            if !slot.place.is_known() {
+            if !slot.location.is_known() {
                 return;
             }
             self.cache_bytes -= self.cache.pop_front().map_or(0, |payload| payload.len());
@@ -169,7 +177,7 @@ impl Entries {
     }
 
     pub(crate) fn state(&self) -> GroupState {
-        let Written { vote, committed, purged, first, last } = self.written.clone();
+        let GroupMetadata { vote, committed, purged, first, last } = self.metadata.clone();
         GroupState { vote, committed, first, last, purged }
     }
 }

@@ -1,207 +1,214 @@
-//! The handle of one group: the calls that Raft makes.
+//! [`GroupLog`], the interface through which a Raft group uses the journal.
 //!
-//! Law: calls of one group are in the order in which they were made; what they did is visible when
-//! they return. A call that makes no sense (a gap, entries before the purged position) is a broken
-//! invariant above and panics, before anything is changed.
+//! A group's calls take effect in order and are visible when they return. An invalid call (a gap in
+//! the indexes, or entries before the purged position) is a bug in the caller, and panics before
+//! anything is changed.
 
-use super::format::{Kind, PAYLOAD_BYTES_MAX, RecordHeader};
-use super::group::{Entries, Group, Slot};
-use super::queue::{Encoded, Operation};
-use super::segments::Place;
-use super::shared::Shared;
-use super::written::Written;
-use super::{Done, GroupState, LogPosition, LogRecord, VOTE_BYTES_MAX};
+use super::format::{PAYLOAD_BYTES_MAX, RecordHeader, RecordKind};
+use super::group::{Group, IndexSlot, LogIndex};
+use super::metadata::GroupMetadata;
+use super::queue::{EncodedRecord, QueuedOperation};
+use super::segments::RecordLocation;
+use super::shared::JournalShared;
+use super::{CompletionCallback, GroupState, LogPosition, LogRecord, VOTE_BYTES_MAX};
 use crate::error::StoreError;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A read that meets a segment which goes away under it starts again; an entry goes away at most
-/// twice (copied, purged).
+/// A read restarts if a segment is removed under it. That happens at most twice per entry: when it
+/// is copied and when it is purged.
 const READ_ATTEMPTS_MAX: usize = 8;
 
-/// The log of one group; cheap to clone.
+/// Handle to one Raft group's log. Cheap to clone.
 #[derive(Clone)]
 pub struct GroupLog {
-    shared: Arc<Shared>,
+    shared: Arc<JournalShared>,
     group: Arc<Group>,
 }
 
-enum Found {
-    Ready(LogRecord),
-    OnDisk(u64, Slot),
+enum EntryLookup {
+    Cached(LogRecord),
+    OnDisk(u64, IndexSlot),
 }
 
 impl GroupLog {
-    pub(crate) fn new(shared: Arc<Shared>, id: u32) -> Self {
-        let group =
-            Arc::clone(
-                shared.groups.lock().entry(id).or_insert_with(|| {
-                    Arc::new(Group::new(id, Written::default(), VecDeque::new()))
-                }),
-            );
+    pub(crate) fn new(shared: Arc<JournalShared>, id: u32) -> Self {
+        let group = Arc::clone(shared.groups.lock().entry(id).or_insert_with(|| {
+            Arc::new(Group::new(id, GroupMetadata::default(), VecDeque::new()))
+        }));
         Self { shared, group }
     }
 
-    /// Which group this is.
+    /// Returns the group's id.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.group.id
     }
 
-    /// Appends records; they are readable on return, `done` runs after the barrier.
-    /// [`StoreError::Full`] leaves the log as it was.
+    /// Appends entries. They are readable on return, and `done` runs after the fsync. If it reports
+    /// [`StoreError::Full`], the log is unchanged.
     ///
     /// # Panics
-    /// When the first index does not follow the last record, or the indices have gaps.
-    pub fn append(&self, records: Vec<LogRecord>, done: Done) {
-        self.shared.queue.wait_for_room();
+    /// If the first index does not follow the last entry, or the indexes have gaps.
+    pub fn append(&self, records: Vec<LogRecord>, done: CompletionCallback) {
+        self.shared.queue.wait_for_capacity();
         let encoded: Vec<_> = records.iter().map(|record| self.encode(record)).collect();
-        let mut entries = self.group.lock();
-        let mut written = entries.written.clone();
+        let mut log = self.group.lock();
+        let mut metadata = log.metadata.clone();
         for record in &records {
-            let header = RecordHeader::new(Kind::Entry, self.group.id, Some(record.position()));
-            let applied = written.apply(&header, &[]);
-            assert_eq!(applied, Ok(()), "group {}: appends are dense", self.group.id);
+            let header =
+                RecordHeader::new(RecordKind::Entry, self.group.id, Some(record.position()));
+            let applied = metadata.apply(&header, &[]);
+            assert_eq!(
+                applied,
+                Ok(()),
+                "group {}: appended indexes must be consecutive",
+                self.group.id
+            );
         }
-        let operation = self.operation(&entries, done);
-        if let Err(refused) = self.shared.queue.push_entries(operation, &encoded) {
-            drop(entries);
-            if refused.full {
-                self.shared.chores.prepare();
-                self.shared.attend();
+        let operation = self.operation(&log, done);
+        if let Err(rejected) = self.shared.queue.push_entries(operation, &encoded) {
+            drop(log);
+            if rejected.disk_full {
+                self.shared.maintenance.schedule_prepare();
+                self.shared.drive();
             }
-            refused.answer(self.shared.location());
+            rejected.notify_caller(self.shared.location());
             return;
         }
         let added = records.into_iter().zip(&encoded).map(|(record, encoded)| {
             let bytes = u32::try_from(encoded.bytes()).expect("payloads are bounded");
-            let slot = Slot {
+            let slot = IndexSlot {
                 term: record.term,
                 node: record.node,
-                place: Place { bytes, ..Place::default() },
+                location: RecordLocation { bytes, ..RecordLocation::default() },
                 generation: 0,
                 entry_kind: record.kind,
             };
             (slot, record.payload)
         });
-        entries.extend(written, added);
-        drop(entries);
-        self.shared.attend();
+        log.extend(metadata, added);
+        drop(log);
+        self.shared.drive();
     }
 
-    fn encode(&self, record: &LogRecord) -> Encoded {
-        assert!(record.payload.len() <= PAYLOAD_BYTES_MAX, "payloads have at most 64 MiB");
-        let mut header = RecordHeader::new(Kind::Entry, self.group.id, Some(record.position()));
+    fn encode(&self, record: &LogRecord) -> EncodedRecord {
+        assert!(record.payload.len() <= PAYLOAD_BYTES_MAX, "a payload must not exceed 64 MiB");
+        let mut header =
+            RecordHeader::new(RecordKind::Entry, self.group.id, Some(record.position()));
         header.entry_kind = record.kind;
-        let payload = self.shared.seal(&mut header, record.payload.clone());
-        Encoded::new(header, payload)
+        let payload = self.shared.encrypt(&mut header, record.payload.clone());
+        EncodedRecord::new(header, payload)
     }
 
-    fn operation(&self, entries: &Entries, done: Done) -> Operation {
-        Operation {
+    fn operation(&self, log: &LogIndex, done: CompletionCallback) -> QueuedOperation {
+        QueuedOperation {
             group: Some(Arc::clone(&self.group)),
-            generation: entries.generation(),
+            generation: log.generation(),
             records: 0,
             done: Some(done),
         }
     }
 
-    /// Saves the vote; durable when `done` runs, and before any entry appended later is.
+    /// Saves the vote. It is durable when `done` runs, and before any entry appended later.
     ///
     /// # Panics
-    /// When the vote has more than [`VOTE_BYTES_MAX`] bytes.
-    pub fn save_vote(&self, vote: Bytes, done: Done) {
-        assert!(vote.len() <= VOTE_BYTES_MAX, "a vote is a few numbers");
-        let header = RecordHeader::new(Kind::Vote, self.group.id, None);
-        self.change(header, vote, done);
+    /// If the vote is longer than [`VOTE_BYTES_MAX`].
+    pub fn save_vote(&self, vote: Bytes, done: CompletionCallback) {
+        assert!(vote.len() <= VOTE_BYTES_MAX, "vote too long");
+        let header = RecordHeader::new(RecordKind::Vote, self.group.id, None);
+        self.submit(header, vote, done);
     }
 
-    /// Saves the committed position with the next batch, whenever that is. A later one replaces it.
+    /// Saves the committed position lazily: it is written with the next batch, unless a later call
+    /// replaces it first.
     ///
     /// # Panics
-    /// When it has more than [`VOTE_BYTES_MAX`] bytes.
+    /// If it is longer than [`VOTE_BYTES_MAX`].
     pub fn save_committed(&self, committed: Bytes) {
-        assert!(committed.len() <= VOTE_BYTES_MAX, "a committed position is a few numbers");
-        let mut entries = self.group.lock();
-        entries.written.committed = Some(committed.clone());
-        self.shared.queue.set_lazy(self.group.id, committed);
+        assert!(committed.len() <= VOTE_BYTES_MAX, "committed position too long");
+        let mut log = self.group.lock();
+        log.metadata.committed = Some(committed.clone());
+        self.shared.queue.set_lazy_committed(self.group.id, committed);
     }
 
-    /// Removes all records after `index`; all that there are, if `None`.
+    /// Removes all entries after `index`, or all entries if it is `None`.
     ///
     /// # Panics
-    /// When `index` lies before the purged position.
-    pub fn truncate_after(&self, index: Option<u64>, done: Done) {
-        let entries = self.group.lock();
-        let last = entries.written.last;
+    /// If `index` is before the purged position.
+    pub fn truncate_after(&self, index: Option<u64>, done: CompletionCallback) {
+        let log = self.group.lock();
+        let last = log.metadata.last;
         let keep = match index {
-            None => entries.written.purged,
+            None => log.metadata.purged,
             Some(index) if last.is_none_or(|last| last.index <= index) => last,
             Some(index) => {
-                let purged = entries.written.purged.map(|purged| purged.index);
+                let purged = log.metadata.purged.map(|purged| purged.index);
                 assert!(purged <= Some(index), "group {}: {index} was purged", self.group.id);
-                entries.position(index)
+                log.position(index)
             }
         };
-        self.change_locked(
-            entries,
-            RecordHeader::new(Kind::Truncate, self.group.id, keep),
+        self.submit_locked(
+            log,
+            RecordHeader::new(RecordKind::Truncate, self.group.id, keep),
             Bytes::new(),
             done,
         );
     }
 
-    /// Removes all records up to and including `upto`, which may lie beyond the last one (after a
-    /// snapshot). The space is given back in the background. Purging what was purged changes
-    /// nothing.
-    pub fn purge(&self, upto: LogPosition, done: Done) {
-        let entries = self.group.lock();
-        let upto = match entries.written.purged {
+    /// Removes all entries up to and including `upto`, which may be past the last entry (after
+    /// installing a snapshot). Disk space is reclaimed in the background. Purging an already purged
+    /// position changes nothing.
+    pub fn purge(&self, upto: LogPosition, done: CompletionCallback) {
+        let log = self.group.lock();
+        let upto = match log.metadata.purged {
             Some(purged) if purged.index >= upto.index => purged,
             _ => upto,
         };
-        self.change_locked(
-            entries,
-            RecordHeader::new(Kind::Purge, self.group.id, Some(upto)),
+        self.submit_locked(
+            log,
+            RecordHeader::new(RecordKind::Purge, self.group.id, Some(upto)),
             Bytes::new(),
             done,
         );
     }
 
-    fn change(&self, header: RecordHeader, payload: Bytes, done: Done) {
-        self.change_locked(self.group.lock(), header, payload, done);
+    fn submit(&self, header: RecordHeader, payload: Bytes, done: CompletionCallback) {
+        self.submit_locked(self.group.lock(), header, payload, done);
     }
 
-    fn change_locked(
+    fn submit_locked(
         &self,
-        mut entries: parking_lot::MutexGuard<'_, Entries>,
+        mut log: parking_lot::MutexGuard<'_, LogIndex>,
         header: RecordHeader,
         payload: Bytes,
-        done: Done,
+        done: CompletionCallback,
     ) {
-        let mut written = entries.written.clone();
-        let applied = written.apply(&header, &payload);
+        let mut metadata = log.metadata.clone();
+        let applied = metadata.apply(&header, &payload);
         assert_eq!(applied, Ok(()), "group {}", self.group.id);
-        let operation = self.operation(&entries, done);
-        if let Err(refused) = self.shared.queue.push(operation, &[Encoded::new(header, payload)]) {
-            drop(entries);
-            refused.answer(self.shared.location());
+        let operation = self.operation(&log, done);
+        if let Err(rejected) =
+            self.shared.queue.push(operation, &[EncodedRecord::new(header, payload)])
+        {
+            drop(log);
+            rejected.notify_caller(self.shared.location());
             return;
         }
-        let first_before = entries.written.first;
-        entries.written = written;
-        entries.shrink(first_before, &self.shared.segments);
-        drop(entries);
-        self.shared.attend();
+        let previous_first = log.metadata.first;
+        log.metadata = metadata;
+        log.drop_removed_entries(previous_first, &self.shared.segments);
+        drop(log);
+        self.shared.drive();
     }
 
-    /// Reads records of `[from, to_exclusive)`, as far as they exist, until their payloads exceed
-    /// `bytes_max`; at least one if there is one.
+    /// Reads the existing entries in `[from, to_exclusive)`, up to a total size of `bytes_max`.
+    /// Returns at least one entry if the range has any.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`], [`StoreError::WrongKey`] or a failure of the disk. Each of them is
-    /// fatal for the node.
+    /// [`StoreError::Corrupt`], [`StoreError::WrongKey`] or an I/O error. All are fatal for the
+    /// node.
     pub fn read(
         &self,
         from: u64,
@@ -209,18 +216,18 @@ impl GroupLog {
         bytes_max: usize,
     ) -> Result<Vec<LogRecord>, StoreError> {
         'attempts: for _ in 0..READ_ATTEMPTS_MAX {
-            let found = self.find(from, to_exclusive, bytes_max);
-            let mut records = Vec::with_capacity(found.len());
-            for found in found {
-                match found {
-                    Found::Ready(record) => records.push(record),
-                    Found::OnDisk(index, slot) => {
+            let lookup = self.look_up_entries(from, to_exclusive, bytes_max);
+            let mut records = Vec::with_capacity(lookup.len());
+            for lookup in lookup {
+                match lookup {
+                    EntryLookup::Cached(record) => records.push(record),
+                    EntryLookup::OnDisk(index, slot) => {
                         let Some((header, payload)) =
-                            self.shared.load(self.group.id, index, &slot)?
+                            self.shared.read_entry(self.group.id, index, &slot)?
                         else {
                             continue 'attempts;
                         };
-                        let payload = self.shared.unseal(&header, payload)?;
+                        let payload = self.shared.decrypt(&header, payload)?;
                         let LogPosition { term, node, index } = header.position;
                         records.push(LogRecord {
                             index,
@@ -234,44 +241,57 @@ impl GroupLog {
             }
             return Ok(records);
         }
-        let what = format!("entry {from} of group {} is in a segment that is gone", self.group.id);
-        Err(StoreError::corrupt(self.shared.location(), 0, what))
+        let detail = format!(
+            "entry {from} of group {} is in a segment that no longer exists",
+            self.group.id
+        );
+        Err(StoreError::corrupt(self.shared.location(), 0, detail))
     }
 
-    fn find(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Vec<Found> {
-        let entries = self.group.lock();
-        let mut found = Vec::new();
+    fn look_up_entries(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Vec<EntryLookup> {
+        let log = self.group.lock();
+        let mut lookups = Vec::new();
         let mut bytes = 0;
-        for index in from.max(entries.written.first)..to_exclusive {
-            let Some(slot) = entries.slot(index) else {
+        for index in from.max(log.metadata.first)..to_exclusive {
+            let Some(slot) = log.slot(index) else {
                 break;
             };
-            let payload = entries.cached(index);
-            bytes += payload.map_or(slot.place.bytes as usize, Bytes::len);
-            if bytes > bytes_max && !found.is_empty() {
+            let payload = log.cached(index);
+            bytes += payload.map_or(slot.location.bytes as usize, Bytes::len);
+            if bytes > bytes_max && !lookups.is_empty() {
                 break;
             }
-            found.push(match payload.cloned() {
-                Some(payload) => Found::Ready(LogRecord {
+            lookups.push(match payload.cloned() {
+                Some(payload) => EntryLookup::Cached(LogRecord {
                     index,
                     term: slot.term,
                     node: slot.node,
                     kind: slot.entry_kind,
                     payload,
                 }),
-                None => Found::OnDisk(index, *slot),
+                None => EntryLookup::OnDisk(index, *slot),
             });
         }
-        found
+        lookups
     }
 
-    /// Term and node of the record at `index`, without reading it; also of the purged position.
+    /// Returns the position of the entry at `index` without reading from disk. Also works for the
+    /// purged position.
     #[must_use]
     pub fn position(&self, index: u64) -> Option<LogPosition> {
         self.group.lock().position(index)
     }
 
-    /// What the group has, with all that was submitted so far.
+    /// Declares that this log again holds everything that a cut batch may have held (see
+    /// [`super::Journal::suspect_groups`]). It takes effect at once, and across restarts only
+    /// after all that was submitted so far is durable.
+    pub fn clear_suspicion(&self) {
+        if self.shared.suspects.clear(self.group.id) {
+            super::maintenance::remove_marker_when_durable(&self.shared, self.group.id);
+        }
+    }
+
+    /// Returns the group's state, including changes that are not yet durable.
     #[must_use]
     pub fn state(&self) -> GroupState {
         self.group.lock().state()

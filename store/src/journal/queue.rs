@@ -1,12 +1,12 @@
-//! The queue in front of the writer: what all groups submit, in one order, already encoded.
+//! The write queue: the encoded operations of all groups, in one total order, grouped into batches
+//! for the writer.
 //!
-//! Law W1: one order for the whole journal. Callers encode under a short lock and wake the writer
-//! only if it sleeps; while one batch is being synced the next one gathers here. Bounded: a caller
-//! waits when too much is queued (on a disk with threads; without threads the caller itself empties
-//! the queue).
+//! Callers copy their records in under a short lock and wake the writer only if it is asleep. While
+//! one batch is being synced, the next accumulates here. The queue is bounded: an append blocks
+//! while too much is queued. On a disk without threads, the caller drains the queue itself.
 
-use super::Done;
-use super::format::{BATCH_HEADER_BYTES, Kind, RECORD_HEADER_BYTES, RecordHeader};
+use super::CompletionCallback;
+use super::format::{BATCH_HEADER_BYTES, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::group::Group;
 use crate::error::StoreError;
 use bytes::Bytes;
@@ -14,23 +14,24 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// More than this waiting means that the disk stands still; the rooms above bound their proposals
-/// far below.
+/// Appends block above this. Reaching it means that the disk has stalled, because the higher layers
+/// limit their proposals to far less.
 pub(crate) const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Buffers kept for reuse; one is being written, one fills.
+/// Buffers kept for reuse: one is being written while the other fills.
 const SPARE_BUFFERS: usize = 2;
-/// A spare buffer larger than this is given back.
+/// A larger buffer is freed instead of reused.
 const SPARE_BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// One record as submitted.
-pub(crate) struct Encoded {
+/// An encoded record whose checksum does not yet cover its offset.
+pub(crate) struct EncodedRecord {
     header: [u8; RECORD_HEADER_BYTES],
     payload: Bytes,
 }
 
-impl Encoded {
+impl EncodedRecord {
     pub(crate) fn new(mut header: RecordHeader, payload: Bytes) -> Self {
-        header.payload = u32::try_from(payload.len()).expect("payloads are bounded by the caller");
+        header.payload_len =
+            u32::try_from(payload.len()).expect("payloads are bounded by the caller");
         Self { header: header.encode(&payload), payload }
     }
 
@@ -44,26 +45,26 @@ impl Encoded {
     }
 }
 
-/// Records of one call, or the part of them that one chunk holds.
-pub(crate) struct Operation {
-    /// To whom the places of the records are told.
+/// The records of one call, or the part of them that is in one batch.
+pub(crate) struct QueuedOperation {
+    /// The group to which the writer publishes the records' locations.
     pub(crate) group: Option<Arc<Group>>,
     /// The group's generation when the call was made.
     pub(crate) generation: u32,
     /// Number of records.
     pub(crate) records: u32,
-    /// Runs after the barrier.
-    pub(crate) done: Option<Done>,
+    /// Runs after the fsync.
+    pub(crate) done: Option<CompletionCallback>,
 }
 
-/// What becomes one batch.
-pub(crate) struct Chunk {
-    /// Room for the batch's header, then the records.
+/// Queued records that will be written as one batch.
+pub(crate) struct PendingBatch {
+    /// Space for the batch header, followed by the records.
     pub(crate) buffer: Vec<u8>,
-    pub(crate) operations: Vec<Operation>,
+    pub(crate) operations: Vec<QueuedOperation>,
 }
 
-impl Chunk {
+impl PendingBatch {
     fn new(mut buffer: Vec<u8>) -> Self {
         buffer.clear();
         buffer.resize(BATCH_HEADER_BYTES, 0);
@@ -77,199 +78,218 @@ impl Chunk {
 }
 
 #[derive(Default)]
-struct State {
-    chunks: VecDeque<Chunk>,
-    /// Queued and not yet durable, with the batch that is being written.
+struct QueueState {
+    batches: VecDeque<PendingBatch>,
+    /// Bytes that are not yet durable, including the batch being written.
     bytes: usize,
-    /// Committed positions that travel with the next batch.
-    lazy: BTreeMap<u32, Bytes>,
-    spare: Vec<Vec<u8>>,
-    asleep: bool,
+    /// Committed positions, by group, to be written with the next batch.
+    lazy_committed: BTreeMap<u32, Bytes>,
+    spare_buffers: Vec<Vec<u8>>,
+    writer_asleep: bool,
     closed: bool,
-    /// The disk could not give another segment.
-    full: bool,
+    /// The next segment could not be allocated.
+    disk_full: bool,
     /// Bytes left in the active segment.
-    room: u64,
+    segment_free_bytes: u64,
 }
 
-/// See the module.
-pub(crate) struct Queue {
-    state: Mutex<State>,
-    work: Condvar,
+/// Bounded queue of batches between the callers and the writer.
+pub(crate) struct WriteQueue {
+    state: Mutex<QueueState>,
+    batch_ready: Condvar,
     drained: Condvar,
-    chunk_bytes_max: usize,
-    /// Room that entries leave to votes, truncations and purges on a full disk.
-    reserve: u64,
+    batch_bytes_max: usize,
+    /// Space that entries must leave free for votes, truncations and purges on a full disk.
+    reserve_bytes: u64,
 }
 
-impl Queue {
-    pub(crate) fn new(chunk_bytes_max: usize, reserve: u64, room: u64) -> Self {
-        let state = Mutex::new(State { room, ..State::default() });
-        let (work, drained) = (Condvar::new(), Condvar::new());
-        Self { state, work, drained, chunk_bytes_max, reserve }
+impl WriteQueue {
+    pub(crate) fn new(batch_bytes_max: usize, reserve_bytes: u64, segment_free_bytes: u64) -> Self {
+        let state = Mutex::new(QueueState { segment_free_bytes, ..QueueState::default() });
+        let (batch_ready, drained) = (Condvar::new(), Condvar::new());
+        Self { state, batch_ready, drained, batch_bytes_max, reserve_bytes }
     }
 
-    /// Waits until there is room for another call (for threads).
-    pub(crate) fn wait_for_room(&self) {
+    /// Blocks until the queue is within [`QUEUE_BYTES_MAX`] or closed.
+    pub(crate) fn wait_for_capacity(&self) {
         let mut state = self.state.lock();
         while state.bytes > QUEUE_BYTES_MAX && !state.closed {
             self.drained.wait(&mut state);
         }
     }
 
-    /// Queues records of one call. Gives the completion back when the journal is closed.
-    pub(crate) fn push(&self, operation: Operation, records: &[Encoded]) -> Result<(), Refused> {
-        self.push_to(self.state.lock(), operation, records)
+    /// Queues the records of one call. If the journal is closed, the error hands the completion
+    /// callback back.
+    pub(crate) fn push(
+        &self,
+        operation: QueuedOperation,
+        records: &[EncodedRecord],
+    ) -> Result<(), RejectedOperation> {
+        self.push_locked(self.state.lock(), operation, records)
     }
 
-    /// As [`Queue::push`] for entries, which a full disk refuses.
+    /// Like [`WriteQueue::push`], but for log entries, which are also rejected on a full disk.
     pub(crate) fn push_entries(
         &self,
-        operation: Operation,
-        records: &[Encoded],
-    ) -> Result<(), Refused> {
+        operation: QueuedOperation,
+        records: &[EncodedRecord],
+    ) -> Result<(), RejectedOperation> {
         let state = self.state.lock();
-        if state.full {
-            let bytes: usize = records.iter().map(Encoded::bytes).sum();
-            if (state.bytes + bytes) as u64 + self.reserve > state.room {
-                return Err(Refused { done: operation.done, full: true });
+        if state.disk_full {
+            let bytes: usize = records.iter().map(EncodedRecord::bytes).sum();
+            if (state.bytes + bytes) as u64 + self.reserve_bytes > state.segment_free_bytes {
+                return Err(RejectedOperation { done: operation.done, disk_full: true });
             }
         }
-        self.push_to(state, operation, records)
+        self.push_locked(state, operation, records)
     }
 
-    fn push_to(
+    fn push_locked(
         &self,
-        mut state: MutexGuard<'_, State>,
-        mut operation: Operation,
-        records: &[Encoded],
-    ) -> Result<(), Refused> {
+        mut state: MutexGuard<'_, QueueState>,
+        mut operation: QueuedOperation,
+        records: &[EncodedRecord],
+    ) -> Result<(), RejectedOperation> {
         if state.closed {
-            return Err(Refused { done: operation.done, full: false });
+            return Err(RejectedOperation { done: operation.done, disk_full: false });
         }
         let done = operation.done.take();
         operation.records = 0;
         for record in records {
             let bytes = record.bytes();
-            let fits = state.chunks.back().is_some_and(|chunk| {
-                chunk.buffer.len() + bytes <= self.chunk_bytes_max || chunk.is_empty()
+            let fits = state.batches.back().is_some_and(|batch| {
+                batch.buffer.len() + bytes <= self.batch_bytes_max || batch.is_empty()
             });
             if !fits {
-                let part = Operation { group: operation.group.clone(), done: None, ..operation };
+                let part =
+                    QueuedOperation { group: operation.group.clone(), done: None, ..operation };
                 if part.records > 0 {
-                    let chunk = state.chunks.back_mut().expect("it holds the records so far");
-                    chunk.operations.push(part);
+                    let batch = state.batches.back_mut().expect("it holds the records so far");
+                    batch.operations.push(part);
                     operation.records = 0;
                 }
-                let buffer = state.spare.pop().unwrap_or_default();
-                state.chunks.push_back(Chunk::new(buffer));
+                let buffer = state.spare_buffers.pop().unwrap_or_default();
+                state.batches.push_back(PendingBatch::new(buffer));
             }
             state.bytes += bytes;
-            let chunk = state.chunks.back_mut().expect("it was just made");
-            record.write_to(&mut chunk.buffer);
+            let batch = state.batches.back_mut().expect("it was just made");
+            record.write_to(&mut batch.buffer);
             operation.records += 1;
         }
-        if state.chunks.is_empty() {
-            let buffer = state.spare.pop().unwrap_or_default();
-            state.chunks.push_back(Chunk::new(buffer));
+        if state.batches.is_empty() {
+            let buffer = state.spare_buffers.pop().unwrap_or_default();
+            state.batches.push_back(PendingBatch::new(buffer));
         }
         operation.done = done;
-        state.chunks.back_mut().expect("it was just made").operations.push(operation);
-        if std::mem::take(&mut state.asleep) {
+        state.batches.back_mut().expect("it was just made").operations.push(operation);
+        if std::mem::take(&mut state.writer_asleep) {
             drop(state);
-            self.work.notify_one();
+            self.batch_ready.notify_one();
         }
         Ok(())
     }
 
-    /// Replaces the committed position that travels with the next batch. Wakes nobody.
-    pub(crate) fn set_lazy(&self, group: u32, committed: Bytes) {
-        self.state.lock().lazy.insert(group, committed);
+    /// Sets the committed position to write with the next batch. Does not wake the writer.
+    pub(crate) fn set_lazy_committed(&self, group: u32, committed: Bytes) {
+        self.state.lock().lazy_committed.insert(group, committed);
     }
 
-    /// The next batch, if there is one.
-    pub(crate) fn take(&self) -> Option<Chunk> {
-        Self::take_from(&mut self.state.lock())
+    /// Removes and returns the next batch, if any.
+    pub(crate) fn try_pop(&self) -> Option<PendingBatch> {
+        Self::pop_locked(&mut self.state.lock())
     }
 
-    /// The next batch; waits for it. `None` once the queue is closed and empty.
-    pub(crate) fn wait(&self) -> Option<Chunk> {
+    /// Waits for the next batch. Returns `None` once the queue is closed and empty.
+    pub(crate) fn pop_blocking(&self) -> Option<PendingBatch> {
         let mut state = self.state.lock();
         loop {
-            if let Some(chunk) = Self::take_from(&mut state) {
-                return Some(chunk);
+            if let Some(batch) = Self::pop_locked(&mut state) {
+                return Some(batch);
             }
             if state.closed {
                 return None;
             }
-            state.asleep = true;
-            self.work.wait(&mut state);
-            state.asleep = false;
+            state.writer_asleep = true;
+            self.batch_ready.wait(&mut state);
+            state.writer_asleep = false;
         }
     }
 
-    fn take_from(state: &mut State) -> Option<Chunk> {
-        let mut chunk = match state.chunks.pop_front() {
-            Some(chunk) => chunk,
-            None if state.closed && !state.lazy.is_empty() => Chunk::new(Vec::new()),
+    fn pop_locked(state: &mut QueueState) -> Option<PendingBatch> {
+        let mut batch = match state.batches.pop_front() {
+            Some(batch) => batch,
+            None if state.closed && !state.lazy_committed.is_empty() => {
+                PendingBatch::new(Vec::new())
+            }
             None => return None,
         };
-        if state.chunks.is_empty() && !state.lazy.is_empty() {
-            for (group, committed) in std::mem::take(&mut state.lazy) {
-                let record =
-                    Encoded::new(RecordHeader::new(Kind::Committed, group, None), committed);
+        if state.batches.is_empty() && !state.lazy_committed.is_empty() {
+            for (group, committed) in std::mem::take(&mut state.lazy_committed) {
+                let record = EncodedRecord::new(
+                    RecordHeader::new(RecordKind::Committed, group, None),
+                    committed,
+                );
                 state.bytes += record.bytes();
-                record.write_to(&mut chunk.buffer);
-                let plain = Operation { group: None, generation: 0, records: 1, done: None };
-                chunk.operations.push(plain);
+                record.write_to(&mut batch.buffer);
+                let operation =
+                    QueuedOperation { group: None, generation: 0, records: 1, done: None };
+                batch.operations.push(operation);
             }
         }
-        Some(chunk)
+        Some(batch)
     }
 
-    /// Tells that a taken batch has been dealt with and how much room the active segment has left.
-    pub(crate) fn finished(&self, chunk: Chunk, taken_bytes: usize, room: u64) {
+    /// Releases a processed batch's queue capacity and buffer, and updates the free space of the
+    /// active segment.
+    pub(crate) fn finish_batch(
+        &self,
+        batch: PendingBatch,
+        taken_bytes: usize,
+        segment_free_bytes: u64,
+    ) {
         let mut state = self.state.lock();
         state.bytes -= taken_bytes;
-        state.room = room;
-        if state.spare.len() < SPARE_BUFFERS && chunk.buffer.capacity() <= SPARE_BUFFER_BYTES_MAX {
-            state.spare.push(chunk.buffer);
+        state.segment_free_bytes = segment_free_bytes;
+        if state.spare_buffers.len() < SPARE_BUFFERS
+            && batch.buffer.capacity() <= SPARE_BUFFER_BYTES_MAX
+        {
+            state.spare_buffers.push(batch.buffer);
         }
         drop(state);
         self.drained.notify_all();
     }
 
-    pub(crate) fn set_full(&self, full: bool) {
-        self.state.lock().full = full;
+    pub(crate) fn set_disk_full(&self, disk_full: bool) {
+        self.state.lock().disk_full = disk_full;
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.state.lock().full
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.state.lock().disk_full
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {
         self.state.lock().bytes
     }
 
-    /// Nothing more is accepted; the writer empties the queue and ends.
+    /// Rejects further operations. The writer drains the queue and exits.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
-        self.work.notify_all();
+        self.batch_ready.notify_all();
         self.drained.notify_all();
     }
 }
 
-/// A call that was not queued.
-pub(crate) struct Refused {
-    done: Option<Done>,
-    /// Because the disk is full, not because the journal is closed.
-    pub(crate) full: bool,
+/// An operation that was not queued.
+pub(crate) struct RejectedOperation {
+    done: Option<CompletionCallback>,
+    /// True if the disk is full, false if the journal is closed.
+    pub(crate) disk_full: bool,
 }
 
-impl Refused {
-    /// Tells the caller.
-    pub(crate) fn answer(self, path: String) {
-        let error = if self.full { StoreError::Full { path } } else { StoreError::Closed };
+impl RejectedOperation {
+    /// Runs the completion callback with the matching error.
+    pub(crate) fn notify_caller(self, path: String) {
+        let error = if self.disk_full { StoreError::Full { path } } else { StoreError::Closed };
         if let Some(done) = self.done {
             done(Err(error));
         }

@@ -1,43 +1,53 @@
-//! Reading a journal back after a stop, clean or not (rules W5 and W7).
+//! Journal recovery: reads the segments back after a clean shutdown or a crash.
 //!
-//! Law: every byte that is adopted has been checked. Only the batch that was being written may be
-//! damaged; it was never acknowledged and is cut. All other damage refuses to open, with the file
-//! and the offset. What is adopted is made durable again before anybody is told of it: it may have
-//! come from a page cache that never reached the disk.
+//! Invariant: every recovered byte has been verified. Only the last batch may be damaged, and it is
+//! truncated. Unless it is provably incomplete it may have been acknowledged, so all groups become
+//! suspect (see `suspects`). With any other damage, opening fails and names the file and offset.
+//! Recovered data is synced again before it is used: it may have been read from the page cache
+//! without ever having reached the disk.
 
 use super::JournalConfig;
 use super::format::{
-    BATCH_HEADER_BYTES, BadHeader, Kind, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+    BATCH_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
+    SegmentHeaderError,
 };
-use super::found::FoundGroup;
-use super::scan::{Scan, Stop};
-use super::segments::{Files, Place, Segment, Segments, is_spare, segment_name, segment_number};
-use super::writer::{SEAL_BYTES, Writer};
-use super::written::Written;
+use super::metadata::GroupMetadata;
+use super::replay::RecoveredGroup;
+use super::scan::{BadTail, ScanStop, SegmentScanner};
+use super::segments::{
+    RecordLocation, Segment, SegmentFiles, SegmentSet, is_spare, segment_name, segment_number,
+};
+use super::suspects::SuspectGroups;
+use super::writer::{JournalWriter, SEAL_BATCH_BYTES};
 use crate::disk::Disk;
 use crate::error::StoreError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Empty segments after the one that is written to. The writer makes one in a hurry, and before it
-/// has said in the old one that it goes on there, the chores may have made the one after that.
-const AHEAD_MAX: u32 = 2;
+/// Maximum number of empty segments after the active one. The writer may create one on demand, and
+/// before it has sealed the old segment, the maintenance thread may preallocate another.
+const EMPTY_SEGMENTS_AHEAD_MAX: u32 = 2;
 
-/// A journal as found.
-pub(crate) struct Found {
-    pub(crate) segments: Segments,
-    pub(crate) writer: Writer,
-    pub(crate) groups: BTreeMap<u32, FoundGroup>,
+/// The state from which a recovered journal continues.
+pub(crate) struct RecoveredJournal {
+    pub(crate) segments: SegmentSet,
+    pub(crate) writer: JournalWriter,
+    pub(crate) suspects: SuspectGroups,
+    pub(crate) groups: BTreeMap<u32, RecoveredGroup>,
 }
 
-/// Finds out what the folder holds, makes it durable, and removes what is left over.
-pub(crate) fn recover(disk: Arc<dyn Disk>, config: &JournalConfig) -> Result<Found, StoreError> {
-    let at = |error| StoreError::while_doing("list", disk.location(), &error);
-    let names = disk.list().map_err(at)?;
-    for draft in names.iter().filter(|name| name.ends_with(".draft")) {
-        disk.remove(draft).map_err(at)?;
+/// Reads the journal in `disk`, makes it durable and removes leftover files. Creates the first
+/// segment if there is none.
+pub(crate) fn recover(
+    disk: Arc<dyn Disk>,
+    config: &JournalConfig,
+) -> Result<RecoveredJournal, StoreError> {
+    let io_error = |error| StoreError::io_during("list", disk.location(), &error);
+    let names = disk.list().map_err(io_error)?;
+    for temp_file in names.iter().filter(|name| name.ends_with(".draft")) {
+        disk.remove(temp_file).map_err(io_error)?;
     }
-    let mut files = Files {
+    let mut files = SegmentFiles {
         by_number: BTreeMap::new(),
         prepared: None,
         spares: names.iter().filter(|name| is_spare(name)).cloned().collect(),
@@ -48,66 +58,111 @@ pub(crate) fn recover(disk: Arc<dyn Disk>, config: &JournalConfig) -> Result<Fou
         epoch = epoch.max(header.epoch);
         files.by_number.insert(number, segment);
     }
-    drop_odd_spares(&*disk, config, &mut files)?;
+    remove_wrong_size_spares(&*disk, config, &mut files)?;
+    let suspects = SuspectGroups::load(Arc::clone(&disk), &names);
     if files.by_number.is_empty() {
-        let segments = Segments::new(disk, config.identity, config.segment_bytes, 1, files);
-        let writer = Writer::begin(segments.first()?);
-        return Ok(Found { segments, writer, groups: BTreeMap::new() });
+        let segments = SegmentSet::new(disk, config.identity, config.segment_bytes, 1, files);
+        let writer = JournalWriter::new(segments.create_first()?);
+        return Ok(RecoveredJournal { segments, writer, suspects, groups: BTreeMap::new() });
     }
-    let mut reader = Reader::new(newest_run(&files));
+    let mut reader = RecoveryReader::new(newest_contiguous_segments(&files), config);
     let writer = reader.read_all()?;
-    reader.complete(writer.oldest)?;
-    adopt(&*disk, config, &reader, &writer)?;
-    // The writer goes on in the very next one; one after that would be left out.
+    reader.verify_complete(writer.oldest_segment)?;
+    report_cut(&reader, &writer, &suspects)?;
+    resync_tail(&*disk, config, &reader, &writer)?;
+    // The writer continues in the very next segment, so any later one would be skipped.
     for number in files.by_number.split_off(&(writer.active.number + 2)).into_keys() {
         let name = segment_name(number);
-        disk.remove(&name).map_err(|error| StoreError::while_doing("remove", &name, &error))?;
+        disk.remove(&name).map_err(|error| StoreError::io_during("remove", &name, &error))?;
     }
     files.prepared =
         files.by_number.keys().next_back().copied().filter(|last| *last > writer.active.number);
-    let segments = Segments::new(disk, config.identity, config.segment_bytes, epoch + 1, files);
+    let segments = SegmentSet::new(disk, config.identity, config.segment_bytes, epoch + 1, files);
     for slot in reader.groups.values().flat_map(|group| &group.slots) {
-        segments.live().add(slot.place);
+        segments.live().add(slot.location);
     }
-    segments.remove_before(writer.oldest)?;
-    Ok(Found { segments, writer, groups: reader.groups })
+    segments.remove_before(writer.oldest_segment)?;
+    Ok(RecoveredJournal { segments, writer, suspects, groups: reader.groups })
 }
 
-/// A journal as read by somebody who changes nothing.
-pub(crate) struct Seen {
-    /// Number and bytes of each segment.
+/// Logs that the last batch is cut and, if it may have been acknowledged, marks all groups as
+/// suspect: a damaged record does not reliably identify its group. Must precede [`resync_tail`],
+/// which erases the evidence.
+fn report_cut(
+    reader: &RecoveryReader,
+    writer: &JournalWriter,
+    suspects: &SuspectGroups,
+) -> Result<(), StoreError> {
+    let (segment, offset) = (segment_name(writer.active.number), writer.offset);
+    match reader.bad_tail {
+        Some(BadTail { is_incomplete: true, .. }) => {
+            tracing::info!(segment, offset, "cutting an incomplete last batch off the journal");
+        }
+        Some(BadTail { is_incomplete: false, .. }) => {
+            tracing::error!(
+                segment,
+                offset,
+                "cutting a damaged last batch off the journal; it may have been acknowledged"
+            );
+            suspects.mark(reader.groups.keys().copied())?;
+        }
+        None => {}
+    }
+    let groups = suspects.groups();
+    if !groups.is_empty() {
+        tracing::warn!(
+            ?groups,
+            "these groups may have lost entries in a cut journal batch; this node does not vote in \
+             them until it has heard from a leader or from all other voters"
+        );
+    }
+    Ok(())
+}
+
+/// The result of reading a journal without modifying it.
+pub(crate) struct JournalContents {
+    /// Number and size in bytes of each segment.
     pub(crate) segments: Vec<(u32, u64)>,
     pub(crate) oldest: u32,
-    pub(crate) groups: BTreeMap<u32, FoundGroup>,
+    pub(crate) groups: BTreeMap<u32, RecoveredGroup>,
 }
 
-/// Whose journal this is, as its first segment says.
-pub(crate) fn identity(disk: &dyn Disk) -> Result<[u8; 16], StoreError> {
-    let at = |error| StoreError::while_doing("read", disk.location(), &error);
-    let names = disk.list().map_err(at)?;
+/// Reads the cluster and node identity from the first segment's header.
+pub(crate) fn read_identity(disk: &dyn Disk) -> Result<[u8; 16], StoreError> {
+    let io_error = |error| StoreError::io_during("read", disk.location(), &error);
+    let names = disk.list().map_err(io_error)?;
     let Some(name) = names.iter().find(|name| segment_number(name).is_some()) else {
-        return Err(StoreError::corrupt(disk.location(), 0, "there is no segment"));
+        return Err(StoreError::corrupt(
+            disk.location(),
+            0,
+            "the directory contains no journal segment",
+        ));
     };
     let mut page = vec![0; SEGMENT_HEADER_BYTES];
-    disk.open(name).and_then(|file| file.read_at(&mut page, 0)).map_err(at)?;
+    disk.open(name).and_then(|file| file.read_at(&mut page, 0)).map_err(io_error)?;
     let header = SegmentHeader::decode(&page);
-    let wrong = |_| StoreError::corrupt(name, 0, "the header is not one that is known here");
-    Ok(header.map_err(wrong)?.identity)
+    let invalid_header =
+        |_| StoreError::corrupt(name, 0, "the segment header is invalid or has an unknown version");
+    Ok(header.map_err(invalid_header)?.identity)
 }
 
-/// Reads what the folder holds and changes nothing.
-pub(crate) fn read(disk: &dyn Disk, config: &JournalConfig) -> Result<Seen, StoreError> {
+/// Reads and verifies the journal without modifying it.
+pub(crate) fn read_contents(
+    disk: &dyn Disk,
+    config: &JournalConfig,
+) -> Result<JournalContents, StoreError> {
     let names =
-        disk.list().map_err(|error| StoreError::while_doing("list", disk.location(), &error))?;
-    let mut files = Files { by_number: BTreeMap::new(), prepared: None, spares: Vec::new() };
+        disk.list().map_err(|error| StoreError::io_during("list", disk.location(), &error))?;
+    let mut files = SegmentFiles { by_number: BTreeMap::new(), prepared: None, spares: Vec::new() };
     for number in names.iter().filter_map(|name| segment_number(name)) {
         files.by_number.insert(number, open_segment(disk, config, number)?.0);
     }
-    let segments = files.by_number.values().map(|one| (one.number, one.capacity)).collect();
-    let mut reader = Reader::new(newest_run(&files));
+    let segments =
+        files.by_number.values().map(|segment| (segment.number, segment.capacity)).collect();
+    let mut reader = RecoveryReader::new(newest_contiguous_segments(&files), config);
     let writer = reader.read_all()?;
-    reader.complete(writer.oldest)?;
-    Ok(Seen { segments, oldest: writer.oldest, groups: reader.groups })
+    reader.verify_complete(writer.oldest_segment)?;
+    Ok(JournalContents { segments, oldest: writer.oldest_segment, groups: reader.groups })
 }
 
 fn open_segment(
@@ -116,20 +171,24 @@ fn open_segment(
     number: u32,
 ) -> Result<(Segment, SegmentHeader), StoreError> {
     let name = segment_name(number);
-    let at = |error| StoreError::while_doing("open", &name, &error);
-    let file = disk.open(&name).map_err(at)?;
-    let capacity = file.len().map_err(at)?;
+    let io_error = |error| StoreError::io_during("open", &name, &error);
+    let file = disk.open(&name).map_err(io_error)?;
+    let capacity = file.len().map_err(io_error)?;
     let mut page = vec![0; SEGMENT_HEADER_BYTES];
     if capacity < page.len() as u64 {
-        return Err(StoreError::corrupt(&name, capacity, "the file ends within its header"));
+        return Err(StoreError::corrupt(
+            &name,
+            capacity,
+            "the file is truncated inside its header",
+        ));
     }
-    file.read_at(&mut page, 0).map_err(at)?;
+    file.read_at(&mut page, 0).map_err(io_error)?;
     let header = match SegmentHeader::decode(&page) {
         Ok(header) => header,
-        Err(BadHeader::Damaged) => {
-            return Err(StoreError::corrupt(&name, 0, "the header is not one of a segment"));
+        Err(SegmentHeaderError::Damaged) => {
+            return Err(StoreError::corrupt(&name, 0, "the segment header is invalid"));
         }
-        Err(BadHeader::Version(found)) => {
+        Err(SegmentHeaderError::Version(found)) => {
             return Err(StoreError::WrongVersion {
                 file: name,
                 found,
@@ -141,262 +200,306 @@ fn open_segment(
         return Err(StoreError::WrongIdentity { file: name });
     }
     if header.segment != number {
-        let what = format!("the header is the one of `{}`", segment_name(header.segment));
-        return Err(StoreError::corrupt(&name, 0, what));
+        let detail = format!("the header belongs to segment `{}`", segment_name(header.segment));
+        return Err(StoreError::corrupt(&name, 0, detail));
     }
-    if capacity < header.made_bytes {
-        // Never a torn tail: a segment has its length before anything is written to it.
-        let what = format!("the file was made with {} bytes", header.made_bytes);
-        return Err(StoreError::corrupt(&name, capacity, what));
+    if capacity < header.initial_len {
+        // This cannot be a torn write: a segment has its full length before any batch is written.
+        let detail =
+            format!("the file is truncated; it was created with {} bytes", header.initial_len);
+        return Err(StoreError::corrupt(&name, capacity, detail));
     }
     Ok((Segment { number, file, salt: header.salt(), capacity }, header))
 }
 
-/// Spares of another size (the configuration changed) are of no use.
-fn drop_odd_spares(
+/// Removes spares left from a different `segment_bytes` setting.
+fn remove_wrong_size_spares(
     disk: &dyn Disk,
     config: &JournalConfig,
-    files: &mut Files,
+    files: &mut SegmentFiles,
 ) -> Result<(), StoreError> {
-    let mut kept = Vec::new();
+    let mut usable = Vec::new();
     for name in std::mem::take(&mut files.spares) {
-        let at = |error| StoreError::while_doing("inspect", &name, &error);
-        if disk.open(&name).and_then(|file| file.len()).map_err(at)? == config.segment_bytes {
-            kept.push(name);
+        let io_error = |error| StoreError::io_during("inspect", &name, &error);
+        if disk.open(&name).and_then(|file| file.len()).map_err(io_error)? == config.segment_bytes {
+            usable.push(name);
         } else {
-            disk.remove(&name).map_err(at)?;
+            disk.remove(&name).map_err(io_error)?;
         }
     }
-    files.spares = kept;
+    files.spares = usable;
     Ok(())
 }
 
-/// The segments that follow each other without a gap up to the newest. What lies before a gap was
-/// being removed, or something in between is lost; the records tell which.
-fn newest_run(files: &Files) -> Vec<Segment> {
-    let mut run: Vec<Segment> = Vec::new();
+/// Returns the consecutively numbered segments that end with the newest. Segments before a gap were
+/// either being removed, or a segment in between was lost; the `Dropped` records tell which.
+fn newest_contiguous_segments(files: &SegmentFiles) -> Vec<Segment> {
+    let mut segments: Vec<Segment> = Vec::new();
     for segment in files.by_number.values().rev() {
-        if run.last().is_some_and(|next| next.number != segment.number + 1) {
+        if segments.last().is_some_and(|next| next.number != segment.number + 1) {
             break;
         }
-        run.push(segment.clone());
+        segments.push(segment.clone());
     }
-    run.reverse();
-    run
+    segments.reverse();
+    segments
 }
 
-/// Where the last good batch is.
 #[derive(Clone, Copy, Debug, Default)]
-struct Tail {
+struct BatchLocation {
     segment: u32,
     offset: u64,
     bytes: usize,
 }
 
-struct Reader {
-    run: Vec<Segment>,
-    groups: BTreeMap<u32, FoundGroup>,
+/// Replays segments in order, verifying them and rebuilding the state of all groups.
+struct RecoveryReader {
+    segments: Vec<Segment>,
+    groups: BTreeMap<u32, RecoveredGroup>,
     oldest: u32,
-    /// Number and chain value of the last good batch.
-    last: Option<(u64, u32)>,
-    tail: Tail,
+    /// Number and chain value of the last valid batch.
+    last_batch: Option<(u64, u32)>,
+    last_batch_location: BatchLocation,
+    /// Invalid data after the last valid batch.
+    bad_tail: Option<BadTail>,
+    /// Whether every entry must be encrypted.
+    requires_encryption: bool,
 }
 
-impl Reader {
-    fn new(run: Vec<Segment>) -> Self {
-        let oldest = run.first().map_or(1, |segment| segment.number);
-        Self { run, groups: BTreeMap::new(), oldest, last: None, tail: Tail::default() }
+impl RecoveryReader {
+    fn new(segments: Vec<Segment>, config: &JournalConfig) -> Self {
+        let oldest = segments.first().map_or(1, |segment| segment.number);
+        Self {
+            segments,
+            groups: BTreeMap::new(),
+            oldest,
+            last_batch: None,
+            last_batch_location: BatchLocation::default(),
+            bad_tail: None,
+            requires_encryption: config.cipher.is_some(),
+        }
     }
 
-    /// Reads all segments and finds the place where the writer goes on.
-    fn read_all(&mut self) -> Result<Writer, StoreError> {
-        let run = std::mem::take(&mut self.run);
+    /// Reads all segments and returns a writer positioned after the last valid batch.
+    fn read_all(&mut self) -> Result<JournalWriter, StoreError> {
+        let segments = std::mem::take(&mut self.segments);
         let mut bytes = Vec::new();
-        let mut place: Option<(Segment, u64)> = None;
+        let mut write_position: Option<(Segment, u64)> = None;
         let mut sealed = true;
-        for segment in &run {
-            load(segment, &mut bytes)?;
-            let mut scan = Scan::new(&bytes, segment.salt, self.last);
+        for segment in &segments {
+            read_segment_bytes(segment, &mut bytes)?;
+            let mut scan = SegmentScanner::new(&bytes, segment.salt, self.last_batch);
             if !sealed {
-                // The segment before goes on, so this one was only prepared; a batch in it proves
-                // the loss of others.
-                if let Some(found) = scan.search(SEGMENT_HEADER_BYTES) {
-                    let (before, end) = place.as_ref().expect("an unsealed segment was read");
-                    let what = format!(
-                        "a batch was expected; a later one is in `{}` at byte {found}",
+                // The previous segment is not sealed, so this one should only be preallocated. A
+                // batch in it proves that earlier batches were lost.
+                if let Some(found) = scan.find_later_batch(SEGMENT_HEADER_BYTES) {
+                    let (previous, end) =
+                        write_position.as_ref().expect("an unsealed segment was read");
+                    let detail = format!(
+                        "a batch is missing here; a later one is in `{}` at byte {found}",
                         segment_name(segment.number)
                     );
-                    return Err(StoreError::corrupt(segment_name(before.number), *end, what));
+                    return Err(StoreError::corrupt(segment_name(previous.number), *end, detail));
                 }
                 continue;
             }
-            let (end, seal) = self.read_segment(segment, &mut scan)?;
-            sealed = seal;
-            place = Some((segment.clone(), end));
+            let (end, is_sealed) = self.read_segment(segment, &mut scan)?;
+            sealed = is_sealed;
+            write_position = Some((segment.clone(), end));
         }
-        let (active, offset) = place.expect("there is at least one segment");
+        let (active, offset) = write_position.expect("there is at least one segment");
         let name = segment_name(active.number);
         if sealed {
             return Err(StoreError::corrupt(
                 name,
                 offset,
-                "the segment that must follow this one is missing",
+                "this segment is sealed, but the next one is missing",
             ));
         }
-        let begins_segment = offset == SEGMENT_HEADER_BYTES as u64;
-        if self.last.is_none() && active.number != 1 {
-            return Err(StoreError::corrupt(name, offset, "there is no batch in any segment"));
+        let needs_checkpoint = offset == SEGMENT_HEADER_BYTES as u64;
+        if self.last_batch.is_none() && active.number != 1 {
+            return Err(StoreError::corrupt(name, offset, "no segment contains a batch"));
         }
-        if run.iter().any(|segment| segment.number > active.number + AHEAD_MAX) {
+        if segments.iter().any(|segment| segment.number > active.number + EMPTY_SEGMENTS_AHEAD_MAX)
+        {
             return Err(StoreError::corrupt(name, offset, "more than two empty segments follow"));
         }
-        self.run = run;
-        let (number, chain) = self.last.map_or((1, 0), |(number, chain)| (number + 1, chain));
-        let written =
-            self.groups.iter().map(|(group, found)| (*group, found.written.clone())).collect();
+        self.segments = segments;
+        let (number, chain) = self.last_batch.map_or((1, 0), |(number, chain)| (number + 1, chain));
+        let metadata =
+            self.groups.iter().map(|(group, found)| (*group, found.metadata.clone())).collect();
         let oldest = self.oldest;
-        Ok(Writer { active, offset, number, chain, begins_segment, written, oldest })
+        Ok(JournalWriter {
+            active,
+            offset,
+            next_batch_number: number,
+            chain,
+            needs_checkpoint,
+            groups: metadata,
+            oldest_segment: oldest,
+        })
     }
 
-    /// Reads one segment; returns where it ends and whether it is sealed.
+    /// Reads one segment. Returns the end offset of its last valid batch and whether it is sealed.
     fn read_segment(
         &mut self,
         segment: &Segment,
-        scan: &mut Scan<'_>,
+        scan: &mut SegmentScanner<'_>,
     ) -> Result<(u64, bool), StoreError> {
         let name = segment_name(segment.number);
-        let mut first = true;
+        let mut is_first_batch = true;
         loop {
             let offset = scan.offset();
-            let batch = match scan.next() {
+            let batch = match scan.next_batch() {
                 Ok(batch) => batch,
-                Err(Stop::Contradiction(what)) => {
-                    return Err(StoreError::corrupt(name, offset as u64, what));
+                Err(ScanStop::BrokenChain(detail)) => {
+                    return Err(StoreError::corrupt(name, offset as u64, detail));
                 }
-                Err(Stop::End) => {
-                    let later = scan.search(offset);
+                Err(ScanStop::End) => {
+                    let later = scan.find_later_batch(offset);
                     if let Some(later) =
                         later.filter(|_| !planted::bug(planted::Bug::TruncateAtFirstBad))
                     {
-                        let what = format!(
-                            "a batch is damaged although a later one, at byte {later}, is good"
+                        let detail = format!(
+                            "a batch is corrupt although a later one, at byte {later}, is valid"
                         );
-                        return Err(StoreError::corrupt(name, offset as u64, what));
+                        return Err(StoreError::corrupt(name, offset as u64, detail));
                     }
+                    self.bad_tail = scan.bad_tail();
                     return Ok((offset as u64, false));
                 }
             };
-            if first && !batch.checkpoint {
-                let what = "the first batch of a segment must hold the state of all groups";
-                return Err(StoreError::corrupt(name, offset as u64, what));
+            if is_first_batch && !batch.has_checkpoint {
+                let detail = "the first batch of the segment has no checkpoint";
+                return Err(StoreError::corrupt(name, offset as u64, detail));
             }
-            for (header, payload, at) in &batch.records {
-                let place = Place {
+            for (header, payload, record_offset) in &batch.records {
+                let location = RecordLocation {
                     segment: segment.number,
-                    offset: u32::try_from(*at).map_err(|_| {
-                        StoreError::corrupt(&name, *at as u64, "a segment has less than 4 GiB")
+                    offset: u32::try_from(*record_offset).map_err(|_| {
+                        StoreError::corrupt(
+                            &name,
+                            *record_offset as u64,
+                            "a segment must be smaller than 4 GiB",
+                        )
                     })?,
                     bytes: u32::try_from(header.bytes()).expect("it lies within a segment"),
                 };
-                self.record(header, payload, place)
-                    .map_err(|what| StoreError::corrupt(&name, *at as u64, what))?;
+                self.replay_record(header, payload, location)
+                    .map_err(|detail| StoreError::corrupt(&name, *record_offset as u64, detail))?;
             }
-            first = false;
-            self.last = Some((batch.number, batch.chain));
-            self.tail = Tail { segment: segment.number, offset: offset as u64, bytes: batch.bytes };
-            if batch.seal {
+            is_first_batch = false;
+            self.last_batch = Some((batch.number, batch.chain));
+            self.last_batch_location = BatchLocation {
+                segment: segment.number,
+                offset: offset as u64,
+                bytes: batch.bytes,
+            };
+            if batch.seals_segment {
                 return Ok((scan.offset() as u64, true));
             }
         }
     }
 
-    fn record(
+    fn replay_record(
         &mut self,
         header: &RecordHeader,
         payload: &[u8],
-        place: Place,
+        location: RecordLocation,
     ) -> Result<(), String> {
-        if header.kind == Kind::Dropped {
+        if header.kind == RecordKind::Dropped {
             self.oldest = u32::try_from(header.position.index).unwrap_or(u32::MAX);
             return Ok(());
         }
+        if self.requires_encryption && header.is_plaintext_entry() {
+            let (index, group) = (header.position.index, header.group);
+            return Err(format!("entry {index} of group {group} is not encrypted"));
+        }
         let known = self.groups.contains_key(&header.group);
-        let found = self.groups.entry(header.group).or_default();
-        if header.kind == Kind::Checkpoint {
-            let written = Written::decode(payload).ok_or("a checkpoint that says nothing")?;
-            if known && found.written != written {
+        let recovered = self.groups.entry(header.group).or_default();
+        if header.kind == RecordKind::Checkpoint {
+            let metadata = GroupMetadata::decode(payload).ok_or("invalid checkpoint record")?;
+            if known && recovered.metadata != metadata {
                 return Err(format!(
-                    "group {}: the records before say something else",
+                    "group {}: the checkpoint contradicts the preceding records",
                     header.group
                 ));
             }
             if !known {
-                *found = FoundGroup::begin(written);
+                *recovered = RecoveredGroup::from_checkpoint(metadata);
             }
             return Ok(());
         }
-        let followed = found.follow(header, payload, place);
-        followed.map_err(|what| format!("group {}: {what}", header.group))
+        let replayed = recovered.replay(header, payload, location);
+        replayed.map_err(|detail| format!("group {}: {detail}", header.group))
     }
 
-    /// All entries that should be there are there, and all segments that are needed.
-    fn complete(&mut self, oldest: u32) -> Result<(), StoreError> {
-        let begin = self.run.first().expect("there is at least one segment");
-        if oldest < begin.number {
-            let what = format!(
-                "the file is missing; the oldest one at hand is `{}`",
-                segment_name(begin.number)
+    /// Checks that no needed segment or entry is missing.
+    fn verify_complete(&mut self, oldest: u32) -> Result<(), StoreError> {
+        let first_segment = self.segments.first().expect("there is at least one segment");
+        if oldest < first_segment.number {
+            let detail = format!(
+                "the file is missing; the oldest available segment is `{}`",
+                segment_name(first_segment.number)
             );
-            return Err(StoreError::corrupt(segment_name(oldest), 0, what));
+            return Err(StoreError::corrupt(segment_name(oldest), 0, detail));
         }
-        for (group, found) in &mut self.groups {
-            if let Err(index) = found.complete() {
-                let what = format!("entry {index} of group {group} is in no segment");
-                return Err(StoreError::corrupt(segment_name(begin.number), 0, what));
+        for (group, recovered) in &mut self.groups {
+            if let Err(index) = recovered.finish() {
+                let detail = format!("entry {index} of group {group} is in no segment");
+                return Err(StoreError::corrupt(segment_name(first_segment.number), 0, detail));
             }
         }
         Ok(())
     }
 }
 
-/// Reads a whole segment into a buffer that is used again and again.
-fn load(segment: &Segment, bytes: &mut Vec<u8>) -> Result<(), StoreError> {
+/// Reads a whole segment into a reusable buffer.
+fn read_segment_bytes(segment: &Segment, bytes: &mut Vec<u8>) -> Result<(), StoreError> {
     let name = segment_name(segment.number);
     let len = usize::try_from(segment.capacity)
-        .map_err(|_| StoreError::corrupt(&name, 0, "a segment has less than 4 GiB"))?;
+        .map_err(|_| StoreError::corrupt(&name, 0, "a segment must be smaller than 4 GiB"))?;
     bytes.resize(len, 0);
-    segment.file.read_at(bytes, 0).map_err(|error| StoreError::while_doing("read", name, &error))
+    segment.file.read_at(bytes, 0).map_err(|error| StoreError::io_during("read", name, &error))
 }
 
-/// Rule W7. The last good batch may have been read from a page cache in which a failed barrier left
-/// it "clean", so it is written again before the barrier; and whatever follows it is stopped from
-/// ever looking like a batch.
-fn adopt(
+/// Makes the recovered state durable.
+///
+/// The last valid batch may have been read from pages that a failed fsync marked clean, so it is
+/// rewritten before the fsync. Whatever follows it is zeroed, so that it cannot later be mistaken
+/// for a batch or for corruption.
+fn resync_tail(
     disk: &dyn Disk,
     config: &JournalConfig,
-    reader: &Reader,
-    writer: &Writer,
+    reader: &RecoveryReader,
+    writer: &JournalWriter,
 ) -> Result<(), StoreError> {
-    if planted::bug(planted::Bug::RecoveryWithoutBarrier) {
+    if planted::bug(planted::Bug::RecoveryWithoutFsync) {
         return Ok(());
     }
-    let tail = reader.tail;
-    for segment in reader.run.iter().filter(|segment| segment.number >= tail.segment) {
+    let tail = reader.last_batch_location;
+    for segment in reader.segments.iter().filter(|segment| segment.number >= tail.segment) {
         let name = segment_name(segment.number);
-        let at = |error| StoreError::while_doing("sync", &name, &error);
+        let io_error = |error| StoreError::io_during("sync", &name, &error);
         let (_, header) = open_segment(disk, config, segment.number)?;
-        segment.file.write_at(&header.encode(), 0).map_err(at)?;
+        segment.file.write_at(&header.encode(), 0).map_err(io_error)?;
         if segment.number == tail.segment {
             let mut bytes = vec![0; tail.bytes];
-            segment.file.read_at(&mut bytes, tail.offset).map_err(at)?;
-            segment.file.write_at(&bytes, tail.offset).map_err(at)?;
+            segment.file.read_at(&mut bytes, tail.offset).map_err(io_error)?;
+            segment.file.write_at(&bytes, tail.offset).map_err(io_error)?;
         }
-        if segment.number == writer.active.number && writer.room() >= SEAL_BYTES {
-            segment.file.write_at(&[0; BATCH_HEADER_BYTES], writer.offset).map_err(at)?;
+        if segment.number == writer.active.number {
+            let header_bytes = if writer.segment_free_bytes() >= SEAL_BATCH_BYTES {
+                BATCH_HEADER_BYTES
+            } else {
+                0
+            };
+            let bytes = reader.bad_tail.map_or(0, |tail| tail.bytes).max(header_bytes);
+            segment.file.write_at(&vec![0; bytes], writer.offset).map_err(io_error)?;
         }
-        segment.file.sync_data().map_err(at)?;
+        segment.file.sync_data().map_err(io_error)?;
     }
-    disk.sync_folder().map_err(|error| StoreError::while_doing("sync", disk.location(), &error))
+    disk.sync_dir().map_err(|error| StoreError::io_during("sync", disk.location(), &error))
 }
 
 #[cfg(test)]
@@ -405,20 +508,20 @@ mod tests {
     use crate::disk::MemoryDisk;
 
     #[test]
-    fn a_segment_made_while_the_writer_takes_another_in_a_hurry_is_no_damage() {
+    fn two_empty_segments_after_the_active_one_are_not_corruption() {
         let (disk, config) = (Arc::new(MemoryDisk::default()), JournalConfig::new([7; 16]));
         let recover = || recover(Arc::clone(&disk) as Arc<dyn Disk>, &config);
-        let begun = recover().expect("an empty folder");
-        // The power fails before the first segment says that it goes on in the second.
-        begun.segments.next().expect("in a hurry");
-        begun.segments.prepare().expect("the one after that");
-        drop(begun);
+        let initial = recover().expect("an empty directory");
+        // Power fails before the first segment is sealed.
+        initial.segments.take_next().expect("created on demand");
+        initial.segments.prepare().expect("preallocated after it");
+        drop(initial);
         for _ in 0..2 {
-            let found = recover().expect("nothing is missing");
-            assert_eq!(found.writer.active.number, 1);
-            let next = found.segments.files().prepared;
-            assert_eq!(next, Some(2), "the writer goes on without a gap");
-            assert_eq!(found.segments.next().expect("it is there").number, 2);
+            let recovered = recover().expect("nothing is missing");
+            assert_eq!(recovered.writer.active.number, 1);
+            let next = recovered.segments.files().prepared;
+            assert_eq!(next, Some(2), "the writer continues without a gap");
+            assert_eq!(recovered.segments.take_next().expect("the segment exists").number, 2);
         }
     }
 }

@@ -1,130 +1,137 @@
-//! Reads what the segments hold while the journal runs, so that damage is found before a start needs what it hit.
+//! Scrubbing: verifies segments while the journal is running, to find corruption before a restart
+//! depends on the data.
 //!
-//! Law: a changed bit in any record that a start would read is found. A sealed segment is read to its seal, the one that is
-//! being written to where the last barrier got, one that was only made ahead as far as its header. Nothing is changed.
+//! It detects a flipped bit in any record that recovery would read. A sealed segment is checked up
+//! to its seal, the active segment up to the last fsync, and a preallocated segment only in its
+//! header. Nothing is modified.
 
 use super::format::{SEGMENT_HEADER_BYTES, SegmentHeader};
-use super::scan::{Scan, Stop};
+use super::scan::{ScanStop, SegmentScanner};
 use super::segments::{Segment, segment_name};
-use super::shared::Shared;
+use super::shared::JournalShared;
 use crate::error::StoreError;
 
-/// Read in one go, so that whoever paces a scrub can.
-const PIECE_BYTES: usize = 256 << 10;
+/// Bytes per read, small enough for the caller to rate-limit a scrub.
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
-/// How far the writer has got.
+/// The end of the durable part of the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reach {
-    /// The segment that is being written.
+pub(crate) struct DurablePosition {
+    /// The active segment.
     pub(crate) segment: u32,
-    /// Everything before this is durable and does not change any more.
+    /// Everything before this offset is durable and immutable.
     pub(crate) offset: u64,
 }
 
-impl Reach {
-    /// The same as one number, which only grows.
-    pub(crate) fn number(self) -> u64 {
+impl DurablePosition {
+    /// Packs the position into one monotonically increasing number.
+    pub(crate) fn to_u64(self) -> u64 {
         u64::from(self.segment) << 32 | self.offset
     }
 }
 
-/// What must be there.
+/// Where a segment's valid batches must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ends {
-    /// Batches, the last of which says so.
+enum ExpectedEnd {
+    /// With a batch that seals the segment.
     Sealed,
-    /// Batches up to this offset.
+    /// At this offset.
     At(usize),
 }
 
-/// One segment that is being looked at. What it holds in memory is a segment's bytes.
-pub struct Scrub {
+/// A scrub of one segment. Buffers the segment's contents in memory.
+pub struct SegmentScrub {
     segment: Segment,
-    ends: Ends,
+    expected_end: ExpectedEnd,
     bytes: Vec<u8>,
-    read: usize,
+    bytes_read: usize,
 }
 
-impl Scrub {
-    /// The first segment after the one of this number; `None` after the last.
-    pub(crate) fn begin(shared: &Shared, after: u32) -> Option<Self> {
-        // Before the segments are looked at: one that was sealed meanwhile is read as far as it went.
-        let reach = *shared.reach.lock();
+impl SegmentScrub {
+    /// Starts scrubbing the first segment with a number above `after`, if any.
+    pub(crate) fn start(shared: &JournalShared, after: u32) -> Option<Self> {
+        // Read the position first: a segment that is sealed meanwhile is then checked only up to
+        // that position.
+        let durable = *shared.durable_position.lock();
         let next = after.checked_add(1)?;
         let segment = shared.segments.files().by_number.range(next..).next()?.1.clone();
         let header = SEGMENT_HEADER_BYTES as u64;
-        let (ends, bytes) = match segment.number.cmp(&reach.segment) {
-            std::cmp::Ordering::Less => (Ends::Sealed, segment.capacity),
-            std::cmp::Ordering::Equal => (ends_at(reach.offset), reach.offset),
-            std::cmp::Ordering::Greater => (ends_at(header), header),
+        let (expected_end, bytes) = match segment.number.cmp(&durable.segment) {
+            std::cmp::Ordering::Less => (ExpectedEnd::Sealed, segment.capacity),
+            std::cmp::Ordering::Equal => (expected_end_at(durable.offset), durable.offset),
+            std::cmp::Ordering::Greater => (expected_end_at(header), header),
         };
         let bytes = usize::try_from(bytes).expect("segments fit in memory");
-        Some(Self { segment, ends, bytes: vec![0; bytes], read: 0 })
+        Some(Self { segment, expected_end, bytes: vec![0; bytes], bytes_read: 0 })
     }
 
-    /// Its number: where the next one is looked for.
+    /// Returns the segment's number. Pass it to `Journal::scrub` to continue with the next one.
     #[must_use]
     pub fn segment(&self) -> u32 {
         self.segment.number
     }
 
-    /// Reads a piece. Answers how many bytes that were; 0: everything is read.
+    /// Reads the next chunk and returns its size in bytes, or 0 once everything has been read.
     ///
     /// # Errors
-    /// When the disk cannot read it.
-    pub fn read(&mut self) -> Result<usize, StoreError> {
-        let end = self.bytes.len().min(self.read + PIECE_BYTES);
-        let piece = &mut self.bytes[self.read..end];
-        let read = self.segment.file.read_at(piece, self.read as u64);
-        read.map_err(|error| StoreError::while_doing("read", self.name(), &error))?;
-        Ok(end - std::mem::replace(&mut self.read, end))
+    /// If the read fails.
+    pub fn read_chunk(&mut self) -> Result<usize, StoreError> {
+        let end = self.bytes.len().min(self.bytes_read + READ_CHUNK_BYTES);
+        let chunk = &mut self.bytes[self.bytes_read..end];
+        let result = self.segment.file.read_at(chunk, self.bytes_read as u64);
+        result.map_err(|error| StoreError::io_during("read", self.file_name(), &error))?;
+        Ok(end - std::mem::replace(&mut self.bytes_read, end))
     }
 
-    /// Checks what was read. Answers how many records there are.
+    /// Verifies the data that was read and returns the number of records.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`], as a start would tell.
+    /// [`StoreError::Corrupt`] with the file and offset of the damage.
     ///
     /// # Panics
-    /// When not everything was read.
-    pub fn check(self) -> Result<u64, StoreError> {
-        assert_eq!(self.read, self.bytes.len(), "read before it is checked");
-        self.check_header()?;
-        let mut scan = Scan::new(&self.bytes, self.segment.salt, None);
+    /// If the segment has not been read completely.
+    pub fn verify(self) -> Result<u64, StoreError> {
+        assert_eq!(
+            self.bytes_read,
+            self.bytes.len(),
+            "the segment must be read before it is verified"
+        );
+        self.verify_header()?;
+        let mut scanner = SegmentScanner::new(&self.bytes, self.segment.salt, None);
         let mut records = 0;
-        while self.ends != Ends::At(scan.offset()) {
-            let offset = scan.offset() as u64;
-            let damaged = |what: String| StoreError::corrupt(self.name(), offset, what);
-            match scan.next() {
+        while self.expected_end != ExpectedEnd::At(scanner.offset()) {
+            let offset = scanner.offset() as u64;
+            let corrupt = |detail: String| StoreError::corrupt(self.file_name(), offset, detail);
+            match scanner.next_batch() {
                 Ok(batch) => {
                     records += batch.records.len() as u64;
-                    if batch.seal && self.ends == Ends::Sealed {
+                    if batch.seals_segment && self.expected_end == ExpectedEnd::Sealed {
                         break;
                     }
                 }
-                Err(Stop::Contradiction(what)) => return Err(damaged(what)),
-                Err(Stop::End) => return Err(damaged("a batch does not have its checksum".into())),
+                Err(ScanStop::BrokenChain(detail)) => return Err(corrupt(detail)),
+                Err(ScanStop::End) => return Err(corrupt("a batch fails its checksum".into())),
             }
         }
         Ok(records)
     }
 
-    fn check_header(&self) -> Result<(), StoreError> {
+    fn verify_header(&self) -> Result<(), StoreError> {
         let header = SegmentHeader::decode(&self.bytes);
-        let same = header.is_ok_and(|header| {
+        let is_expected = header.is_ok_and(|header| {
             (header.segment, header.salt()) == (self.segment.number, self.segment.salt)
         });
-        if same {
+        if is_expected {
             return Ok(());
         }
-        Err(StoreError::corrupt(self.name(), 0, "the header is not the one that was written"))
+        Err(StoreError::corrupt(self.file_name(), 0, "the segment header is corrupt"))
     }
 
-    fn name(&self) -> String {
+    fn file_name(&self) -> String {
         segment_name(self.segment.number)
     }
 }
 
-fn ends_at(offset: u64) -> Ends {
-    Ends::At(usize::try_from(offset).expect("segments fit in memory"))
+fn expected_end_at(offset: u64) -> ExpectedEnd {
+    ExpectedEnd::At(usize::try_from(offset).expect("segments fit in memory"))
 }

@@ -1,10 +1,10 @@
-//! The segment files: which there are, how much of each is still needed, and how a new one comes
-//! into being.
+//! The journal's segment files: creation, recycling, removal and accounting of live bytes.
 //!
-//! Law: a file that has a segment's name has a durable, valid header; its name is durable before
-//! anything is written to it; numbers are never used twice. Files are filled with zeros (or are old
-//! segments, recycled) before use, so that a barrier need not allocate. What a barrier costs is the
-//! writer's business, when to make and remove files the chores'.
+//! A file with a segment's name always has a durable, valid header, and its name is durable before
+//! any batch is written to it. Segment numbers are never reused. Files, new or recycled, are filled
+//! with zeros before use, so that an fsync need not allocate blocks and recovery can tell which
+//! sectors were never written. `writer` decides when to sync, and `maintenance` when to create and
+//! remove files.
 
 use super::format::{Salt, SegmentHeader};
 use crate::disk::{Disk, DiskFile};
@@ -15,54 +15,56 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// A segment made in a hurry, and the first one of a folder: small, so that a node starts at once
-/// and idles cheaply.
-pub(crate) const SHORT_SEGMENT_BYTES: u64 = 1 << 20;
-/// Old segments kept for reuse.
+/// Size of the first segment and of one that the writer creates on demand. It is small so that a
+/// node starts quickly and uses little space when idle.
+pub(crate) const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
+/// Maximum number of old segment files kept for reuse.
 const SPARES_MAX: usize = 2;
-/// Zeros are written and synced in pieces, so that the writer's barriers do not wait behind many of
-/// them.
-const FILL_BYTES: usize = 1 << 20;
-/// Who fills ahead leaves the disk to others after each piece, for so many times what the piece took,
-const REST_TIMES: u32 = 3;
-/// and for no longer than this: a slow disk must have the next segment before this one is full.
-const REST_MAX: Duration = Duration::from_millis(50);
+/// Zeros are written and synced in chunks of this size, so that the writer's fsyncs do not queue
+/// behind a large flush.
+const FILL_CHUNK_BYTES: usize = 1 << 20;
+/// After each chunk, background preallocation pauses for this multiple of the time the chunk took.
+const FILL_PAUSE_FACTOR: u32 = 3;
+/// Caps that pause: even on a slow disk, the next segment must be ready before the active one is
+/// full.
+const FILL_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// A file that is becoming a segment. The writer and the chores may each have one at the same time.
-struct Draft {
+/// A zero-filled file that has no header or segment number yet. The writer and the maintenance
+/// thread may each have one at the same time.
+struct TempSegment {
     name: &'static str,
     file: Arc<dyn DiskFile>,
     capacity: u64,
 }
 
-/// How the name of a damaged segment ends once nobody needs it; at most one is kept.
-const ASIDE: &str = ".damaged";
+/// Suffix given to a corrupt segment once it is no longer needed. At most one such file is kept.
+const QUARANTINE_SUFFIX: &str = ".damaged";
 
-const CHORES_DRAFT: &str = "ahead.draft";
-const WRITERS_DRAFT: &str = "hurried.draft";
+const MAINTENANCE_TEMP_FILE: &str = "ahead.draft";
+const WRITER_TEMP_FILE: &str = "hurried.draft";
 
-/// A record's place on disk.
+/// A record's location on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
-    /// Number of the segment; 0 = not known.
+pub(crate) struct RecordLocation {
+    /// Segment number, or 0 if the location is not known yet.
     pub(crate) segment: u32,
     pub(crate) offset: u32,
-    /// Bytes of the record with its header.
+    /// Size of the record, including its header.
     pub(crate) bytes: u32,
 }
 
-impl Place {
+impl RecordLocation {
     pub(crate) fn is_known(&self) -> bool {
         self.segment != 0
     }
 }
 
-/// File name of a segment.
+/// Returns a segment's file name.
 pub(crate) fn segment_name(segment: u32) -> String {
     format!("{segment:08x}.segment")
 }
 
-/// Number of the segment with this file name.
+/// Parses a segment's number from its file name.
 pub(crate) fn segment_number(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(".segment").filter(|digits| digits.len() == 8)?;
     u32::from_str_radix(digits, 16).ok().filter(|number| segment_name(*number) == name)
@@ -73,7 +75,7 @@ pub(crate) fn is_spare(name: &str) -> bool {
     name.ends_with(".spare")
 }
 
-/// One segment file.
+/// An open segment file.
 #[derive(Clone)]
 pub(crate) struct Segment {
     pub(crate) number: u32,
@@ -83,42 +85,45 @@ pub(crate) struct Segment {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Live {
+struct LiveCount {
     records: u64,
     bytes: u64,
 }
 
-/// Records still needed, by segment.
+/// Counts, per segment, the entries that have not been purged or truncated.
 #[derive(Default)]
-pub(crate) struct LiveMap {
-    by_segment: BTreeMap<u32, Live>,
+pub(crate) struct LiveRecords {
+    by_segment: BTreeMap<u32, LiveCount>,
     bytes: u64,
 }
 
-impl LiveMap {
-    pub(crate) fn add(&mut self, place: Place) {
-        let live = self.by_segment.entry(place.segment).or_default();
+impl LiveRecords {
+    pub(crate) fn add(&mut self, location: RecordLocation) {
+        let live = self.by_segment.entry(location.segment).or_default();
         live.records += 1;
-        live.bytes += u64::from(place.bytes);
-        self.bytes += u64::from(place.bytes);
+        live.bytes += u64::from(location.bytes);
+        self.bytes += u64::from(location.bytes);
     }
 
-    /// Does nothing for a place that is not known.
-    pub(crate) fn remove(&mut self, place: Place) {
-        if !place.is_known() {
+    /// Does nothing if the location is not known yet.
+    pub(crate) fn remove(&mut self, location: RecordLocation) {
+        if !location.is_known() {
             return;
         }
-        let live = self.by_segment.get_mut(&place.segment).expect("it was added when it was told");
+        let live = self
+            .by_segment
+            .get_mut(&location.segment)
+            .expect("added when its location was published");
         live.records -= 1;
-        live.bytes -= u64::from(place.bytes);
-        self.bytes -= u64::from(place.bytes);
+        live.bytes -= u64::from(location.bytes);
+        self.bytes -= u64::from(location.bytes);
         if live.records == 0 {
-            assert_eq!(live.bytes, 0, "no record has no bytes");
-            self.by_segment.remove(&place.segment);
+            assert_eq!(live.bytes, 0, "a segment without live records has no live bytes");
+            self.by_segment.remove(&location.segment);
         }
     }
 
-    /// The oldest segment with a record that is needed.
+    /// Returns the oldest segment that has a live record.
     pub(crate) fn oldest(&self) -> Option<u32> {
         self.by_segment.keys().next().copied()
     }
@@ -128,71 +133,92 @@ impl LiveMap {
     }
 }
 
-/// Files by number, without the spares.
-pub(crate) struct Files {
+/// The open segments by number, and the names of the spare files.
+pub(crate) struct SegmentFiles {
     pub(crate) by_number: BTreeMap<u32, Segment>,
-    /// Made ahead, nothing written yet.
+    /// The preallocated segment, which has no batches yet.
     pub(crate) prepared: Option<u32>,
     pub(crate) spares: Vec<String>,
 }
 
-/// See the module.
-pub(crate) struct Segments {
+/// All segment files of one journal.
+pub(crate) struct SegmentSet {
     disk: Arc<dyn Disk>,
     identity: [u8; 16],
     epoch: u64,
     segment_bytes: u64,
-    files: Mutex<Files>,
-    live: Mutex<LiveMap>,
-    /// Held while a new segment gets its number and name.
+    files: Mutex<SegmentFiles>,
+    live: Mutex<LiveRecords>,
+    /// Held while a new segment is assigned its number and file name.
     naming: Mutex<()>,
-    /// The newest segment that is known to be damaged; 0: none.
+    /// The newest segment known to be corrupt, or 0.
     damaged: AtomicU32,
+    /// Segments up to this one take no more writes and are deleted instead of recycled; 0: none.
+    retired: AtomicU32,
 }
 
-impl Segments {
+impl SegmentSet {
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         identity: [u8; 16],
         segment_bytes: u64,
         epoch: u64,
-        files: Files,
+        files: SegmentFiles,
     ) -> Self {
         let (files, live, naming) = (Mutex::new(files), Mutex::default(), Mutex::default());
-        let damaged = AtomicU32::new(0);
-        Self { disk, identity, epoch, segment_bytes, files, live, naming, damaged }
+        let (damaged, retired) = (AtomicU32::new(0), AtomicU32::new(0));
+        Self { disk, identity, epoch, segment_bytes, files, live, naming, damaged, retired }
     }
 
-    pub(crate) fn live(&self) -> MutexGuard<'_, LiveMap> {
+    pub(crate) fn live(&self) -> MutexGuard<'_, LiveRecords> {
         self.live.lock()
     }
 
-    pub(crate) fn files(&self) -> MutexGuard<'_, Files> {
+    pub(crate) fn files(&self) -> MutexGuard<'_, SegmentFiles> {
         self.files.lock()
     }
 
-    /// The segment, unless it is gone.
+    /// Returns the segment, unless it was removed.
     pub(crate) fn get(&self, number: u32) -> Option<Segment> {
         self.files.lock().by_number.get(&number).cloned()
     }
 
-    /// Takes note that a segment is damaged.
-    pub(crate) fn leave(&self, number: u32) {
+    pub(crate) fn mark_damaged(&self, number: u32) {
         self.damaged.fetch_max(number, Ordering::AcqRel);
     }
 
-    /// Whether nothing more may be written there.
-    pub(crate) fn is_left(&self, number: u32) -> bool {
-        number <= self.damaged.load(Ordering::Acquire)
+    /// Whether the segment is retired, corrupt, or older than a corrupt one.
+    pub(crate) fn is_closed_to_writes(&self, number: u32) -> bool {
+        number <= self.damaged.load(Ordering::Acquire) || self.is_retired(number)
     }
 
-    /// Bytes of a small segment under this configuration.
-    pub(crate) fn short_bytes(&self) -> u64 {
-        SHORT_SEGMENT_BYTES.min(self.segment_bytes)
+    /// Whether the segment is to be deleted with everything in it.
+    pub(crate) fn is_retired(&self, number: u32) -> bool {
+        number <= self.retired.load(Ordering::Acquire)
     }
 
-    /// The next segment for the writer: the prepared one or, in a hurry, a small one.
-    pub(crate) fn next(&self) -> Result<Segment, StoreError> {
+    /// Retires all segments, the prepared one included, and deletes the spares, which still hold
+    /// old records. Only called by the maintenance thread.
+    pub(crate) fn retire_all(&self) -> Result<(), StoreError> {
+        let (last, spares) = {
+            let mut files = self.files.lock();
+            (files.by_number.keys().next_back().copied(), std::mem::take(&mut files.spares))
+        };
+        for name in spares {
+            let io_error = |error| StoreError::io_during("remove", &name, &error);
+            self.disk.remove(&name).map_err(io_error)?;
+        }
+        self.retired.fetch_max(last.unwrap_or(0), Ordering::AcqRel);
+        Ok(())
+    }
+
+    pub(crate) fn small_segment_bytes(&self) -> u64 {
+        SMALL_SEGMENT_BYTES.min(self.segment_bytes)
+    }
+
+    /// Returns the writer's next segment: the preallocated one, or else a small one created on
+    /// demand.
+    pub(crate) fn take_next(&self) -> Result<Segment, StoreError> {
         let naming = self.naming.lock();
         let prepared = {
             let mut files = self.files.lock();
@@ -201,7 +227,11 @@ impl Segments {
         };
         let segment = match prepared {
             Some(segment) => segment,
-            None => self.name(self.fresh(WRITERS_DRAFT, self.short_bytes(), 0)?)?,
+            None => self.install(self.create_zeroed(
+                WRITER_TEMP_FILE,
+                self.small_segment_bytes(),
+                0,
+            )?)?,
         };
         self.files.lock().by_number.insert(segment.number, segment.clone());
         drop(naming);
@@ -214,30 +244,34 @@ impl Segments {
         if segment.capacity >= capacity {
             return Ok(());
         }
-        assert!(u32::try_from(capacity).is_ok(), "offsets in a segment have 32 bits");
-        self.fill(&*segment.file, segment.capacity, capacity, 0)?;
+        assert!(u32::try_from(capacity).is_ok(), "offsets in a segment must fit in 32 bits");
+        self.zero_fill(&*segment.file, segment.capacity, capacity, 0)?;
         segment.capacity = capacity;
         self.files.lock().by_number.insert(segment.number, segment.clone());
         Ok(())
     }
 
-    /// Makes the segment after the present last one. Slow; for the chores.
+    /// Preallocates the next segment, from a spare if there is one. Slow, so it runs as a
+    /// maintenance task.
     pub(crate) fn prepare(&self) -> Result<(), StoreError> {
         if self.files.lock().prepared.is_some() {
             return Ok(());
         }
         let spare = self.files.lock().spares.pop();
-        let draft = match spare {
+        let temp = match spare {
             Some(name) => {
-                let at = |error| StoreError::while_doing("recycle", &name, &error);
-                let file = self.disk.open(&name).map_err(at)?;
-                self.disk.rename(&name, CHORES_DRAFT).map_err(at)?;
-                Draft { name: CHORES_DRAFT, file, capacity: self.segment_bytes }
+                let io_error = |error| StoreError::io_during("recycle", &name, &error);
+                let file = self.disk.open(&name).map_err(io_error)?;
+                self.disk.rename(&name, MAINTENANCE_TEMP_FILE).map_err(io_error)?;
+                self.zero_fill(&*file, 0, self.segment_bytes, FILL_PAUSE_FACTOR)?;
+                TempSegment { name: MAINTENANCE_TEMP_FILE, file, capacity: self.segment_bytes }
             }
-            None => self.fresh(CHORES_DRAFT, self.segment_bytes, REST_TIMES)?,
+            None => {
+                self.create_zeroed(MAINTENANCE_TEMP_FILE, self.segment_bytes, FILL_PAUSE_FACTOR)?
+            }
         };
         let naming = self.naming.lock();
-        let segment = self.name(draft)?;
+        let segment = self.install(temp)?;
         let mut files = self.files.lock();
         files.prepared = Some(segment.number);
         files.by_number.insert(segment.number, segment);
@@ -245,112 +279,124 @@ impl Segments {
         Ok(())
     }
 
-    /// The first segment of an empty folder.
-    pub(crate) fn first(&self) -> Result<Segment, StoreError> {
+    /// Creates the first segment of a new journal.
+    pub(crate) fn create_first(&self) -> Result<Segment, StoreError> {
         let naming = self.naming.lock();
-        let segment = self.name(self.fresh(WRITERS_DRAFT, self.short_bytes(), 0)?)?;
+        let segment =
+            self.install(self.create_zeroed(WRITER_TEMP_FILE, self.small_segment_bytes(), 0)?)?;
         self.files.lock().by_number.insert(segment.number, segment.clone());
         drop(naming);
         Ok(segment)
     }
 
-    /// A new file full of zeros.
-    fn fresh(
+    fn create_zeroed(
         &self,
         name: &'static str,
         capacity: u64,
-        rest_times: u32,
-    ) -> Result<Draft, StoreError> {
-        let at = |error| StoreError::while_doing("create", name, &error);
-        let file = self.disk.create(name).map_err(at)?;
-        if let Err(error) = self.fill(&*file, 0, capacity, rest_times) {
-            // A full disk must not stay full because of half a segment; the failure itself is what
-            // is told.
+        pause_factor: u32,
+    ) -> Result<TempSegment, StoreError> {
+        let io_error = |error| StoreError::io_during("create", name, &error);
+        let file = self.disk.create(name).map_err(io_error)?;
+        if let Err(error) = self.zero_fill(&*file, 0, capacity, pause_factor) {
+            // Do not let a partial file keep the disk full. The original error is the one to
+            // report.
             let _ = self.disk.remove(name);
             return Err(error);
         }
-        Ok(Draft { name, file, capacity })
+        Ok(TempSegment { name, file, capacity })
     }
 
-    fn fill(
+    fn zero_fill(
         &self,
         file: &dyn DiskFile,
         from: u64,
         to: u64,
-        rest_times: u32,
+        pause_factor: u32,
     ) -> Result<(), StoreError> {
-        let at = |error| StoreError::while_doing("fill", self.disk.location(), &error);
-        let zeros = vec![0; FILL_BYTES];
+        let io_error = |error| StoreError::io_during("fill", self.disk.location(), &error);
+        let zeros = vec![0; FILL_CHUNK_BYTES];
         let mut offset = from;
         while offset < to {
-            let begun = self.disk.now();
-            let piece = usize::try_from(to - offset).unwrap_or(FILL_BYTES).min(FILL_BYTES);
-            file.write_at(&zeros[..piece], offset).map_err(at)?;
-            offset += piece as u64;
-            file.sync_data().map_err(at)?;
-            let took = self.disk.now().saturating_sub(begun);
+            let started = self.disk.now();
+            let chunk_len =
+                usize::try_from(to - offset).unwrap_or(FILL_CHUNK_BYTES).min(FILL_CHUNK_BYTES);
+            file.write_at(&zeros[..chunk_len], offset).map_err(io_error)?;
+            offset += chunk_len as u64;
+            file.sync_data().map_err(io_error)?;
+            let elapsed = self.disk.now().saturating_sub(started);
             if offset < to {
-                self.disk.rest((took * rest_times).min(REST_MAX));
+                self.disk.sleep((elapsed * pause_factor).min(FILL_PAUSE_MAX));
             }
         }
         Ok(())
     }
 
-    /// Turns the draft into the segment after the last one. Under `naming`.
-    fn name(&self, draft: Draft) -> Result<Segment, StoreError> {
-        let Draft { name: draft, file, capacity } = draft;
+    /// Writes the header and durably renames the file to the next segment number. The caller holds
+    /// `naming`.
+    fn install(&self, temp: TempSegment) -> Result<Segment, StoreError> {
+        let TempSegment { name: temp, file, capacity } = temp;
         let last = self.files.lock().by_number.keys().next_back().copied();
         let number = last.unwrap_or(0).checked_add(1).expect("2^32 segments are 64 PiB");
         let (identity, epoch) = (self.identity, self.epoch);
-        let header = SegmentHeader { identity, segment: number, epoch, made_bytes: capacity };
+        let header = SegmentHeader { identity, segment: number, epoch, initial_len: capacity };
         let name = segment_name(number);
-        let at = |error| StoreError::while_doing("create", &name, &error);
-        file.write_at(&header.encode(), 0).map_err(at)?;
-        file.sync_data().map_err(at)?;
-        self.disk.rename(draft, &name).map_err(at)?;
-        if !planted::bug(planted::Bug::SegmentWithoutFolderSync) {
-            self.disk.sync_folder().map_err(at)?;
+        let io_error = |error| StoreError::io_during("create", &name, &error);
+        file.write_at(&header.encode(), 0).map_err(io_error)?;
+        file.sync_data().map_err(io_error)?;
+        self.disk.rename(temp, &name).map_err(io_error)?;
+        if !planted::bug(planted::Bug::SegmentWithoutDirSync) {
+            self.disk.sync_dir().map_err(io_error)?;
         }
         Ok(Segment { number, file, salt: header.salt(), capacity })
     }
 
-    /// Keeps a damaged file for whoever wants to know what hit it; the one before goes.
-    fn set_aside(&self, name: &str) -> Result<(), StoreError> {
-        let at = |error| StoreError::while_doing("set aside", name, &error);
-        for older in self.disk.list().map_err(at)?.iter().filter(|name| name.ends_with(ASIDE)) {
-            self.disk.remove(older).map_err(at)?;
+    /// Renames a corrupt segment to keep it for diagnosis, and deletes the previously quarantined
+    /// one.
+    fn quarantine(&self, name: &str) -> Result<(), StoreError> {
+        let io_error = |error| StoreError::io_during("quarantine segment", name, &error);
+        for older in self
+            .disk
+            .list()
+            .map_err(io_error)?
+            .iter()
+            .filter(|name| name.ends_with(QUARANTINE_SUFFIX))
+        {
+            self.disk.remove(older).map_err(io_error)?;
         }
-        self.disk.rename(name, &format!("{name}{ASIDE}")).map_err(at)
+        self.disk.rename(name, &format!("{name}{QUARANTINE_SUFFIX}")).map_err(io_error)
     }
 
-    /// Removes the files of all segments before `oldest`, or keeps them for reuse. Nothing refers
-    /// to them any more.
+    /// Removes or recycles all segments before `oldest`. They must have no live records.
     pub(crate) fn remove_before(&self, oldest: u32) -> Result<(), StoreError> {
-        let gone = {
+        let obsolete = {
             let mut files = self.files.lock();
-            let kept = files.by_number.split_off(&oldest);
-            std::mem::replace(&mut files.by_number, kept)
+            let retained = files.by_number.split_off(&oldest);
+            std::mem::replace(&mut files.by_number, retained)
         };
         let mut spares = Vec::new();
-        let room = SPARES_MAX.saturating_sub(self.files.lock().spares.len());
-        for (number, segment) in gone {
+        let spares_wanted = SPARES_MAX.saturating_sub(self.files.lock().spares.len());
+        for (number, segment) in obsolete {
             let name = segment_name(number);
-            let at = |error| StoreError::while_doing("remove", &name, &error);
+            let io_error = |error| StoreError::io_during("remove", &name, &error);
             // A reader that still holds the file must not see it change.
-            let unread = Arc::strong_count(&segment.file) == 1;
+            let has_no_reader = Arc::strong_count(&segment.file) == 1;
+            let reusable = has_no_reader && !self.is_retired(number);
             if number == self.damaged.load(Ordering::Acquire) {
-                self.set_aside(&name)?;
-            } else if unread && segment.capacity == self.segment_bytes && spares.len() < room {
+                self.quarantine(&name)?;
+            } else if reusable
+                && segment.capacity == self.segment_bytes
+                && spares.len() < spares_wanted
+            {
                 let spare = format!("{number:08x}.spare");
-                self.disk.rename(&name, &spare).map_err(at)?;
+                self.disk.rename(&name, &spare).map_err(io_error)?;
                 spares.push(spare);
             } else {
-                self.disk.remove(&name).map_err(at)?;
+                self.disk.remove(&name).map_err(io_error)?;
             }
         }
-        let at = |error| StoreError::while_doing("sync", self.disk.location(), &error);
-        self.disk.sync_folder().map_err(at)?;
-        // Only now: a file may be overwritten once its old name is surely gone.
+        let io_error = |error| StoreError::io_during("sync", self.disk.location(), &error);
+        self.disk.sync_dir().map_err(io_error)?;
+        // A spare may be overwritten only after its rename is durable.
         self.files.lock().spares.append(&mut spares);
         Ok(())
     }

@@ -1,15 +1,16 @@
-//! What the handles, the writer and the chores of one journal share.
+//! State shared by a journal's handles, its writer and its maintenance thread.
 
-use super::format::{FLAG_SEALED, RecordHeader};
-use super::group::{Group, Slot};
-use super::queue::{Chunk, Queue};
+use super::format::{FLAG_ENCRYPTED, RecordHeader};
+use super::group::{Group, IndexSlot};
+use super::queue::{PendingBatch, WriteQueue};
 use super::recovery;
-use super::scrub::Reach;
-use super::segments::Segments;
-use super::tempo::Tempo;
-use super::writer::{self, Writer};
-use super::{JournalConfig, JournalStats, OnFatal, OnWork};
-use crate::disk::{Disk, Pace, Space};
+use super::scrub::DurablePosition;
+use super::segments::SegmentSet;
+use super::slow_disk::SlowDiskDetector;
+use super::suspects::SuspectGroups;
+use super::writer::{self, JournalWriter};
+use super::{FatalErrorHook, JournalConfig, JournalStats, WorkReadyHook};
+use crate::disk::{Disk, DiskSpace, ExecutionMode};
 use crate::error::StoreError;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,62 +19,62 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// A batch is at most this long, so that the first of many waiting calls does not wait for the
-/// bytes of all.
+/// Maximum batch size, so that the first of many queued calls does not wait for the data of all.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Room that entries leave to votes, truncations and purges once the disk is full: thousands of
-/// them.
+/// Space reserved for votes, truncations and purges on a full disk; enough for thousands of them.
 const RESERVE_BYTES: u64 = 256 << 10;
 
-/// What a slow disk is tried with; a start removes drafts.
-const TRIED: &str = "trial.draft";
-/// Bytes of it: the smallest batch.
-const TRIED_BYTES: usize = 4096;
+/// Temporary file for probing a slow disk. Recovery removes `.draft` files.
+const PROBE_FILE: &str = "trial.draft";
+/// Size of a probe write: one page, like the smallest batch.
+const PROBE_BYTES: usize = 4096;
 
-/// See the module.
-pub(crate) struct Shared {
+/// The components of an open journal.
+pub(crate) struct JournalShared {
     pub(crate) config: JournalConfig,
-    pub(crate) pace: Pace,
-    pub(crate) queue: Queue,
-    pub(crate) segments: Segments,
+    pub(crate) execution_mode: ExecutionMode,
+    pub(crate) queue: WriteQueue,
+    pub(crate) segments: SegmentSet,
+    pub(crate) suspects: SuspectGroups,
     pub(crate) groups: Mutex<BTreeMap<u32, Arc<Group>>>,
-    pub(crate) writer: Mutex<Writer>,
-    /// How far the writer has got, for those who do not write.
-    pub(crate) reach: Mutex<Reach>,
-    pub(crate) chores: super::chores::Chores,
-    pub(crate) fatal: Fatal,
-    pub(crate) on_work: Mutex<Option<OnWork>>,
-    pub(crate) counters: Counters,
-    pub(crate) tempo: Tempo,
-    /// Half of what is kept free of the disk may be used, until there is room again.
-    pub(crate) released: AtomicBool,
+    pub(crate) writer: Mutex<JournalWriter>,
+    /// The writer's position, readable without taking the writer's lock.
+    pub(crate) durable_position: Mutex<DurablePosition>,
+    pub(crate) maintenance: super::maintenance::MaintenanceQueue,
+    pub(crate) fatal: FatalErrorLatch,
+    pub(crate) on_work: Mutex<Option<WorkReadyHook>>,
+    pub(crate) counters: WriteCounters,
+    pub(crate) slow_disk_detector: SlowDiskDetector,
+    /// Whether messages may use half of the disk reserve. Reset when the full reserve is free
+    /// again.
+    pub(crate) reserve_released: AtomicBool,
     disk: Arc<dyn Disk>,
 }
 
-/// Counts since the journal was opened.
+/// Totals since the journal was opened.
 #[derive(Default)]
-pub(crate) struct Counters {
+pub(crate) struct WriteCounters {
     batches: AtomicU64,
     operations: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl Counters {
-    pub(crate) fn count(&self, chunk: &Chunk) {
+impl WriteCounters {
+    pub(crate) fn record_batch(&self, batch: &PendingBatch) {
         self.batches.fetch_add(1, Ordering::Relaxed);
-        self.operations.fetch_add(chunk.operations.len() as u64, Ordering::Relaxed);
-        self.bytes.fetch_add(chunk.buffer.len() as u64, Ordering::Relaxed);
+        self.operations.fetch_add(batch.operations.len() as u64, Ordering::Relaxed);
+        self.bytes.fetch_add(batch.buffer.len() as u64, Ordering::Relaxed);
     }
 }
 
-/// The first fatal error and whom to tell (rule W4).
+/// Holds the first fatal error, after which nothing is written, and reports it to a hook.
 #[derive(Default)]
-pub(crate) struct Fatal {
+pub(crate) struct FatalErrorLatch {
     first: OnceLock<StoreError>,
-    hook: Mutex<Option<OnFatal>>,
+    hook: Mutex<Option<FatalErrorHook>>,
 }
 
-impl Fatal {
+impl FatalErrorLatch {
     pub(crate) fn first(&self) -> Option<&StoreError> {
         self.first.get()
     }
@@ -83,82 +84,85 @@ impl Fatal {
         if self.first.set(error.clone()).is_err() {
             return;
         }
-        tracing::error!(%error, "the journal stops");
+        tracing::error!(%error, "journal stopped after a fatal error");
         if let Some(hook) = &*hook {
             hook(error);
         }
     }
 
-    pub(crate) fn set_hook(&self, hook: OnFatal) {
-        let mut place = self.hook.lock();
+    pub(crate) fn set_hook(&self, hook: FatalErrorHook) {
+        let mut installed = self.hook.lock();
         if let Some(first) = self.first.get() {
             hook(first);
         }
-        *place = Some(hook);
+        *installed = Some(hook);
     }
 }
 
-/// Tells that a thread ended by a panic, its own or a completion's: nobody would serve the queue.
-pub(crate) struct Guard<'a> {
-    shared: &'a Shared,
+/// Raises a fatal error if a journal thread panics, also inside a completion callback. Otherwise
+/// queued operations would wait forever.
+pub(crate) struct PanicGuard<'a> {
+    shared: &'a JournalShared,
     thread: &'static str,
 }
 
-impl Drop for Guard<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let reason = format!("the journal's {} has panicked", self.thread);
+            let reason = format!("the journal's {} thread panicked", self.thread);
             self.shared.queue.close();
             self.shared.fatal.raise(&StoreError::Poisoned { reason });
         }
     }
 }
 
-impl Shared {
-    pub(crate) fn guard(&self, thread: &'static str) -> Guard<'_> {
-        Guard { shared: self, thread }
+impl JournalShared {
+    pub(crate) fn panic_guard(&self, thread: &'static str) -> PanicGuard<'_> {
+        PanicGuard { shared: self, thread }
     }
 
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         config: JournalConfig,
     ) -> Result<Arc<Self>, StoreError> {
-        let found = recovery::recover(Arc::clone(&disk), &config)?;
-        let groups = found
+        let recovered = recovery::recover(Arc::clone(&disk), &config)?;
+        let groups = recovered
             .groups
             .into_iter()
-            .map(|(id, group)| (id, Arc::new(Group::new(id, group.written, group.slots))));
+            .map(|(id, group)| (id, Arc::new(Group::new(id, group.metadata, group.slots))));
         let segment_bytes = config.segment_bytes;
         let quarter = usize::try_from(segment_bytes / 4).expect("segments fit in memory");
-        let queue = Queue::new(
+        let queue = WriteQueue::new(
             BATCH_BYTES_MAX.min(quarter),
             RESERVE_BYTES.min(segment_bytes / 8),
-            found.writer.room(),
+            recovered.writer.segment_free_bytes(),
         );
         Ok(Arc::new(Self {
-            pace: disk.pace(),
+            execution_mode: disk.execution_mode(),
             queue,
-            segments: found.segments,
+            segments: recovered.segments,
+            suspects: recovered.suspects,
             groups: Mutex::new(groups.collect()),
-            reach: Mutex::new(found.writer.reach()),
-            writer: Mutex::new(found.writer),
-            chores: super::chores::Chores::default(),
-            fatal: Fatal::default(),
+            durable_position: Mutex::new(recovered.writer.position()),
+            writer: Mutex::new(recovered.writer),
+            maintenance: super::maintenance::MaintenanceQueue::default(),
+            fatal: FatalErrorLatch::default(),
             on_work: Mutex::new(None),
-            counters: Counters::default(),
-            tempo: Tempo::default(),
-            released: AtomicBool::new(false),
+            counters: WriteCounters::default(),
+            slow_disk_detector: SlowDiskDetector::default(),
+            reserve_released: AtomicBool::new(false),
             disk,
             config,
         }))
     }
 
-    /// Something was queued: without threads, see to it.
-    pub(crate) fn attend(self: &Arc<Self>) {
-        match self.pace {
-            Pace::Threads => {}
-            Pace::Inline => writer::pump(self),
-            Pace::Stepped => {
+    /// Makes progress after work was queued: runs it on an inline disk, or calls the work hook on a
+    /// stepped one. Threads wake by themselves.
+    pub(crate) fn drive(self: &Arc<Self>) {
+        match self.execution_mode {
+            ExecutionMode::Threads => {}
+            ExecutionMode::Inline => writer::run_inline(self),
+            ExecutionMode::Stepped => {
                 if let Some(hook) = &*self.on_work.lock() {
                     hook();
                 }
@@ -166,29 +170,30 @@ impl Shared {
         }
     }
 
-    /// The disk's clock.
+    /// Reads the disk's clock.
     pub(crate) fn now(&self) -> Duration {
         self.disk.now()
     }
 
-    /// Does what waits for the disk, and takes note of how long that was.
+    /// Runs a blocking disk operation and reports its duration to the slow disk detector.
     pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
-        let number = self.tempo.begin(self.disk.now());
-        let done = work();
-        self.tempo.end(number, self.disk.now());
-        done
+        let number = self.slow_disk_detector.start_write(self.disk.now());
+        let result = work();
+        self.slow_disk_detector.finish_write(number, self.disk.now());
+        result
     }
 
-    /// Writes a few bytes beside the journal, as it writes a batch. What fails here fails there as well, where it counts.
-    pub(crate) fn try_disk(&self) {
+    /// Measures the disk's latency by writing and syncing a small temporary file. Errors are only
+    /// logged, because a real batch would hit and report them too.
+    pub(crate) fn probe_disk(&self) {
         let write = || {
-            let file = self.disk.create(TRIED)?;
-            file.write_at(&[0; TRIED_BYTES], 0)?;
+            let file = self.disk.create(PROBE_FILE)?;
+            file.write_at(&[0; PROBE_BYTES], 0)?;
             file.sync_data()
         };
         let written = self.timed(write);
-        if let Err(error) = written.and_then(|()| self.disk.remove(TRIED)) {
-            tracing::debug!(%error, "a slow disk could not be tried");
+        if let Err(error) = written.and_then(|()| self.disk.remove(PROBE_FILE)) {
+            tracing::debug!(%error, "cannot probe the latency of the slow journal disk");
         }
     }
 
@@ -196,26 +201,30 @@ impl Shared {
         self.disk.location()
     }
 
-    /// An entry from its segment, as stored (possibly sealed). `None` if the segment is gone.
-    pub(crate) fn load(
+    /// Reads an entry from its segment without decrypting it. Returns `None` if the segment was
+    /// removed.
+    pub(crate) fn read_entry(
         &self,
         group: u32,
         index: u64,
-        slot: &Slot,
+        slot: &IndexSlot,
     ) -> Result<Option<(RecordHeader, Bytes)>, StoreError> {
-        let Some(segment) = self.segments.get(slot.place.segment) else {
+        let Some(segment) = self.segments.get(slot.location.segment) else {
             return Ok(None);
         };
         let name = || super::segments::segment_name(segment.number);
-        let offset = u64::from(slot.place.offset);
-        let mut bytes = vec![0; slot.place.bytes as usize];
+        let offset = u64::from(slot.location.offset);
+        let mut bytes = vec![0; slot.location.bytes as usize];
         segment
             .file
             .read_at(&mut bytes, offset)
-            .map_err(|error| StoreError::while_doing("read", name(), &error))?;
-        let what = match RecordHeader::decode(&bytes, segment.salt, offset) {
+            .map_err(|error| StoreError::io_during("read", name(), &error))?;
+        let detail = match RecordHeader::decode(&bytes, segment.salt, offset) {
             Some((header, ..)) if header.group != group || header.position.index != index => {
                 format!("the record is entry {} of group {}", header.position.index, header.group)
+            }
+            Some((header, ..)) if self.config.cipher.is_some() && header.is_plaintext_entry() => {
+                "it is not encrypted".to_owned()
             }
             Some((header, ..)) => {
                 let payload = Bytes::from(bytes).slice(super::format::RECORD_HEADER_BYTES..);
@@ -223,41 +232,41 @@ impl Shared {
             }
             None => "the checksum does not match".to_owned(),
         };
-        let what = format!("entry {index} of group {group}: {what}");
-        Err(StoreError::corrupt(name(), offset, what))
+        let detail = format!("entry {index} of group {group}: {detail}");
+        Err(StoreError::corrupt(name(), offset, detail))
     }
 
-    /// Payload for the disk.
-    pub(crate) fn seal(&self, header: &mut RecordHeader, payload: Bytes) -> Bytes {
-        let Some(seal) = &self.config.seal else {
+    /// Encrypts `payload` and sets the header's flag, if a cipher is configured.
+    pub(crate) fn encrypt(&self, header: &mut RecordHeader, payload: Bytes) -> Bytes {
+        let Some(cipher) = &self.config.cipher else {
             return payload;
         };
-        header.flags |= FLAG_SEALED;
-        Bytes::from(seal.seal(&associated_data(header), &payload))
+        header.flags |= FLAG_ENCRYPTED;
+        Bytes::from(cipher.seal(&associated_data(header), &payload))
     }
 
-    /// Payload for the caller.
-    pub(crate) fn unseal(
+    /// Decrypts `payload` if the header marks it as encrypted.
+    pub(crate) fn decrypt(
         &self,
         header: &RecordHeader,
         payload: Bytes,
     ) -> Result<Bytes, StoreError> {
-        if header.flags & FLAG_SEALED == 0 {
+        if header.flags & FLAG_ENCRYPTED == 0 {
             return Ok(payload);
         }
-        let what = || format!("entry {} of group {}", header.position.index, header.group);
-        let Some(seal) = &self.config.seal else {
-            return Err(StoreError::wrong_key(what()));
+        let subject = || format!("entry {} of group {}", header.position.index, header.group);
+        let Some(cipher) = &self.config.cipher else {
+            return Err(StoreError::wrong_key(subject()));
         };
-        Ok(Bytes::from(seal.open(&associated_data(header), &payload)?))
+        Ok(Bytes::from(cipher.open(&associated_data(header), &payload)?))
     }
 
-    pub(crate) fn is_low(&self) -> bool {
+    pub(crate) fn is_disk_low(&self) -> bool {
         self.disk.space().is_some_and(|space| self.counts_as_low(space))
     }
 
-    pub(crate) fn is_spent(&self) -> bool {
-        self.disk.space().is_some_and(Space::is_spent)
+    pub(crate) fn is_disk_critically_low(&self) -> bool {
+        self.disk.space().is_some_and(DiskSpace::is_critically_low)
     }
 
     pub(crate) fn stats(&self) -> JournalStats {
@@ -266,30 +275,32 @@ impl Shared {
             batches: self.counters.batches.load(Ordering::Relaxed),
             operations: self.counters.operations.load(Ordering::Relaxed),
             bytes: self.counters.bytes.load(Ordering::Relaxed),
-            waiting_bytes: self.queue.queued_bytes() as u64,
+            queued_bytes: self.queue.queued_bytes() as u64,
             segments: self.segments.files().by_number.len() as u64,
             live_bytes: self.segments.live().bytes(),
             free_bytes: space.map(|space| space.free_bytes),
-            full: self.queue.is_full(),
-            low: space.is_some_and(|space| self.counts_as_low(space)),
-            slow: self.tempo.is_slow(),
-            reach: self.reach.lock().number(),
+            disk_full: self.queue.is_disk_full(),
+            disk_low: space.is_some_and(|space| self.counts_as_low(space)),
+            disk_slow: self.slow_disk_detector.is_slow(),
+            durable_position: self.durable_position.lock().to_u64(),
         }
     }
 }
 
-impl Shared {
-    /// Whether messages are to be refused. What was released is kept again once there is room without it.
-    fn counts_as_low(&self, space: Space) -> bool {
+impl JournalShared {
+    /// Returns whether new messages should be refused. Also cancels a release of the reserve once
+    /// the full reserve is free again.
+    fn counts_as_low(&self, space: DiskSpace) -> bool {
         if !space.is_low() {
-            self.released.store(false, Ordering::Relaxed);
+            self.reserve_released.store(false, Ordering::Relaxed);
         }
-        space.is_low() && (space.is_spent() || !self.released.load(Ordering::Relaxed))
+        space.is_low()
+            && (space.is_critically_low() || !self.reserve_released.load(Ordering::Relaxed))
     }
 }
 
-/// What a sealed payload is bound to (rule W11). Not the place on disk: an entry may be copied
-/// forward as it is.
+/// Returns the associated data for an entry's encrypted payload. It excludes the location on disk,
+/// so that the entry can be copied forward without re-encryption.
 fn associated_data(header: &RecordHeader) -> [u8; 44] {
     let mut data = [0; 44];
     data[..15].copy_from_slice(b"synod.journal.1");

@@ -1,211 +1,220 @@
-//! Rows that change often reach an engine seldom: a write buffer in front of an engine that has to pay for every row.
+//! A write buffer in front of a table engine, which coalesces updates to frequently changed rows.
 //!
-//! A hot conversation rewrites its head, its producer and the applied state with each entry; an engine would log, sort
-//! and merge every one of them. Here a batch is visible at once and waits in memory, a later value of a key takes the
-//! place of an earlier one, and what waits reaches the engine as ONE atomic batch: so a crash still leaves a prefix
-//! of batches, and [`Tables::flush`] still is the barrier. What is lost in a crash is what was not flushed, and the
-//! log replays it.
+//! A busy conversation rewrites its head, its producer state and the applied index with every
+//! entry, and the engine would log, sort and compact each version. Here a batch is visible
+//! immediately but stays in memory, where a later value replaces an earlier one. The buffer is
+//! drained into the engine as a single atomic batch, so a crash still leaves a prefix of the
+//! batches and [`Tables::flush`] keeps its guarantee. Unflushed batches lost in a crash are
+//! replayed from the Raft log.
 //!
-//! A thread of its own drains, so that who writes does not wait for the engine; if it falls behind, writers do. It has the
-//! disk take each drained part at once: an engine that brings thirty of them to it in one go, as before it writes out a
-//! memtable, holds up the barriers of the journal and with them all messages.
+//! A background thread drains the buffer, so writers block only if it falls behind. It fsyncs after
+//! every drain. Otherwise the engine would sync some thirty drains at once before flushing a
+//! memtable, which would delay the journal's fsyncs and so all messages.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::thread::JoinHandle;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use super::{Batch, Direction, KeyRange, Row, RowView, Tables, assert_bounds};
+use super::{Batch, Direction, GarbageStats, KeyRange, Row, RowView, Tables, assert_bounds};
 use crate::StoreError;
-use crate::figures::{DRAIN_SECONDS, FLUSH_SECONDS, timed};
+use crate::stats::{DRAIN_SECONDS, FLUSH_SECONDS, timed};
 
-/// What waits before it is drained: at 10,000 messages a second about a tenth of a second, in which a hot row is
-/// rewritten many times.
-const DRAIN_BYTES: usize = 1 << 20;
-/// What may wait at most: beyond it a writer drains by itself, which is the backpressure.
-const WAITING_BYTES_MAX: usize = 4 * DRAIN_BYTES;
-/// From here on a writer is told that it may have to: one batch of a shard is less than what is left until then.
-const NEARLY_BYTES: usize = WAITING_BYTES_MAX / 2;
-/// How much is written on one sheet.
-const SHEET_BYTES: usize = 64 << 10;
-/// Full sheets that are kept: of the rows that wait, and of as many that are on their way into the engine.
-const SHEETS_MAX: usize = 2 * DRAIN_BYTES / SHEET_BYTES;
-/// What a waiting row costs besides its bytes.
-const ROW_BYTES: usize = 96;
-/// How often a reader of several rows looks without keeping writers out. Rows move some ten times a second, and a look takes a
-/// millisecond, unless the disk is slow.
-const FREE_LOOKS: usize = 3;
+/// Buffer size that triggers a drain. At 10,000 messages per second this is about 100 ms, in which
+/// a hot row is rewritten many times.
+const DRAIN_THRESHOLD_BYTES: usize = 1 << 20;
+/// At this size a writer drains the buffer itself, which provides backpressure.
+const BUFFER_BYTES_MAX: usize = 4 * DRAIN_THRESHOLD_BYTES;
+/// From this size on, [`Tables::would_block`] returns true. One shard's batch is smaller than the
+/// remaining headroom.
+const WOULD_BLOCK_BYTES: usize = BUFFER_BYTES_MAX / 2;
+const ARENA_BLOCK_BYTES: usize = 64 << 10;
+/// Full arena blocks kept for reuse: enough for the active and the draining layer.
+const ARENA_BLOCKS_MAX: usize = 2 * DRAIN_THRESHOLD_BYTES / ARENA_BLOCK_BYTES;
+/// Memory cost of a buffered row besides its key and value.
+const ROW_OVERHEAD_BYTES: usize = 96;
+/// Attempts at a scan without blocking writers. Conflicts are rare: there are about ten drains per
+/// second, and a scan takes a millisecond unless the disk is slow.
+const OPTIMISTIC_SCANS_MAX: usize = 3;
 
-const _: () = assert!(DRAIN_BYTES < NEARLY_BYTES);
+const _: () = assert!(DRAIN_THRESHOLD_BYTES < WOULD_BLOCK_BYTES);
 
-/// Changes that were taken out, to be read.
-type Changes = BTreeMap<Bytes, Option<Bytes>>;
-/// Changes that wait.
-type Layer = BTreeMap<Name, Option<Bytes>>;
+/// Changes copied out of the buffer for a scan. `None` is a delete.
+type ChangeMap = BTreeMap<Bytes, Option<Bytes>>;
+/// Buffered changes. `None` is a delete.
+type BufferLayer = BTreeMap<PrefixedKey, Option<Bytes>>;
 
-/// The key of a row that waits, and its first bytes once more, as two numbers. A row is compared with some twenty others until
-/// its place among thousands is found, and mostly the numbers say enough: the other key's bytes lie elsewhere in memory. Half as
-/// many would tell conversations apart, but not the rows of one.
+/// A key with its first 32 bytes cached inline as two integers. An insert compares about twenty
+/// keys, and the integers usually decide without a pointer dereference. Sixteen bytes would
+/// distinguish conversations, but not the rows of one conversation.
 #[derive(PartialEq, Eq)]
-struct Name {
-    first: (u128, u128),
+struct PrefixedKey {
+    prefix: (u128, u128),
     key: Bytes,
 }
 
-impl Name {
+impl PrefixedKey {
     fn new(key: Bytes) -> Self {
-        let first = (number(&key), number(key.get(16..).unwrap_or_default()));
-        Self { first, key }
+        let prefix = (prefix_u128(&key), prefix_u128(key.get(16..).unwrap_or_default()));
+        Self { prefix, key }
     }
 
-    /// What the numbers do not say: the bytes behind them, and of a shorter key its length.
-    fn rest(&self) -> (Option<&[u8]>, usize) {
+    /// Orders keys with equal prefixes: by their remaining bytes, then by length.
+    fn tiebreaker(&self) -> (Option<&[u8]>, usize) {
         (self.key.get(32..), self.key.len())
     }
 }
 
-/// The first 16 bytes; zeros stand for what is not there.
-fn number(bytes: &[u8]) -> u128 {
-    let mut first = [0; 16];
-    let length = bytes.len().min(first.len());
-    first[..length].copy_from_slice(&bytes[..length]);
-    u128::from_be_bytes(first)
+/// Reads the first 16 bytes as a big-endian integer, padded with zeros.
+fn prefix_u128(bytes: &[u8]) -> u128 {
+    let mut padded = [0; 16];
+    let length = bytes.len().min(padded.len());
+    padded[..length].copy_from_slice(&bytes[..length]);
+    u128::from_be_bytes(padded)
 }
 
-impl Ord for Name {
+impl Ord for PrefixedKey {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.first.cmp(&other.first).then_with(|| self.rest().cmp(&other.rest()))
+        self.prefix.cmp(&other.prefix).then_with(|| self.tiebreaker().cmp(&other.tiebreaker()))
     }
 }
 
-impl PartialOrd for Name {
+impl PartialOrd for PrefixedKey {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-/// Names are in the order of their keys, so that a row is found by its key alone.
-impl Borrow<[u8]> for Name {
+/// Allows lookups by the plain key, which has the same ordering.
+impl Borrow<[u8]> for PrefixedKey {
     fn borrow(&self) -> &[u8] {
         &self.key
     }
 }
 
-/// A buffer in front of `T`.
-pub(super) struct Buffered<T: Tables> {
-    shared: Arc<Shared<T>>,
+/// The engine `T` with a write buffer in front of it.
+pub(super) struct BufferedTables<T: Tables> {
+    shared: Arc<BufferShared<T>>,
     drainer: Option<JoinHandle<()>>,
+    erased_bytes: AtomicU64,
 }
 
-struct Shared<T> {
+struct BufferShared<T> {
     inner: T,
-    waiting: RwLock<Waiting>,
-    /// Held by whoever moves rows into the engine.
-    turn: Mutex<()>,
-    signal: Mutex<Signal>,
+    buffer: RwLock<WriteBuffer>,
+    /// Serializes drains and fsyncs.
+    drain_lock: Mutex<()>,
+    signal: Mutex<DrainSignal>,
     signalled: Condvar,
 }
 
-/// Readers look into `young`, then `old`, then the engine: the first that knows a key knows its newest value.
+/// The buffered rows. Readers check `active`, then `draining`, then the engine; the first match is
+/// the newest value.
 #[derive(Default)]
-struct Waiting {
-    young: Layer,
-    sheets: Sheets,
+struct WriteBuffer {
+    active: BufferLayer,
+    arena: Arena,
     bytes: usize,
-    /// On the way into the engine; stays until it is visible there.
-    old: Arc<Layer>,
-    /// How often rows went that way.
-    moved: u64,
-    /// The engine refused rows, or the disk did: nothing more is accepted.
-    failed: Option<String>,
+    /// Rows being written to the engine. They stay here until they are visible there.
+    draining: Arc<BufferLayer>,
+    /// Number of drains started.
+    drain_count: u64,
+    /// Set when a write or fsync of the engine fails. All later writes are rejected.
+    poisoned: Option<String>,
 }
 
-/// Rows that wait are written one after the other: whoever made them gives their memory back at once, while it is warm,
-/// and many rows are one allocation. A sheet on which nothing waits any more is written on again: the system would have to
-/// clear the memory of a new one.
-struct Sheets {
-    /// The one that is written on.
-    open: BytesMut,
-    /// The oldest first.
+/// Bump allocator for buffered keys and values. Copying into it lets writers free their buffers
+/// while those are still in the CPU cache, and needs one allocation for many rows. A block that is
+/// no longer referenced is reused, because the kernel would have to zero a new one.
+struct Arena {
+    /// The block being filled.
+    current: BytesMut,
+    /// Oldest first.
     full: VecDeque<BytesMut>,
 }
 
-impl Default for Sheets {
+impl Default for Arena {
     fn default() -> Self {
-        Self { open: BytesMut::with_capacity(SHEET_BYTES), full: VecDeque::new() }
+        Self { current: BytesMut::with_capacity(ARENA_BLOCK_BYTES), full: VecDeque::new() }
     }
 }
 
-impl Sheets {
-    /// The same bytes, on a sheet if they are few.
+impl Arena {
+    /// Copies small values into the arena. Large ones are shared instead.
     fn copy(&mut self, bytes: &Bytes) -> Bytes {
-        if bytes.len() > SHEET_BYTES / 16 {
+        if bytes.len() > ARENA_BLOCK_BYTES / 16 {
             return bytes.clone();
         }
-        if self.open.capacity() < bytes.len() {
-            self.turn();
+        if self.current.capacity() < bytes.len() {
+            self.switch_block();
         }
-        self.open.extend_from_slice(bytes);
-        self.open.split().freeze()
+        self.current.extend_from_slice(bytes);
+        self.current.split().freeze()
     }
 
-    /// Goes on with another sheet.
-    fn turn(&mut self) {
-        let free = self.full.pop_front_if(|oldest| oldest.try_reclaim(SHEET_BYTES));
-        let next = free.unwrap_or_else(|| BytesMut::with_capacity(SHEET_BYTES));
-        self.full.push_back(std::mem::replace(&mut self.open, next));
-        if self.full.len() > SHEETS_MAX {
+    /// Continues in the oldest block if it can be reclaimed, or else in a new one.
+    fn switch_block(&mut self) {
+        let reclaimed = self.full.pop_front_if(|oldest| oldest.try_reclaim(ARENA_BLOCK_BYTES));
+        let next = reclaimed.unwrap_or_else(|| BytesMut::with_capacity(ARENA_BLOCK_BYTES));
+        self.full.push_back(std::mem::replace(&mut self.current, next));
+        if self.full.len() > ARENA_BLOCKS_MAX {
             self.full.pop_front();
         }
     }
 }
 
 #[derive(Default)]
-struct Signal {
+struct DrainSignal {
     drain: bool,
     stop: bool,
 }
 
-impl<T: Tables> Buffered<T> {
-    /// Puts a buffer in front of `inner`.
+impl<T: Tables> BufferedTables<T> {
+    /// Wraps `inner` and starts the drain thread.
     ///
     /// # Errors
-    /// When the system has no thread for it.
-    #[expect(clippy::disallowed_methods, reason = "this is the production adapter that drains")]
+    /// If the thread cannot be spawned.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "only real engines are buffered, and they need a drain thread"
+    )]
     pub(super) fn new(inner: T) -> Result<Self, StoreError> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(BufferShared {
             inner,
-            waiting: RwLock::default(),
-            turn: Mutex::default(),
+            buffer: RwLock::default(),
+            drain_lock: Mutex::default(),
             signal: Mutex::default(),
             signalled: Condvar::new(),
         });
-        let drained = Arc::clone(&shared);
+        let thread_shared = Arc::clone(&shared);
         let drainer = std::thread::Builder::new()
             .name("tables-drain".to_owned())
-            .spawn(move || drained.drain_until_stopped())
-            .map_err(|error| StoreError::io("a thread for the tables", error))?;
-        Ok(Self { shared, drainer: Some(drainer) })
+            .spawn(move || thread_shared.drain_until_stopped())
+            .map_err(|error| StoreError::io("the tables' drain thread", error))?;
+        Ok(Self { shared, drainer: Some(drainer), erased_bytes: AtomicU64::new(0) })
     }
 }
 
-impl<T: Tables> Drop for Buffered<T> {
+impl<T: Tables> Drop for BufferedTables<T> {
     fn drop(&mut self) {
         self.shared.signal.lock().stop = true;
         self.shared.signalled.notify_one();
         if let Some(drainer) = self.drainer.take() {
-            // A drainer that panicked has failed the tables already; there is nobody left to tell.
+            // A drain thread that panicked has already failed the tables, and there is no caller to
+            // report to.
             let _ = drainer.join();
         }
     }
 }
 
-impl<T: Tables> Shared<T> {
+impl<T: Tables> BufferShared<T> {
     fn drain_until_stopped(&self) {
         loop {
             let mut signal = self.signal.lock();
@@ -218,59 +227,60 @@ impl<T: Tables> Shared<T> {
             signal.drain = false;
             drop(signal);
             if let Err(error) = self.drain().and_then(|()| self.sync()) {
-                // Writers are told at their next write; see `Waiting::failed`.
-                tracing::error!(%error, "rows could not be written");
+                // Writers get the error on their next write; see `WriteBuffer::poisoned`.
+                tracing::error!(%error, "cannot write buffered rows to the table engine");
             }
         }
     }
 
-    /// Moves everything that waits into the engine. When it returns, the engine has it.
+    /// Writes all buffered rows to the engine as one batch.
     fn drain(&self) -> Result<(), StoreError> {
-        let _turn = self.turn.lock();
-        let old = {
-            let mut waiting = self.waiting.write();
-            waiting.check()?;
-            assert!(waiting.old.is_empty(), "whoever had the turn before has finished");
-            waiting.bytes = 0;
-            waiting.moved += 1;
-            waiting.old = Arc::new(std::mem::take(&mut waiting.young));
-            Arc::clone(&waiting.old)
+        let _drain_guard = self.drain_lock.lock();
+        let draining = {
+            let mut buffer = self.buffer.write();
+            buffer.check_not_poisoned()?;
+            assert!(buffer.draining.is_empty(), "the previous drain has finished");
+            buffer.bytes = 0;
+            buffer.drain_count += 1;
+            buffer.draining = Arc::new(std::mem::take(&mut buffer.active));
+            Arc::clone(&buffer.draining)
         };
-        if old.is_empty() {
+        if draining.is_empty() {
             return Ok(());
         }
-        let mut batch = Batch::with_capacity(old.len());
-        for (Name { key, .. }, value) in old.iter() {
+        let mut batch = Batch::with_capacity(draining.len());
+        for (PrefixedKey { key, .. }, value) in draining.iter() {
             match value {
                 Some(value) => batch.put(key.clone(), value.clone()),
                 None => batch.delete(key.clone()),
             }
         }
         let written = timed(&DRAIN_SECONDS, || self.inner.write(batch));
-        let mut waiting = self.waiting.write();
+        let mut buffer = self.buffer.write();
         match &written {
-            Ok(()) => waiting.old = Arc::default(),
-            Err(error) => waiting.failed = Some(error.to_string()),
+            Ok(()) => buffer.draining = Arc::default(),
+            Err(error) => buffer.poisoned = Some(error.to_string()),
         }
         written
     }
 
-    /// Rows of the engine, with `changes` over them.
-    fn under(
+    /// Scans the engine and overlays `changes` on the result.
+    fn scan_merged(
         &self,
-        changes: Changes,
+        changes: ChangeMap,
         range: &KeyRange,
         direction: Direction,
         rows_max: usize,
     ) -> Result<Vec<Row>, StoreError> {
         let deleted = changes.values().filter(|value| value.is_none()).count();
-        // Each deletion can hide one row of the engine, so that many more are needed to fill the answer.
-        let most = rows_max.saturating_add(deleted);
-        let rows = self.inner.scan(range.clone(), direction, most)?;
+        // Each delete can hide one of the engine's rows, so fetch that many more.
+        let engine_rows_max = rows_max.saturating_add(deleted);
+        let rows = self.inner.scan(range.clone(), direction, engine_rows_max)?;
         if changes.is_empty() {
             return Ok(rows);
         }
-        let mut merged: Changes = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        let mut merged: ChangeMap =
+            rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
         merged.extend(changes);
         let live = merged.into_iter().filter_map(|(key, value)| value.map(|value| (key, value)));
         Ok(match direction {
@@ -279,64 +289,67 @@ impl<T: Tables> Shared<T> {
         })
     }
 
-    /// Has the disk take what the engine has. One at a time, and none after one that failed: the system tells of a failure
-    /// once, and the next barrier would seem to hold (rule W4).
+    /// Flushes the engine. Flushes are serialized and none follows a failed one: the kernel reports
+    /// an fsync error only once, so the next fsync would falsely succeed.
     fn sync(&self) -> Result<(), StoreError> {
-        let _turn = self.turn.lock();
-        self.waiting.read().check()?;
+        let _drain_guard = self.drain_lock.lock();
+        self.buffer.read().check_not_poisoned()?;
         let synced = self.inner.flush();
         if let Err(error) = &synced {
-            self.waiting.write().failed = Some(error.to_string());
+            self.buffer.write().poisoned = Some(error.to_string());
         }
         synced
     }
 }
 
-impl Waiting {
-    fn check(&self) -> Result<(), StoreError> {
-        match &self.failed {
+impl WriteBuffer {
+    fn check_not_poisoned(&self) -> Result<(), StoreError> {
+        match &self.poisoned {
             None => Ok(()),
             Some(reason) => Err(StoreError::Poisoned { reason: reason.clone() }),
         }
     }
 
     fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
-        self.young.get(key).or_else(|| self.old.get(key))
+        self.active.get(key).or_else(|| self.draining.get(key))
     }
 
-    fn take(&mut self, batch: Batch) {
+    fn insert_batch(&mut self, batch: Batch) {
         for change in batch.into_changes() {
             let value_bytes = change.value.as_ref().map_or(0, Bytes::len);
             let key_bytes = change.key.len();
-            // Replaced rows are counted again: the bound is on work as much as on memory, and they stay on their sheets.
+            // Overwritten rows still count: the limit bounds work as well as memory, and they
+            // remain in the arena.
             self.bytes += key_bytes + value_bytes;
-            let key = Name::new(self.sheets.copy(&change.key));
-            let value = change.value.map(|value| self.sheets.copy(&value));
-            if self.young.insert(key, value).is_none() {
-                self.bytes += ROW_BYTES;
+            let key = PrefixedKey::new(self.arena.copy(&change.key));
+            let value = change.value.map(|value| self.arena.copy(&value));
+            if self.active.insert(key, value).is_none() {
+                self.bytes += ROW_OVERHEAD_BYTES;
             }
         }
     }
 
-    /// What waits in `range`, the newest change of each key. Copies, so that whoever keeps a row does not keep the sheet that
-    /// it is written on.
-    fn within(&self, range: &KeyRange) -> Changes {
+    /// Returns the newest buffered change of each key in `range`. The bytes are copied, so that a
+    /// caller that keeps a row does not pin its arena block.
+    fn changes_in(&self, range: &KeyRange) -> ChangeMap {
         let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
-        let mut changes = Changes::new();
-        for layer in [&*self.old, &self.young] {
+        let mut changes = ChangeMap::new();
+        for layer in [&*self.draining, &self.active] {
             let part = layer.range::<[u8], _>(bounds);
             let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-            changes.extend(part.map(|(name, value)| (copy(&name.key), value.as_ref().map(copy))));
+            changes.extend(
+                part.map(|(prefixed, value)| (copy(&prefixed.key), value.as_ref().map(copy))),
+            );
         }
         changes
     }
 }
 
-impl<T: Tables> Tables for Buffered<T> {
+impl<T: Tables> Tables for BufferedTables<T> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        if let Some(known) = self.shared.waiting.read().get(key) {
-            // A copy, as in `Waiting::within`.
-            return Ok(known.as_deref().map(Bytes::copy_from_slice));
+        if let Some(buffered) = self.shared.buffer.read().get(key) {
+            // Copy, as in `WriteBuffer::changes_in`.
+            return Ok(buffered.as_deref().map(Bytes::copy_from_slice));
         }
         self.shared.inner.get(key)
     }
@@ -350,34 +363,35 @@ impl<T: Tables> Tables for Buffered<T> {
         if range.is_empty() || rows_max == 0 {
             return Ok(Vec::new());
         }
-        // Whoever reads may have to wait for the disk, or for a core that others keep busy. No message does for them: nothing is held
-        // meanwhile. What the engine got since is among the changes unless more rows moved, which could show a batch in part.
-        for _ in 0..FREE_LOOKS {
-            let waiting = self.shared.waiting.read();
-            let (changes, moved) = (waiting.within(&range), waiting.moved);
-            drop(waiting);
-            let rows = self.shared.under(changes, &range, direction, rows_max)?;
-            if self.shared.waiting.read().moved == moved {
+        // Scan without holding the lock, so that a reader waiting for the disk or a busy core does
+        // not delay writers. Rows that reach the engine meanwhile are already in `changes`, unless
+        // a new drain started. That could expose part of a batch, so retry.
+        for _ in 0..OPTIMISTIC_SCANS_MAX {
+            let buffer = self.shared.buffer.read();
+            let (changes, drain_count) = (buffer.changes_in(&range), buffer.drain_count);
+            drop(buffer);
+            let rows = self.shared.scan_merged(changes, &range, direction, rows_max)?;
+            if self.shared.buffer.read().drain_count == drain_count {
                 return Ok(rows);
             }
         }
-        // Nothing moves between the layers while this is held.
-        let waiting = self.shared.waiting.read();
-        self.shared.under(waiting.within(&range), &range, direction, rows_max)
+        // Fall back to holding the lock, which keeps rows from moving between layers.
+        let buffer = self.shared.buffer.read();
+        self.shared.scan_merged(buffer.changes_in(&range), &range, direction, rows_max)
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         assert_bounds(&batch);
         let bytes = {
-            let mut waiting = self.shared.waiting.write();
-            waiting.check()?;
-            waiting.take(batch);
-            waiting.bytes
+            let mut buffer = self.shared.buffer.write();
+            buffer.check_not_poisoned()?;
+            buffer.insert_batch(batch);
+            buffer.bytes
         };
-        if bytes >= WAITING_BYTES_MAX {
+        if bytes >= BUFFER_BYTES_MAX {
             return self.shared.drain();
         }
-        if bytes >= DRAIN_BYTES {
+        if bytes >= DRAIN_THRESHOLD_BYTES {
             let mut signal = self.shared.signal.lock();
             if !signal.drain {
                 signal.drain = true;
@@ -399,8 +413,26 @@ impl<T: Tables> Tables for Buffered<T> {
         self.shared.inner.view(range)
     }
 
-    fn would_wait(&self) -> bool {
-        self.shared.waiting.read().bytes >= NEARLY_BYTES
+    fn would_block(&self) -> bool {
+        self.shared.buffer.read().bytes >= WOULD_BLOCK_BYTES
+    }
+
+    fn note_erased(&self, bytes: u64) {
+        if bytes > 0 {
+            self.erased_bytes.fetch_add(bytes, SeqCst);
+        }
+    }
+
+    fn garbage_stats(&self) -> GarbageStats {
+        GarbageStats {
+            erased_bytes: self.erased_bytes.load(SeqCst),
+            ..self.shared.inner.garbage_stats()
+        }
+    }
+
+    fn compact(&self) -> Result<(), StoreError> {
+        self.flush()?;
+        self.shared.inner.compact()
     }
 }
 
@@ -413,36 +445,39 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_are_in_the_order_of_their_keys(
-            same in 0_usize..40,
+        fn prefixed_keys_order_like_plain_keys(
+            common_len in 0_usize..40,
             one in prop::collection::vec(0_u8..3, 0..20),
             other in prop::collection::vec(0_u8..3, 0..20),
         ) {
-            let name = |rest: &[u8]| Name::new([&vec![0; same][..], rest].concat().into());
-            prop_assert_eq!(name(&one).cmp(&name(&other)), one.cmp(&other));
+            let prefixed = |rest: &[u8]| PrefixedKey::new([&vec![0; common_len][..], rest].concat().into());
+            prop_assert_eq!(prefixed(&one).cmp(&prefixed(&other)), one.cmp(&other));
         }
     }
 
     #[test]
-    fn a_sheet_is_written_on_again_once_nothing_on_it_waits() {
-        let mut sheets = Sheets::default();
+    fn arena_block_is_reused_once_unreferenced() {
+        let mut arena = Arena::default();
         let mut fill = |byte: u8| -> Vec<Bytes> {
-            let row = Bytes::from(vec![byte; SHEET_BYTES / 16]);
-            (0..16).map(|_| sheets.copy(&row)).collect()
+            let row = Bytes::from(vec![byte; ARENA_BLOCK_BYTES / 16]);
+            (0..16).map(|_| arena.copy(&row)).collect()
         };
         let (first, second) = (fill(1), fill(2));
-        let place = first[0].as_ptr();
+        let address = first[0].as_ptr();
         drop(first);
         let third = fill(3);
-        assert_eq!(third[0].as_ptr(), place);
+        assert_eq!(third[0].as_ptr(), address);
         let _others = [fill(4), fill(5)];
         for (byte, rows) in [(2_u8, second), (3, third)] {
-            assert!(rows.iter().all(|row| row.iter().all(|of| *of == byte)), "it waits still");
+            assert!(
+                rows.iter().all(|row| row.iter().all(|actual| *actual == byte)),
+                "referenced blocks are not overwritten"
+            );
         }
     }
 
-    fn tables() -> Buffered<Arc<MemoryTables>> {
-        Buffered::new(Arc::new(MemoryTables::new())).expect("a thread")
+    fn tables() -> BufferedTables<Arc<MemoryTables>> {
+        BufferedTables::new(Arc::new(MemoryTables::new())).expect("a thread")
     }
 
     fn put(key: &'static str, value: &'static str) -> Batch {
@@ -456,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_row_hides_the_engines_and_a_waiting_deletion_too() {
+    fn buffered_puts_and_deletes_shadow_engine_rows() {
         let tables = tables();
         for key in ["b", "c", "d", "e"] {
             tables.write(put(key, "old")).expect("written");
@@ -479,11 +514,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_reaches_the_engine_in_part_and_everything_before_a_flush_returns() {
+    fn writes_stay_buffered_until_a_flush_or_view() {
         let engine = Arc::new(MemoryTables::new());
-        let tables = Buffered::new(Arc::clone(&engine)).expect("a thread");
+        let tables = BufferedTables::new(Arc::clone(&engine)).expect("a thread");
         tables.write(put("b", "1")).expect("written");
-        assert_eq!(engine.get(b"b").expect("read"), None, "it waits");
+        assert_eq!(engine.get(b"b").expect("read"), None, "it is still buffered");
         tables.flush().expect("drained");
         assert_eq!(engine.get(b"b").expect("read"), Some(Bytes::from("1")));
         tables.write(put("c", "2")).expect("written");
@@ -496,35 +531,40 @@ mod tests {
         assert_eq!(seen, ["b", "c"], "what was written before the view, and nothing after");
     }
 
-    /// An engine that has only a barrier, and tells of it. The first of them may fail.
-    struct Barrier {
-        told: std::sync::mpsc::Sender<()>,
+    /// An engine that stores nothing and reports each flush. The first flush can be made to fail.
+    struct FlushSpy {
+        flushed: std::sync::mpsc::Sender<()>,
         fails: std::sync::atomic::AtomicBool,
     }
 
-    impl Barrier {
-        fn behind_a_buffer(fails: bool) -> (Buffered<Self>, std::sync::mpsc::Receiver<()>) {
-            let (told, barriers) = std::sync::mpsc::channel();
-            (Buffered::new(Self { told, fails: fails.into() }).expect("a thread"), barriers)
+    impl FlushSpy {
+        fn buffered(fails: bool) -> (BufferedTables<Self>, std::sync::mpsc::Receiver<()>) {
+            let (flushed, flushes) = std::sync::mpsc::channel();
+            (BufferedTables::new(Self { flushed, fails: fails.into() }).expect("a thread"), flushes)
         }
     }
 
-    /// An engine in which something else happens while somebody reads rows for the first time.
+    /// An engine that runs a hook at the start of its first scan.
     #[derive(Default)]
-    struct Meanwhile {
+    struct ScanHookTables {
         rows: MemoryTables,
-        happens: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+        on_scan: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     }
 
-    impl Tables for Meanwhile {
+    impl Tables for ScanHookTables {
         fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
             self.rows.get(key)
         }
 
-        fn scan(&self, of: KeyRange, to: Direction, most: usize) -> Result<Vec<Row>, StoreError> {
-            let happens = self.happens.lock().take();
-            happens.into_iter().for_each(|happens| happens());
-            self.rows.scan(of, to, most)
+        fn scan(
+            &self,
+            range: KeyRange,
+            direction: Direction,
+            rows_max: usize,
+        ) -> Result<Vec<Row>, StoreError> {
+            let on_scan = self.on_scan.lock().take();
+            on_scan.into_iter().for_each(|on_scan| on_scan());
+            self.rows.scan(range, direction, rows_max)
         }
 
         fn write(&self, batch: Batch) -> Result<(), StoreError> {
@@ -541,8 +581,8 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_writes_waits_for_a_reader_and_no_reader_sees_a_batch_in_part() {
-        let tables = Arc::new(Buffered::new(Meanwhile::default()).expect("a thread"));
+    fn scan_neither_blocks_writers_nor_sees_a_partial_batch() {
+        let tables = Arc::new(BufferedTables::new(ScanHookTables::default()).expect("a thread"));
         let both = |value: &'static str| {
             let mut batch = put("b", value);
             batch.put("c", value);
@@ -551,27 +591,27 @@ mod tests {
         tables.write(both("1")).expect("written");
         tables.flush().expect("drained");
         tables.write(put("b", "2")).expect("written");
-        let (outside, next) = (Arc::clone(&tables), both("3"));
-        *tables.shared.inner.happens.lock() = Some(Box::new(move || {
-            assert!(outside.shared.waiting.try_write().is_some(), "a writer would wait");
-            outside.write(next).expect("written");
-            outside.flush().expect("drained");
+        let (writer, next) = (Arc::clone(&tables), both("3"));
+        *tables.shared.inner.on_scan.lock() = Some(Box::new(move || {
+            assert!(writer.shared.buffer.try_write().is_some(), "the scan blocks writers");
+            writer.write(next).expect("written");
+            writer.flush().expect("drained");
         }));
         let rows = tables.scan(all(), Direction::Ascending, 9).expect("scanned");
         let values: Vec<&[u8]> = rows.iter().map(|(_, value)| &value[..]).collect();
         assert_eq!(values, [b"3", b"3"]);
     }
 
-    /// A batch that is drained at once.
-    fn full() -> Batch {
+    /// Returns a batch large enough to trigger a drain.
+    fn large_batch() -> Batch {
         let mut batch = Batch::new();
-        batch.put("b", vec![7; DRAIN_BYTES]);
+        batch.put("b", vec![7; DRAIN_THRESHOLD_BYTES]);
         batch
     }
 
-    const SOON: std::time::Duration = std::time::Duration::from_secs(30);
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-    impl Tables for Barrier {
+    impl Tables for FlushSpy {
         fn get(&self, _: &[u8]) -> Result<Option<Bytes>, StoreError> {
             Ok(None)
         }
@@ -586,7 +626,7 @@ mod tests {
 
         fn flush(&self) -> Result<(), StoreError> {
             let failed = self.fails.swap(false, std::sync::atomic::Ordering::AcqRel);
-            self.told.send(()).expect("the test listens");
+            self.flushed.send(()).expect("the test listens");
             match failed {
                 true => Err(StoreError::io("the tables", std::io::Error::other("a bad block"))),
                 false => Ok(()),
@@ -594,51 +634,51 @@ mod tests {
         }
 
         fn view(&self, _: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
-            unreachable!("nobody looks")
+            unreachable!("these tests open no views")
         }
     }
 
     #[test]
-    fn what_is_drained_is_brought_to_the_disk_unasked() {
-        let (tables, barriers) = Barrier::behind_a_buffer(false);
+    fn background_drain_syncs_the_engine() {
+        let (tables, flushes) = FlushSpy::buffered(false);
         for _ in 0..3 {
-            tables.write(full()).expect("written");
-            barriers.recv_timeout(SOON).expect("a barrier");
+            tables.write(large_batch()).expect("written");
+            flushes.recv_timeout(TIMEOUT).expect("a flush");
         }
     }
 
     #[test]
-    fn a_barrier_that_failed_unheard_is_not_followed_by_one_that_holds() {
-        let (tables, barriers) = Barrier::behind_a_buffer(true);
-        tables.write(full()).expect("written");
-        barriers.recv_timeout(SOON).expect("a barrier");
-        assert!(tables.flush().is_err(), "rows before it may be lost");
-        assert!(tables.write(full()).is_err());
+    fn failed_background_sync_fails_later_flushes_and_writes() {
+        let (tables, flushes) = FlushSpy::buffered(true);
+        tables.write(large_batch()).expect("written");
+        flushes.recv_timeout(TIMEOUT).expect("a flush");
+        assert!(tables.flush().is_err(), "earlier rows may be lost");
+        assert!(tables.write(large_batch()).is_err());
     }
 
     #[test]
-    fn a_writer_is_told_beforehand_that_it_may_have_to_wait_for_a_barrier() {
+    fn would_block_is_true_before_writers_block() {
         let tables = tables();
-        let barrier = tables.shared.turn.lock();
-        assert!(!tables.would_wait());
+        let drain_guard = tables.shared.drain_lock.lock();
+        assert!(!tables.would_block());
         for _ in 0..2 {
-            tables.write(full()).expect("there is room in memory still");
+            tables.write(large_batch()).expect("the buffer is not full yet");
         }
-        assert!(tables.would_wait());
-        drop(barrier);
+        assert!(tables.would_block());
+        drop(drain_guard);
         tables.flush().expect("drained");
-        assert!(!tables.would_wait());
+        assert!(!tables.would_block());
     }
 
     #[test]
-    fn a_writer_that_outruns_the_drainer_drains_by_itself() {
+    fn writer_that_outruns_the_drain_thread_drains_itself() {
         let tables = tables();
-        let value = Bytes::from(vec![7; DRAIN_BYTES / 8]);
+        let value = Bytes::from(vec![7; DRAIN_THRESHOLD_BYTES / 8]);
         for n in 0..64u32 {
             let mut batch = Batch::new();
             batch.put(Bytes::copy_from_slice(&n.to_be_bytes()), value.clone());
             tables.write(batch).expect("written");
-            assert!(tables.shared.waiting.read().bytes < WAITING_BYTES_MAX + value.len());
+            assert!(tables.shared.buffer.read().bytes < BUFFER_BYTES_MAX + value.len());
         }
         let rows = tables.scan(KeyRange::new(vec![0], vec![1]), Direction::Ascending, 100);
         assert_eq!(rows.expect("scanned").len(), 64);

@@ -1,16 +1,17 @@
-//! The fjall engine: a log-structured merge tree, the default.
+//! The default table engine, built on the fjall LSM tree.
 //!
-//! One database and one keyspace for the node, so one journal and one barrier. A write goes to the
-//! library's journal buffer and its memtable without a system call of its own; `persist(SyncData)`
-//! is the barrier. Memtables are sealed between batches, so what a crash leaves is a prefix of
-//! batches. The library refuses all writes after a failed one, as it must.
+//! A node has one database with one keyspace, and so one write-ahead log and one fsync per flush. A
+//! write goes to fjall's log buffer and memtable without a system call; `persist(SyncData)` makes
+//! it durable. Memtables are rotated only between batches, so a crash leaves a prefix of the
+//! batches. After a failed write, fjall rejects all further writes.
 //!
-//! Reads never ask the library for "now". A keyspace's own reads see batches that are still being
-//! applied, row by row, and so does a snapshot that is taken while a batch is applied and a memtable
-//! is written out in the background: that raises the visible sequence past the batch. So writers
-//! take turns, and each takes the snapshot that everyone reads from, when no batch is under way.
+//! Readers never read fjall's latest state. Direct keyspace reads can see a partly applied batch.
+//! So can a snapshot taken while a batch is applied and a memtable is flushed in the background,
+//! because the flush raises the visible sequence number past the batch. Writers are therefore
+//! serialized, and each publishes a snapshot for all readers after its batch is complete.
 
-mod pace;
+mod compact;
+mod throttle;
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -23,135 +24,157 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rustix::io::Errno;
 
-use self::pace::MergePace;
-use super::marker::Folder;
+use self::throttle::CompactionThrottle;
+use super::marker::TablesDir;
 use super::{
-    Batch, Direction, KeyRange, Row, RowView, Tables, TablesOptions, assert_bounds, suspect,
+    Batch, Direction, GarbageStats, KeyRange, Row, RowView, Tables, TablesOptions, assert_bounds,
+    suspect,
 };
 use crate::StoreError;
 
-/// The one keyspace. Its name is part of the format.
+/// Name of the only keyspace. It is part of the on-disk format.
 const KEYSPACE: &str = "rows";
 
-/// What the library's journals may hold before memtables are written out: bounds the time of a
-/// reopen, and is the smallest value that the library takes.
-const JOURNALS_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Size of fjall's write-ahead logs at which memtables are flushed. It bounds recovery time, and is
+/// the smallest value that fjall accepts.
+const WAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Threads that write out memtables and merge tables. With a second one, the library's first hands every merge back
-/// to the queue it just took it from until the second is free: measured, an eighth of a loaded node's CPU.
-const WORKERS: usize = 1;
+/// Threads for memtable flushes and compaction. With two, fjall's first worker keeps requeueing
+/// each compaction until the second is free, which was measured at an eighth of a loaded node's
+/// CPU.
+const WORKER_THREADS: usize = 1;
 
-/// Bytes in one sorted file after a merge. The library brings the last file of a merge to the disk while nobody can read:
-/// with the 64 MiB that it would take by itself, messages waited for half a second.
-const FILE_BYTES: u64 = 16 * 1024 * 1024;
+/// Target size of an SST file after compaction. Fjall blocks readers while it syncs the last file
+/// of a compaction; with its default of 64 MiB, messages stalled for half a second.
+const SST_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Open files of tables kept at hand: of 8 GiB of rows.
+/// Size of the SST file descriptor cache, enough for 8 GiB of rows.
 const OPEN_FILES_MAX: usize = 512;
 
-/// Rows in a fjall database.
+/// [`Tables`] stored in a fjall database.
 pub(super) struct FjallTables {
-    inner: Arc<Inner>,
+    inner: Arc<FjallInner>,
 }
 
-/// Fields drop in this order: the database closes before the folder is unlocked.
-struct Inner {
-    /// Everything that was written, nothing that is being written: what readers read from.
-    written: RwLock<Arc<Snapshot>>,
-    /// Held while a batch is applied, until `written` shows it.
-    turn: Mutex<()>,
-    pace: MergePace,
+/// Field order matters: the database must close before the directory is unlocked.
+struct FjallInner {
+    /// The snapshot that all readers use. It contains every completed batch and no partial one.
+    read_snapshot: RwLock<Arc<Snapshot>>,
+    /// Held from applying a batch until `read_snapshot` includes it.
+    write_lock: Mutex<()>,
+    /// Held during a major compaction.
+    compacting: Mutex<()>,
+    throttle: CompactionThrottle,
     rows: Keyspace,
     database: Database,
-    folder: Folder,
+    dir: TablesDir,
 }
 
 impl FjallTables {
-    /// Opens or makes the database in `folder`.
-    pub(super) fn open(folder: Folder, options: &TablesOptions) -> Result<Self, StoreError> {
-        Self::open_at(folder, options, MergePace::new(options.memtable_bytes))
+    /// Opens or creates the database in `dir`.
+    pub(super) fn open(dir: TablesDir, options: &TablesOptions) -> Result<Self, StoreError> {
+        Self::open_with_throttle(dir, options, CompactionThrottle::new(options.memtable_bytes))
     }
 
-    fn open_at(
-        folder: Folder,
+    fn open_with_throttle(
+        dir: TablesDir,
         options: &TablesOptions,
-        pace: MergePace,
+        throttle: CompactionThrottle,
     ) -> Result<Self, StoreError> {
-        let paced = Arc::new(pace.clone());
+        let filter_factory = Arc::new(throttle.clone());
         let opened = (|| {
-            let database = Database::builder(folder.data())
+            let database = Database::builder(dir.data_dir())
                 .cache_size(options.cache_bytes)
-                .max_journaling_size(JOURNALS_BYTES_MAX)
-                .worker_threads(WORKERS)
+                .max_journaling_size(WAL_BYTES_MAX)
+                .worker_threads(WORKER_THREADS)
                 .max_cached_files(Some(OPEN_FILES_MAX))
-                .with_compaction_filter_factories(Arc::new(move |_| Some(paced.clone())))
+                .with_compaction_filter_factories(Arc::new(move |_| Some(filter_factory.clone())))
                 .open()?;
             let memtable = options.memtable_bytes;
             let rows = database.keyspace(KEYSPACE, || {
                 KeyspaceCreateOptions::default()
                     .max_memtable_size(memtable)
                     .compaction_strategy(Arc::new(
-                        Leveled::default().with_table_target_size(FILE_BYTES),
+                        Leveled::default().with_table_target_size(SST_FILE_BYTES),
                     ))
                     .manual_journal_persist(true)
             })?;
             database.persist(PersistMode::SyncAll)?;
             Ok((database, rows))
         })();
-        let (database, rows) = opened.map_err(|error| failure(&folder, error))?;
-        folder.sync()?;
-        let written = RwLock::new(Arc::new(database.snapshot()));
+        let (database, rows) = opened.map_err(|error| to_store_error(&dir, error))?;
+        dir.sync()?;
+        let read_snapshot = RwLock::new(Arc::new(database.snapshot()));
+        let (write_lock, compacting) = (Mutex::new(()), Mutex::new(()));
         Ok(Self {
-            inner: Arc::new(Inner { written, turn: Mutex::new(()), pace, rows, database, folder }),
+            inner: Arc::new(FjallInner {
+                read_snapshot,
+                write_lock,
+                compacting,
+                throttle,
+                rows,
+                database,
+                dir,
+            }),
         })
     }
 }
 
-impl Inner {
-    fn written(&self) -> Arc<Snapshot> {
-        Arc::clone(&self.written.read())
+impl FjallInner {
+    fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.read_snapshot.read())
     }
 
-    /// Shows readers all that was written, and tells the pace of it. The caller has the turn, so no batch is under way.
-    fn show(&self) {
-        let now = Arc::new(self.database.snapshot());
-        let before = std::mem::replace(&mut *self.written.write(), now);
-        drop(before);
-        self.pace.written(self.database.write_buffer_size());
+    fn commit(&self, writes: ::fjall::OwnedWriteBatch) -> Result<(), StoreError> {
+        let _write_guard = self.write_lock.lock();
+        self.throttle.begin_wait();
+        writes.commit().map_err(|error| self.handle_error(error))?;
+        self.publish_snapshot();
+        Ok(())
     }
 
-    fn failed(&self, error: ::fjall::Error) -> StoreError {
-        let failed = failure(&self.folder, error);
-        match failed {
-            StoreError::Corrupt { .. } => suspect::mark(self.folder.path()),
-            // The library merges and writes in the background, and does not say why that failed. The buffer in front lets no write
-            // through after this one.
-            StoreError::Poisoned { .. } => suspect::mark_if_again(self.folder.path()),
+    /// Gives readers a new snapshot and reports the memtable size to the throttle. The caller holds
+    /// `write_lock`, so no batch is in flight.
+    fn publish_snapshot(&self) {
+        let latest = Arc::new(self.database.snapshot());
+        let previous = std::mem::replace(&mut *self.read_snapshot.write(), latest);
+        drop(previous);
+        self.throttle.end_wait(self.database.write_buffer_size());
+    }
+
+    /// Converts a fjall error, and marks the tables as suspect if it may indicate corruption.
+    fn handle_error(&self, error: ::fjall::Error) -> StoreError {
+        let store_error = to_store_error(&self.dir, error);
+        match store_error {
+            StoreError::Corrupt { .. } => suspect::mark(self.dir.path()),
+            // Fjall does not report why a background flush or compaction failed. This runs only
+            // once, because the write buffer rejects all later writes.
+            StoreError::Poisoned { .. } => suspect::mark_if_repeated_failure(self.dir.path()),
             _ => {}
         }
-        failed
+        store_error
     }
 }
 
-impl Drop for Inner {
+impl Drop for FjallInner {
     fn drop(&mut self) {
-        self.pace.awaited();
+        self.throttle.begin_wait();
     }
 }
 
-/// What the library says, in this room's words.
-fn failure(folder: &Folder, error: ::fjall::Error) -> StoreError {
+fn to_store_error(dir: &TablesDir, error: ::fjall::Error) -> StoreError {
     use ::fjall::{Error, LsmError};
-    let path = folder.path();
+    let path = dir.path();
     match error {
-        Error::Io(error) | Error::Storage(LsmError::Io(error)) if is_damage(&error) => {
+        Error::Io(error) | Error::Storage(LsmError::Io(error)) if is_corruption(&error) => {
             StoreError::corrupt(path, 0, error.to_string())
         }
         Error::Io(error) | Error::Storage(LsmError::Io(error)) => StoreError::io(path, error),
         Error::Poisoned => StoreError::Poisoned { reason: "a write to the tables failed".into() },
         Error::Locked => StoreError::Locked { path: path.display().to_string() },
-        Error::InvalidVersion(found) => StoreError::WrongFolder {
+        Error::InvalidVersion(found) => StoreError::IncompatibleDirectory {
             path: path.display().to_string(),
-            what: format!(
+            detail: format!(
                 "fjall cannot read its format {found:?}; start the release that wrote it"
             ),
         },
@@ -165,27 +188,27 @@ fn failure(folder: &Folder, error: ::fjall::Error) -> StoreError {
     }
 }
 
-/// Whether the disk answered, and not with what was written, or has a place that it cannot read any more.
-fn is_damage(error: &io::Error) -> bool {
+/// Whether the error means that the disk returned wrong data or has an unreadable sector.
+fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
         || error.raw_os_error() == Some(Errno::IO.raw_os_error())
 }
 
-/// Copies out of the library's block, so that a row kept for long does not keep the block.
-fn own(slice: &Slice) -> Bytes {
+/// Copies the bytes, so that a long-lived row does not pin fjall's block.
+fn to_bytes(slice: &Slice) -> Bytes {
     Bytes::copy_from_slice(slice)
 }
 
-fn slice(bytes: &Bytes) -> Slice {
+fn to_slice(bytes: &Bytes) -> Slice {
     Slice::from(bytes.as_ref())
 }
 
 impl Tables for FjallTables {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let inner = &self.inner;
-        let found = inner.written().get(&inner.rows, key);
-        let found = found.map_err(|error| inner.failed(error))?;
-        Ok(found.as_ref().map(own))
+        let found = inner.snapshot().get(&inner.rows, key);
+        let found = found.map_err(|error| inner.handle_error(error))?;
+        Ok(found.as_ref().map(to_bytes))
     }
 
     fn scan(
@@ -198,77 +221,88 @@ impl Tables for FjallTables {
             return Ok(Vec::new());
         }
         let inner = &self.inner;
-        let found = inner.written().range(&inner.rows, range.start..range.end);
+        let found = inner.snapshot().range(&inner.rows, range.start..range.end);
         let take = |found: &mut dyn Iterator<Item = ::fjall::Guard>| {
             found
                 .take(rows_max)
-                .map(|guard| guard.into_inner().map(|(key, value)| (own(&key), own(&value))))
+                .map(|guard| {
+                    guard.into_inner().map(|(key, value)| (to_bytes(&key), to_bytes(&value)))
+                })
                 .collect::<::fjall::Result<Vec<Row>>>()
         };
         match direction {
             Direction::Ascending => take(&mut found.into_iter()),
             Direction::Descending => take(&mut found.rev()),
         }
-        .map_err(|error| inner.failed(error))
+        .map_err(|error| inner.handle_error(error))
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        self.write_sealed(batch, &|_, value| value.clone())
+        self.write_encrypted(batch, &|_, value| value.clone())
     }
 
-    fn write_sealed(
+    fn write_encrypted(
         &self,
         batch: Batch,
-        seal: &dyn Fn(&[u8], &Bytes) -> Bytes,
+        encrypt: &dyn Fn(&[u8], &Bytes) -> Bytes,
     ) -> Result<(), StoreError> {
         assert_bounds(&batch);
         let inner = &self.inner;
         let mut writes =
             ::fjall::OwnedWriteBatch::with_capacity(inner.database.clone(), batch.len());
-        // Each row is given back once it is copied: the next copy takes its room while that is warm.
+        // Free each row right after copying it, so that the next copy reuses its memory while it is
+        // in the CPU cache.
         for change in batch.into_changes() {
-            let key = slice(&change.key);
+            let key = to_slice(&change.key);
             match &change.value {
-                Some(value) => writes.insert(&inner.rows, key, slice(&seal(&change.key, value))),
+                Some(value) => {
+                    writes.insert(&inner.rows, key, to_slice(&encrypt(&change.key, value)))
+                }
                 None => writes.remove(&inner.rows, key),
             }
         }
-        let _turn = inner.turn.lock();
-        inner.pace.awaited();
-        writes.commit().map_err(|error| inner.failed(error))?;
-        inner.show();
-        Ok(())
+        inner.wait_for_memory();
+        inner.commit(writes)
+    }
+
+    fn garbage_stats(&self) -> GarbageStats {
+        GarbageStats { file_bytes: self.inner.rows.disk_space(), ..GarbageStats::default() }
+    }
+
+    fn compact(&self) -> Result<(), StoreError> {
+        self.inner.compact()
     }
 
     fn flush(&self) -> Result<(), StoreError> {
         let persisted = self.inner.database.persist(PersistMode::SyncData);
-        persisted.map_err(|error| self.inner.failed(error))?;
-        // A snapshot keeps what was merged away since: an idle node's is renewed here.
-        let _turn = self.inner.turn.lock();
-        self.inner.show();
+        persisted.map_err(|error| self.inner.handle_error(error))?;
+        // A snapshot pins data that compaction has replaced, so renew it here in case the node is
+        // idle.
+        let _write_guard = self.inner.write_lock.lock();
+        self.inner.publish_snapshot();
         Ok(())
     }
 
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
         let inner = Arc::clone(&self.inner);
-        let snapshot = inner.written();
+        let snapshot = inner.snapshot();
         let rows = (!range.is_empty()).then(|| snapshot.range(&inner.rows, range.start..range.end));
         Ok(Box::new(FjallView { rows, _snapshot: snapshot, inner }))
     }
 }
 
-/// The library's own snapshot: it keeps old versions from being merged away while it lives.
+/// A view backed by a fjall snapshot, which protects old versions from compaction while it exists.
 struct FjallView {
     rows: Option<Iter>,
     _snapshot: Arc<Snapshot>,
-    inner: Arc<Inner>,
+    inner: Arc<FjallInner>,
 }
 
 impl RowView for FjallView {
     fn next(&mut self) -> Result<Option<Row>, StoreError> {
         let Some(guard) = self.rows.as_mut().and_then(Iterator::next) else { return Ok(None) };
-        let (key, value) = guard.into_inner().map_err(|error| self.inner.failed(error))?;
-        Ok(Some((own(&key), own(&value))))
+        let (key, value) = guard.into_inner().map_err(|error| self.inner.handle_error(error))?;
+        Ok(Some((to_bytes(&key), to_bytes(&value))))
     }
 }
 
@@ -279,20 +313,20 @@ mod tests {
     use crate::tables::marker::Marker;
 
     #[test]
-    fn damage_has_all_rows_read_and_a_merge_that_found_no_room_does_not() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let marker = Marker { engine: Engine::Fjall, sealed: false };
-        let claimed = Folder::claim(folder.path(), &marker).expect("it is free");
+    fn corruption_marks_tables_suspect_but_one_poisoning_does_not() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let marker = Marker { engine: Engine::Fjall, encrypted: false };
+        let claimed = TablesDir::claim(dir.path(), &marker).expect("it is free");
         let tables = FjallTables::open(claimed, &TablesOptions::default()).expect("it is new");
-        tables.inner.failed(::fjall::Error::Poisoned);
-        assert!(!suspect::are_suspect(folder.path()), "nothing says that it was damage");
-        tables.inner.failed(::fjall::Error::Io(ErrorKind::InvalidData.into()));
-        assert!(suspect::are_suspect(folder.path()));
+        tables.inner.handle_error(::fjall::Error::Poisoned);
+        assert!(!suspect::are_suspect(dir.path()), "the failure is not known to be corruption");
+        tables.inner.handle_error(::fjall::Error::Io(ErrorKind::InvalidData.into()));
+        assert!(suspect::are_suspect(dir.path()));
     }
 
     #[test]
-    fn a_place_that_a_disk_cannot_read_is_damage_and_a_full_disk_is_not() {
-        assert!(is_damage(&Errno::IO.into()));
-        assert!(!is_damage(&Errno::NOSPC.into()) && !is_damage(&Errno::MFILE.into()));
+    fn eio_is_corruption_but_enospc_and_emfile_are_not() {
+        assert!(is_corruption(&Errno::IO.into()));
+        assert!(!is_corruption(&Errno::NOSPC.into()) && !is_corruption(&Errno::MFILE.into()));
     }
 }

@@ -1,8 +1,8 @@
-//! The folder of an engine: whose it is, in which format, and that one process has it.
+//! The tables' directory: its lock and its marker file.
 //!
-//! A marker file names engine, format version and whether values are sealed. It is on stable storage
-//! before the engine writes its first byte, so a folder with data always tells what it is. It is
-//! there because each engine would happily begin an empty database beside another one's files.
+//! The marker records the engine, the format version and whether values are encrypted. It is
+//! durable before the engine writes anything, so a directory with data always describes itself.
+//! Without it, one engine would silently create an empty database next to another engine's files.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -11,172 +11,183 @@ use std::path::{Path, PathBuf};
 use super::Engine;
 use crate::{FileLock, StoreError};
 
-/// Version of what this code writes into the folder; a reader of the next version reads this one.
-const FORMAT: u32 = 1;
-const MARKER: &str = "tables";
-const DRAFT: &str = "tables.new";
-const LOCK: &str = "lock";
+/// The data format version: it covers the rows and the commands in the journal that produce them.
+const FORMAT_VERSION: u32 = 2;
+const MARKER_FILE: &str = "tables";
+const MARKER_TEMP_FILE: &str = "tables.new";
+const LOCK_FILE: &str = "lock";
 
-/// A folder that this process alone has open, until it is dropped.
+/// A directory that this process has locked exclusively.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct TablesDir {
     path: PathBuf,
-    /// Released with this folder, at the latest with the process.
+    /// Released on drop or when the process exits.
     _lock: FileLock,
 }
 
-/// What a marker says.
+/// The contents of the marker file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Marker {
     pub(super) engine: Engine,
-    pub(super) sealed: bool,
+    pub(super) encrypted: bool,
 }
 
 impl Marker {
-    /// What the marker of the folder `path` says.
+    /// Reads the marker in the directory `path`.
     ///
     /// # Errors
-    /// When there is none, or it cannot be read.
+    /// If it is missing, unreadable, corrupt or of another format version.
     pub(super) fn read(path: &Path) -> Result<Self, StoreError> {
-        let file = path.join(MARKER);
-        let text = std::fs::read_to_string(&file).map_err(|error| unreadable(&file, error))?;
+        let file = path.join(MARKER_FILE);
+        let text = std::fs::read_to_string(&file).map_err(|error| read_error(&file, error))?;
         decode(&text).map_err(|error| match error {
-            Unreadable::Version(found) => {
+            MarkerError::Version(found) => {
                 let file = file.display().to_string();
-                StoreError::WrongVersion { file, found, expected: FORMAT }
+                StoreError::WrongVersion { file, found, expected: FORMAT_VERSION }
             }
-            Unreadable::Damaged => StoreError::corrupt(&file, 0, "no marker of tables"),
+            MarkerError::Damaged => StoreError::corrupt(&file, 0, "invalid tables marker file"),
         })
     }
 }
 
-impl Folder {
-    /// Whether another process has the folder. Nothing is made for that.
+impl TablesDir {
+    /// Returns whether another process has locked the directory. Creates no files.
     pub(super) fn is_locked(path: &Path) -> Result<bool, StoreError> {
-        let file = match File::open(path.join(LOCK)) {
+        let file = match File::open(path.join(LOCK_FILE)) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            Err(error) => return Err(StoreError::io(path.join(LOCK), error)),
+            Err(error) => return Err(StoreError::io(path.join(LOCK_FILE), error)),
         };
-        match FileLock::take(file) {
+        match FileLock::try_acquire(file) {
             Ok(_) => Ok(false),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
-            Err(error) => Err(StoreError::io(path.join(LOCK), error)),
+            Err(error) => Err(StoreError::io(path.join(LOCK_FILE), error)),
         }
     }
 
-    /// Makes or opens the folder, locks it, and checks or writes the marker.
+    /// Creates or opens the directory, locks it, and checks or writes the marker.
     ///
     /// # Errors
-    /// [`StoreError::Locked`] when another process has it; [`StoreError::WrongFolder`] or
-    /// [`StoreError::WrongVersion`] when it belongs to another engine, format or sealing, saying
-    /// what to do; or the disk failed.
-    pub(super) fn claim(path: &Path, wanted: &Marker) -> Result<Self, StoreError> {
+    /// [`StoreError::Locked`] if another process has locked it;
+    /// [`StoreError::IncompatibleDirectory`] or [`StoreError::WrongVersion`] if it has another
+    /// engine, encryption setting or format; or an I/O error.
+    pub(super) fn claim(path: &Path, expected: &Marker) -> Result<Self, StoreError> {
         let io = |error| StoreError::io(path, error);
         std::fs::create_dir_all(path).map_err(io)?;
-        let lock = lock(path)?;
-        match std::fs::read_to_string(path.join(MARKER)) {
-            Ok(text) => check(path, &text, wanted)?,
+        let lock = lock_dir(path)?;
+        match std::fs::read_to_string(path.join(MARKER_FILE)) {
+            Ok(text) => check_marker(path, &text, expected)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                refuse_foreign_files(path)?;
-                write(path, wanted).map_err(io)?;
+                reject_unrelated_files(path)?;
+                write_marker(path, expected).map_err(io)?;
             }
-            Err(error) => return Err(unreadable(&path.join(MARKER), error)),
+            Err(error) => return Err(read_error(&path.join(MARKER_FILE), error)),
         }
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
-    /// The folder, for messages.
+    /// Returns the directory's path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the engine keeps its files.
-    pub(super) fn data(&self) -> PathBuf {
+    /// Returns the subdirectory that holds the engine's files.
+    pub(super) fn data_dir(&self) -> PathBuf {
         self.path.join("data")
     }
 
-    /// Makes the names in the folder durable, after the engine made its own folder.
+    /// Syncs the directory. Called after the engine has created its subdirectory.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
         File::open(&self.path)
-            .and_then(|folder| folder.sync_all())
+            .and_then(|dir| dir.sync_all())
             .map_err(|error| StoreError::io(&self.path, error))
     }
 }
 
-fn lock(path: &Path) -> Result<FileLock, StoreError> {
-    let path = path.join(LOCK);
+fn lock_dir(path: &Path) -> Result<FileLock, StoreError> {
+    let path = path.join(LOCK_FILE);
     let file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(false)
         .open(&path)
         .map_err(|error| StoreError::io(&path, error))?;
-    FileLock::take(file).map_err(|error| match error.kind() {
+    FileLock::try_acquire(file).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StoreError::Locked { path: path.display().to_string() },
         _ => StoreError::io(&path, error),
     })
 }
 
-/// Why a marker could not be read: what is no text is damage, anything else is the disk's.
-fn unreadable(file: &Path, error: io::Error) -> StoreError {
+/// Maps a failure to read the marker: invalid UTF-8 is corruption, anything else an I/O error.
+fn read_error(file: &Path, error: io::Error) -> StoreError {
     match error.kind() {
-        io::ErrorKind::InvalidData => StoreError::corrupt(file, 0, "no marker of tables"),
+        io::ErrorKind::InvalidData => StoreError::corrupt(file, 0, "invalid tables marker file"),
         _ => StoreError::io(file, error),
     }
 }
 
-/// A folder without a marker must be empty but for what a crash during the first start leaves.
-fn refuse_foreign_files(path: &Path) -> Result<(), StoreError> {
+/// A directory without a marker must be empty, except for what a crash during the first start
+/// leaves.
+fn reject_unrelated_files(path: &Path) -> Result<(), StoreError> {
     for entry in std::fs::read_dir(path).map_err(|error| StoreError::io(path, error))? {
         let name = entry.map_err(|error| StoreError::io(path, error))?.file_name();
-        if name != LOCK && name != DRAFT {
-            let what = format!(
-                "it holds {name:?} but no marker file, so these are not tables of this program; \
-                 choose an empty folder, or restore the marker from a backup"
+        if name != LOCK_FILE && name != MARKER_TEMP_FILE {
+            let detail = format!(
+                "it contains {name:?} but no marker file, so it does not hold Synod tables; \
+                 choose an empty directory, or restore the marker from a backup"
             );
-            return Err(StoreError::WrongFolder { path: path.display().to_string(), what });
+            return Err(StoreError::IncompatibleDirectory {
+                path: path.display().to_string(),
+                detail,
+            });
         }
     }
     Ok(())
 }
 
-fn write(path: &Path, marker: &Marker) -> io::Result<()> {
-    let draft = path.join(DRAFT);
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&draft)?;
+fn write_marker(path: &Path, marker: &Marker) -> io::Result<()> {
+    let temp_path = path.join(MARKER_TEMP_FILE);
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&temp_path)?;
     file.write_all(encode(marker).as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&draft, path.join(MARKER))?;
+    std::fs::rename(&temp_path, path.join(MARKER_FILE))?;
     File::open(path)?.sync_all()?;
-    crate::seal::sync_parent(path)
+    crate::encryption::sync_parent(path)
 }
 
-fn check(path: &Path, text: &str, wanted: &Marker) -> Result<(), StoreError> {
-    let wrong = |what| Err(StoreError::WrongFolder { path: path.display().to_string(), what });
+fn check_marker(path: &Path, text: &str, expected: &Marker) -> Result<(), StoreError> {
+    let incompatible = |detail| {
+        Err(StoreError::IncompatibleDirectory { path: path.display().to_string(), detail })
+    };
     let found = match decode(text) {
         Ok(found) => found,
-        Err(Unreadable::Version(found)) => {
-            let file = path.join(MARKER).display().to_string();
-            return Err(StoreError::WrongVersion { file, found, expected: FORMAT });
+        Err(MarkerError::Version(found)) => {
+            let file = path.join(MARKER_FILE).display().to_string();
+            return Err(StoreError::WrongVersion { file, found, expected: FORMAT_VERSION });
         }
-        Err(Unreadable::Damaged) => {
-            return Err(StoreError::corrupt(path.join(MARKER), 0, "no marker of tables"));
+        Err(MarkerError::Damaged) => {
+            return Err(StoreError::corrupt(
+                path.join(MARKER_FILE),
+                0,
+                "invalid tables marker file",
+            ));
         }
     };
-    if found.engine != wanted.engine {
-        return wrong(format!(
-            "it was written by engine {}, the configuration says {}; set storage.engine = \"{}\" \
-             again: a folder keeps its engine",
-            found.engine, wanted.engine, found.engine
+    if found.engine != expected.engine {
+        return incompatible(format!(
+            "it was written by engine {}, but the configuration says {}; set storage.engine = \
+             \"{}\" again, because the engine of a directory cannot be changed",
+            found.engine, expected.engine, found.engine
         ));
     }
-    match (found.sealed, wanted.sealed) {
-        (true, false) => wrong(
-            "its values are sealed and no node key is configured; name the node key file".into(),
+    match (found.encrypted, expected.encrypted) {
+        (true, false) => incompatible(
+            "its values are encrypted, but no node key is configured; configure the node key file"
+                .into(),
         ),
-        (false, true) => wrong(
-            "its values are not sealed but a node key is configured; a folder is sealed from its \
-             first day or not at all: start it without the key"
+        (false, true) => incompatible(
+            "its values are not encrypted, but a node key is configured; encryption can only \
+             be enabled for a new directory, so start without the key"
                 .into(),
         ),
         _ => Ok(()),
@@ -184,94 +195,95 @@ fn check(path: &Path, text: &str, wanted: &Marker) -> Result<(), StoreError> {
 }
 
 fn encode(marker: &Marker) -> String {
-    let sealed = if marker.sealed { "sealed" } else { "plain" };
-    format!("synod-tables {FORMAT} {} {sealed}\n", marker.engine)
+    let encrypted = if marker.encrypted { "sealed" } else { "plain" };
+    format!("synod-tables {FORMAT_VERSION} {} {encrypted}\n", marker.engine)
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Unreadable {
+enum MarkerError {
     Damaged,
     Version(u32),
 }
 
-/// Reads a marker. The version comes first, so that one from the future is recognised.
-fn decode(text: &str) -> Result<Marker, Unreadable> {
-    let line = text.strip_suffix('\n').ok_or(Unreadable::Damaged)?;
+/// Parses a marker. Checks the version first, so that a newer format is not mistaken for
+/// corruption.
+fn decode(text: &str) -> Result<Marker, MarkerError> {
+    let line = text.strip_suffix('\n').ok_or(MarkerError::Damaged)?;
     let words: Vec<&str> = line.split(' ').collect();
     let ["synod-tables", format, rest @ ..] = words.as_slice() else {
-        return Err(Unreadable::Damaged);
+        return Err(MarkerError::Damaged);
     };
-    let format: u32 = format.parse().map_err(|_| Unreadable::Damaged)?;
-    if format != FORMAT {
-        return Err(Unreadable::Version(format));
+    let format: u32 = format.parse().map_err(|_| MarkerError::Damaged)?;
+    if format != FORMAT_VERSION {
+        return Err(MarkerError::Version(format));
     }
-    let (engine, sealed) = match rest {
+    let (engine, encrypted) = match rest {
         [engine, "sealed"] => (engine, true),
         [engine, "plain"] => (engine, false),
-        _ => return Err(Unreadable::Damaged),
+        _ => return Err(MarkerError::Damaged),
     };
-    let engine = engine.parse().map_err(|_| Unreadable::Damaged)?;
-    Ok(Marker { engine, sealed })
+    let engine = engine.parse().map_err(|_| MarkerError::Damaged)?;
+    Ok(Marker { engine, encrypted })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FJALL: Marker = Marker { engine: Engine::Fjall, sealed: false };
+    const FJALL: Marker = Marker { engine: Engine::Fjall, encrypted: false };
 
     #[test]
-    fn the_marker_s_bytes_are_kept() {
-        assert_eq!(encode(&FJALL), "synod-tables 1 fjall plain\n");
-        let sealed = Marker { engine: Engine::Sled, sealed: true };
-        assert_eq!(encode(&sealed), "synod-tables 1 sled sealed\n");
-        assert_eq!(decode(&encode(&sealed)), Ok(sealed));
+    fn marker_encoding_is_stable() {
+        assert_eq!(encode(&FJALL), "synod-tables 2 fjall plain\n");
+        let encrypted = Marker { engine: Engine::Sled, encrypted: true };
+        assert_eq!(encode(&encrypted), "synod-tables 2 sled sealed\n");
+        assert_eq!(decode(&encode(&encrypted)), Ok(encrypted));
     }
 
     #[test]
-    fn a_marker_that_is_cut_or_from_the_future_is_refused() {
-        for text in ["", "synod-tables 1 fjall plain", "synod-tables 1 fjall\n", "x\n", "\n"] {
-            assert_eq!(decode(text), Err(Unreadable::Damaged), "{text:?}");
+    fn truncated_or_newer_marker_is_rejected() {
+        for text in ["", "synod-tables 2 fjall plain", "synod-tables 2 fjall\n", "x\n", "\n"] {
+            assert_eq!(decode(text), Err(MarkerError::Damaged), "{text:?}");
         }
-        let future = decode("synod-tables 2 fjall plain zoned\n");
-        assert_eq!(future, Err(Unreadable::Version(2)));
+        let future = decode("synod-tables 3 fjall plain zoned\n");
+        assert_eq!(future, Err(MarkerError::Version(3)));
     }
 
     #[test]
-    fn a_folder_has_one_owner_at_a_time() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let first = Folder::claim(folder.path(), &FJALL).expect("free");
-        let second = Folder::claim(folder.path(), &FJALL).expect_err("taken");
+    fn directory_has_one_owner_at_a_time() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let first = TablesDir::claim(dir.path(), &FJALL).expect("free");
+        let second = TablesDir::claim(dir.path(), &FJALL).expect_err("taken");
         assert!(matches!(second, StoreError::Locked { .. }), "{second:?}");
         drop(first);
-        Folder::claim(folder.path(), &FJALL).expect("free again");
+        TablesDir::claim(dir.path(), &FJALL).expect("free again");
     }
 
     #[test]
-    fn a_folder_of_another_engine_or_sealing_is_refused_with_advice() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        drop(Folder::claim(folder.path(), &FJALL).expect("new"));
-        let sled = Marker { engine: Engine::Sled, sealed: false };
-        let error = Folder::claim(folder.path(), &sled).expect_err("another engine");
-        assert!(matches!(error, StoreError::WrongFolder { .. }), "{error:?}");
+    fn other_engine_or_encryption_setting_is_rejected_with_advice() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        drop(TablesDir::claim(dir.path(), &FJALL).expect("new"));
+        let sled = Marker { engine: Engine::Sled, encrypted: false };
+        let error = TablesDir::claim(dir.path(), &sled).expect_err("another engine");
+        assert!(matches!(error, StoreError::IncompatibleDirectory { .. }), "{error:?}");
         assert!(error.to_string().contains("storage.engine = \"fjall\""), "{error}");
-        let sealed = Marker { engine: Engine::Fjall, sealed: true };
-        let error = Folder::claim(folder.path(), &sealed).expect_err("not sealed");
-        assert!(matches!(error, StoreError::WrongFolder { .. }), "{error:?}");
+        let encrypted = Marker { engine: Engine::Fjall, encrypted: true };
+        let error = TablesDir::claim(dir.path(), &encrypted).expect_err("not encrypted");
+        assert!(matches!(error, StoreError::IncompatibleDirectory { .. }), "{error:?}");
     }
 
     #[test]
-    fn a_folder_with_files_of_somebody_else_is_refused() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        std::fs::write(folder.path().join("holiday.jpg"), b"x").expect("written");
-        assert!(Folder::claim(folder.path(), &FJALL).is_err());
+    fn directory_with_unrelated_files_is_rejected() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        std::fs::write(dir.path().join("holiday.jpg"), b"x").expect("written");
+        assert!(TablesDir::claim(dir.path(), &FJALL).is_err());
     }
 
     #[test]
-    fn a_crash_while_the_marker_was_written_leaves_a_folder_that_opens() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        std::fs::write(folder.path().join(DRAFT), b"synod-ta").expect("written");
-        std::fs::write(folder.path().join(LOCK), b"").expect("written");
-        Folder::claim(folder.path(), &FJALL).expect("as good as new");
+    fn directory_opens_after_crash_while_writing_the_marker() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        std::fs::write(dir.path().join(MARKER_TEMP_FILE), b"synod-ta").expect("written");
+        std::fs::write(dir.path().join(LOCK_FILE), b"").expect("written");
+        TablesDir::claim(dir.path(), &FJALL).expect("treated as a new directory");
     }
 }

@@ -1,5 +1,5 @@
-//! The memory engine: a sorted map, for tests and simulation. Deterministic, and honest about
-//! crashes: what was written after the last flush can be taken back.
+//! In-memory table engine for tests and simulation: a sorted map. It is deterministic, and
+//! simulates crashes by undoing batches written since the last flush.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -8,32 +8,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::{Batch, Direction, KeyRange, Row, RowView, Tables, assert_bounds, just_after};
+use super::{Batch, Direction, KeyRange, Row, RowView, Tables, assert_bounds, successor_key};
 use crate::StoreError;
 
-/// Batches kept to be taken back. Beyond it the oldest counts as written back by the system, which
-/// a real disk does too; a test that never flushes stays bounded.
+/// Maximum number of batches that can be undone. Older ones count as written back by the operating
+/// system, as on a real disk. This bounds memory in tests that never flush.
 const UNFLUSHED_BATCHES_MAX: usize = 65_536;
 
-/// Rows in memory. Clones share the rows.
+/// `Tables` held in memory. Clones share the rows.
 #[derive(Clone)]
 pub struct MemoryTables {
-    shared: Arc<Shared>,
-    /// Handles from before a crash are dead.
-    life: u64,
+    shared: Arc<MemoryShared>,
+    /// The number of crashes before this handle was created. Handles from before a crash fail.
+    incarnation: u64,
 }
 
-struct Shared {
-    life: AtomicU64,
-    state: RwLock<State>,
+struct MemoryShared {
+    incarnation: AtomicU64,
+    state: RwLock<MemoryState>,
 }
 
 #[derive(Default)]
-struct State {
-    /// Views share the map; the first write while a view is open copies it (keys and values are
-    /// shared, so a copy costs about 100 ns a row).
+struct MemoryState {
+    /// Copy-on-write: views share the map, and the first write while a view is open copies it. Keys
+    /// and values are reference-counted, so that costs about 100 ns per row.
     rows: Arc<BTreeMap<Bytes, Bytes>>,
-    /// For each unflushed batch, oldest first: how to take it back.
+    /// The undo log of each unflushed batch, oldest first.
     unflushed: VecDeque<Vec<(Bytes, Option<Bytes>)>>,
 }
 
@@ -44,37 +44,38 @@ impl Default for MemoryTables {
 }
 
 impl MemoryTables {
-    /// Empty tables.
+    /// Creates empty tables.
     pub fn new() -> Self {
-        let shared = Shared { life: AtomicU64::new(0), state: RwLock::default() };
-        Self { shared: Arc::new(shared), life: 0 }
+        let shared = MemoryShared { incarnation: AtomicU64::new(0), state: RwLock::default() };
+        Self { shared: Arc::new(shared), incarnation: 0 }
     }
 
-    /// A crash: of the unflushed batches the oldest `kept` survive, the others are gone, and every
-    /// handle from before is refused with [`StoreError::Poisoned`]. Returns the reopened tables.
-    pub fn crash(&self, kept: usize) -> Self {
+    /// Simulates a crash and returns the reopened tables. The oldest `surviving` unflushed batches
+    /// are kept and the rest are undone. All existing handles fail with [`StoreError::Poisoned`]
+    /// from now on.
+    pub fn crash(&self, surviving: usize) -> Self {
         let mut state = self.shared.state.write();
-        let life = self.shared.life.fetch_add(1, Ordering::SeqCst) + 1;
-        while state.unflushed.len() > kept {
-            let undo = state.unflushed.pop_back().expect("longer than kept");
+        let incarnation = self.shared.incarnation.fetch_add(1, Ordering::SeqCst) + 1;
+        while state.unflushed.len() > surviving {
+            let undo = state.unflushed.pop_back().expect("the queue is not empty");
             let rows = Arc::make_mut(&mut state.rows);
             for (key, value) in undo.into_iter().rev() {
-                put_back(rows, key, value);
+                set_row(rows, key, value);
             }
         }
         state.unflushed.clear();
         drop(state);
-        Self { shared: Arc::clone(&self.shared), life }
+        Self { shared: Arc::clone(&self.shared), incarnation }
     }
 
-    /// How many batches a crash could take back now.
+    /// Returns the number of batches that a crash could lose now.
     pub fn unflushed(&self) -> usize {
         self.shared.state.read().unflushed.len()
     }
 
-    /// Called with the state locked, so that a crash cannot slip in between.
-    fn alive(&self) -> Result<(), StoreError> {
-        if self.shared.life.load(Ordering::SeqCst) == self.life {
+    /// The caller holds the state lock, so that no crash can happen after the check.
+    fn check_alive(&self) -> Result<(), StoreError> {
+        if self.shared.incarnation.load(Ordering::SeqCst) == self.incarnation {
             Ok(())
         } else {
             Err(StoreError::Poisoned { reason: "these tables crashed".into() })
@@ -82,7 +83,7 @@ impl MemoryTables {
     }
 }
 
-fn put_back(rows: &mut BTreeMap<Bytes, Bytes>, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
+fn set_row(rows: &mut BTreeMap<Bytes, Bytes>, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
     match value {
         Some(value) => rows.insert(key, value),
         None => rows.remove(&key),
@@ -92,7 +93,7 @@ fn put_back(rows: &mut BTreeMap<Bytes, Bytes>, key: Bytes, value: Option<Bytes>)
 impl Tables for MemoryTables {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let state = self.shared.state.read();
-        self.alive()?;
+        self.check_alive()?;
         Ok(state.rows.get(key).cloned())
     }
 
@@ -103,26 +104,26 @@ impl Tables for MemoryTables {
         rows_max: usize,
     ) -> Result<Vec<Row>, StoreError> {
         let state = self.shared.state.read();
-        self.alive()?;
+        self.check_alive()?;
         if range.is_empty() {
             return Ok(Vec::new());
         }
         let rows = state.rows.range(range.start..range.end);
-        let own = |(key, value): (&Bytes, &Bytes)| (key.clone(), value.clone());
+        let clone_row = |(key, value): (&Bytes, &Bytes)| (key.clone(), value.clone());
         Ok(match direction {
-            Direction::Ascending => rows.take(rows_max).map(own).collect(),
-            Direction::Descending => rows.rev().take(rows_max).map(own).collect(),
+            Direction::Ascending => rows.take(rows_max).map(clone_row).collect(),
+            Direction::Descending => rows.rev().take(rows_max).map(clone_row).collect(),
         })
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         assert_bounds(&batch);
         let mut state = self.shared.state.write();
-        self.alive()?;
+        self.check_alive()?;
         let rows = Arc::make_mut(&mut state.rows);
         let mut undo = Vec::with_capacity(batch.len());
         for change in batch.into_changes() {
-            let before = put_back(rows, change.key.clone(), change.value);
+            let before = set_row(rows, change.key.clone(), change.value);
             undo.push((change.key, before));
         }
         state.unflushed.push_back(undo);
@@ -134,16 +135,16 @@ impl Tables for MemoryTables {
 
     fn flush(&self) -> Result<(), StoreError> {
         let mut state = self.shared.state.write();
-        self.alive()?;
+        self.check_alive()?;
         state.unflushed.clear();
         Ok(())
     }
 
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
         let state = self.shared.state.read();
-        self.alive()?;
+        self.check_alive()?;
         let rows = Arc::clone(&state.rows);
-        Ok(Box::new(MemoryView { rows, rest: range, ready: Vec::new().into_iter() }))
+        Ok(Box::new(MemoryView { rows, remaining: range, buffered: Vec::new().into_iter() }))
     }
 }
 
@@ -152,27 +153,27 @@ const CHUNK_ROWS: usize = 256;
 
 struct MemoryView {
     rows: Arc<BTreeMap<Bytes, Bytes>>,
-    rest: KeyRange,
-    ready: std::vec::IntoIter<Row>,
+    remaining: KeyRange,
+    buffered: std::vec::IntoIter<Row>,
 }
 
 impl RowView for MemoryView {
     fn next(&mut self) -> Result<Option<Row>, StoreError> {
-        if let Some(row) = self.ready.next() {
+        if let Some(row) = self.buffered.next() {
             return Ok(Some(row));
         }
-        if self.rest.is_empty() {
+        if self.remaining.is_empty() {
             return Ok(None);
         }
-        let range = self.rest.start.clone()..self.rest.end.clone();
+        let range = self.remaining.start.clone()..self.remaining.end.clone();
         let found = self.rows.range(range).take(CHUNK_ROWS);
         let found: Vec<Row> = found.map(|(key, value)| (key.clone(), value.clone())).collect();
-        self.rest.start = match found.last() {
-            Some((last, _)) if found.len() == CHUNK_ROWS => just_after(last),
-            _ => self.rest.end.clone(),
+        self.remaining.start = match found.last() {
+            Some((last, _)) if found.len() == CHUNK_ROWS => successor_key(last),
+            _ => self.remaining.end.clone(),
         };
-        self.ready = found.into_iter();
-        Ok(self.ready.next())
+        self.buffered = found.into_iter();
+        Ok(self.buffered.next())
     }
 }
 
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_takes_back_unflushed_batches_newest_first() {
+    fn crash_undoes_unflushed_batches_newest_first() {
         let tables = MemoryTables::new();
         put(&tables, "a", "1");
         tables.flush().expect("alive");
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn handles_from_before_a_crash_are_dead() {
+    fn handles_from_before_a_crash_fail() {
         let before = MemoryTables::new();
         let after = before.crash(0);
         let mut batch = Batch::new();

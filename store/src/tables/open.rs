@@ -1,102 +1,120 @@
-//! Opening: the folder is claimed, then the engine starts in it, then sealing is put around it.
+//! Opens the tables: locks the directory, starts the engine in it, and adds the encryption and
+//! write buffer layers.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use super::buffered::Buffered;
+use super::buffered::BufferedTables;
 use super::fjall::FjallTables;
-use super::marker::{Folder, Marker};
+use super::marker::{Marker, TablesDir};
 use super::sled::SledTables;
 use super::{Engine, MemoryTables, Tables};
 use crate::StoreError;
-use crate::seal::{Sealed, Sealer};
+use crate::encryption::{DataCipher, EncryptedTables};
 
-/// What a node may set about its tables. Two nodes may differ in it.
+/// Node-local settings of the tables. They may differ between nodes.
 #[derive(Clone, Debug)]
 pub struct TablesOptions {
-    /// Bytes of rows read from disk that stay in memory.
+    /// Size of the read cache in bytes.
     pub cache_bytes: u64,
-    /// Bytes of freshly written rows in memory before the engine writes them out as a sorted file
-    /// (fjall only). Smaller means less memory and more merging.
+    /// Size in bytes at which the memtable is flushed to an SST file (fjall only). A smaller value
+    /// uses less memory but causes more compaction.
     pub memtable_bytes: u64,
-    /// Seals values at rest. A folder is sealed from its first day or not at all.
-    pub sealer: Option<Arc<Sealer>>,
+    /// Encrypts values at rest. Encryption cannot be turned on or off for an existing directory.
+    pub cipher: Option<Arc<DataCipher>>,
 }
 
 impl Default for TablesOptions {
-    /// A cache that keeps an idle node small, and a memtable that only a busy node fills: at 8 MiB merging tables
-    /// took twice the CPU of writing rows.
+    /// The cache keeps an idle node small, and only a busy node fills the memtable. With an 8 MiB
+    /// memtable, compaction took twice as much CPU as writing the rows.
     fn default() -> Self {
-        Self { cache_bytes: 16 * 1024 * 1024, memtable_bytes: 32 * 1024 * 1024, sealer: None }
+        Self { cache_bytes: 16 * 1024 * 1024, memtable_bytes: 32 * 1024 * 1024, cipher: None }
     }
 }
 
 impl TablesOptions {
-    /// The default, with a memtable of 26 to 38 MiB by the node's number. Replicas have the same rows: with one size all of them
-    /// would write out and merge in the same moment, and no quorum would be left that does not. A folder keeps its first size.
+    /// Returns the defaults with a memtable of 26 to 38 MiB, depending on the node id. Replicas
+    /// hold the same rows, so with equal sizes they would all flush and compact at once, slowing
+    /// every quorum. A directory keeps the size it was created with.
     #[must_use]
-    pub fn of_node(node: u64) -> Self {
-        // Numbers that follow each other lie far apart.
+    pub fn for_node(node: u64) -> Self {
+        // Gives consecutive ids very different sizes.
         let step = node % 7 * 3 % 7;
         Self { memtable_bytes: (26 + 2 * step) << 20, ..Self::default() }
     }
 }
 
-/// Opens the tables in the folder `path`, which is made when absent. [`Engine::Memory`] begins empty
-/// and ignores the folder.
+/// Opens the tables in the directory `path`, creating it if necessary. [`Engine::Memory`] starts
+/// empty and ignores the path.
 ///
 /// # Errors
-/// [`StoreError::Locked`] when a process has the folder open; [`StoreError::WrongFolder`] or
-/// [`StoreError::WrongVersion`] when it is another engine's or format's, with advice; damage; or the
-/// disk failed.
+/// [`StoreError::Locked`] if a process has the directory open;
+/// [`StoreError::IncompatibleDirectory`] or [`StoreError::WrongVersion`] if it has another engine,
+/// encryption setting or format; corruption; or an I/O error.
 pub fn open_tables(
     engine: Engine,
     path: impl AsRef<Path>,
     options: &TablesOptions,
 ) -> Result<Arc<dyn Tables>, StoreError> {
-    let marker = Marker { engine, sealed: options.sealer.is_some() };
-    let claim = || Folder::claim(path.as_ref(), &marker);
+    let marker = Marker { engine, encrypted: options.cipher.is_some() };
+    let claim = || TablesDir::claim(path.as_ref(), &marker);
     Ok(match engine {
-        Engine::Fjall => {
-            Arc::new(Buffered::new(sealed(FjallTables::open(claim()?, options)?, options))?)
-        }
-        Engine::Sled => {
-            Arc::new(Buffered::new(sealed(SledTables::open(claim()?, options)?, options))?)
-        }
-        Engine::Memory => sealed(MemoryTables::new(), options),
+        Engine::Fjall => Arc::new(BufferedTables::new(with_encryption(
+            FjallTables::open(claim()?, options)?,
+            options,
+        ))?),
+        Engine::Sled => Arc::new(BufferedTables::new(with_encryption(
+            SledTables::open(claim()?, options)?,
+            options,
+        ))?),
+        Engine::Memory => with_encryption(MemoryTables::new(), options),
     })
 }
 
-/// Opens the tables in `path` as they lie there, whichever engine wrote them: sealed values stay sealed. For tools that
-/// count rows, on a copy: an engine tidies its files when it opens them.
+/// Opens the tables in `path` with the engine that wrote them, without decrypting values. Meant for
+/// tools that count rows. Use it on a copy, because an engine modifies its files when it opens
+/// them.
 ///
 /// # Errors
-/// As [`open_tables`], and when the folder has no tables.
-pub fn open_as_they_lie(path: impl AsRef<Path>) -> Result<(Engine, Arc<dyn Tables>), StoreError> {
+/// As [`open_tables`], or if the directory contains no tables.
+pub fn open_raw_tables(path: impl AsRef<Path>) -> Result<(Engine, Arc<dyn Tables>), StoreError> {
     let path = path.as_ref();
     let marker = Marker::read(path)?;
     let options = TablesOptions::default();
     let tables: Arc<dyn Tables> = match marker.engine {
-        Engine::Fjall => Arc::new(FjallTables::open(Folder::claim(path, &marker)?, &options)?),
-        Engine::Sled => Arc::new(SledTables::open(Folder::claim(path, &marker)?, &options)?),
+        Engine::Fjall => Arc::new(FjallTables::open(TablesDir::claim(path, &marker)?, &options)?),
+        Engine::Sled => Arc::new(SledTables::open(TablesDir::claim(path, &marker)?, &options)?),
         Engine::Memory => Arc::new(MemoryTables::new()),
     };
     Ok((marker.engine, tables))
 }
 
-/// Whether a process has the tables in `path` open.
+/// Checks the data format version of the tables in `path` without changing anything. A missing or
+/// damaged marker passes: [`open_tables`] deals with it.
 ///
 /// # Errors
-/// When the folder has no tables.
-pub fn is_open_elsewhere(path: impl AsRef<Path>) -> Result<bool, StoreError> {
-    Marker::read(path.as_ref())?;
-    Folder::is_locked(path.as_ref())
+/// [`StoreError::WrongVersion`] when the directory was written in another format.
+pub fn check_format(path: impl AsRef<Path>) -> Result<(), StoreError> {
+    match Marker::read(path.as_ref()) {
+        Err(error @ StoreError::WrongVersion { .. }) => Err(error),
+        _ => Ok(()),
+    }
 }
 
-/// Seals before a row reaches the engine, behind the buffer: a row that is rewritten while it waits is sealed once.
-fn sealed(tables: impl Tables, options: &TablesOptions) -> Arc<dyn Tables> {
-    match &options.sealer {
-        Some(sealer) => Arc::new(Sealed::new(tables, Arc::clone(sealer))),
+/// Returns whether a process has the tables in `path` open.
+///
+/// # Errors
+/// If the directory contains no tables.
+pub fn is_open_elsewhere(path: impl AsRef<Path>) -> Result<bool, StoreError> {
+    Marker::read(path.as_ref())?;
+    TablesDir::is_locked(path.as_ref())
+}
+
+/// Adds the encryption layer, if configured. It goes below the write buffer, so a row that is
+/// overwritten while buffered is encrypted only once.
+fn with_encryption(tables: impl Tables, options: &TablesOptions) -> Arc<dyn Tables> {
+    match &options.cipher {
+        Some(cipher) => Arc::new(EncryptedTables::new(tables, Arc::clone(cipher))),
         None => Arc::new(tables),
     }
 }
@@ -108,11 +126,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seven_nodes_in_a_row_have_seven_memtables_around_the_default() {
+    fn seven_consecutive_nodes_get_distinct_memtable_sizes() {
         for first in [0, 1, 40, u64::MAX - 6] {
             let nodes = first..=first + 6;
             let sizes: BTreeSet<u64> =
-                nodes.map(|node| TablesOptions::of_node(node).memtable_bytes).collect();
+                nodes.map(|node| TablesOptions::for_node(node).memtable_bytes).collect();
             assert_eq!(sizes.len(), 7);
             assert_eq!(sizes.iter().sum::<u64>() / 7, TablesOptions::default().memtable_bytes);
         }

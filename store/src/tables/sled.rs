@@ -1,16 +1,18 @@
-//! The sled engine: selectable, not recommended.
+//! Table engine built on sled. It is selectable but not recommended.
 //!
-//! What the library lacks is added here and paid for. Its `flush()` ends in `sync_file_range` on
-//! Linux, which is no barrier, so [`Tables::flush`] syncs the database file (and the files that the
-//! library makes for oversized values) itself. It has no consistent iterator, so writers are
-//! exclusive and views keep what writers change (see `before`).
+//! This module works around two gaps. Sled's `flush()` ends in `sync_file_range` on Linux, which
+//! does not guarantee durability, so [`Tables::flush`] fsyncs the database file and the files for
+//! oversized values itself. Sled has no consistent iterator, so writers are exclusive and views use
+//! before-images (see `before_images`).
 //!
-//! What cannot be added: the library reuses places in its file before what replaced them is on
-//! stable storage. A killed process loses nothing by it. A loss of power left the file damaged, or
-//! set back to an older state, in about one of a hundred tried cuts; the first is refused as
-//! [`StoreError::Corrupt`], the second is noticed above when the log was purged further than the
-//! tables reach, and in both cases the node begins anew from its peers. It also costs about eight
-//! times the CPU of the default for a row, and its files do not shrink.
+//! One problem has no workaround: sled reuses space in its file before the replacement data is
+//! durable. A killed process loses nothing, but about one in a hundred tested power cuts left the
+//! file corrupt or rolled back. Corruption is reported as [`StoreError::Corrupt`]. The higher
+//! layers detect a rollback if the log was purged beyond what the tables contain. In both cases the
+//! node recovers from its peers.
+//!
+//! Sled also uses about eight times the CPU per row of the default engine, and its files never
+//! shrink.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -25,137 +27,139 @@ use ::sled::IVec;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use super::before::{Live, Views};
-use super::marker::Folder;
+use super::before_images::{LiveRows, OpenViews};
+use super::marker::TablesDir;
 use super::{
     Batch, Direction, KeyRange, Row, RowView, Tables, TablesOptions, assert_bounds, suspect,
 };
 use crate::StoreError;
 
-/// The library's file for everything but oversized values.
+/// Sled's file for everything except oversized values.
 const DATABASE_FILE: &str = "db";
-/// The library's folder for oversized values, one file each.
-const OVERSIZED_FOLDER: &str = "blobs";
+/// Sled's directory for oversized values, with one file for each.
+const OVERSIZED_DIR: &str = "blobs";
 
-/// Rows in a sled database.
+/// [`Tables`] stored in a sled database.
 pub(super) struct SledTables {
-    inner: Arc<Inner>,
+    inner: Arc<SledInner>,
 }
 
-/// Fields drop in this order: the database closes before the folder is unlocked.
-struct Inner {
+/// Field order matters: the database must close before the directory is unlocked.
+struct SledInner {
     database: ::sled::Db,
-    /// The library's main file, opened once more for the barrier.
+    /// A second handle to sled's main file, used for fsync.
     file: File,
-    /// Writers hold it exclusively: a reader of several rows sees no batch in part.
-    gate: RwLock<()>,
-    views: Views,
-    /// Set by the first failed write or flush, for good.
+    /// Writers hold it exclusively, so that a scan never sees part of a batch.
+    write_lock: RwLock<()>,
+    views: OpenViews,
+    /// Set permanently by the first failed write or flush.
     poisoned: Mutex<Option<String>>,
-    /// Oversized values that are on stable storage already.
+    /// Files of oversized values that are already durable.
     synced: Mutex<BTreeSet<OsString>>,
-    folder: Folder,
+    dir: TablesDir,
 }
 
-/// How often the library's own lock is tried. It belongs to this process: whoever else has the folder is refused before,
-/// by its claim. A database that was closed a moment ago lets go of it from a thread of its own.
-const LOCK_TRIES: u32 = 100;
-/// Between two tries.
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
+/// Attempts to take sled's own file lock. Only this process can be holding it, because the
+/// directory lock keeps others out: a database that was just closed releases it from a background
+/// thread.
+const LOCK_ATTEMPTS_MAX: u32 = 100;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The database in a claimed folder.
+/// Opens the database, retrying while sled's lock is still held.
 #[expect(
     clippy::disallowed_methods,
-    reason = "opening blocks as all of this room does; nothing simulated opens sled"
+    reason = "opening blocks, like the rest of this crate, and simulations never use sled"
 )]
-fn open_database(config: &::sled::Config, folder: &Folder) -> Result<::sled::Db, StoreError> {
-    for _ in 1..LOCK_TRIES {
-        match try_open(config, folder)? {
-            Err(::sled::Error::Io(error)) if is_locked(&error) => std::thread::sleep(LOCK_PAUSE),
-            opened => return opened.map_err(|error| failure(folder, error)),
+fn open_database(config: &::sled::Config, dir: &TablesDir) -> Result<::sled::Db, StoreError> {
+    for _ in 1..LOCK_ATTEMPTS_MAX {
+        match try_open(config, dir)? {
+            Err(::sled::Error::Io(error)) if is_lock_error(&error) => {
+                std::thread::sleep(LOCK_RETRY_INTERVAL)
+            }
+            opened => return opened.map_err(|error| to_store_error(dir, error)),
         }
     }
-    try_open(config, folder)?.map_err(|error| failure(folder, error))
+    try_open(config, dir)?.map_err(|error| to_store_error(dir, error))
 }
 
-/// After a loss of power the library finds its own files inconsistent and panics; to us those are bytes from outside.
+/// Sled can panic on files that a power loss left inconsistent. That is reported as corruption.
 fn try_open(
     config: &::sled::Config,
-    folder: &Folder,
+    dir: &TablesDir,
 ) -> Result<Result<::sled::Db, ::sled::Error>, StoreError> {
     std::panic::catch_unwind(AssertUnwindSafe(|| config.open()))
-        .map_err(|_| StoreError::corrupt(folder.path(), 0, "sled cannot recover its files"))
+        .map_err(|_| StoreError::corrupt(dir.path(), 0, "sled cannot recover its files"))
 }
 
-/// The library wraps what the operating system said of its lock into words.
-fn is_locked(error: &io::Error) -> bool {
+/// Sled reports a lock conflict only in the error's text.
+fn is_lock_error(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Other && error.to_string().contains("acquire lock")
 }
 
 impl SledTables {
-    /// Opens or makes the database in `folder`.
-    pub(super) fn open(folder: Folder, options: &TablesOptions) -> Result<Self, StoreError> {
+    /// Opens or creates the database in `dir`.
+    pub(super) fn open(dir: TablesDir, options: &TablesOptions) -> Result<Self, StoreError> {
         let config = ::sled::Config::new()
-            .path(folder.data())
+            .path(dir.data_dir())
             .cache_capacity(options.cache_bytes)
             .flush_every_ms(None);
-        let database = open_database(&config, &folder)?;
-        let path = folder.data().join(DATABASE_FILE);
+        let database = open_database(&config, &dir)?;
+        let path = dir.data_dir().join(DATABASE_FILE);
         let file = File::open(&path).map_err(|error| StoreError::io(&path, error))?;
-        let inner = Inner {
+        let inner = SledInner {
             database,
             file,
-            gate: RwLock::new(()),
-            views: Views::default(),
+            write_lock: RwLock::new(()),
+            views: OpenViews::default(),
             poisoned: Mutex::new(None),
             synced: Mutex::new(BTreeSet::new()),
-            folder,
+            dir,
         };
-        // What recovery adopted may never have reached the disk: make it durable before anyone
-        // builds on it. The folders' names too.
-        inner.sync().map_err(|error| StoreError::io(inner.folder.path(), error))?;
-        sync_folder(&inner.folder.data()).map_err(|error| StoreError::io(&path, error))?;
-        inner.folder.sync()?;
+        // Recovered data may exist only in the page cache. Make it and the directory entries
+        // durable before they are used.
+        inner.sync().map_err(|error| StoreError::io(inner.dir.path(), error))?;
+        sync_dir(&inner.dir.data_dir()).map_err(|error| StoreError::io(&path, error))?;
+        inner.dir.sync()?;
         Ok(Self { inner: Arc::new(inner) })
     }
 }
 
-impl Inner {
+impl SledInner {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let found = self.database.get(key).map_err(|error| failure(&self.folder, error))?;
-        Ok(found.as_ref().map(own))
+        let found = self.database.get(key).map_err(|error| to_store_error(&self.dir, error))?;
+        Ok(found.as_ref().map(to_bytes))
     }
 
-    fn usable(&self) -> Result<(), StoreError> {
+    fn check_not_poisoned(&self) -> Result<(), StoreError> {
         match &*self.poisoned.lock() {
             None => Ok(()),
             Some(reason) => Err(StoreError::Poisoned { reason: reason.clone() }),
         }
     }
 
-    /// Remembers the first failure: nothing is written or flushed after it.
+    /// Records the first failure, after which all writes and flushes are rejected.
     fn poison(&self, error: StoreError) -> StoreError {
         self.poisoned.lock().get_or_insert_with(|| error.to_string());
         error
     }
 
-    /// The barrier. Oversized values first: the database file refers to them.
+    /// Fsyncs all files. Oversized values go first, because the database file refers to them.
     fn sync(&self) -> io::Result<()> {
         self.sync_oversized()?;
         self.file.sync_data()
     }
 
     fn sync_oversized(&self) -> io::Result<()> {
-        let folder: PathBuf = self.folder.data().join(OVERSIZED_FOLDER);
+        let dir: PathBuf = self.dir.data_dir().join(OVERSIZED_DIR);
         let mut synced = self.synced.lock();
         let mut present = BTreeSet::new();
-        for entry in std::fs::read_dir(&folder)? {
+        for entry in std::fs::read_dir(&dir)? {
             let entry = entry?;
             let name = entry.file_name();
             if !synced.contains(&name) {
                 match File::open(entry.path()) {
                     Ok(file) => file.sync_all()?,
-                    // The library removed it meanwhile: nothing refers to it.
+                    // Sled removed it in the meantime, so nothing refers to it.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     Err(error) => return Err(error),
                 }
@@ -163,40 +167,39 @@ impl Inner {
             present.insert(name);
         }
         if present != *synced {
-            sync_folder(&folder)?;
+            sync_dir(&dir)?;
             *synced = present;
         }
         Ok(())
     }
 }
 
-fn sync_folder(path: &Path) -> io::Result<()> {
+fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// What the library says, in this room's words.
-fn failure(folder: &Folder, error: ::sled::Error) -> StoreError {
+fn to_store_error(dir: &TablesDir, error: ::sled::Error) -> StoreError {
     match error {
-        ::sled::Error::Io(error) => StoreError::io(folder.path(), error),
+        ::sled::Error::Io(error) => StoreError::io(dir.path(), error),
         ::sled::Error::Corruption { at, .. } => {
-            suspect::mark(folder.path());
-            StoreError::corrupt(folder.path(), 0, format!("sled found damage at {at:?}"))
+            suspect::mark(dir.path());
+            StoreError::corrupt(dir.path(), 0, format!("sled found corruption at {at:?}"))
         }
         error => StoreError::Engine { engine: "sled", message: error.to_string() },
     }
 }
 
-fn own(value: &IVec) -> Bytes {
+fn to_bytes(value: &IVec) -> Bytes {
     Bytes::copy_from_slice(value)
 }
 
-impl Live for Inner {
-    fn quietly<R>(&self, read: impl FnOnce(&Self) -> R) -> R {
-        let _no_writer = self.gate.read();
+impl LiveRows for SledInner {
+    fn without_writers<R>(&self, read: impl FnOnce(&Self) -> R) -> R {
+        let _read_guard = self.write_lock.read();
         read(self)
     }
 
-    fn rows(
+    fn scan_live(
         &self,
         range: KeyRange,
         direction: Direction,
@@ -209,14 +212,14 @@ impl Live for Inner {
         let take = |found: &mut dyn Iterator<Item = ::sled::Result<(IVec, IVec)>>| {
             found
                 .take(rows_max)
-                .map(|row| row.map(|(key, value)| (own(&key), own(&value))))
+                .map(|row| row.map(|(key, value)| (to_bytes(&key), to_bytes(&value))))
                 .collect::<::sled::Result<Vec<Row>>>()
         };
         match direction {
             Direction::Ascending => take(&mut found.into_iter()),
             Direction::Descending => take(&mut found.rev()),
         }
-        .map_err(|error| failure(&self.folder, error))
+        .map_err(|error| to_store_error(&self.dir, error))
     }
 }
 
@@ -231,15 +234,15 @@ impl Tables for SledTables {
         direction: Direction,
         rows_max: usize,
     ) -> Result<Vec<Row>, StoreError> {
-        self.inner.quietly(|inner| inner.rows(range, direction, rows_max))
+        self.inner.without_writers(|inner| inner.scan_live(range, direction, rows_max))
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         assert_bounds(&batch);
         let inner = &self.inner;
-        let _alone = inner.gate.write();
-        inner.usable()?;
-        inner.views.keep_before(&batch, |key| inner.get(key))?;
+        let _write_guard = inner.write_lock.write();
+        inner.check_not_poisoned()?;
+        inner.views.save_before_images(&batch, |key| inner.get(key))?;
         let mut writes = ::sled::Batch::default();
         for change in batch.changes() {
             match &change.value {
@@ -248,16 +251,16 @@ impl Tables for SledTables {
             }
         }
         let applied = inner.database.apply_batch(writes);
-        applied.map_err(|error| inner.poison(failure(&inner.folder, error)))
+        applied.map_err(|error| inner.poison(to_store_error(&inner.dir, error)))
     }
 
     fn flush(&self) -> Result<(), StoreError> {
         let inner = &self.inner;
-        inner.usable()?;
+        inner.check_not_poisoned()?;
         let written = inner.database.flush();
-        written.map_err(|error| inner.poison(failure(&inner.folder, error)))?;
+        written.map_err(|error| inner.poison(to_store_error(&inner.dir, error)))?;
         let synced = inner.sync();
-        synced.map_err(|error| inner.poison(StoreError::io(inner.folder.path(), error)))
+        synced.map_err(|error| inner.poison(StoreError::io(inner.dir.path(), error)))
     }
 
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {

@@ -1,9 +1,13 @@
-//! Tables that failed while they were open. An engine finds damage where it reads, and opens the folder again all the same, to fail at
-//! the same place. So a mark in the folder says that whoever opens it next should read all of it before relying on it.
+//! Marks tables that may be corrupt, so that the next start verifies them.
 //!
-//! Of a merge that failed the engine does not say why, and tells of it with the next write only, when a disk that was full may have room
-//! again. Such tables need nothing but a start. Where it was damage, the same merge fails again soon, and that leaves the mark. What is
-//! done about damage is decided above.
+//! An engine detects corruption only when it reads the affected data, and would reopen the
+//! directory just to fail at the same place again. A marker file therefore tells the next process
+//! to read all rows before relying on them.
+//!
+//! The engine reports a failed compaction only at the next write, and without a cause. It may have
+//! been a full disk that has space again, in which case a restart is enough. If it was corruption,
+//! the same compaction soon fails again, and that second failure creates the marker. The caller
+//! decides how to handle corruption.
 
 use std::fs::File;
 use std::path::Path;
@@ -12,88 +16,97 @@ use std::time::Duration;
 use super::{KEY_BYTES_MAX, KeyRange, Tables};
 use crate::StoreError;
 
-/// The mark, in the folder of the tables. It holds the key at which reading goes on; nothing, where it has to begin.
-const MARK: &str = "suspect";
-/// A file that is as old as the last failure without a reason, in the same place.
-const FAILED: &str = "failed";
-/// Two failures without a reason are taken for the same one when no more lies between them.
-const AGAIN_WITHIN: Duration = Duration::from_secs(60 * 60);
-/// One row of so many is looked up by its key as well: that reads blocks which a scan passes by.
-const LOOKED_UP_ONE_IN: u64 = 64;
+/// The marker file, in the tables' directory. It holds the key at which verification resumes, or is
+/// empty to start from the beginning.
+const SUSPECT_FILE: &str = "suspect";
+/// An empty file whose modification time is that of the last unexplained failure.
+const LAST_FAILURE_FILE: &str = "failed";
+/// Two unexplained failures within this time are assumed to have the same cause.
+const REPEAT_FAILURE_WINDOW: Duration = Duration::from_secs(60 * 60);
+/// One in this many rows is also looked up by key, which reads blocks that a scan skips.
+const POINT_LOOKUP_INTERVAL: u64 = 64;
 
-/// Marks the tables in `folder`. Not brought to the disk at once: without it the next failure marks them again.
-pub(super) fn mark(folder: &Path) {
-    let mark = folder.join(MARK);
-    if !mark.exists()
-        && let Err(error) = File::create(&mark)
+/// Marks the tables in `dir` as suspect. The marker is not synced: if it is lost, the next failure
+/// recreates it.
+pub(super) fn mark(dir: &Path) {
+    let marker = dir.join(SUSPECT_FILE);
+    if !marker.exists()
+        && let Err(error) = File::create(&marker)
     {
-        tracing::warn!(%error, "it is not noted that the tables failed");
+        tracing::warn!(%error, "cannot mark the tables for verification at the next start");
     }
 }
 
-/// Marks the tables in `folder`, which failed without a reason, if they did so a short time ago as well. To be called once by each
-/// process.
-pub(super) fn mark_if_again(folder: &Path) {
-    // The mark may say how far they were read.
-    if are_suspect(folder) {
+/// Records an unexplained failure, and marks the tables as suspect if there was another one
+/// recently. Call it at most once per process.
+pub(super) fn mark_if_repeated_failure(dir: &Path) {
+    // Keep an existing marker, which may hold the verification's progress.
+    if are_suspect(dir) {
         return;
     }
-    let failed = folder.join(FAILED);
-    let before = std::fs::metadata(&failed).and_then(|about| about.modified());
-    let noted = File::create(&failed).and_then(|file| {
+    let failure_file = dir.join(LAST_FAILURE_FILE);
+    let previous_failure =
+        std::fs::metadata(&failure_file).and_then(|metadata| metadata.modified());
+    let result = File::create(&failure_file).and_then(|file| {
         let now = file.metadata()?.modified()?;
-        let since = before.ok().and_then(|before| now.duration_since(before).ok());
-        match since.is_some_and(|since| since < AGAIN_WITHIN) {
-            true => std::fs::rename(&failed, folder.join(MARK)),
+        let since = previous_failure
+            .ok()
+            .and_then(|previous_failure| now.duration_since(previous_failure).ok());
+        match since.is_some_and(|since| since < REPEAT_FAILURE_WINDOW) {
+            true => std::fs::rename(&failure_file, dir.join(SUSPECT_FILE)),
             false => Ok(()),
         }
     });
-    if let Err(error) = noted {
-        tracing::warn!(%error, "it is not noted that the tables failed");
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot record the failure of the tables for the next start");
     }
 }
 
-/// Whether the tables in `folder` may be damaged, and nobody has read all of them since.
-pub fn are_suspect(folder: impl AsRef<Path>) -> bool {
-    folder.as_ref().join(MARK).exists()
+/// Returns whether the tables in `dir` may be corrupt and have not been fully verified since.
+pub fn are_suspect(dir: impl AsRef<Path>) -> bool {
+    dir.as_ref().join(SUSPECT_FILE).exists()
 }
 
-/// Reads every row of `tables`, which lie in `folder`, and takes the mark away when they are whole. Once `is_late`, the mark stays, and
-/// the next call goes on from there.
+/// Reads every row of `tables`, which are stored in `dir`, and removes the suspect marker if all
+/// are intact. If `is_out_of_time` returns true first, the marker stays and the next call resumes
+/// from that row.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when they are damaged; the mark stays.
-pub fn acquit(
+/// [`StoreError::Corrupt`] if the tables are corrupt. The marker then stays.
+pub fn verify_suspect_tables(
     tables: &dyn Tables,
-    folder: impl AsRef<Path>,
-    is_late: impl Fn() -> bool,
+    dir: impl AsRef<Path>,
+    is_out_of_time: impl Fn() -> bool,
 ) -> Result<(), StoreError> {
-    let mark = folder.as_ref().join(MARK);
-    let mut from = std::fs::read(&mark).unwrap_or_default();
+    let marker = dir.as_ref().join(SUSPECT_FILE);
+    let mut from = std::fs::read(&marker).unwrap_or_default();
     if from.is_empty() {
         from.push(0);
     }
     let mut rows = tables.view(KeyRange::new(from, vec![0xff; KEY_BYTES_MAX]))?;
-    let (mut number, mut left) = (0_u64, None);
+    let (mut rows_read, mut resume_key) = (0_u64, None);
     while let Some((key, _)) = rows.next()? {
-        if number.is_multiple_of(LOOKED_UP_ONE_IN) {
-            if is_late() {
-                left = Some(key);
+        if rows_read.is_multiple_of(POINT_LOOKUP_INTERVAL) {
+            if is_out_of_time() {
+                resume_key = Some(key);
                 break;
             }
             tables.get(&key)?;
         }
-        number += 1;
+        rows_read += 1;
     }
-    let noted = match left {
+    let result = match resume_key {
         Some(key) => {
-            tracing::warn!(rows = number, "too many rows to read all now: the next start goes on");
-            std::fs::write(&mark, key)
+            tracing::warn!(
+                rows = rows_read,
+                "table verification ran out of time; it resumes at the next start"
+            );
+            std::fs::write(&marker, key)
         }
-        None => std::fs::remove_file(&mark),
+        None => std::fs::remove_file(&marker),
     };
-    if let Err(error) = noted {
-        tracing::warn!(%error, "it is not noted how far the tables were read");
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot save the progress of table verification");
     }
     Ok(())
 }
@@ -106,40 +119,46 @@ mod tests {
     use crate::tables::{Batch, MemoryTables};
 
     #[test]
-    fn a_failure_without_a_reason_has_rows_read_only_when_it_comes_again_soon() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path();
-        mark_if_again(path);
-        assert!(!are_suspect(path), "a disk was full");
-        let failed = File::options().write(true).open(path.join(FAILED)).expect("it is noted");
-        let at = failed.metadata().and_then(|about| about.modified()).expect("it has a time");
-        failed.set_modified(at - AGAIN_WITHIN).expect("it is ours");
-        mark_if_again(path);
-        assert!(!are_suspect(path), "it was full another time");
-        mark_if_again(path);
+    fn unexplained_failure_marks_tables_only_if_it_repeats_soon() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path();
+        mark_if_repeated_failure(path);
+        assert!(!are_suspect(path), "one failure may be a full disk");
+        let failure_file = File::options()
+            .write(true)
+            .open(path.join(LAST_FAILURE_FILE))
+            .expect("the failure is recorded");
+        let at = failure_file
+            .metadata()
+            .and_then(|metadata| metadata.modified())
+            .expect("it has a time");
+        failure_file.set_modified(at - REPEAT_FAILURE_WINDOW).expect("it is ours");
+        mark_if_repeated_failure(path);
+        assert!(!are_suspect(path), "the earlier failure is too old");
+        mark_if_repeated_failure(path);
         assert!(are_suspect(path));
 
-        acquit(&MemoryTables::new(), path, || false).expect("they are whole");
-        mark_if_again(path);
-        assert!(!are_suspect(path), "they were read, and it was something else");
+        verify_suspect_tables(&MemoryTables::new(), path, || false).expect("they are intact");
+        mark_if_repeated_failure(path);
+        assert!(!are_suspect(path), "verification resets the failure history");
     }
 
     #[test]
-    fn rows_for_which_there_was_no_time_are_read_at_the_next_start() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn interrupted_verification_resumes_at_the_next_start() {
+        let dir = tempfile::tempdir().expect("a directory");
         let tables = MemoryTables::new();
         let mut batch = Batch::new();
-        (0..100_u8).for_each(|number| batch.put(vec![number], "row"));
+        (0..100_u8).for_each(|key| batch.put(vec![key], "row"));
         tables.write(batch).expect("alive");
-        mark(folder.path());
-        for is_left in [true, false] {
-            // Each start has time until it looks for the second time: for 64 rows.
-            let looks = Cell::new(0);
-            let is_late = || looks.replace(looks.get() + 1) > 0;
-            acquit(&tables, folder.path(), is_late).expect("they are whole");
-            assert_eq!(are_suspect(folder.path()), is_left);
-            // Failures since do not have them read from the beginning.
-            (0..2).for_each(|_| mark_if_again(folder.path()));
+        mark(dir.path());
+        for still_suspect in [true, false] {
+            // Each start runs out of time at its second check, after 64 rows.
+            let checks = Cell::new(0);
+            let is_out_of_time = || checks.replace(checks.get() + 1) > 0;
+            verify_suspect_tables(&tables, dir.path(), is_out_of_time).expect("they are intact");
+            assert_eq!(are_suspect(dir.path()), still_suspect);
+            // Later failures do not reset the progress.
+            (0..2).for_each(|_| mark_if_repeated_failure(dir.path()));
         }
     }
 }

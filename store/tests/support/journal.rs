@@ -1,12 +1,12 @@
-//! What the suites of the journal share: a model of the promise, and a run of random calls that is
-//! judged by it.
+//! Support for the journal tests: a reference model, and a random workload that is checked against
+//! it.
 //!
-//! The law: after a stop, clean or not, the journal is what the submitted calls up to some point
-//! make of an empty one, and that point is not before the last acknowledged call. Nothing else can
-//! be found: no gap, no reordering, no other bytes.
+//! Invariant: after a shutdown or a crash, the journal equals the result of a prefix of the
+//! submitted calls, and that prefix includes every acknowledged call. There are no gaps, no
+//! reordering and no other data.
 
 #![allow(unreachable_pub, reason = "a module of a test program")]
-#![allow(clippy::disallowed_methods, reason = "deadlines of tests are in real time")]
+#![allow(clippy::disallowed_methods, reason = "test timeouts use real time")]
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -14,12 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use store::{
-    Disk, Done, GroupLog, GroupState, Journal, JournalConfig, LogPosition, LogRecord, StoreError,
+    CompletionCallback, Disk, GroupLog, GroupState, Journal, JournalConfig, LogPosition, LogRecord,
+    StoreError,
 };
 
 pub const IDENTITY: [u8; 16] = *b"cluster-0-node-1";
 
-/// Small segments, so that a short run crosses many of them.
+/// Returns a configuration with small segments, so that a short test crosses many of them.
 pub fn config() -> JournalConfig {
     JournalConfig {
         segment_bytes: 64 << 10,
@@ -29,14 +30,14 @@ pub fn config() -> JournalConfig {
     }
 }
 
-/// The payload that an entry must have: a function of its place, so that any mix-up is noticed.
+/// Derives an entry's payload from its group, index and term, so that any mix-up is detected.
 pub fn payload(group: u32, index: u64, term: u64) -> Bytes {
-    let mut random = Random(u64::from(group) << 48 ^ index << 16 ^ term);
-    let len = random.below(700) as usize;
-    // Eight bytes at a time: one by one they were a third of the work of the longest tests here.
+    let mut rng = SeededRng(u64::from(group) << 48 ^ index << 16 ^ term);
+    let len = rng.below(700) as usize;
+    // Eight bytes at a time: generating single bytes took a third of the time of the longest tests.
     let mut bytes = Vec::with_capacity(len + 8);
     while bytes.len() < len {
-        bytes.extend_from_slice(&random.next().to_le_bytes());
+        bytes.extend_from_slice(&rng.next().to_le_bytes());
     }
     bytes.truncate(len);
     bytes.into()
@@ -47,11 +48,11 @@ pub fn record(group: u32, index: u64, term: u64) -> LogRecord {
     LogRecord { index, term, node: term % 3 + 1, kind, payload: payload(group, index, term) }
 }
 
-/// SplitMix64: a run is a function of its seed.
+/// SplitMix64 generator, which makes a test reproducible from its seed.
 #[derive(Clone)]
-pub struct Random(pub u64);
+pub struct SeededRng(pub u64);
 
-impl Random {
+impl SeededRng {
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -65,52 +66,52 @@ impl Random {
     }
 }
 
-/// One call.
+/// A mutating call on a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Call {
+pub enum JournalCall {
     Append { group: u32, from: u64, count: u64, term: u64 },
     Vote { group: u32, vote: Vec<u8> },
     Truncate { group: u32, index: Option<u64> },
     Purge { group: u32, upto: LogPosition },
 }
 
-/// What one group must be.
+/// The expected state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Group {
+pub struct GroupModel {
     pub vote: Option<Bytes>,
     pub purged: Option<LogPosition>,
     pub entries: BTreeMap<u64, LogRecord>,
 }
 
-impl Group {
+impl GroupModel {
     pub fn last(&self) -> Option<LogPosition> {
         self.entries.values().next_back().map(LogRecord::position).or(self.purged)
     }
 }
 
-/// What the journal must be.
+/// The expected state of the journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Model {
-    pub groups: BTreeMap<u32, Group>,
+pub struct JournalModel {
+    pub groups: BTreeMap<u32, GroupModel>,
 }
 
-impl Model {
-    pub fn apply(&mut self, call: &Call) {
+impl JournalModel {
+    pub fn apply(&mut self, call: &JournalCall) {
         match call {
-            Call::Append { group, from, count, term } => {
+            JournalCall::Append { group, from, count, term } => {
                 let entries = &mut self.groups.entry(*group).or_default().entries;
                 entries.extend(
                     (*from..from + count).map(|index| (index, record(*group, index, *term))),
                 );
             }
-            Call::Vote { group, vote } => {
+            JournalCall::Vote { group, vote } => {
                 self.groups.entry(*group).or_default().vote = Some(Bytes::copy_from_slice(vote));
             }
-            Call::Truncate { group, index } => {
+            JournalCall::Truncate { group, index } => {
                 let entries = &mut self.groups.entry(*group).or_default().entries;
                 entries.retain(|at, _| index.is_some_and(|index| *at <= index));
             }
-            Call::Purge { group, upto } => {
+            JournalCall::Purge { group, upto } => {
                 let group = self.groups.entry(*group).or_default();
                 group.purged = Some(*upto);
                 group.entries.retain(|at, _| *at > upto.index);
@@ -118,55 +119,55 @@ impl Model {
         }
     }
 
-    /// A call that makes sense now.
-    pub fn draw(&self, random: &mut Random, groups: u32) -> Call {
-        let group = random.below(u64::from(groups)) as u32;
-        let now = self.groups.get(&group).cloned().unwrap_or_default();
-        let (first, last) = (now.entries.keys().next().copied(), now.last());
-        let term = last.map_or(1, |last| last.term) + u64::from(random.below(8) == 0);
-        let append = |random: &mut Random| {
-            let from = last.map_or(random.below(2), |last| last.index + 1);
-            Call::Append { group, from, count: 1 + random.below(12), term }
+    /// Generates a random call that is valid in the current state.
+    pub fn random_call(&self, rng: &mut SeededRng, groups: u32) -> JournalCall {
+        let group = rng.below(u64::from(groups)) as u32;
+        let current = self.groups.get(&group).cloned().unwrap_or_default();
+        let (first, last) = (current.entries.keys().next().copied(), current.last());
+        let term = last.map_or(1, |last| last.term) + u64::from(rng.below(8) == 0);
+        let append = |rng: &mut SeededRng| {
+            let from = last.map_or(rng.below(2), |last| last.index + 1);
+            JournalCall::Append { group, from, count: 1 + rng.below(12), term }
         };
-        match (random.below(20), first) {
-            (0 | 1, _) => Call::Vote { group, vote: random.next().to_be_bytes().to_vec() },
+        match (rng.below(20), first) {
+            (0 | 1, _) => JournalCall::Vote { group, vote: rng.next().to_be_bytes().to_vec() },
             (2, Some(first)) => {
                 let end = last.expect("there are entries").index;
-                let index = first + random.below(end - first + 1);
-                let all = random.below(6) == 0;
-                Call::Truncate { group, index: (!all).then_some(index) }
+                let index = first + rng.below(end - first + 1);
+                let all = rng.below(6) == 0;
+                JournalCall::Truncate { group, index: (!all).then_some(index) }
             }
             (3..=5, Some(first)) => {
                 let end = last.expect("there are entries");
-                let index = first + random.below(end.index - first + 1);
-                Call::Purge { group, upto: now.entries[&index].position() }
+                let index = first + rng.below(end.index - first + 1);
+                JournalCall::Purge { group, upto: current.entries[&index].position() }
             }
-            (6, _) if random.below(6) == 0 => {
-                // As after a snapshot: beyond the end.
-                let index = last.map_or(0, |last| last.index) + 1 + random.below(30);
-                Call::Purge { group, upto: LogPosition { term, node: 1, index } }
+            (6, _) if rng.below(6) == 0 => {
+                // Purge past the end, as after installing a snapshot.
+                let index = last.map_or(0, |last| last.index) + 1 + rng.below(30);
+                JournalCall::Purge { group, upto: LogPosition { term, node: 1, index } }
             }
-            _ => append(random),
+            _ => append(rng),
         }
     }
 
-    /// Says how a journal differs from this, if it does.
+    /// Describes the first difference between `journal` and this model, if any.
     pub fn difference(&self, journal: &Journal, groups: u32) -> Option<String> {
         for group in 0..groups {
-            let want = self.groups.get(&group).cloned().unwrap_or_default();
+            let expected = self.groups.get(&group).cloned().unwrap_or_default();
             let log = journal.group(group);
             let state = log.state();
             if (state.vote.clone(), state.purged, state.last)
-                != (want.vote.clone(), want.purged, want.last())
+                != (expected.vote.clone(), expected.purged, expected.last())
             {
                 return Some(format!(
-                    "group {group}: {state:?}, wanted {:?} {:?}",
-                    want.last(),
-                    want.purged
+                    "group {group}: {state:?}, expected {:?} {:?}",
+                    expected.last(),
+                    expected.purged
                 ));
             }
             let found = log.read(0, u64::MAX, usize::MAX).expect("readable");
-            if found.iter().ne(want.entries.values()) {
+            if found.iter().ne(expected.entries.values()) {
                 return Some(format!("group {group}: {} entries differ", found.len()));
             }
         }
@@ -174,19 +175,19 @@ impl Model {
     }
 }
 
-pub fn submit(log: &GroupLog, call: &Call, done: Done) {
+pub fn submit(log: &GroupLog, call: &JournalCall, done: CompletionCallback) {
     match call {
-        Call::Append { group, from, count, term } => {
+        JournalCall::Append { group, from, count, term } => {
             let records = (*from..from + count).map(|index| record(*group, index, *term)).collect();
             log.append(records, done);
         }
-        Call::Vote { vote, .. } => log.save_vote(Bytes::copy_from_slice(vote), done),
-        Call::Truncate { index, .. } => log.truncate_after(*index, done),
-        Call::Purge { upto, .. } => log.purge(*upto, done),
+        JournalCall::Vote { vote, .. } => log.save_vote(Bytes::copy_from_slice(vote), done),
+        JournalCall::Truncate { index, .. } => log.truncate_after(*index, done),
+        JournalCall::Purge { upto, .. } => log.purge(*upto, done),
     }
 }
 
-impl Call {
+impl JournalCall {
     pub fn group(&self) -> u32 {
         match self {
             Self::Append { group, .. }
@@ -197,43 +198,43 @@ impl Call {
     }
 }
 
-/// All calls made on one folder, over all its lives, and how many were acknowledged.
-pub struct Run {
+/// Submits random calls to one journal, across restarts, and tracks how many were acknowledged.
+pub struct RandomWorkload {
     pub groups: u32,
-    pub random: Random,
-    /// State at the begin of this life.
-    base: Model,
-    calls: Vec<Call>,
-    pub model: Model,
+    pub rng: SeededRng,
+    /// The state after the last recovery.
+    base: JournalModel,
+    calls: Vec<JournalCall>,
+    pub model: JournalModel,
     acknowledged: Arc<AtomicUsize>,
 }
 
-impl Run {
+impl RandomWorkload {
     pub fn new(seed: u64, groups: u32) -> Self {
         Self {
             groups,
-            random: Random(seed),
-            base: Model::default(),
+            rng: SeededRng(seed),
+            base: JournalModel::default(),
             calls: Vec::new(),
-            model: Model::default(),
+            model: JournalModel::default(),
             acknowledged: Arc::default(),
         }
     }
 
-    /// Makes one random call.
-    pub fn call(&mut self, journal: &Journal) {
-        let call = self.model.draw(&mut self.random, self.groups);
+    /// Submits one random call and applies it to the model.
+    pub fn submit_random_call(&mut self, journal: &Journal) {
+        let call = self.model.random_call(&mut self.rng, self.groups);
         let (number, acknowledged) = (self.calls.len(), Arc::clone(&self.acknowledged));
         let log = journal.group(call.group());
-        let done: Done = Box::new(move |result| {
+        let done: CompletionCallback = Box::new(move |result| {
             if result.is_ok() {
                 let before = acknowledged.fetch_add(1, Ordering::SeqCst);
-                assert_eq!(before, number, "completions come in the order of submission");
+                assert_eq!(before, number, "completions run in submission order");
             }
         });
         self.model.apply(&call);
         submit(&log, &call, done);
-        if self.random.below(4) == 0 {
+        if self.rng.below(4) == 0 {
             log.save_committed(Bytes::copy_from_slice(&(number as u64).to_be_bytes()));
         }
         self.calls.push(call);
@@ -247,22 +248,24 @@ impl Run {
         self.calls.len()
     }
 
-    /// After a stop: judges what was found and goes on from it. Of the first call that is not there
-    /// as a whole, the first entries may be: an append of many entries is many records.
-    pub fn judge(&mut self, found: &Journal) -> Result<(), String> {
+    /// Checks a recovered journal against the model, and continues from its state. The first
+    /// incomplete call may have been applied in part, because an append writes one record per
+    /// entry.
+    pub fn check_recovered(&mut self, recovered: &Journal) -> Result<(), String> {
         let mut model = self.base.clone();
         let mut differences = Vec::new();
-        for made in 0..=self.calls.len() {
-            if made > 0 {
-                model.apply(&self.calls[made - 1]);
+        for applied in 0..=self.calls.len() {
+            if applied > 0 {
+                model.apply(&self.calls[applied - 1]);
             }
-            if made < self.acknowledged() {
+            if applied < self.acknowledged() {
                 continue;
             }
-            let parts = match self.calls.get(made) {
-                Some(Call::Append { group, from, count, term }) => (0..*count)
+            let candidates = match self.calls.get(applied) {
+                Some(JournalCall::Append { group, from, count, term }) => (0..*count)
                     .map(|count| {
-                        let part = Call::Append { group: *group, from: *from, count, term: *term };
+                        let part =
+                            JournalCall::Append { group: *group, from: *from, count, term: *term };
                         let mut model = model.clone();
                         model.apply(&part);
                         model
@@ -270,10 +273,10 @@ impl Run {
                     .collect(),
                 _ => vec![model.clone()],
             };
-            for model in parts {
-                match model.difference(found, self.groups) {
+            for model in candidates {
+                match model.difference(recovered, self.groups) {
                     None => {
-                        self.go_on_from(model);
+                        self.reset_to(model);
                         return Ok(());
                     }
                     Some(difference) => differences.push(difference),
@@ -282,11 +285,12 @@ impl Run {
         }
         let (acknowledged, submitted) = (self.acknowledged(), self.calls.len());
         Err(format!(
-            "no prefix of {acknowledged}..={submitted} calls explains it: {differences:#?}"
+            "the recovered journal matches no prefix of {acknowledged}..={submitted} calls: \
+             {differences:#?}"
         ))
     }
 
-    fn go_on_from(&mut self, model: Model) {
+    fn reset_to(&mut self, model: JournalModel) {
         self.base = model.clone();
         self.model = model;
         self.calls.clear();
@@ -294,24 +298,24 @@ impl Run {
     }
 }
 
-/// A completion to wait for.
-pub fn waiter() -> (Done, mpsc::Receiver<Result<(), StoreError>>) {
+/// Returns a completion callback and the receiver of its result.
+pub fn completion_channel() -> (CompletionCallback, mpsc::Receiver<Result<(), StoreError>>) {
     let (sender, receiver) = mpsc::channel();
     (Box::new(move |result| drop(sender.send(result))), receiver)
 }
 
-/// Makes a call and waits for its completion (which is there at once on an inline disk).
-pub fn wait(call: impl FnOnce(Done)) -> Result<(), StoreError> {
-    let (done, receiver) = waiter();
+/// Makes a call and waits for its completion, which is immediate on an inline disk.
+pub fn wait(call: impl FnOnce(CompletionCallback)) -> Result<(), StoreError> {
+    let (done, receiver) = completion_channel();
     call(done);
     receiver.recv_timeout(std::time::Duration::from_secs(60)).expect("every call is completed")
 }
 
-/// Waits for a condition, with a deadline.
-pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+/// Polls `condition` until it holds. Panics after 60 seconds.
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while !holds() {
-        assert!(std::time::Instant::now() < deadline, "never: {what}");
+    while !condition() {
+        assert!(std::time::Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::yield_now();
     }
 }

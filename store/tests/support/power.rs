@@ -1,33 +1,37 @@
-//! A disk whose plug can be pulled: an ext4 file system in a file, mounted by loop device, shut down
-//! by the kernel without writing what is only in memory. Needs root, loop devices, mkfs.ext4 and perl.
+//! A real file system that can lose power: an ext4 image on a loop device, which the kernel shuts
+//! down without writing cached data. Needs root, loop devices, mkfs.ext4 and perl.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use crate::untried::untried;
+use crate::skip::report_skipped;
 
 /// Attempts to unmount, 20 ms apart.
 const UNMOUNT_ATTEMPTS_MAX: u32 = 250;
 
 /// A mounted file system that can lose power.
-pub(crate) struct Disk {
-    folder: tempfile::TempDir,
+pub(crate) struct LoopbackDisk {
+    dir: tempfile::TempDir,
     is_mounted: bool,
 }
 
-impl Disk {
-    /// Makes and mounts one of `megabytes`. `None` where this cannot be done, which is said.
-    pub(crate) fn plug_in(megabytes: u32) -> Option<Self> {
-        let disk = Self::try_plug_in(megabytes);
-        disk.inspect_err(|why| untried(&format!("no disk whose power can be cut: {why}"))).ok()
+impl LoopbackDisk {
+    /// Creates and mounts a file system of `megabytes`. If this machine cannot, reports the test as
+    /// skipped and returns `None`.
+    pub(crate) fn create_or_skip(megabytes: u32) -> Option<Self> {
+        let disk = Self::try_create(megabytes);
+        disk.inspect_err(|reason| {
+            report_skipped(&format!("cannot create a loop-mounted disk for power cuts: {reason}"))
+        })
+        .ok()
     }
 
-    fn try_plug_in(megabytes: u32) -> Result<Self, String> {
-        let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
+    fn try_create(megabytes: u32) -> Result<Self, String> {
+        let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         run("perl", &["-e", "exit 0"])?;
-        let mut disk = Self { folder, is_mounted: false };
+        let mut disk = Self { dir, is_mounted: false };
         let image = disk.image().display().to_string();
         run("truncate", &["-s", &format!("{megabytes}M"), &image])?;
         run("mkfs.ext4", &["-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0", &image])?;
@@ -37,34 +41,34 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub(crate) fn path(&self) -> PathBuf {
-        self.folder.path().join("mounted")
+        self.dir.path().join("mounted")
     }
 
-    /// Cuts the power: from here on nothing reaches the disk, and what was not synced is lost. The
-    /// file system answers errors until [`Disk::power_up`].
+    /// Simulates a power cut: nothing more reaches the disk, and unsynced data is lost. The file
+    /// system returns errors until [`LoopbackDisk::remount`].
     pub(crate) fn cut_power(&self) -> Result<(), String> {
         // EXT4_IOC_SHUTDOWN with GOING_FLAGS_NOLOGFLUSH: the file system's journal is not flushed.
         let script = "open(my $d, '<', $ARGV[0]) or die; \
                       my $how = pack('L', 2); \
                       ioctl($d, 0x8004587d, $how) or die \"shutdown: $!\"";
-        run("perl", &["-e", script, &path_text(&self.path())])
+        run("perl", &["-e", script, &path_string(&self.path())])
     }
 
-    /// Mounts it again. Processes that had files open on it must be gone.
-    pub(crate) fn power_up(&self) -> Result<(), String> {
+    /// Unmounts and mounts again. Processes that had files open on it must have exited.
+    pub(crate) fn remount(&self) -> Result<(), String> {
         self.unmount()?;
         self.mount()
     }
 
-    /// A process that another test forks keeps our files open until it has become its own program,
-    /// so this tries for a moment.
+    /// Retries briefly, because a child forked by another test holds our open files until it calls
+    /// exec.
     fn unmount(&self) -> Result<(), String> {
-        let (_open, pause) = channel::<()>();
+        let (_sender, pause) = channel::<()>();
         let mut result = Ok(());
         for _ in 0..UNMOUNT_ATTEMPTS_MAX {
-            result = run("umount", &[&path_text(&self.path())]);
+            result = run("umount", &[&path_string(&self.path())]);
             if result.is_ok() {
                 break;
             }
@@ -74,24 +78,24 @@ impl Disk {
     }
 
     fn image(&self) -> PathBuf {
-        self.folder.path().join("image")
+        self.dir.path().join("image")
     }
 
     fn mount(&self) -> Result<(), String> {
-        run("mount", &["-o", "loop", &path_text(&self.image()), &path_text(&self.path())])
+        run("mount", &["-o", "loop", &path_string(&self.image()), &path_string(&self.path())])
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopbackDisk {
     fn drop(&mut self) {
-        // Detached in the end whatever holds it, so that a failing test leaves no mount behind.
+        // Fall back to a lazy unmount, so that a failing test leaves no mount behind.
         if self.is_mounted && self.unmount().is_err() {
-            let _ = run("umount", &["--lazy", &path_text(&self.path())]);
+            let _ = run("umount", &["--lazy", &path_string(&self.path())]);
         }
     }
 }
 
-fn path_text(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.display().to_string()
 }
 

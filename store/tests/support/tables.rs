@@ -1,4 +1,5 @@
-//! Support of the table suites: every way to open tables, by name, and small helpers.
+//! Support for the table tests: opens each engine, with or without encryption, and provides small
+//! helpers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,46 +7,46 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use store::{
-    Batch, Direction, Engine, KeyRange, NodeKey, Row, RowView, Sealer, StoreError, SystemEntropy,
-    Tables, TablesOptions, open_tables,
+    Batch, DataCipher, Direction, Engine, KeyRange, NodeKey, Row, RowView, StoreError,
+    SystemEntropy, Tables, TablesOptions, open_tables,
 };
 
-/// Attempts at a lock, 10 ms apart.
+/// Attempts to take the directory lock, 10 ms apart.
 const LOCK_ATTEMPTS_MAX: u32 = 500;
 
-/// One way to keep rows.
+/// A table engine, with or without encryption.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Kind {
-    /// The library below.
+pub(crate) struct EngineVariant {
+    /// The storage engine.
     pub(crate) engine: Engine,
-    /// Whether values are sealed.
-    pub(crate) sealed: bool,
+    /// Whether values are encrypted.
+    pub(crate) encrypted: bool,
 }
 
-impl Kind {
-    /// Opens the tables in `folder`, with so little memory that tests reach the disk.
-    pub(crate) fn open(self, folder: &Path) -> Arc<dyn Tables> {
-        self.try_open(folder).expect("tables open")
+impl EngineVariant {
+    /// Opens the tables in `dir`, with caches so small that tests reach the disk.
+    pub(crate) fn open(self, dir: &Path) -> Arc<dyn Tables> {
+        self.try_open(dir).expect("tables open")
     }
 
-    /// The same, where the folder may be damaged. Waits for the lock: a process that another test
-    /// forks holds it for the moment until it has become its own program.
-    pub(crate) fn try_open(self, folder: &Path) -> Result<Arc<dyn Tables>, StoreError> {
-        let sealer = self.sealed.then(|| {
-            let key = NodeKey::load_or_create(&folder.join("node.key"), &SystemEntropy);
+    /// Like [`EngineVariant::open`], but returns errors. Retries while the directory is locked,
+    /// because a child forked by another test holds the lock until it calls exec.
+    pub(crate) fn try_open(self, dir: &Path) -> Result<Arc<dyn Tables>, StoreError> {
+        let cipher = self.encrypted.then(|| {
+            let key = NodeKey::load_or_create(&dir.join("node.key"), &SystemEntropy);
             let key = key.expect("a node key");
-            let ring = folder.join("keys");
-            Arc::new(Sealer::open(&ring, key, Box::new(SystemEntropy)).expect("a key ring"))
+            let ring = dir.join("keys");
+            Arc::new(DataCipher::open(&ring, key, Box::new(SystemEntropy)).expect("a key ring"))
         });
-        let options = TablesOptions { cache_bytes: 2 << 20, memtable_bytes: 1 << 20, sealer };
-        let mut result = open_tables(self.engine, folder.join("tables"), &options);
-        let (_open, pause) = channel::<()>();
+        let options = TablesOptions { cache_bytes: 2 << 20, memtable_bytes: 1 << 20, cipher };
+        let mut result = open_tables(self.engine, dir.join("tables"), &options);
+        let (_sender, pause) = channel::<()>();
         for _ in 0..LOCK_ATTEMPTS_MAX {
             if !matches!(result, Err(StoreError::Locked { .. })) {
                 break;
             }
             let _ = pause.recv_timeout(Duration::from_millis(10));
-            result = open_tables(self.engine, folder.join("tables"), &options);
+            result = open_tables(self.engine, dir.join("tables"), &options);
         }
         result
     }
@@ -56,8 +57,8 @@ impl Kind {
     }
 }
 
-/// The range of all keys that the suites use.
-pub(crate) fn everything() -> KeyRange {
+/// Returns a range that covers all keys used by the tests.
+pub(crate) fn full_range() -> KeyRange {
     KeyRange::new(vec![0], vec![0xff; 8])
 }
 
@@ -68,12 +69,12 @@ pub(crate) fn put(tables: &dyn Tables, key: &str, value: &str) {
     tables.write(batch).expect("written");
 }
 
-/// Every row, ascending.
-pub(crate) fn rows(tables: &dyn Tables) -> Vec<Row> {
-    tables.scan(everything(), Direction::Ascending, usize::MAX).expect("scanned")
+/// Returns all rows in ascending order.
+pub(crate) fn all_rows(tables: &dyn Tables) -> Vec<Row> {
+    tables.scan(full_range(), Direction::Ascending, usize::MAX).expect("scanned")
 }
 
-/// Every row that a view has left.
+/// Returns the remaining rows of a view.
 pub(crate) fn drain(view: &mut dyn RowView) -> Vec<Row> {
     std::iter::from_fn(|| view.next().expect("read")).collect()
 }

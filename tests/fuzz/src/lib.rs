@@ -1,11 +1,12 @@
-//! Every decoder that reads bytes from outside or from disk, as a function that any bytes may be thrown at.
+//! Fuzz targets for every decoder that reads bytes from the network or from disk.
 //!
-//! A target panics when a law is broken: a decoder panicked, or what was read is not what is written and read again.
-//! `cargo xtask fuzz` looks for such bytes, guided by coverage; what was ever found and what it grew from is kept in
-//! `corpus/` and thrown again by a plain `cargo test`. Nothing here knows how bytes are found.
+//! A target panics if its decoder panics, or if a decoded value does not survive a round trip
+//! through the encoder. `cargo xtask fuzz` runs coverage-guided fuzzing on the targets. Failing
+//! inputs and the inputs that they grew from are stored in `corpus/`, and a plain `cargo test`
+//! replays them. This library does not depend on the fuzzing engine.
 
 mod seeds;
 mod targets;
 
 pub use seeds::seeds;
-pub use targets::{TARGETS, Target, target};
+pub use targets::{TARGETS, Target, find_target};

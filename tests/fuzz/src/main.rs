@@ -1,5 +1,7 @@
-//! The engine's entry: one binary for all targets, the one that `FUZZ_TARGET` names. Coverage-guided on the stable
-//! compiler: the rooms are instrumented by the flags that `cargo xtask fuzz` passes, libFuzzer is linked.
+//! The libFuzzer entry point: one binary for all targets, selected by `FUZZ_TARGET`.
+//!
+//! Works on the stable compiler: `cargo xtask fuzz` passes the flags that instrument the crates for
+//! coverage.
 #![no_main]
 
 use std::path::Path;
@@ -8,37 +10,38 @@ use std::time::{Duration, Instant};
 
 use fuzz::Target;
 
-/// A decoder that takes longer for one input holds everybody else's up.
+/// An input that takes longer to decode is a failure: it would stall other clients.
 const SLOW: Duration = Duration::from_millis(100);
-/// Measured so often before it is believed: the machine may have been busy.
+/// An input counts as slow only if it is slow this many times in a row, as the machine may be busy.
 const TRIES: usize = 5;
 
-static CHOSEN: OnceLock<Target> = OnceLock::new();
+static SELECTED_TARGET: OnceLock<Target> = OnceLock::new();
 
-/// The target of this process; the first call writes down what the search begins with.
+/// Returns the target that `FUZZ_TARGET` names. The first call writes its seed inputs to the
+/// directory `FUZZ_SEEDS`, if that is set.
 fn chosen() -> Target {
-    *CHOSEN.get_or_init(|| {
-        let name = std::env::var("FUZZ_TARGET").expect("FUZZ_TARGET names a target");
-        let target = fuzz::target(&name).expect("FUZZ_TARGET names a target that exists");
-        if let Some(folder) = std::env::var_os("FUZZ_SEEDS") {
+    *SELECTED_TARGET.get_or_init(|| {
+        let name = std::env::var("FUZZ_TARGET").expect("FUZZ_TARGET is set");
+        let target = fuzz::find_target(&name).expect("FUZZ_TARGET names an existing target");
+        if let Some(dir) = std::env::var_os("FUZZ_SEEDS") {
             for (number, seed) in fuzz::seeds(&name).into_iter().enumerate() {
-                let path = Path::new(&folder).join(format!("seed-{number}"));
-                std::fs::write(path, seed).expect("the folder of seeds is writable");
+                let path = Path::new(&dir).join(format!("seed-{number}"));
+                std::fs::write(path, seed).expect("the seed directory is writable");
             }
         }
         target
     })
 }
 
-#[expect(clippy::disallowed_methods, reason = "this measures what an input costs")]
+#[expect(clippy::disallowed_methods, reason = "measures the real time that an input takes")]
 fn slow(target: Target, data: &[u8]) -> bool {
-    let since = Instant::now();
-    (target.throw)(data);
-    since.elapsed() > SLOW
+    let started = Instant::now();
+    (target.run)(data);
+    started.elapsed() > SLOW
 }
 
 libfuzzer_sys::fuzz_target!(init: { chosen(); }, |data: &[u8]| {
-    let target = chosen();
-    let is_slow = (0..TRIES).all(|_| slow(target, data));
-    assert!(!is_slow, "takes longer than {SLOW:?}");
+    let find_target = chosen();
+    let is_slow = (0..TRIES).all(|_| slow(find_target, data));
+    assert!(!is_slow, "the input takes longer than {SLOW:?} to process");
 });

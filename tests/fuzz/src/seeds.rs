@@ -1,7 +1,7 @@
-//! Where a search begins: real encodings. Most are the golden bytes of `proto`, which were written once by what writes
-//! them in production; the rest is written here.
+//! Seed inputs for the fuzzer. Most are the golden encodings of `proto`, which the production
+//! encoders wrote; the rest are written by hand.
 
-/// The golden bytes, by family.
+/// The golden files of `proto` by family. Each line holds a name and a hex encoding.
 const GOLDEN: [(&str, &str); 7] = [
     ("backup", include_str!("../../../proto/golden/backup.hex")),
     ("cluster", include_str!("../../../proto/golden/cluster.hex")),
@@ -12,53 +12,54 @@ const GOLDEN: [(&str, &str); 7] = [
     ("rows", include_str!("../../../proto/golden/rows.hex")),
 ];
 
-fn golden(family: &str) -> Vec<Vec<u8>> {
+fn golden_encodings(family: &str) -> Vec<Vec<u8>> {
     let text = GOLDEN.iter().find(|(name, _)| *name == family).map_or("", |(_, text)| text);
-    let bytes = |line: &str| {
+    let decode_line = |line: &str| {
         let hex = line.split_once(' ')?.1;
-        let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        let byte = |offset: usize| u8::from_str_radix(hex.get(offset..offset + 2)?, 16).ok();
         (0..hex.len()).step_by(2).map(byte).collect()
     };
-    text.lines().filter_map(bytes).collect()
+    text.lines().filter_map(decode_line).collect()
 }
 
-/// Each under each of so many first bytes, for targets whose first byte says what follows.
-fn under(kinds: u8, seeds: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    let each = |seed: Vec<u8>| (0..kinds).map(move |kind| [&[kind], seed.as_slice()].concat());
-    seeds.into_iter().flat_map(each).collect()
+/// Prefixes every seed with each byte in `0..kinds`, for targets whose first byte selects the
+/// decoder.
+fn with_selector_bytes(kinds: u8, seeds: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    let prefixed = |seed: Vec<u8>| (0..kinds).map(move |kind| [&[kind], seed.as_slice()].concat());
+    seeds.into_iter().flat_map(prefixed).collect()
 }
 
-fn texts<const N: usize>(texts: [&str; N]) -> Vec<Vec<u8>> {
-    texts.map(|text| text.as_bytes().to_vec()).into()
+fn text_seeds<const N: usize>(strings: [&str; N]) -> Vec<Vec<u8>> {
+    strings.map(|text| text.as_bytes().to_vec()).into()
 }
 
-/// What a search of this target begins with.
+/// Returns the seed inputs of the named target, or none if the name is unknown.
 #[must_use]
 pub fn seeds(target: &str) -> Vec<Vec<u8>> {
     match target {
-        "client_frame" | "server_frame" | "session_binary" => golden("frames"),
-        "spec_json" | "session_text" => json(),
-        "websocket" => websocket(),
-        "web_transport" => web_transport(),
-        "token" => tokens(),
-        "keys_of_others" => client::doors::said_with_keys(),
-        "config" => configs(),
-        "peer_message" => under(8, golden("peer")),
-        "raft_call" | "raft_answer" | "snapshot_head" => golden("peer"),
-        "snapshot_chunk" => under(3, golden("peer")),
-        "raft_disk" => under(4, golden("peer")),
-        "log_entry" | "command" | "outcome" => golden("log"),
-        "cluster" => under(3, golden("cluster")),
-        "backup" => under(2, golden("backup")),
-        "key" => golden("keys"),
-        "row" => under(13, golden("rows")),
-        "journal_segment" | "journal_records" => journal(),
+        "client_frame" | "server_frame" | "session_binary" => golden_encodings("frames"),
+        "spec_json" | "session_text" => json_seeds(),
+        "websocket" => websocket_seeds(),
+        "web_transport" => web_transport_seeds(),
+        "token" => token_seeds(),
+        "mls_messages" => client::fuzzing::mls_seed_inputs(),
+        "config" => config_seeds(),
+        "peer_message" => with_selector_bytes(8, golden_encodings("peer")),
+        "raft_request" | "raft_response" | "snapshot_header" => golden_encodings("peer"),
+        "snapshot_chunk" => with_selector_bytes(3, golden_encodings("peer")),
+        "raft_disk" => with_selector_bytes(4, golden_encodings("peer")),
+        "log_entry" | "command" | "outcome" => golden_encodings("log"),
+        "cluster" => with_selector_bytes(3, golden_encodings("cluster")),
+        "backup" => with_selector_bytes(2, golden_encodings("backup")),
+        "key" => golden_encodings("keys"),
+        "row" => with_selector_bytes(13, golden_encodings("rows")),
+        "journal_segment" | "journal_records" => journal_seeds(),
         _ => Vec::new(),
     }
 }
 
-fn json() -> Vec<Vec<u8>> {
-    texts([
+fn json_seeds() -> Vec<Vec<u8>> {
+    text_seeds([
         r#"{"token":"eyJ0eXAiOiJKV1QifQ.e30.c2ln"}"#,
         r#"{"connection_id":"x","payload":[{"senderId":"alice","receiverId":"bob","messageId":"m1","timestamp":"9:47PM","orderNumber":1,"attachment":false,"attachmentURI":"","messageText":"Hello"}]}"#,
         r#"{"payload":[{"groupId":"crew","messageId":"m2","attachment":true,"attachmentURI":["/v1.0/asset/1"],"messageText":null}]}"#,
@@ -70,8 +71,9 @@ fn json() -> Vec<Vec<u8>> {
     ])
 }
 
-fn websocket() -> Vec<Vec<u8>> {
-    // The first byte: whose end, and which encoding; the second: how it is cut.
+fn websocket_seeds() -> Vec<Vec<u8>> {
+    // The first byte selects the side of the connection and the encoding; the second sets how the
+    // input is split.
     let frames: [&[u8]; 6] = [
         b"\x81\x85\x01\x02\x03\x04iglmn",
         b"\x01\x82\0\0\0\0ab\x80\x81\0\0\0\0c",
@@ -83,8 +85,8 @@ fn websocket() -> Vec<Vec<u8>> {
     frames.iter().flat_map(|frame| (0..4).map(|kind| [&[kind, 3], *frame].concat())).collect()
 }
 
-fn web_transport() -> Vec<Vec<u8>> {
-    // The first byte: a request, an answer, settings, capsules.
+fn web_transport_seeds() -> Vec<Vec<u8>> {
+    // The first byte selects a request, a response, settings or capsules.
     let seeds: [&[u8]; 5] = [
         b"\0\x01\x26\0\0\xcf\xd7\x50\x01x\x51\x05/chat\x27\x02:protocol\x0cwebtransport",
         b"\0\x01\x08\0\0\xd1\xd7\x50\x82\x1c\x64",
@@ -95,8 +97,8 @@ fn web_transport() -> Vec<Vec<u8>> {
     seeds.map(<[u8]>::to_vec).into()
 }
 
-fn tokens() -> Vec<Vec<u8>> {
-    texts([
+fn token_seeds() -> Vec<Vec<u8>> {
+    text_seeds([
         "eyJ0eXAiOiJKV1QiLCJhbGciOiJFZERTQSIsImtpZCI6IjcifQ.eyJzdWIiOiJhbGljZSIsImRldmljZSI6IjAwMDAwMDAwMDAwMDAwMDciLCJpYXQiOjEsImV4cCI6Mn0.AAAA",
         "eyJhbGciOiJub25lIn0.e30.",
         "YWxpY2U.0000000000000007.AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA.AAAA",
@@ -105,16 +107,17 @@ fn tokens() -> Vec<Vec<u8>> {
     ])
 }
 
-fn configs() -> Vec<Vec<u8>> {
-    texts([
-        "node = 1\ndata = \"data\"\n[listen]\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\nplain = \"127.0.0.1:4\"\n[tls]\nauthority = \"a\"\nclient_certificate = \"b\"\nclient_key = \"c\"\npeer_certificate = \"d\"\npeer_key = \"e\"\n[storage]\nengine = \"fjall\"\nsegment_bytes = 2097152\n[runtime]\nplane_threads = 1\nraft_threads = 1\n[faults]\nenabled = true\n[cluster]\nid = \"test\"\nshards = 4\nreplication = 1\n[[cluster.nodes]]\nid = 1\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\n",
+fn config_seeds() -> Vec<Vec<u8>> {
+    text_seeds([
+        "node = 1\ndata = \"data\"\n[listen]\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\nplain = \"127.0.0.1:4\"\n[tls]\nca_file = \"a\"\nclient_certificate = \"b\"\nclient_key = \"c\"\npeer_certificate = \"d\"\npeer_key = \"e\"\n[storage]\nengine = \"fjall\"\nsegment_bytes = 2097152\n[runtime]\nplane_threads = 1\nraft_threads = 1\n[faults]\nenabled = true\n[cluster]\nid = \"test\"\nshards = 4\nreplication = 1\n[[cluster.nodes]]\nid = 1\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\n",
         "nod = 1\n",
         "[storage]\nengine = \"sledd\"\n",
     ])
 }
 
-/// Batches of records as `store::doors::records` reads them: kinds, groups, positions, payloads.
-fn journal() -> Vec<Vec<u8>> {
+/// Batches of records in the input format of `store::fuzzing::recover_checksummed_records`: kinds,
+/// groups, positions, payloads.
+fn journal_seeds() -> Vec<Vec<u8>> {
     vec![
         vec![
             1, 1, 6, 0, 0, 1, 1, 1, 1, 4, b'a', b'b', b'c', b'd', 0, 2, 1, 1, 0, 1, 1, 1, 1, 2, 9,

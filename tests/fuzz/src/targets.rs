@@ -1,26 +1,28 @@
-//! The targets by name.
+//! The list of fuzz targets.
 
 mod frames;
 mod log;
-mod nodes;
+mod peer_messages;
 mod rows;
 
-/// A decoder.
+/// A fuzz target: one decoder and the checks on its output.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// Its name: of its corpus, on the command line.
+    /// The name used on the command line and for the corpus directory.
     pub name: &'static str,
-    /// Throws bytes at it; panics when a law is broken.
-    pub throw: fn(&[u8]),
-    /// The longest input worth trying: what the room's own limits let through would be slow to search.
+    /// Runs the target on one input. Panics if the decoder panics or a check fails.
+    pub run: fn(&[u8]),
+    /// The longest input worth trying, in bytes. Fuzzing up to the decoder's own limit would be
+    /// slow.
     pub bytes_max: usize,
 }
 
-const fn target_of(name: &'static str, throw: fn(&[u8])) -> Target {
-    Target { name, throw, bytes_max: 4096 }
+/// `cargo xtask fuzz` finds the target names by searching this file for calls of this function.
+const fn target_of(name: &'static str, run: fn(&[u8])) -> Target {
+    Target { name, run, bytes_max: 4096 }
 }
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: &[Target] = &[
     target_of("client_frame", frames::client_frame),
     target_of("server_frame", frames::server_frame),
@@ -30,14 +32,14 @@ pub const TARGETS: &[Target] = &[
     target_of("websocket", frames::websocket),
     target_of("web_transport", frames::web_transport),
     target_of("token", frames::token),
-    target_of("keys_of_others", frames::keys_of_others),
+    target_of("mls_messages", frames::mls_messages),
     target_of("config", frames::config),
-    target_of("peer_message", nodes::peer_message),
-    target_of("raft_call", nodes::raft_call),
-    target_of("raft_answer", nodes::raft_answer),
-    target_of("snapshot_head", nodes::snapshot_head),
-    target_of("snapshot_chunk", nodes::snapshot_chunk),
-    target_of("raft_disk", nodes::raft_disk),
+    target_of("peer_message", peer_messages::peer_message),
+    target_of("raft_request", peer_messages::raft_request),
+    target_of("raft_response", peer_messages::raft_response),
+    target_of("snapshot_header", peer_messages::snapshot_header),
+    target_of("snapshot_chunk", peer_messages::snapshot_chunk),
+    target_of("raft_disk", peer_messages::raft_disk),
     target_of("log_entry", log::log_entry),
     target_of("command", log::command),
     target_of("outcome", log::outcome),
@@ -49,8 +51,8 @@ pub const TARGETS: &[Target] = &[
     target_of("journal_records", log::journal_records),
 ];
 
-/// The target of this name.
+/// Looks up a target by name.
 #[must_use]
-pub fn target(name: &str) -> Option<Target> {
+pub fn find_target(name: &str) -> Option<Target> {
     TARGETS.iter().find(|target| target.name == name).copied()
 }

@@ -1,44 +1,47 @@
-//! Everything that was ever found, and what searches began with, thrown once more.
+//! Replays the seed inputs and the stored corpus through every fuzz target.
 
 use std::path::PathBuf;
 
 use fuzz::{TARGETS, seeds};
 
-fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
-    let Ok(files) = std::fs::read_dir(folder) else { return Vec::new() };
-    let paths = files.map(|file| file.expect("a readable folder").path());
-    paths.map(|path| (path.clone(), std::fs::read(path).expect("a readable file"))).collect()
+fn read_corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
+    let Ok(files) = std::fs::read_dir(dir) else { return Vec::new() };
+    let paths = files.map(|file| file.expect("the directory is readable").path());
+    paths.map(|path| (path.clone(), std::fs::read(path).expect("the file is readable"))).collect()
 }
 
 #[test]
-fn no_kept_input_breaks_a_decoder() {
+fn seeds_and_corpus_pass_every_target() {
     for target in TARGETS {
         let seeds = seeds(target.name);
-        assert!(!seeds.is_empty(), "{} begins with something real", target.name);
+        assert!(!seeds.is_empty(), "{} has no seed inputs", target.name);
         for seed in &seeds {
-            (target.throw)(seed);
-            // Cut anywhere it is another input, and the likeliest of all on a network.
-            for at in 0..seed.len().min(target.bytes_max) {
-                (target.throw)(&seed[..at]);
+            (target.run)(seed);
+            // Also try every prefix: truncation is the most likely corruption on a network.
+            for len in 0..seed.len().min(target.bytes_max) {
+                (target.run)(&seed[..len]);
             }
         }
-        for (path, input) in corpus(target.name) {
+        for (path, input) in read_corpus(target.name) {
             println!("{}", path.display());
-            (target.throw)(&input);
+            (target.run)(&input);
         }
     }
 }
 
 #[test]
-fn every_folder_of_the_corpus_belongs_to_a_target() {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus");
-    for entry in std::fs::read_dir(folder).expect("the corpus is there") {
-        let entry = entry.expect("a readable folder");
+fn every_corpus_directory_belongs_to_a_target() {
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus");
+    for entry in std::fs::read_dir(dir).expect("the corpus directory exists") {
+        let entry = entry.expect("the directory is readable");
         let name = entry.file_name().to_string_lossy().into_owned();
         if !entry.path().is_dir() {
             continue;
         }
-        assert!(TARGETS.iter().any(|target| target.name == name), "{name} is nobody's");
+        assert!(
+            TARGETS.iter().any(|target| target.name == name),
+            "corpus directory {name} has no target"
+        );
     }
 }

@@ -1,28 +1,37 @@
-//! The planted bugs that a sweep must catch, each by the sign that was seen to catch it: a check's name, a law that the
-//! simulator itself holds, replicas that no longer agree, a node that does not come back, the engine's own assertion.
-//! Another violation does not count. `docs/evidence/simulation.md` says at which seed each was seen.
+//! The planted bugs that a sweep must catch, each with the signatures of the violations known to
+//! reveal it.
+//!
+//! A signature is a substring of a violation: the name of a checker or of one of the simulator's
+//! own invariants, diverged replicas, a node that does not restart, or an assertion in openraft.
+//! Other violations do not count. `docs/evidence/simulation.md` lists the seed at which each bug
+//! was caught.
 
-/// A name as in `planted::CANARIES`, and words of which a violation must have one.
-pub const CAUGHT: [(&str, &[&str]); 38] = [
+/// Pairs of a bug name from `planted::CANARIES` and its signatures. A violation must contain one of
+/// them.
+pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 39] = [
     ("ack_before_fsync", &["account: lost"]),
     ("failed_fsync_ignored", &["fsync: "]),
-    // A segment without a name is missing at the start: the node refuses it, and a majority may.
-    ("segment_without_folder_sync", &["account: lost", "liveness: not drained"]),
-    ("recovery_without_barrier", &["adopted: "]),
+    // A segment whose directory entry was lost is missing at startup. The node refuses to start,
+    // and so may a majority.
+    ("segment_without_dir_sync", &["account: lost", "liveness: not drained"]),
+    ("recovery_without_fsync", &["adopted: "]),
     ("truncate_at_first_bad", &["damage: "]),
     ("vote_not_saved", &["panicked at", "leaders:"]),
     ("read_index_skipped", &["order: stale-read"]),
     ("read_index_without_quorum", &["order: stale-read"]),
     ("refusal_for_unknown", &["account: resurrected"]),
-    // Its log was purged beyond what its tables have: the node refuses to start.
+    // The log was purged beyond what the tables contain, so the node refuses to start.
     ("state_not_flushed", &["account: lost", "liveness: not drained"]),
-    ("applied_apart_from_rows", &[DIFFER]),
-    // By the comparison that nodes make themselves, while it runs.
+    ("applied_apart_from_rows", &[REPLICAS_DIFFER]),
+    // Caught by the digest comparison that the nodes run themselves.
     ("follower_skips_entries", &["digest: "]),
-    ("follower_applies_backwards", &[DIFFER, "prefix:", "account:", "liveness: not drained"]),
+    (
+        "follower_applies_backwards",
+        &[REPLICAS_DIFFER, "prefix:", "account:", "liveness: not drained"],
+    ),
     ("dedupe_left_out", &["account:"]),
-    ("dedupe_not_in_snapshot", &[DIFFER, "digest: "]),
-    ("half_snapshot_installed", &[DIFFER, "digest: ", "account: lost"]),
+    ("dedupe_not_in_snapshot", &[REPLICAS_DIFFER, "digest: "]),
+    ("half_snapshot_installed", &[REPLICAS_DIFFER, "digest: ", "account: lost"]),
     ("hint_without_gap_check", &["delivery: skip"]),
     ("lag_forgotten", &["delivery: unseen"]),
     ("offline_forgotten", &["delivery: skip", "delivery: unseen"]),
@@ -30,31 +39,35 @@ pub const CAUGHT: [(&str, &[&str]); 38] = [
     ("membership_not_at_apply", &["authz: write-after-removal"]),
     ("cursor_overwritten", &["receipts: cursor-back", "receipts: lost-receipt"]),
     ("time_not_clamped", &["clock: time-back"]),
-    ("chain_not_extended", &["prefix: chain-still", "chain: "]),
+    ("chain_not_extended", &["prefix: chain-unchanged", "chain: "]),
     ("confirm_not_written", &["receipts: lost-receipt"]),
     ("receipt_invented", &["receipts: invented-receipt"]),
-    ("receipt_untold", &["receipts: untold-receipt"]),
-    ("debts_forgotten", &["inbox: inbox-missing"]),
+    ("receipt_not_sent", &["receipts: undelivered-receipt"]),
+    ("outbox_not_drained", &["inbox: inbox-missing"]),
     ("always_online", &["presence: stale-presence"]),
-    ("ended_epoch_taken", &["epoch: two-commits"]),
-    ("removed_keys_taken", &["epoch: removed-reads"]),
-    ("removal_unknown_taken", &["keys: "]),
-    ("turns_left_out", &["session: overtaken"]),
-    // What a deletion does not know of, it does not empty.
+    ("stale_epoch_accepted", &["epoch: two-commits"]),
+    ("pre_removal_keys_accepted", &["epoch: removed-reads"]),
+    ("stale_members_accepted", &["keys: "]),
+    ("retry_ignores_order", &["session: overtaken"]),
+    ("predecessor_ignored", &["session: nonmonotonic-writes"]),
+    // A deletion does not erase an edit that it does not know about.
     ("edit_forgotten", &["changes: undone-edit", "changes: unerased"]),
     ("erased_still_read", &["changes: unerased"]),
     ("edit_unseen", &["changes: undone:"]),
     ("change_repeated", &["changes: doubled-change"]),
-    ("changes_forgotten", &["changes: untold-change"]),
+    ("changes_forgotten", &["changes: undelivered-change"]),
 ];
 
-/// Said of two replicas whose rows are not the same at one index.
-const DIFFER: &str = "differ at index";
+/// Signature of two replicas with different rows at the same applied index.
+const REPLICAS_DIFFER: &str = "differ at index";
 
-/// Whether a run shows what a planted bug must show.
+/// Returns whether any violation in the report contains one of the signatures.
 #[must_use]
-pub(crate) fn shows(report: &crate::Report, signs: &[String]) -> bool {
-    report.broken.iter().any(|broken| signs.iter().any(|sign| broken.contains(sign.as_str())))
+pub(crate) fn has_signature(report: &crate::Report, signatures: &[String]) -> bool {
+    report
+        .violations
+        .iter()
+        .any(|violation| signatures.iter().any(|signature| violation.contains(signature.as_str())))
 }
 
 #[cfg(test)]
@@ -62,12 +75,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_planted_bug_is_to_be_caught() {
-        for (name, signs) in CAUGHT {
+    fn every_planted_bug_has_a_signature() {
+        for (name, signatures) in PLANTED_BUG_SIGNATURES {
             assert!(planted::CANARIES.iter().any(|canary| canary.name == name), "{name}");
-            assert!(!signs.is_empty(), "{name} must be caught by something");
+            assert!(!signatures.is_empty(), "{name} has no signature");
         }
-        let caught = |name: &str| CAUGHT.iter().any(|(caught, _)| *caught == name);
-        assert!(planted::CANARIES.iter().all(|canary| caught(canary.name)), "none is left out");
+        let caught = |name: &str| PLANTED_BUG_SIGNATURES.iter().any(|(caught, _)| *caught == name);
+        assert!(
+            planted::CANARIES.iter().all(|canary| caught(canary.name)),
+            "a planted bug is not listed"
+        );
     }
 }

@@ -1,451 +1,523 @@
-//! A simulated device: signs in, connects to any node, sends with orders and repeats until it is answered, reads,
-//! confirms, goes away and comes back. It is no client of ours: it knows the frames and nothing else.
+//! A simulated client device. It signs in, connects to any node, sends numbered messages, reads
+//! history, confirms deliveries, and goes offline and returns. It speaks the frame protocol
+//! directly and does not use the `client` crate.
 //!
-//! It repeats a message under the same order until the answer is definite: see `saying`. Now and then it gives one up even
-//! where it might repeat: what was refused for certain must never turn up.
+//! A device retries a message under the same order number until the response is definite (see
+//! `outbox`). It sometimes abandons a message that it could retry, to test that a definitely
+//! refused message is never stored.
 //!
-//! A device may be there twice: then the second link, at another node mostly, receives and confirms and says nothing.
+//! A device may have a second connection, usually to another node. That connection is modelled as
+//! another [`Device`], which receives and confirms but sends no messages.
 
-mod answers;
 mod changes;
+mod encryption;
 mod group;
-mod keys;
-mod saying;
+mod inbound;
+mod outbox;
+mod restart;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use chat::{ConversationId, UserId};
-use checkers::{C, D, F, Kind, Level};
+use checkers::{ConversationRef, DeviceRef, OpKind, OpValue, ReadLevel};
 use proto::frame::{ClientFrame, encode_client_frame};
 use proto::frames;
 
-use crate::book::{Book, Open};
-use crate::dice::Dice;
-use crate::server::door::Knock;
-use crate::swarm::Settings;
-use crate::wire::{Arrival, Heard, MS, SECOND, Time, Wire};
+use crate::network::{DeviceEvent, MS, NodeEvent, SECOND, SimNetwork, Time};
+use crate::rng::SeededRng;
+use crate::run_log::{OpHandle, RunLog};
+use crate::server::client_requests::ClientRequest;
+use crate::settings::Settings;
 
-pub(crate) use group::Desk;
+pub(crate) use group::GroupAdmin;
 
-use changes::Wishes;
-use keys::Circle;
-use saying::Lane;
+use changes::MessageOps;
+use encryption::KeyState;
+use outbox::SendLane;
+use restart::{Numbering, Restart};
 
-/// An answer that does not come within this time never will; the link is given up.
-const PATIENCE: Time = 9 * SECOND;
-/// A link that has not been welcomed by then is given up.
-const WELCOME_MAX: Time = 3 * SECOND;
-/// A sign of life is sent this often.
-const PING: Time = 1500 * MS;
-/// A node that says nothing for as long is gone.
-const SILENCE_MAX: Time = 5 * SECOND;
-/// Links of one device are numbered from a multiple of this.
-pub(crate) const LINKS: u64 = 1_000_000;
-/// The second links of a device that has two at once are numbered from here.
-const SECOND_LINKS: u64 = LINKS / 2;
-/// The user who makes all groups.
-const OWNER: usize = 0;
-/// Cursors that a device is told of are seen by it alone: observers above all processes that ask for something.
-const OBSERVERS: u32 = 1 << 29;
+/// The device closes its connection if a send or a message operation gets no response in this time.
+const RESPONSE_TIMEOUT: Time = 9 * SECOND;
+/// The device closes a connection that gets no `Welcome` frame in this time.
+const WELCOME_TIMEOUT: Time = 3 * SECOND;
+const PING_INTERVAL: Time = 1500 * MS;
+/// The device closes a connection on which it receives nothing for this long.
+const IDLE_TIMEOUT: Time = 5 * SECOND;
+/// A device's connection ids start at its index times this value.
+pub(crate) const CONN_ID_STRIDE: u64 = 1_000_000;
+/// Offset within that range for the ids of a device's second connection.
+const SECOND_CONN_ID_OFFSET: u64 = CONN_ID_STRIDE / 2;
+/// Index of the user who creates all groups.
+const GROUP_OWNER: usize = 0;
+/// Each device is a separate observer of cursors. Observer ids start here, above all process
+/// numbers.
+const OBSERVER_ID_BASE: u32 = 1 << 29;
 
-/// To whom a lane leads.
+/// The destination of a lane.
 #[derive(Clone, Debug)]
-pub(crate) enum To {
+pub(crate) enum Recipient {
     User(UserId),
     Group(String),
 }
 
-/// A link.
+/// A device's connection to one incarnation of a node.
 #[derive(Clone, Copy, Debug)]
-struct Link {
+struct DeviceConnection {
     id: u64,
     node: usize,
-    life: u64,
-    since: Time,
+    incarnation: u64,
+    opened_at: Time,
     welcomed: bool,
-    heard: Time,
-    pinged: Time,
+    last_received: Time,
+    last_ping: Time,
 }
 
-/// How far a device has got in a conversation.
+/// The highest seqs that a device has received and confirmed in a conversation.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
-    upto: u64,
-    asked: u64,
-    asked_read: u64,
+struct DeliveryProgress {
+    received: u64,
+    confirmed_delivered: u64,
+    confirmed_read: u64,
 }
 
 #[derive(Debug)]
-struct Asked<T> {
+struct PendingRequest<T> {
     tag: u64,
-    open: Open,
-    what: T,
+    handle: OpHandle,
+    request: T,
 }
 
 #[derive(Clone, Debug)]
-struct Reading {
-    c: C,
-    level: Level,
+struct ReadRequest {
+    conv: ConversationRef,
+    level: ReadLevel,
     after: u64,
-    asked: Time,
+    requested_at: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Confirming {
+struct ConfirmRequest {
     id: ConversationId,
-    c: C,
+    conv: ConversationRef,
     seq: u64,
     read: bool,
 }
 
-/// What a device may touch while it acts.
-pub(crate) struct Around<'a> {
-    pub(crate) wire: &'a Wire,
-    pub(crate) book: &'a mut Book,
+/// The parts of the world that a device can access.
+pub(crate) struct DeviceContext<'a> {
+    pub(crate) network: &'a SimNetwork,
+    pub(crate) run_log: &'a mut RunLog,
     pub(crate) settings: &'a Settings,
     pub(crate) now: Time,
-    /// New messages are begun.
-    pub(crate) busy: bool,
+    /// Whether devices start new operations.
+    pub(crate) workload_active: bool,
 }
 
-/// See the module.
+/// Choices that a scripted scenario makes for a device.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Overrides {
+    /// The only node that the device connects to.
+    pub(crate) node: Option<usize>,
+    /// The device sends no confirmations.
+    pub(crate) withholds_confirmations: bool,
+    /// The device relies on order numbers alone.
+    pub(crate) omits_predecessors: bool,
+    /// The device restarts only when the scenario says so.
+    pub(crate) scripted_restarts: bool,
+}
+
+/// The state of one simulated device.
 pub(crate) struct Device {
     index: usize,
     pub(crate) user: UserId,
-    number: u64,
-    pub(crate) d: D,
-    dice: Dice,
+    device_id: u64,
+    pub(crate) device_ref: DeviceRef,
+    rng: SeededRng,
     pub(crate) token: Option<String>,
-    signing: bool,
-    link: Option<Link>,
-    links: u64,
-    next_try: Time,
-    pub(crate) away_until: Time,
-    /// When it goes away next, if this world's devices do.
-    leaves_at: Time,
-    pub(crate) lanes: Vec<Lane>,
-    seen: BTreeMap<ConversationId, Seen>,
-    /// The highest floors it was told: delivered, read.
-    floors: BTreeMap<ConversationId, (u64, u64)>,
-    reading: Option<Asked<Reading>>,
-    confirming: Option<Asked<Confirming>>,
-    tags: u64,
-    sent: u64,
+    signing_in: bool,
+    conn: Option<DeviceConnection>,
+    conn_counter: u64,
+    next_attempt: Time,
+    pub(crate) offline_until: Time,
+    /// When the device next goes offline, in runs where devices do.
+    next_offline_at: Time,
+    pub(crate) lanes: Vec<SendLane>,
+    progress: BTreeMap<ConversationId, DeliveryProgress>,
+    /// The highest delivery status received per conversation: (delivered, read).
+    highest_status: BTreeMap<ConversationId, (u64, u64)>,
+    pending_read: Option<PendingRequest<ReadRequest>>,
+    pending_confirm: Option<PendingRequest<ConfirmRequest>>,
+    last_tag: u64,
+    message_counter: u64,
     next_message: Time,
     next_read: Time,
-    /// When it was last told something new.
-    pub(crate) moved: Time,
+    /// When the device last received something new.
+    pub(crate) last_progress: Time,
     caught_up: bool,
-    /// The last problem it was told.
-    problem: String,
-    pub(crate) desk: Desk,
-    wishes: Wishes,
+    /// The code of the last refusal of a send.
+    last_problem: String,
+    pub(crate) group_admin: GroupAdmin,
+    message_ops: MessageOps,
+    restart: Restart,
+    pub(crate) overrides: Overrides,
 }
 
 impl Device {
-    /// One of the devices of `settings`, or after them a second link of one of them.
-    pub(crate) fn new(index: usize, settings: &Settings, book: &Book) -> Self {
-        let (first, links) = match index.checked_sub(settings.devices) {
-            Some(first) => (first, SECOND_LINKS),
+    /// Creates device `index`. An index of `settings.devices` or more is the second connection of
+    /// device `index - settings.devices`.
+    pub(crate) fn new(index: usize, settings: &Settings, run_log: &RunLog) -> Self {
+        let (primary, conn_counter) = match index.checked_sub(settings.devices) {
+            Some(primary) => (primary, SECOND_CONN_ID_OFFSET),
             None => (index, 0),
         };
-        let user = UserId::parse(&user_name(first % settings.users)).expect("a legal name");
-        let number = 1000 + first as u64;
+        let user = UserId::parse(&user_name(primary % settings.users)).expect("a valid name");
+        let device_id = 1000 + primary as u64;
         Self {
-            d: book.device(user.as_str(), number),
-            dice: Dice::new(settings.seed, &format!("device-{index}")),
+            device_ref: run_log.device_ref(user.as_str(), device_id),
+            rng: SeededRng::new(settings.seed, &format!("device-{index}")),
             index,
             user,
-            number,
+            device_id,
             token: None,
-            signing: false,
-            link: None,
-            links,
-            next_try: 0,
-            away_until: 0,
-            leaves_at: 0,
+            signing_in: false,
+            conn: None,
+            conn_counter,
+            next_attempt: 0,
+            offline_until: 0,
+            next_offline_at: 0,
             lanes: Vec::new(),
-            seen: BTreeMap::new(),
-            floors: BTreeMap::new(),
-            reading: None,
-            confirming: None,
-            tags: 0,
-            sent: 0,
+            progress: BTreeMap::new(),
+            highest_status: BTreeMap::new(),
+            pending_read: None,
+            pending_confirm: None,
+            last_tag: 0,
+            message_counter: 0,
             next_message: 0,
             next_read: 0,
-            moved: 0,
+            last_progress: 0,
             caught_up: false,
-            problem: String::new(),
-            desk: Desk::default(),
-            wishes: Wishes::default(),
+            last_problem: String::new(),
+            group_admin: GroupAdmin::default(),
+            message_ops: MessageOps::default(),
+            restart: Restart::default(),
+            overrides: Overrides::default(),
         }
     }
 
-    /// Whether it belongs to this user.
-    pub(crate) fn is_of(&self, user: usize) -> bool {
+    pub(crate) fn belongs_to(&self, user: usize) -> bool {
         self.user.as_str() == user_name(user)
     }
 
-    /// Whether it is the second link of a device that has two at once.
-    pub(super) fn is_second(&self) -> bool {
-        self.links >= SECOND_LINKS
+    pub(super) fn is_second_connection(&self) -> bool {
+        self.conn_counter >= SECOND_CONN_ID_OFFSET
     }
 
-    /// Whether it has a link that has told it all there was.
+    /// Returns whether the latest connection has delivered its backlog.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.caught_up
     }
 
-    /// Who sees the cursors that it is told of.
-    pub(super) fn observer(&self) -> u32 {
-        OBSERVERS + u32::try_from(self.index).expect("few devices")
+    pub(super) fn observer_id(&self) -> u32 {
+        OBSERVER_ID_BASE + u32::try_from(self.index).expect("the device index fits in u32")
     }
 
-    /// May speak to `to` from now on.
-    pub(crate) fn add_lane(&mut self, to: To, settings: &Settings, book: &Book) {
-        let (id, window, open) = match &to {
-            To::User(other) => (ConversationId::direct(&self.user, other), settings.window, true),
-            To::Group(name) => (
-                ConversationId::group(&chat::GroupId::parse(name).expect("a legal name")),
+    /// Adds a lane for sending to `to`.
+    pub(crate) fn add_lane(&mut self, to: Recipient, settings: &Settings, run_log: &RunLog) {
+        let (id, window, is_open) = match &to {
+            Recipient::User(other) => {
+                (ConversationId::direct(&self.user, other), settings.window, true)
+            }
+            Recipient::Group(name) => (
+                ConversationId::group(&chat::GroupId::parse(name).expect("a valid name")),
                 1,
                 false,
             ),
         };
-        let begins = matches!(to, To::User(_)) || self.is_of(OWNER);
-        self.lanes.push(Lane {
+        let may_enable_encryption =
+            matches!(to, Recipient::User(_)) || self.belongs_to(GROUP_OWNER);
+        let forgets_order =
+            settings.restarts && matches!(to, Recipient::User(_)) && !settings.is_encrypted(id);
+        self.lanes.push(SendLane {
             to,
             id,
-            c: book.conversation(id),
-            next_k: 1,
+            conv: run_log.conversation_ref(id),
+            next_order: 1,
             unacked: VecDeque::new(),
             wait_until: 0,
             window,
-            numbered: settings.is_numbered(id),
+            numbered: forgets_order || settings.is_numbered(id),
+            numbering: forgets_order.then(Numbering::default),
             last_seq: 0,
-            open,
-            circle: settings.is_encrypted(id).then(|| Circle::new(begins)),
+            is_open,
+            keys: settings.is_encrypted(id).then(|| KeyState::new(id, may_enable_encryption)),
         });
     }
 
-    /// Its link to this node.
-    pub(crate) fn link_to(&self, node: usize) -> Option<u64> {
-        self.link.filter(|link| link.node == node).map(|link| link.id)
+    /// Returns the id of the device's connection, if it is to `node`.
+    pub(crate) fn connection_to(&self, node: usize) -> Option<u64> {
+        self.conn.filter(|conn| conn.node == node).map(|conn| conn.id)
     }
 
-    /// Whether it has a token.
     pub(crate) fn is_signed_in(&self) -> bool {
         self.token.is_some()
     }
 
-    /// Whether everything it said was answered and it has been told everything that was missing when it came.
+    /// Returns whether the device is connected, has caught up, and waits for no response.
     pub(crate) fn is_drained(&self) -> bool {
         self.caught_up
-            && self.link.is_some()
-            && self.confirming.is_none()
-            && self.reading.is_none()
-            && self.desk.is_idle()
-            && self.wishes.is_idle()
-            && self.lanes.iter().all(|lane| lane.unacked.is_empty() || lane.is_shut())
+            && self.conn.is_some()
+            && self.pending_confirm.is_none()
+            && self.pending_read.is_none()
+            && self.group_admin.is_idle()
+            && self.message_ops.is_idle()
+            && self.lanes.iter().all(|lane| lane.unacked.is_empty() || lane.is_blocked())
     }
 
-    /// What it still waits for, for a report.
-    pub(crate) fn waits_for(&self) -> String {
+    /// Describes what the device is still waiting for, for a violation report.
+    pub(crate) fn describe_pending(&self) -> String {
         let unacked: Vec<_> = self
             .lanes
             .iter()
             .filter(|lane| !lane.unacked.is_empty())
-            .map(|lane| format!("{:?} k={}", lane.to, lane.unacked[0].k))
+            .map(|lane| format!("{:?} k={}", lane.to, lane.unacked[0].order))
             .collect();
-        let (link, token) = (self.link.map(|link| link.node + 1), self.token.is_some());
-        let (reads, confirms) = (self.reading.is_some(), self.confirming.is_some());
+        let (conn, token) = (self.conn.map(|conn| conn.node + 1), self.token.is_some());
+        let (reads, confirms) = (self.pending_read.is_some(), self.pending_confirm.is_some());
         format!(
-            "{}/{}: signed in {token}, link to {link:?}, caught up {}, reads {reads}, confirms {confirms}, unanswered {unacked:?}, last problem {}",
-            self.user, self.number, self.caught_up, self.problem
+            "{}/{}: signed in {token}, connected to node {conn:?}, caught up {}, read pending \
+             {reads}, confirm pending {confirms}, unacknowledged {unacked:?}, last problem {}",
+            self.user, self.device_id, self.caught_up, self.last_problem
         )
     }
 
-    /// Does what is due.
-    pub(crate) fn tick(&mut self, around: &mut Around<'_>) {
-        let now = around.now;
+    /// Performs the actions that are due at the current time.
+    pub(crate) fn tick(&mut self, ctx: &mut DeviceContext<'_>) {
+        let now = ctx.now;
         if self.token.is_none() {
-            self.sign_in(around);
+            self.sign_in(ctx);
             return;
         }
-        self.go_away(around);
-        if now < self.away_until {
-            self.hang_up(around);
+        self.go_offline_when_due(ctx);
+        if now < self.offline_until {
+            self.disconnect(ctx);
             return;
         }
-        let Some(link) = self.link else {
-            self.connect(around);
+        let Some(conn) = self.conn else {
+            self.connect(ctx);
             return;
         };
-        let welcome_late = !link.welcomed && now > link.since + WELCOME_MAX;
-        if welcome_late || now > link.heard + SILENCE_MAX || self.has_waited(now) {
-            self.hang_up(around);
+        let welcome_timed_out = !conn.welcomed && now > conn.opened_at + WELCOME_TIMEOUT;
+        if welcome_timed_out || now > conn.last_received + IDLE_TIMEOUT || self.has_timed_out(now) {
+            self.disconnect(ctx);
             return;
         }
-        if !link.welcomed {
+        if !conn.welcomed {
             return;
         }
-        if now > link.pinged + PING {
-            self.say(around, ClientFrame::Ping(frames::Ping { tag: now }));
-            if let Some(link) = &mut self.link {
-                link.pinged = now;
+        if now > conn.last_ping + PING_INTERVAL {
+            self.send_frame(ctx, ClientFrame::Ping(frames::Ping { tag: now }));
+            if let Some(conn) = &mut self.conn {
+                conn.last_ping = now;
             }
         }
-        self.begin(around);
-        self.repeat(around);
-        self.confirm(around);
-        self.read(around);
-        self.wish(around);
+        self.maybe_enqueue_message(ctx);
+        self.flush_sends(ctx);
+        self.maybe_confirm(ctx);
+        self.maybe_read_history(ctx);
+        self.drive_message_op(ctx);
+        self.restart_when_due(ctx);
     }
 
-    /// Now and then it is out of reach for a while, but only as long as faults last: afterwards all is to be delivered.
-    fn go_away(&mut self, around: &Around<'_>) {
-        let (now, settings) = (around.now, around.settings);
-        if !settings.goes_offline || now >= settings.faults_last || now < self.leaves_at {
+    /// Takes the device offline at random times, but only early in the run (until `fault_phase`),
+    /// so that everything can be delivered afterwards.
+    fn go_offline_when_due(&mut self, ctx: &DeviceContext<'_>) {
+        let (now, settings) = (ctx.now, ctx.settings);
+        if !settings.goes_offline || now >= settings.fault_phase || now < self.next_offline_at {
             return;
         }
-        if self.leaves_at > 0 {
-            self.away_until = now + self.dice.within(200, 4000) * MS;
+        if self.next_offline_at > 0 {
+            self.offline_until = now + self.rng.between(200, 4000) * MS;
         }
-        self.leaves_at = now.max(self.away_until) + self.dice.within(1000, 8000) * MS;
+        self.next_offline_at = now.max(self.offline_until) + self.rng.between(1000, 8000) * MS;
     }
 
-    fn has_waited(&self, now: Time) -> bool {
-        self.lanes.iter().any(|lane| lane.has_waited(now)) || self.wishes.have_waited(now, PATIENCE)
+    fn has_timed_out(&self, now: Time) -> bool {
+        self.lanes.iter().any(|lane| lane.has_timed_out(now))
+            || self.message_ops.has_timed_out(now, RESPONSE_TIMEOUT)
     }
 
-    fn sign_in(&mut self, around: &mut Around<'_>) {
-        if std::mem::replace(&mut self.signing, true) && around.now < self.next_try {
+    fn sign_in(&mut self, ctx: &mut DeviceContext<'_>) {
+        if std::mem::replace(&mut self.signing_in, true) && ctx.now < self.next_attempt {
             return;
         }
-        self.next_try = around.now + 4 * SECOND;
-        let knock =
-            Knock::SignIn { device: self.index, user: self.user.clone(), number: self.number };
-        let node = self.dice.index(around.settings.nodes);
-        self.knock(around, node, knock);
+        self.next_attempt = ctx.now + 4 * SECOND;
+        let request = ClientRequest::SignIn {
+            device: self.index,
+            user: self.user.clone(),
+            device_id: self.device_id,
+        };
+        let node = self.rng.index(ctx.settings.nodes);
+        self.send_request(ctx, node, request);
     }
 
-    pub(super) fn knock(&self, around: &Around<'_>, node: usize, knock: Knock) {
-        let life = around.wire.0.lock().lives[node];
-        around.wire.to_node(self.index, node, life, Arrival::Knock(knock));
+    pub(super) fn send_request(
+        &self,
+        ctx: &DeviceContext<'_>,
+        node: usize,
+        request: ClientRequest,
+    ) {
+        let incarnation = ctx.network.0.lock().incarnations[node];
+        ctx.network.send_to_node(self.index, node, incarnation, NodeEvent::Client(request));
     }
 
-    fn connect(&mut self, around: &mut Around<'_>) {
-        if around.now < self.next_try {
+    fn connect(&mut self, ctx: &mut DeviceContext<'_>) {
+        if ctx.now < self.next_attempt {
             return;
         }
-        self.links += 1;
-        let id = self.index as u64 * LINKS + self.links;
-        let node = self.dice.index(around.settings.nodes);
-        let life = around.wire.0.lock().lives[node];
-        let now = around.now;
-        self.link =
-            Some(Link { id, node, life, since: now, welcomed: false, heard: now, pinged: now });
+        self.conn_counter += 1;
+        let id = self.index as u64 * CONN_ID_STRIDE + self.conn_counter;
+        let node = self.overrides.node.unwrap_or_else(|| self.rng.index(ctx.settings.nodes));
+        let incarnation = ctx.network.0.lock().incarnations[node];
+        let now = ctx.now;
+        self.conn = Some(DeviceConnection {
+            id,
+            node,
+            incarnation,
+            opened_at: now,
+            welcomed: false,
+            last_received: now,
+            last_ping: now,
+        });
         self.caught_up = false;
-        let token = self.token.clone().expect("only who has a token connects");
-        self.knock(around, node, Knock::Connect { device: self.index, link: id, token });
+        let token = self.token.clone().expect("a device connects only after signing in");
+        self.send_request(
+            ctx,
+            node,
+            ClientRequest::Connect { device: self.index, conn: id, token },
+        );
     }
 
-    /// Ends the link, if there is one.
-    pub(crate) fn hang_up(&mut self, around: &mut Around<'_>) {
-        let Some(link) = self.link else { return };
-        let hangup = Arrival::Hangup { link: link.id };
-        around.wire.to_node(self.index, link.node, link.life, hangup);
-        self.lose(around);
+    /// Closes the connection, if there is one.
+    pub(crate) fn disconnect(&mut self, ctx: &mut DeviceContext<'_>) {
+        let Some(conn) = self.conn else { return };
+        let close = NodeEvent::Disconnect { conn: conn.id };
+        ctx.network.send_to_node(self.index, conn.node, conn.incarnation, close);
+        self.on_connection_lost(ctx);
     }
 
-    /// The link is gone: what was not answered may or may not have happened.
-    fn lose(&mut self, around: &mut Around<'_>) {
-        let Some(link) = self.link.take() else { return };
-        let now = around.now;
-        self.next_try = now + self.dice.within(5, 300) * MS;
-        if link.welcomed {
-            let link_number = self.link_number(link.id);
-            around.book.saw(now, link.node, F::Disconnect { d: self.d, link: link_number });
+    /// Drops the connection. Requests without a response now have an unknown outcome.
+    fn on_connection_lost(&mut self, ctx: &mut DeviceContext<'_>) {
+        let Some(conn) = self.conn.take() else { return };
+        let now = ctx.now;
+        self.next_attempt = now + self.rng.between(5, 300) * MS;
+        if conn.welcomed {
+            let conn_number = self.conn_number(conn.id);
+            ctx.run_log.observe(
+                now,
+                conn.node,
+                OpValue::Disconnect { device: self.device_ref, connection: conn_number },
+            );
         }
-        self.lanes.iter_mut().for_each(Lane::lose);
-        if let Some(asked) = self.reading.take() {
-            let f = self.read_op(&asked.what, Vec::new(), None, None);
-            around.book.complete(now, asked.open, Kind::Info, f);
+        self.lanes.iter_mut().for_each(SendLane::on_connection_lost);
+        if let Some(pending) = self.pending_read.take() {
+            let op = self.read_op(&pending.request, Vec::new(), None, None);
+            ctx.run_log.complete(now, pending.handle, OpKind::Info, op);
         }
-        if let Some(asked) = self.confirming.take() {
-            around.book.complete(now, asked.open, Kind::Info, self.confirm_op(&asked.what, None));
+        if let Some(pending) = self.pending_confirm.take() {
+            ctx.run_log.complete(
+                now,
+                pending.handle,
+                OpKind::Info,
+                self.confirm_op(&pending.request, None),
+            );
         }
-        self.wishes.lose();
+        self.message_ops.on_connection_lost();
     }
 
-    fn link_number(&self, id: u64) -> u32 {
-        u32::try_from(id % LINKS).expect("a device makes few links")
+    fn conn_number(&self, id: u64) -> u32 {
+        u32::try_from(id % CONN_ID_STRIDE).expect("the connection number fits in u32")
     }
 
-    fn say(&self, around: &Around<'_>, frame: ClientFrame) {
-        let Some(link) = self.link else { return };
-        let frame = Arrival::Frame { link: link.id, frame: encode_client_frame(frame) };
-        around.wire.to_node(self.index, link.node, link.life, frame);
+    fn send_frame(&self, ctx: &DeviceContext<'_>, frame: ClientFrame) {
+        let Some(conn) = self.conn else { return };
+        let frame = NodeEvent::Frame { conn: conn.id, frame: encode_client_frame(frame) };
+        ctx.network.send_to_node(self.index, conn.node, conn.incarnation, frame);
     }
 
-    /// The node of its link.
+    /// Returns the node that the device is connected to, or 0.
     fn node(&self) -> usize {
-        self.link.map_or(0, |link| link.node)
+        self.conn.map_or(0, |conn| conn.node)
     }
 
-    fn tag(&mut self) -> u64 {
-        self.tags += 1;
-        self.tags
+    fn next_tag(&mut self) -> u64 {
+        self.last_tag += 1;
+        self.last_tag
     }
 
-    fn confirm(&mut self, around: &mut Around<'_>) {
-        if self.confirming.is_some() || !self.dice.happens(30) {
+    fn maybe_confirm(&mut self, ctx: &mut DeviceContext<'_>) {
+        if self.pending_confirm.is_some()
+            || self.overrides.withholds_confirmations
+            || !self.rng.chance(30)
+        {
             return;
         }
-        let behind = |seen: &Seen| seen.upto > seen.asked || seen.upto > seen.asked_read;
-        let found = self.seen.iter().find(|(_, seen)| behind(seen)).map(|(id, seen)| (*id, *seen));
-        let Some((id, seen)) = found else { return };
-        let read = seen.upto <= seen.asked || self.dice.happens(300);
-        let what = Confirming { id, c: around.book.conversation(id), seq: seen.upto, read };
-        let tag = self.tag();
+        let is_unconfirmed = |progress: &DeliveryProgress| {
+            progress.received > progress.confirmed_delivered
+                || progress.received > progress.confirmed_read
+        };
+        let found = self
+            .progress
+            .iter()
+            .find(|(_, progress)| is_unconfirmed(progress))
+            .map(|(id, progress)| (*id, *progress));
+        let Some((id, progress)) = found else { return };
+        let read = progress.received <= progress.confirmed_delivered || self.rng.chance(300);
+        let request = ConfirmRequest {
+            id,
+            conv: ctx.run_log.conversation_ref(id),
+            seq: progress.received,
+            read,
+        };
+        let tag = self.next_tag();
         let node = self.node();
-        let open = around.book.invoke(around.now, node, self.confirm_op(&what, None));
+        let handle = ctx.run_log.invoke(ctx.now, node, self.confirm_op(&request, None));
         let conversation = bytes::Bytes::copy_from_slice(id.as_bytes());
-        self.say(
-            around,
-            ClientFrame::Confirm(frames::Confirm { tag, conversation, seq: what.seq, read }),
+        self.send_frame(
+            ctx,
+            ClientFrame::Confirm(frames::Confirm { tag, conversation, seq: request.seq, read }),
         );
-        self.confirming = Some(Asked { tag, open, what });
+        self.pending_confirm = Some(PendingRequest { tag, handle, request });
     }
 
-    fn read(&mut self, around: &mut Around<'_>) {
-        if !around.busy
-            || self.reading.is_some()
-            || around.now < self.next_read
+    fn maybe_read_history(&mut self, ctx: &mut DeviceContext<'_>) {
+        if !ctx.workload_active
+            || self.pending_read.is_some()
+            || ctx.now < self.next_read
             || self.lanes.is_empty()
         {
             return;
         }
-        self.next_read = around.now + self.dice.within(MS, 2 * around.settings.reads * 10 * MS);
-        let lane = &self.lanes[self.dice.index(self.lanes.len())];
-        if !lane.open {
+        self.next_read = ctx.now + self.rng.between(MS, 2 * ctx.settings.read_interval * 10 * MS);
+        let lane = &self.lanes[self.rng.index(self.lanes.len())];
+        if !lane.is_open {
             return;
         }
-        let (level, consistency) = match self.dice.below(4) {
-            0 => (Level::Local, frames::Consistency::Local),
-            1 => (Level::AtLeast(lane.last_seq), frames::Consistency::AtLeast),
-            _ => (Level::Linearizable, frames::Consistency::Linearizable),
+        let (level, consistency) = match self.rng.below(4) {
+            0 => (ReadLevel::Local, frames::Consistency::Local),
+            1 => (ReadLevel::AtLeast(lane.last_seq), frames::Consistency::AtLeast),
+            _ => (ReadLevel::Linearizable, frames::Consistency::Linearizable),
         };
-        let after = if self.dice.happens(500) { 0 } else { self.dice.below(lane.last_seq + 1) };
+        let after = if self.rng.chance(500) { 0 } else { self.rng.below(lane.last_seq + 1) };
         let (id, at_least) = (lane.id, lane.last_seq);
-        let what = Reading { c: lane.c, level, after, asked: around.now };
-        let tag = self.tag();
+        let request = ReadRequest { conv: lane.conv, level, after, requested_at: ctx.now };
+        let tag = self.next_tag();
         let node = self.node();
-        let f = self.read_op(&what, Vec::new(), None, None);
-        let open = around.book.invoke(around.now, node, f);
+        let op = self.read_op(&request, Vec::new(), None, None);
+        let handle = ctx.run_log.invoke(ctx.now, node, op);
         let conversation = bytes::Bytes::copy_from_slice(id.as_bytes());
-        let limit = *self.dice.pick(&[7, 100, 100]);
-        self.say(
-            around,
+        let limit = *self.rng.pick(&[7, 100, 100]);
+        self.send_frame(
+            ctx,
             ClientFrame::ReadHistory(frames::ReadHistory {
                 tag,
                 of: Some(frames::read_history::Of::Conversation(conversation)),
@@ -457,62 +529,106 @@ impl Device {
                 around: 0,
             }),
         );
-        self.reading = Some(Asked { tag, open, what });
+        self.pending_read = Some(PendingRequest { tag, handle, request });
     }
 
-    /// Takes what reaches it.
-    pub(crate) fn hear(&mut self, what: Heard, around: &mut Around<'_>) {
-        match what {
-            Heard::SignedIn(token) => {
-                self.signing = false;
-                self.next_try = around.now + 20 * MS;
+    pub(crate) fn handle_event(&mut self, event: DeviceEvent, ctx: &mut DeviceContext<'_>) {
+        match event {
+            DeviceEvent::SignedIn(token) => {
+                self.signing_in = false;
+                self.next_attempt = ctx.now + 20 * MS;
                 if self.token.is_none() {
                     self.token = token;
                 }
             }
-            Heard::Gone { link } if self.link.is_some_and(|own| own.id == link) => {
-                self.lose(around)
+            DeviceEvent::Closed { conn: conn_id }
+                if self.conn.is_some_and(|conn| conn.id == conn_id) =>
+            {
+                self.on_connection_lost(ctx)
             }
-            Heard::Gone { .. } => {}
-            Heard::Frame { link, frame } if self.link.is_some_and(|own| own.id == link) => {
-                if let Some(own) = &mut self.link {
-                    own.heard = around.now;
+            DeviceEvent::Closed { .. } => {}
+            DeviceEvent::Frame { conn: conn_id, frame }
+                if self.conn.is_some_and(|conn| conn.id == conn_id) =>
+            {
+                if let Some(conn) = &mut self.conn {
+                    conn.last_received = ctx.now;
                 }
                 match proto::frame::decode_server_frame(frame) {
-                    Ok(Some(frame)) => self.take(frame, around),
+                    Ok(Some(frame)) => self.handle_frame(frame, ctx),
                     Ok(None) => {}
-                    Err(error) => {
-                        around.book.broken(around.now, format!("a frame of a node: {error}"))
-                    }
+                    Err(error) => ctx.run_log.record_violation(
+                        ctx.now,
+                        format!("cannot decode a server frame: {error}"),
+                    ),
                 }
             }
-            Heard::Frame { .. } => {}
-            Heard::Answer { ask, status, body } => self.answered(ask, status, &body, around),
+            DeviceEvent::Frame { .. } => {}
+            DeviceEvent::RestResponse { request_id, status, body } => {
+                self.on_rest_response(request_id, status, &body, ctx)
+            }
         }
     }
 
-    /// Everything that was never answered stays unknown.
-    pub(crate) fn give_up(&mut self, around: &mut Around<'_>) {
-        let (now, d) = (around.now, self.d);
+    /// Completes all unacknowledged sends with an unknown outcome.
+    pub(crate) fn abandon_sends(&mut self, ctx: &mut DeviceContext<'_>) {
+        let (now, device_ref) = (ctx.now, self.device_ref);
         for lane in &mut self.lanes {
-            lane.give_up(d, now, around.book);
+            lane.abandon_all(device_ref, now, ctx.run_log);
         }
     }
 
-    /// It has waited for everything.
-    pub(crate) fn finish(&self, around: &mut Around<'_>) {
-        if let Some(link) = self.link {
-            let link_number = self.link_number(link.id);
-            around.book.saw(
-                around.now,
-                link.node,
-                F::CaughtUp { d: self.d, link: link_number, last: true },
+    /// Records that the device has drained, so the checkers may require complete delivery.
+    pub(crate) fn record_final_catch_up(&self, ctx: &mut DeviceContext<'_>) {
+        if let Some(conn) = self.conn {
+            let conn_number = self.conn_number(conn.id);
+            ctx.run_log.observe(
+                ctx.now,
+                conn.node,
+                OpValue::CaughtUp {
+                    device: self.device_ref,
+                    connection: conn_number,
+                    is_final: true,
+                },
             );
         }
     }
 }
 
-/// The name of a user.
+/// What scripted scenarios observe.
+#[cfg(test)]
+impl Device {
+    /// The id of the device's connection, once the node has welcomed it.
+    pub(crate) fn connection(&self) -> Option<u64> {
+        self.conn.filter(|conn| conn.welcomed).map(|conn| conn.id)
+    }
+
+    /// The last sequence number that was delivered to it in a conversation.
+    pub(crate) fn received(&self, id: ConversationId) -> u64 {
+        self.progress.get(&id).map_or(0, |progress| progress.received)
+    }
+
+    /// The highest `delivered` status that it has received for a conversation.
+    pub(crate) fn delivered_status(&self, id: ConversationId) -> u64 {
+        self.highest_status.get(&id).map_or(0, |status| status.0)
+    }
+
+    /// The sequence number of its last acknowledged message to its first peer.
+    pub(crate) fn acknowledged(&self) -> u64 {
+        self.lanes[0].last_seq
+    }
+
+    /// How many of its messages are not acknowledged.
+    pub(crate) fn unacknowledged(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.unacked.len()).sum()
+    }
+
+    /// The code of the last refusal of one of its sends.
+    pub(crate) fn last_problem(&self) -> &str {
+        &self.last_problem
+    }
+}
+
+/// Returns the name of the user with this index.
 pub(crate) fn user_name(index: usize) -> String {
     format!("u{index}")
 }

@@ -1,166 +1,187 @@
-//! The simulated disk of one node: the memory disk of `store` with what it does not do by itself.
+//! The simulated disk of one node: a [`MemoryDisk`] with additional faults.
 //!
-//! Kill, loss of power (a random part of what was not synced survives, sectors of it torn), names that are durable only
-//! after their folder was synced, failing barriers that succeed later, and a full disk come from [`MemoryDisk`]. Here
-//! are writes that go astray, bits that decay, and what the laws of the journal are judged by: barriers that failed, where
-//! its last writes were, what a start would find.
+//! [`MemoryDisk`] models process kills, power loss (a random part of the unsynced data survives,
+//! with torn sectors), directory entries that are durable only after a directory fsync, fsyncs that
+//! fail and later succeed, and a full disk. This module adds misdirected writes and bit flips. It
+//! also tracks what the journal's invariants are checked against: failed fsyncs, the offsets of the
+//! last writes, and what recovery would find.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use store::disk::{DiskFile, DiskLock, DiskThread, Fault, Space, Work};
-use store::journal::look;
-use store::{Disk, JournalSeen, MemoryDisk, Pace};
+use store::disk::{DiskFile, DiskLock, DiskSpace, DiskThread, InjectedFault, ThreadTask};
+use store::journal::inspect;
+use store::{Disk, ExecutionMode, JournalSummary, MemoryDisk};
 
-use crate::dice::Dice;
+use crate::rng::SeededRng;
 
-const BLOCK: u64 = 4096;
-/// A segment begins with its header, which is written again at each start.
-const HEADER_BYTES: u64 = BLOCK;
+const BLOCK_BYTES: u64 = 4096;
+/// The size of a segment's header, which is rewritten at every startup.
+const HEADER_BYTES: u64 = BLOCK_BYTES;
 
-/// What is wrong with a disk beyond what the memory disk knows.
+/// Pending faults and bookkeeping that [`MemoryDisk`] does not have.
 #[derive(Debug)]
-struct Trouble {
-    dice: Dice,
-    /// Writes that will go astray.
-    astray: u32,
-    /// Barriers that were asked to fail, and did.
+struct DiskFaultState {
+    rng: SeededRng,
+    writes_to_misdirect: u32,
+    /// The number of injected fsync failures that have occurred.
     failed_syncs: u64,
-    failing_syncs: u64,
-    /// Which file goes by which name.
-    files: BTreeMap<String, u64>,
-    next_file: u64,
-    /// Where the last write to each file began, and the last one before it that began elsewhere: in reverse order.
-    writes: BTreeMap<u64, [u64; 2]>,
+    syncs_to_fail: u64,
+    /// File ids by name. An id survives a rename.
+    file_ids: BTreeMap<String, u64>,
+    last_file_id: u64,
+    /// The two highest write offsets of each file, highest first.
+    last_writes: BTreeMap<u64, [u64; 2]>,
 }
 
-impl Trouble {
-    fn file(&mut self, name: &str) -> u64 {
-        let next = &mut self.next_file;
-        *self.files.entry(name.to_owned()).or_insert_with(|| {
+impl DiskFaultState {
+    fn file_id(&mut self, name: &str) -> u64 {
+        let next = &mut self.last_file_id;
+        *self.file_ids.entry(name.to_owned()).or_insert_with(|| {
             *next += 1;
             *next
         })
     }
 
-    fn wrote(&mut self, file: u64, offset: u64) {
-        let last = self.writes.entry(file).or_default();
+    fn record_write(&mut self, file: u64, offset: u64) {
+        let last = self.last_writes.entry(file).or_default();
         if offset >= HEADER_BYTES && offset > last[0] {
             *last = [offset, last[0]];
         }
     }
 }
 
-/// See the module. Clones share the disk; [`SimDisk::kill`] begins its next life.
+/// A simulated disk. Clones share its contents; [`SimDisk::kill`] starts its next incarnation.
 #[derive(Clone)]
 pub(crate) struct SimDisk {
     memory: MemoryDisk,
-    trouble: Arc<Mutex<Trouble>>,
+    faults: Arc<Mutex<DiskFaultState>>,
     name: Arc<str>,
 }
 
 impl SimDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub(crate) fn new(seed: u64, node: usize) -> Self {
         let name = format!("disk-{node}");
-        let dice = Dice::new(seed, &name);
-        let trouble = Trouble {
-            dice,
-            astray: 0,
+        let rng = SeededRng::new(seed, &name);
+        let faults = DiskFaultState {
+            rng,
+            writes_to_misdirect: 0,
             failed_syncs: 0,
-            failing_syncs: 0,
-            files: BTreeMap::new(),
-            next_file: 0,
-            writes: BTreeMap::new(),
+            syncs_to_fail: 0,
+            file_ids: BTreeMap::new(),
+            last_file_id: 0,
+            last_writes: BTreeMap::new(),
         };
         Self {
-            memory: MemoryDisk::new(Pace::Stepped),
-            trouble: Arc::new(Mutex::new(trouble)),
+            memory: MemoryDisk::new(ExecutionMode::Stepped),
+            faults: Arc::new(Mutex::new(faults)),
             name: name.into(),
         }
     }
 
-    /// The process ended; what it wrote stays.
+    /// Simulates a process kill: everything written survives, synced or not.
     pub(crate) fn kill(&mut self) {
         self.memory = self.memory.kill();
-        self.calm();
+        self.clear_pending_faults();
     }
 
-    /// The machine lost its power.
+    /// Simulates a power loss. `seed` decides which unsynced data survives.
     pub(crate) fn lose_power(&mut self, seed: u64) {
         self.memory = self.memory.power_loss(seed);
-        self.calm();
+        self.clear_pending_faults();
     }
 
-    /// What was to go wrong in this life does not go wrong in the next.
-    fn calm(&self) {
-        let mut trouble = self.trouble.lock();
-        trouble.astray = 0;
-        trouble.failing_syncs = 0;
+    /// Keeps faults armed for one incarnation from hitting the next.
+    fn clear_pending_faults(&self) {
+        let mut faults = self.faults.lock();
+        faults.writes_to_misdirect = 0;
+        faults.syncs_to_fail = 0;
     }
 
-    /// The machine will lose its power in the middle of what it writes next.
+    /// Fails every write operation after the next `operations`, as if the machine had stopped
+    /// there.
     pub(crate) fn stop_after(&self, operations: u64) {
         self.memory.stop_after(operations);
     }
 
-    /// The next operation of this kind fails.
-    pub(crate) fn fail_next(&self, fault: Fault) {
-        if fault == Fault::Sync {
-            self.trouble.lock().failing_syncs += 1;
+    /// Makes the next operation of this kind fail.
+    pub(crate) fn fail_next(&self, fault: InjectedFault) {
+        if fault == InjectedFault::Sync {
+            self.faults.lock().syncs_to_fail += 1;
         }
         self.memory.fail_next(fault);
     }
 
-    /// How many barriers have failed as they were asked to.
+    /// Returns how many injected fsync failures have occurred.
     pub(crate) fn failed_syncs(&self) -> u64 {
-        self.trouble.lock().failed_syncs
+        self.faults.lock().failed_syncs
     }
 
-    /// What a start would find in the journal's folder; `None`: it would refuse, or there is nothing yet.
-    pub(crate) fn seen(&self) -> Option<JournalSeen> {
-        look(&self.memory.copy()).ok()
+    /// Returns what recovery would find in the journal, or `None` if it would refuse to open or
+    /// there is no journal yet.
+    pub(crate) fn journal_summary(&self) -> Option<JournalSummary> {
+        inspect(&self.memory.copy()).ok()
     }
 
-    /// As [`SimDisk::seen`], if the power failed now and nothing survived that was not synced.
-    pub(crate) fn seen_on_platter(&self) -> Option<JournalSeen> {
-        look(&self.memory.platter()).ok()
+    /// Like [`SimDisk::journal_summary`], but as if all unsynced data were lost.
+    pub(crate) fn durable_journal_summary(&self) -> Option<JournalSummary> {
+        inspect(&self.memory.durable_copy()).ok()
     }
 
-    /// One bit decays of what the journal wrote before its last batch, so that others follow it. Which one is told.
-    pub(crate) fn rot(&self) -> Option<String> {
+    /// Flips one bit of the journal before its last batch, so that valid batches follow the damage.
+    /// Returns the location.
+    pub(crate) fn corrupt_earlier_batch(&self) -> Option<String> {
         let segments =
             self.memory.list().ok()?.into_iter().filter(|name| name.ends_with(".segment"));
-        let mut trouble = self.trouble.lock();
+        let mut faults = self.faults.lock();
         let written = |name: &String| {
-            // Of the last two writes one may be cut: the last batch, or what follows it.
-            let before = trouble.writes.get(trouble.files.get(name)?)?[1];
+            // Stay before the last two writes: recovery may truncate either as a torn tail.
+            let before = faults.last_writes.get(faults.file_ids.get(name)?)?[1];
             (before > HEADER_BYTES).then(|| (name.clone(), before))
         };
         let (name, end) = segments.filter_map(|name| written(&name)).max()?;
         let contents = self.memory.contents(&name).ok()?;
-        let begin = HEADER_BYTES + trouble.dice.below(end - HEADER_BYTES);
-        let offset = (begin..end).find(|at| contents[*at as usize] != 0)?;
-        let mask = 1 << trouble.dice.below(8);
-        self.memory.damage(&name, offset, mask).ok()?;
+        let start = HEADER_BYTES + faults.rng.below(end - HEADER_BYTES);
+        let offset = (start..end).find(|at| contents[*at as usize] != 0)?;
+        let mask = 1 << faults.rng.below(8);
+        self.memory.flip_bits(&name, offset, mask).ok()?;
         Some(format!("{name} byte {offset} of {end}"))
     }
 
-    /// The next write goes somewhere else in its file.
-    pub(crate) fn lead_astray(&self) {
-        self.trouble.lock().astray += 1;
+    /// Flips one bit of the journal's last batch, header included, and returns where.
+    pub(crate) fn corrupt_last_batch(&self) -> Option<String> {
+        let names = self.memory.list().ok()?;
+        let mut faults = self.faults.lock();
+        let last_write = |name: &String| {
+            let offset = faults.last_writes.get(faults.file_ids.get(name)?)?[0];
+            (offset >= HEADER_BYTES).then(|| (name.clone(), offset))
+        };
+        let segments = names.iter().filter(|name| name.ends_with(".segment"));
+        let (name, start) = segments.filter_map(last_write).max()?;
+        let contents = self.memory.contents(&name).ok()?;
+        let bytes = contents.get(start as usize..)?.iter().rposition(|byte| *byte != 0)? + 1;
+        let offset = start + faults.rng.below(bytes as u64);
+        let mask = 1 << faults.rng.below(8);
+        self.memory.flip_bits(&name, offset, mask).ok()?;
+        Some(format!("{name} byte {offset}, in the batch at {start}"))
     }
 
-    /// No room, from now on; or room again.
-    pub(crate) fn fill(&self, full: bool) {
-        let room = if full { self.memory.used() + 16 * 1024 } else { u64::MAX };
-        self.memory.set_capacity(room);
+    /// Makes the next write land at a random block of its file.
+    pub(crate) fn misdirect_next_write(&self) {
+        self.faults.lock().writes_to_misdirect += 1;
     }
 
-    /// One bit of one file decays; which one is told.
-    pub(crate) fn decay(&self) -> Option<String> {
+    /// Limits the disk to 16 KiB of free space, or lifts the limit.
+    pub(crate) fn set_full(&self, full: bool) {
+        let capacity = if full { self.memory.used() + 16 * 1024 } else { u64::MAX };
+        self.memory.set_capacity(capacity);
+    }
+
+    /// Flips one bit of a random file, and returns the location.
+    pub(crate) fn flip_random_bit(&self) -> Option<String> {
         let names = self.memory.list().ok()?;
         let files: Vec<String> = names
             .into_iter()
@@ -169,49 +190,49 @@ impl SimDisk {
         if files.is_empty() {
             return None;
         }
-        let mut trouble = self.trouble.lock();
-        let name = trouble.dice.pick(&files).clone();
+        let mut faults = self.faults.lock();
+        let name = faults.rng.pick(&files).clone();
         let contents = self.memory.contents(&name).ok()?;
-        // Where something is written: the rest of a segment is zeros that nobody reads.
+        // Only in the written part: the rest of a segment is zeros that are never read.
         let used = contents.iter().rposition(|byte| *byte != 0)? as u64 + 1;
-        let offset = trouble.dice.below(used);
-        let mask = 1 << trouble.dice.below(8);
-        self.memory.damage(&name, offset, mask).ok()?;
+        let offset = faults.rng.below(used);
+        let mask = 1 << faults.rng.below(8);
+        self.memory.flip_bits(&name, offset, mask).ok()?;
         Some(format!("{name} byte {offset}"))
     }
 }
 
 struct SimFile {
     file: Arc<dyn DiskFile>,
-    number: u64,
-    trouble: Arc<Mutex<Trouble>>,
+    file_id: u64,
+    faults: Arc<Mutex<DiskFaultState>>,
 }
 
 impl DiskFile for SimFile {
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_at(into, offset)
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut trouble = self.trouble.lock();
-        if trouble.astray > 0 {
-            trouble.astray -= 1;
-            let blocks = (self.file.len()? / BLOCK).max(1);
-            let elsewhere = trouble.dice.below(blocks) * BLOCK + offset % BLOCK;
-            if elsewhere + bytes.len() as u64 <= self.file.len()? {
-                return self.file.write_at(bytes, elsewhere);
+        let mut faults = self.faults.lock();
+        if faults.writes_to_misdirect > 0 {
+            faults.writes_to_misdirect -= 1;
+            let blocks = (self.file.len()? / BLOCK_BYTES).max(1);
+            let wrong_offset = faults.rng.below(blocks) * BLOCK_BYTES + offset % BLOCK_BYTES;
+            if wrong_offset + bytes.len() as u64 <= self.file.len()? {
+                return self.file.write_at(bytes, wrong_offset);
             }
         }
-        trouble.wrote(self.number, offset);
+        faults.record_write(self.file_id, offset);
         self.file.write_at(bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let synced = self.file.sync_data();
-        let mut trouble = self.trouble.lock();
-        if synced.is_err() && trouble.failing_syncs > 0 {
-            trouble.failing_syncs -= 1;
-            trouble.failed_syncs += 1;
+        let mut faults = self.faults.lock();
+        if synced.is_err() && faults.syncs_to_fail > 0 {
+            faults.syncs_to_fail -= 1;
+            faults.failed_syncs += 1;
         }
         synced
     }
@@ -227,8 +248,8 @@ impl DiskFile for SimFile {
 
 impl SimDisk {
     fn wrap(&self, name: &str, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        let number = self.trouble.lock().file(name);
-        Arc::new(SimFile { file, number, trouble: Arc::clone(&self.trouble) })
+        let file_id = self.faults.lock().file_id(name);
+        Arc::new(SimFile { file, file_id, faults: Arc::clone(&self.faults) })
     }
 }
 
@@ -239,17 +260,17 @@ impl Disk for SimDisk {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.memory.create(name)?;
-        self.trouble.lock().files.remove(name);
+        self.faults.lock().file_ids.remove(name);
         Ok(self.wrap(name, file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.memory.rename(from, to)?;
-        let mut trouble = self.trouble.lock();
-        if let Some(file) = trouble.files.remove(from) {
-            // A name that is given anew is of a file that is written anew.
-            trouble.writes.remove(&file);
-            trouble.files.insert(to.to_owned(), file);
+        let mut faults = self.faults.lock();
+        if let Some(file) = faults.file_ids.remove(from) {
+            // A renamed file is about to be rewritten, so its write offsets no longer apply.
+            faults.last_writes.remove(&file);
+            faults.file_ids.insert(to.to_owned(), file);
         }
         Ok(())
     }
@@ -262,15 +283,15 @@ impl Disk for SimDisk {
         self.memory.list()
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
-        self.memory.sync_folder()
+    fn sync_dir(&self) -> io::Result<()> {
+        self.memory.sync_dir()
     }
 
     fn lock(&self, name: &str) -> io::Result<Box<dyn DiskLock>> {
         self.memory.lock(name)
     }
 
-    fn space(&self) -> Option<Space> {
+    fn space(&self) -> Option<DiskSpace> {
         self.memory.space()
     }
 
@@ -278,11 +299,11 @@ impl Disk for SimDisk {
         self.name.to_string()
     }
 
-    fn pace(&self) -> Pace {
-        Pace::Stepped
+    fn execution_mode(&self) -> ExecutionMode {
+        ExecutionMode::Stepped
     }
 
-    fn spawn(&self, name: &str, work: Work) -> io::Result<Box<dyn DiskThread>> {
+    fn spawn(&self, name: &str, work: ThreadTask) -> io::Result<Box<dyn DiskThread>> {
         self.memory.spawn(name, work)
     }
 }

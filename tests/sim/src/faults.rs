@@ -1,288 +1,333 @@
-//! The faults of a run: drawn before it begins, each with its time, so that a run can be repeated without some of them.
+//! The fault schedule of a run. Faults and their times are drawn before the run starts, so that it
+//! can be repeated with some of them left out.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::dice::Dice;
-use crate::swarm::{Mood, Settings};
-use crate::wire::{MS, SECOND, Time};
+use crate::network::{MS, SECOND, Time};
+use crate::rng::SeededRng;
+use crate::settings::{FaultMode, Settings};
 
-/// What goes wrong.
+/// A fault to inject. Nodes are given by their 0-based index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// SIGKILL after so many more operations of the disk, and a start after the fault has lasted.
+    /// SIGKILL after `after` more disk operations. The nodes restart when the fault ends.
     Kill { nodes: Vec<usize>, after: u64 },
-    /// Power is gone after so many more operations of the disk; the number says what survives.
-    Power { nodes: Vec<usize>, after: u64, seed: u64 },
-    /// SIGSTOP, and SIGCONT.
+    /// Power loss after `after` more disk operations. `seed` decides which unsynced data survives.
+    PowerLoss { nodes: Vec<usize>, after: u64, seed: u64 },
+    /// SIGSTOP, then SIGCONT when the fault ends.
     Pause(Vec<usize>),
-    /// Two parts that do not hear each other.
-    Split(BTreeSet<usize>),
-    /// Nobody hears this node, which hears everybody; or the other way round.
-    OneWay { node: usize, mute: bool },
-    /// Two nodes do not hear each other; everybody else hears both.
+    /// A network partition between these nodes and the rest.
+    Partition(BTreeSet<usize>),
+    /// Drops all messages from the node (`outbound`), or all messages to it.
+    OneWayPartition { node: usize, outbound: bool },
+    /// Two nodes cannot reach each other, but all others reach both.
     Bridge(usize, usize),
-    /// Each node hears its neighbours only.
+    /// Each node reaches only its neighbours in a ring.
     Ring,
-    /// Messages are lost, doubled, late or out of order: of a thousand each, and at most so late.
-    Weather { loss: u64, doubled: u64, unordered: u64, slow: Time },
-    /// A disk takes so many times longer.
+    /// Messages are lost, duplicated and reordered (each per mille), and delayed by up to
+    /// `extra_delay`.
+    FlakyNetwork { loss: u64, duplicated: u64, reordered: u64, extra_delay: Time },
+    /// The node's disk is slower by this factor.
     SlowDisk(usize, u64),
-    /// A disk without room.
+    /// The node's disk is full.
     FullDisk(usize),
-    /// The next barrier fails, and a later one would not.
+    /// The next fsync fails; a later one would succeed.
     FailedSync(usize),
-    /// The next write fails half way.
+    /// The next write fails halfway.
     FailedWrite(usize),
     /// The next read fails.
     FailedRead(usize),
-    /// A bit decays.
-    Decay(usize),
-    /// A write goes astray.
-    Astray(usize),
-    /// A process is killed, a bit decays that its journal wrote long ago, and it is started.
-    Rot(usize),
-    /// A wall clock is wrong by so many milliseconds.
-    Clock(usize, i64),
-    /// Devices cannot reach a node.
-    Shut(usize),
-    /// Leadership of all groups is handed over to a node.
-    Transfer(usize),
-    /// What carries the log between a node and the others stands still; all else gets through, signs of life too.
-    Stuck(usize),
-    /// A shard is split in half; the number says which, and which half becomes the new one.
-    Halve(u64),
+    /// One bit of a random file flips.
+    BitFlip(usize),
+    /// The next write lands at the wrong offset.
+    MisdirectedWrite(usize),
+    /// The node is killed, a bit flips in its journal before the last batch, and it restarts.
+    CorruptEarlierBatch(usize),
+    /// The node is killed, a bit flips in its journal's last batch, and it restarts.
+    CorruptLastBatch(usize),
+    /// The node's wall clock is off by this many milliseconds.
+    ClockSkew(usize, i64),
+    /// Devices cannot reach the node.
+    BlockClients(usize),
+    /// Leadership of all groups is transferred to the node.
+    TransferLeadership(usize),
+    /// The Raft lane to and from the node drops everything. Other lanes and liveness heartbeats get
+    /// through.
+    StallRaftLane(usize),
+    /// A shard is split in half. The number selects the shard, and the half that becomes the new
+    /// one.
+    SplitShard(u64),
 }
 
-/// A fault with its time, from the beginning of the phase of faults.
+/// A fault with its duration and its start time, relative to the start of the fault phase.
 #[derive(Clone, Debug)]
-pub(crate) struct Planned {
+pub(crate) struct ScheduledFault {
     pub(crate) at: Time,
-    pub(crate) lasts: Time,
+    pub(crate) duration: Time,
     pub(crate) fault: Fault,
 }
 
 impl Fault {
-    /// One word for histories.
+    /// Returns the name used in histories and reports.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Kill { .. } => "kill",
-            Self::Power { .. } => "power",
+            Self::PowerLoss { .. } => "power-loss",
             Self::Pause(_) => "pause",
-            Self::Split(_) => "split",
-            Self::OneWay { .. } => "one-way",
+            Self::Partition(_) => "partition",
+            Self::OneWayPartition { .. } => "one-way",
             Self::Bridge(..) => "bridge",
             Self::Ring => "ring",
-            Self::Weather { .. } => "weather",
+            Self::FlakyNetwork { .. } => "flaky-network",
             Self::SlowDisk(..) => "slow-disk",
             Self::FullDisk(_) => "full-disk",
             Self::FailedSync(_) => "failed-sync",
             Self::FailedWrite(_) => "failed-write",
             Self::FailedRead(_) => "failed-read",
-            Self::Decay(_) => "decay",
-            Self::Astray(_) => "astray",
-            Self::Rot(_) => "rot",
-            Self::Clock(..) => "clock",
-            Self::Shut(_) => "shut",
-            Self::Transfer(_) => "transfer",
-            Self::Stuck(_) => "stuck",
-            Self::Halve(_) => "halve",
+            Self::BitFlip(_) => "bit-flip",
+            Self::MisdirectedWrite(_) => "misdirected-write",
+            Self::CorruptEarlierBatch(_) => "corrupt-earlier-batch",
+            Self::CorruptLastBatch(_) => "corrupt-last-batch",
+            Self::ClockSkew(..) => "clock-skew",
+            Self::BlockClients(_) => "block-clients",
+            Self::TransferLeadership(_) => "transfer",
+            Self::StallRaftLane(_) => "stall-raft-lane",
+            Self::SplitShard(_) => "split-shard",
         }
     }
 
-    /// The nodes that count as hit while it lasts.
-    fn hits(&self, nodes: usize) -> Vec<usize> {
+    /// Returns the nodes that count as faulty while the fault lasts.
+    fn affected_nodes(&self, nodes: usize) -> Vec<usize> {
         match self {
-            Self::Kill { nodes: hit, .. } | Self::Pause(hit) | Self::Power { nodes: hit, .. } => {
-                hit.clone()
-            }
-            Self::Split(part) if part.len() * 2 <= nodes => part.iter().copied().collect(),
-            Self::Split(part) => (0..nodes).filter(|node| !part.contains(node)).collect(),
-            Self::OneWay { node, .. } => vec![*node],
+            Self::Kill { nodes: targets, .. }
+            | Self::Pause(targets)
+            | Self::PowerLoss { nodes: targets, .. } => targets.clone(),
+            Self::Partition(part) if part.len() * 2 <= nodes => part.iter().copied().collect(),
+            Self::Partition(part) => (0..nodes).filter(|node| !part.contains(node)).collect(),
+            Self::OneWayPartition { node, .. } => vec![*node],
             Self::Bridge(one, _) => vec![*one],
             Self::Ring => Vec::new(),
             Self::FullDisk(node)
             | Self::FailedSync(node)
             | Self::FailedWrite(node)
             | Self::FailedRead(node)
-            | Self::Decay(node)
-            | Self::Astray(node)
-            | Self::Rot(node)
-            | Self::Stuck(node) => vec![*node],
+            | Self::BitFlip(node)
+            | Self::MisdirectedWrite(node)
+            | Self::CorruptEarlierBatch(node)
+            | Self::CorruptLastBatch(node)
+            | Self::StallRaftLane(node) => vec![*node],
             Self::SlowDisk(..)
-            | Self::Clock(..)
-            | Self::Shut(_)
-            | Self::Weather { .. }
-            | Self::Transfer(_)
-            | Self::Halve(_) => Vec::new(),
+            | Self::ClockSkew(..)
+            | Self::BlockClients(_)
+            | Self::FlakyNetwork { .. }
+            | Self::TransferLeadership(_)
+            | Self::SplitShard(_) => Vec::new(),
         }
     }
 
-    /// Whether a node may stop by itself because of it.
-    pub(crate) fn stops(&self, node: usize) -> bool {
+    /// Returns whether the fault can make `node` exit by itself.
+    pub(crate) fn may_stop(&self, node: usize) -> bool {
         match self {
-            Self::FullDisk(hit)
-            | Self::FailedSync(hit)
-            | Self::FailedWrite(hit)
-            | Self::FailedRead(hit)
-            | Self::Decay(hit)
-            | Self::Astray(hit)
-            | Self::Rot(hit) => *hit == node,
-            Self::Power { nodes, .. } | Self::Kill { nodes, .. } => nodes.contains(&node),
+            Self::FullDisk(target)
+            | Self::FailedSync(target)
+            | Self::FailedWrite(target)
+            | Self::FailedRead(target)
+            | Self::BitFlip(target)
+            | Self::MisdirectedWrite(target)
+            | Self::CorruptEarlierBatch(target)
+            | Self::CorruptLastBatch(target) => *target == node,
+            Self::PowerLoss { nodes, .. } | Self::Kill { nodes, .. } => nodes.contains(&node),
             _ => false,
         }
     }
 
-    /// Whether the disk may be damaged for good, so that the node never comes back.
-    pub(crate) fn damages(&self) -> bool {
-        matches!(self, Self::Decay(_) | Self::Astray(_) | Self::Rot(_))
+    /// Returns whether the fault can corrupt a disk permanently, so that the node never restarts.
+    pub(crate) fn corrupts_disk(&self) -> bool {
+        matches!(
+            self,
+            Self::BitFlip(_)
+                | Self::MisdirectedWrite(_)
+                | Self::CorruptEarlierBatch(_)
+                | Self::CorruptLastBatch(_)
+        )
     }
 }
 
-impl fmt::Display for Planned {
+impl fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (at, lasts) = (self.at as f64 / 1e6, self.lasts as f64 / 1e6);
-        write!(f, "at {at:.3} s for {lasts:.3} s: {:?}", self.fault)
+        let (at, duration) = (self.at as f64 / 1e6, self.duration as f64 / 1e6);
+        write!(f, "at {at:.3} s for {duration:.3} s: {:?}", self.fault)
     }
 }
 
-/// How many kinds `one` knows.
-const KINDS: u64 = 20;
+/// The number of kinds that `random_fault` distinguishes.
+const FAULT_KIND_COUNT: u64 = 20;
 
-/// Draws a schedule: a subset of the kinds, and times for each.
-pub(crate) fn draw(settings: &Settings, dice: &mut Dice) -> Vec<Planned> {
-    if settings.mood == Mood::Calm {
+/// Draws a random subset of the fault kinds, then a schedule of faults of those kinds.
+pub(crate) fn draw_schedule(settings: &Settings, rng: &mut SeededRng) -> Vec<ScheduledFault> {
+    if settings.fault_mode == FaultMode::NoFaults {
         return Vec::new();
     }
-    let kinds: Vec<u64> = (0..KINDS).filter(|_| dice.happens(350)).collect();
+    let kinds: Vec<u64> = (0..FAULT_KIND_COUNT).filter(|_| rng.chance(350)).collect();
     let kinds = if kinds.is_empty() { vec![0, 1] } else { kinds };
-    let pause = *dice.pick(&[400, 1200, 3000]) * MS;
-    let mut planned: Vec<Planned> = Vec::new();
+    let gap_max = *rng.pick(&[400, 1200, 3000]) * MS;
+    let mut planned: Vec<ScheduledFault> = Vec::new();
     let mut at = 0;
     let mut damaged = BTreeSet::new();
     loop {
-        at += dice.within(50 * MS, pause);
-        if at >= settings.faults_last {
+        at += rng.between(50 * MS, gap_max);
+        if at >= settings.fault_phase {
             return planned;
         }
-        let fault = one(settings, dice, *dice.clone().pick(&kinds));
-        let mut lasts = dice.skewed(100 * MS, 5 * SECOND);
-        if let Fault::Stuck(_) = fault {
-            // Nobody notices before the timers of an election are over.
-            lasts += 2 * settings.election.1.as_millis() as Time * MS;
+        let fault = random_fault(settings, rng, *rng.clone().pick(&kinds));
+        let mut duration = rng.skewed(100 * MS, 5 * SECOND);
+        if let Fault::StallRaftLane(_) = fault {
+            // The stall has no effect until the election timeout has passed.
+            duration += 2 * settings.election.1.as_millis() as Time * MS;
         }
-        let next = Planned { at, lasts, fault };
+        let next = ScheduledFault { at, duration, fault };
         if is_allowed(settings, &planned, &next, &mut damaged) {
             planned.push(next);
         }
     }
 }
 
-/// Most splits of one run.
-const HALVES_MAX: u64 = 3;
+const SHARD_SPLITS_MAX: u64 = 3;
 
-/// Draws when shards are split, in some of the runs with faults. They have numbers behind all other faults, so that plans
-/// from before there were splits mean what they meant.
-pub(crate) fn halves(settings: &Settings, dice: &mut Dice) -> Vec<Planned> {
-    if settings.mood == Mood::Calm || !dice.happens(400) {
+/// Draws shard splits for some of the runs with faults. They are numbered after the faults of
+/// `draw_schedule`, so that fault numbers in older plans keep their meaning.
+pub(crate) fn draw_shard_splits(settings: &Settings, rng: &mut SeededRng) -> Vec<ScheduledFault> {
+    if settings.fault_mode == FaultMode::NoFaults || !rng.chance(400) {
         return Vec::new();
     }
-    let count = dice.within(1, HALVES_MAX);
-    let halve = |_| {
-        let at = dice.below(settings.faults_last);
-        Planned { at, lasts: MS, fault: Fault::Halve(dice.number()) }
+    let count = rng.between(1, SHARD_SPLITS_MAX);
+    let draw_split = |_| {
+        let at = rng.below(settings.fault_phase);
+        ScheduledFault { at, duration: MS, fault: Fault::SplitShard(rng.next_u64()) }
     };
-    (0..count).map(halve).collect()
+    (0..count).map(draw_split).collect()
 }
 
-/// Whether the mood permits one more.
+/// Draws, in half of the runs that may lose their quorum, the hardest case for one damaged disk: a
+/// minority falls behind, the majority crashes, the last batch of one of its nodes is damaged, and
+/// that node restarts together with the minority, before the nodes that have everything.
+pub(crate) fn draw_damaged_majority_crash(
+    settings: &Settings,
+    planned: &[ScheduledFault],
+    rng: &mut SeededRng,
+) -> Vec<ScheduledFault> {
+    if settings.fault_mode != FaultMode::Unrestricted
+        || settings.minority() == 0
+        || !rng.chance(500)
+    {
+        return Vec::new();
+    }
+    // A disk that is damaged anyway, if there is one, so that they remain a minority.
+    let damaging = planned.iter().filter(|planned| planned.fault.corrupts_disk());
+    let damaged = damaging.flat_map(|planned| planned.fault.affected_nodes(settings.nodes)).next();
+    let victim = damaged.unwrap_or_else(|| rng.index(settings.nodes));
+    let mut behind: Vec<usize> = (0..settings.nodes).filter(|node| *node != victim).collect();
+    behind.rotate_left(rng.index(settings.nodes - 1));
+    let complete = behind.split_off(settings.minority());
+    let at = rng.below(settings.fault_phase - 4 * SECOND);
+    let (lag, outage) = (rng.between(SECOND, 2 * SECOND), rng.between(50 * MS, 300 * MS));
+    let kill = |nodes| Fault::Kill { nodes, after: 0 };
+    vec![
+        ScheduledFault { at, duration: lag + outage, fault: kill(behind) },
+        ScheduledFault { at: at + lag, duration: outage + 3 * SECOND, fault: kill(complete) },
+        ScheduledFault { at: at + lag, duration: outage, fault: Fault::CorruptLastBatch(victim) },
+    ]
+}
+
+/// Returns whether the run's fault mode allows adding `next` to the schedule.
 fn is_allowed(
     settings: &Settings,
-    planned: &[Planned],
-    next: &Planned,
+    planned: &[ScheduledFault],
+    next: &ScheduledFault,
     damaged: &mut BTreeSet<usize>,
 ) -> bool {
-    let hits = next.fault.hits(settings.nodes);
-    if next.fault.damages() {
-        // A disk that loses what it had made durable, and others that are behind: no promise covers that.
-        if settings.mood == Mood::Anybody {
-            return false;
-        }
-        // More than a minority of damaged disks is beyond every promise.
-        damaged.extend(&hits);
+    let affected = next.fault.affected_nodes(settings.nodes);
+    if next.fault.corrupts_disk() {
+        // No guarantee holds if more than a minority of the disks are corrupted.
+        damaged.extend(&affected);
         if damaged.len() > settings.minority() {
-            damaged.retain(|node| !hits.contains(node));
+            damaged.retain(|node| !affected.contains(node));
             return false;
         }
     }
-    if settings.mood == Mood::Anybody {
+    if settings.fault_mode == FaultMode::Unrestricted {
         return true;
     }
-    // A node that was hit needs some time to come back.
-    let over = |other: &Planned| other.at + other.lasts + 2 * SECOND;
-    let mut hit: BTreeSet<usize> = planned
+    // A node needs some time to recover after a fault ends.
+    let recovered_at = |other: &ScheduledFault| other.at + other.duration + 2 * SECOND;
+    let mut faulty: BTreeSet<usize> = planned
         .iter()
-        .filter(|other| over(other) > next.at)
-        .flat_map(|other| other.fault.hits(settings.nodes))
+        .filter(|other| recovered_at(other) > next.at)
+        .flat_map(|other| other.fault.affected_nodes(settings.nodes))
         .collect();
-    hit.extend(hits);
-    hit.extend(damaged.iter());
-    hit.len() <= settings.minority()
+    faulty.extend(affected);
+    faulty.extend(damaged.iter());
+    faulty.len() <= settings.minority()
 }
 
-fn one(settings: &Settings, dice: &mut Dice, kind: u64) -> Fault {
+fn random_fault(settings: &Settings, rng: &mut SeededRng, kind: u64) -> Fault {
     let nodes = settings.nodes;
-    let node = dice.index(nodes);
+    let node = rng.index(nodes);
     match kind {
-        0 | 1 => Fault::Kill { nodes: some(settings, dice), after: in_the_midst(dice) },
-        2 | 3 => Fault::Power {
-            nodes: some(settings, dice),
-            after: in_the_midst(dice),
-            seed: dice.number(),
+        0 | 1 => {
+            Fault::Kill { nodes: random_victims(settings, rng), after: random_crash_point(rng) }
+        }
+        2 | 3 => Fault::PowerLoss {
+            nodes: random_victims(settings, rng),
+            after: random_crash_point(rng),
+            seed: rng.next_u64(),
         },
-        4 => Fault::Pause(some(settings, dice)),
-        5 => Fault::Split((0..nodes).filter(|_| dice.happens(500)).collect()),
-        6 => Fault::Split([node].into()),
-        7 => Fault::OneWay { node, mute: dice.happens(500) },
-        8 if nodes > 2 && dice.happens(700) => {
-            Fault::Bridge(node, (node + 1 + dice.index(nodes - 1)) % nodes)
+        4 => Fault::Pause(random_victims(settings, rng)),
+        5 => Fault::Partition((0..nodes).filter(|_| rng.chance(500)).collect()),
+        6 => Fault::Partition([node].into()),
+        7 => Fault::OneWayPartition { node, outbound: rng.chance(500) },
+        8 if nodes > 2 && rng.chance(700) => {
+            Fault::Bridge(node, (node + 1 + rng.index(nodes - 1)) % nodes)
         }
         8 => Fault::Ring,
-        9 | 10 => Fault::Weather {
-            loss: dice.skewed(0, 250),
-            doubled: if dice.happens(500) { dice.skewed(0, 300) } else { 0 },
-            unordered: if dice.happens(300) { dice.skewed(0, 300) } else { 0 },
-            slow: dice.skewed(0, 300) * MS,
+        9 | 10 => Fault::FlakyNetwork {
+            loss: rng.skewed(0, 250),
+            duplicated: if rng.chance(500) { rng.skewed(0, 300) } else { 0 },
+            reordered: if rng.chance(300) { rng.skewed(0, 300) } else { 0 },
+            extra_delay: rng.skewed(0, 300) * MS,
         },
-        11 => Fault::SlowDisk(node, dice.within(5, 200)),
+        11 => Fault::SlowDisk(node, rng.between(5, 200)),
         12 => Fault::FullDisk(node),
-        13 => match dice.below(3) {
+        13 => match rng.below(3) {
             0 => Fault::FailedSync(node),
             1 => Fault::FailedWrite(node),
             _ => Fault::FailedRead(node),
         },
-        14 if dice.happens(500) => Fault::Decay(node),
-        14 => Fault::Astray(node),
-        15 => Fault::Clock(node, i64::try_from(dice.below(40_000)).expect("small") - 20_000),
-        16 => Fault::Shut(node),
-        17 => Fault::Rot(node),
-        18 => Fault::Stuck(node),
-        _ => Fault::Transfer(node),
+        14 if rng.chance(500) => Fault::BitFlip(node),
+        14 => Fault::MisdirectedWrite(node),
+        15 => Fault::ClockSkew(node, i64::try_from(rng.below(40_000)).expect("small") - 20_000),
+        16 => Fault::BlockClients(node),
+        17 => Fault::CorruptEarlierBatch(node),
+        18 => Fault::StallRaftLane(node),
+        _ => Fault::TransferLeadership(node),
     }
 }
 
-/// After how many operations of a disk its machine or process ends: at once, or in the midst of a write.
-fn in_the_midst(dice: &mut Dice) -> u64 {
-    if dice.happens(500) { 0 } else { dice.within(1, 12) }
+/// Draws the number of disk operations before a crash: 0 to crash at once, or more to crash during
+/// a write.
+fn random_crash_point(rng: &mut SeededRng) -> u64 {
+    if rng.chance(500) { 0 } else { rng.between(1, 12) }
 }
 
-/// One node mostly; with no regard for a quorum sometimes several or all.
-fn some(settings: &Settings, dice: &mut Dice) -> Vec<usize> {
-    let most = match settings.mood {
-        Mood::Anybody => settings.nodes,
-        Mood::Calm | Mood::Minority => settings.minority().max(1),
+/// Draws the nodes to hit: usually one, otherwise up to a minority, or up to all if the run may
+/// lose its quorum.
+fn random_victims(settings: &Settings, rng: &mut SeededRng) -> Vec<usize> {
+    let count_max = match settings.fault_mode {
+        FaultMode::Unrestricted => settings.nodes,
+        FaultMode::NoFaults | FaultMode::Minority => settings.minority().max(1),
     };
-    let count = if dice.happens(500) { 1 } else { 1 + dice.index(most) };
-    let first = dice.index(settings.nodes);
+    let count = if rng.chance(500) { 1 } else { 1 + rng.index(count_max) };
+    let first = rng.index(settings.nodes);
     (0..count).map(|step| (first + step) % settings.nodes).collect()
 }

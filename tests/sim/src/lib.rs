@@ -1,42 +1,50 @@
-//! Whole nodes on a virtual clock, network and disk, from one seed.
+//! Deterministic simulation of a whole cluster on a virtual clock, network and disk, from one seed.
 //!
-//! A run is a function of its [`Plan`]: the nodes are the product's own, wired by `node::Host` over ports; the clock, the
-//! network, the disks, the people and all chance are the simulator's. What happened is written down as a history and
-//! judged by the crate `checkers`, as the runs of real processes are.
+//! A run is a function of its [`Plan`]. The nodes are production code, embedded through
+//! `node::Host`. The simulator supplies the clock, the network, the disks, the clients and all
+//! randomness. Each run records a history, which the `checkers` crate analyses just as it does the
+//! histories of real processes.
 //!
-//! What is not here: QUIC, TLS, the peer plane's connections, table engines and threads. Those are for `tests`, `store`
-//! and `jepsen`.
+//! The simulation does not cover QUIC, TLS, peer connections, table engines or threads. `tests`,
+//! `store` and `jepsen` test those.
 
-mod book;
 mod canaries;
-mod chance;
 mod device;
-mod dice;
 mod disk;
 mod faults;
+#[path = "../../src/mls_framing.rs"]
+#[allow(unreachable_pub, reason = "the file is a public module of the tests crate")]
+mod mls_framing;
+mod network;
+mod os_random;
 mod panics;
-mod plane;
+mod peer_network;
+mod rng;
 mod run;
+mod run_log;
+mod salts;
 mod server;
+mod settings;
 mod shrink;
-mod swarm;
 mod sweep;
 mod trace;
-mod wire;
 mod world;
 
-pub use canaries::CAUGHT;
-pub use run::{Report, faults, run};
+pub use canaries::PLANTED_BUG_SIGNATURES;
+pub use run::{Report, describe_faults, run};
+pub use settings::Plan;
 pub use shrink::shrink;
-pub use swarm::Plan;
-pub use sweep::{Ledger, Sweep, sweep};
+pub use sweep::{SweepOptions, SweepSummary, sweep};
 
-/// Call once, before the first run: panics of nodes become findings, and whatever a process draws only once is drawn now,
-/// so that a run is the same whichever runs came before it.
-pub fn prepare() {
-    panics::install();
-    let _ = run(&Plan { seed: WARM_UP, lasts_ms: 1000, ..Plan::default() }, false);
+/// Prepares the process for simulation. Call it once, before the first run.
+///
+/// Installs a hook that turns panics of nodes into violations. Then performs a short warm-up run,
+/// so that process-wide random state is initialised now and a run does not depend on the runs
+/// before it.
+pub fn init() {
+    panics::install_hook();
+    let _ = run(&Plan { seed: WARM_UP_SEED, fault_phase_ms: 1000, ..Plan::default() }, false);
 }
 
-/// A seed with three nodes, groups and everybody's wishes.
-const WARM_UP: u64 = 79;
+/// A seed with three nodes, groups and message operations.
+const WARM_UP_SEED: u64 = 79;

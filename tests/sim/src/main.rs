@@ -1,184 +1,174 @@
-//! The simulator's commands: one seed, many seeds, or a smaller failing plan. Reached as `cargo xtask sim`.
+//! The simulator's command line: run one seed, sweep many, or shrink a failing one. Invoked by
+//! `cargo xtask sim`.
 
-use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-use sim::{Plan, Report, Sweep, faults, run, shrink, sweep};
+use sim::{Plan, Report, SweepOptions, describe_faults, run, shrink, sweep};
 
-/// Whole nodes on a virtual clock, network and disk, from one seed.
+/// Simulate a whole cluster on a virtual clock, network and disk, from one seed.
 #[derive(Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(subcommand)]
-    task: Option<Task>,
+    task: Option<SimCommand>,
     #[command(flatten)]
-    one: One,
+    one: RunArgs,
 }
 
 #[derive(Args)]
-struct One {
-    /// Runs this seed.
+struct RunArgs {
+    /// Run this seed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Leaves out these faults, by number.
+    /// Leave out the faults with these numbers (see --faults).
     #[arg(long, value_delimiter = ',')]
     without: Vec<usize>,
-    /// At most so many devices.
+    /// Use at most this many devices; 0 for no limit.
     #[arg(long, default_value_t = 0)]
     devices: usize,
-    /// At most so many milliseconds of faults.
+    /// Limit the fault phase to this many milliseconds; 0 for no limit.
     #[arg(long, default_value_t = 0)]
-    lasts: u64,
-    /// Prints every event.
+    fault_phase_ms: u64,
+    /// Print every event.
     #[arg(long)]
     trace: bool,
-    /// Lists the faults first.
+    /// List the scheduled faults before the run.
     #[arg(long)]
     faults: bool,
-    /// Prints what the nodes log, by a filter such as `info`.
+    /// Print the nodes' logs, with a filter such as `info`.
     #[arg(long)]
     log: Option<String>,
 }
 
 #[derive(Subcommand)]
-enum Task {
-    /// Runs many seeds and prints the line of the ledger.
+enum SimCommand {
+    /// Run many seeds and print a summary as a Markdown table row.
     Sweep {
-        /// The first seed.
+        /// Start at this seed.
         #[arg(long, default_value_t = 1)]
         from: u64,
-        /// How many.
+        /// Run this many seeds.
         #[arg(long, default_value_t = 200)]
         count: u64,
-        /// Runs at once.
+        /// Run this many seeds in parallel.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// What the line of the ledger calls this state of the code.
+        /// Label the summary row with this commit.
         #[arg(long, default_value = "working tree")]
         commit: String,
-        /// A folder of kept plans that are run first.
-        #[arg(long)]
-        kept: Option<std::path::PathBuf>,
-        /// Ends with the first violation.
+        /// Stop at the first violation (with --signature, the first matching one).
         #[arg(long)]
         fail_fast: bool,
-        /// Looks for a violation of which one of these words is said: good is the sweep that finds one.
-        #[arg(long = "sign")]
-        signs: Vec<String>,
-        /// One line for each run.
+        /// Expect a violation that contains this text: the sweep succeeds only if it finds one. If
+        /// repeated, any one text may match.
+        #[arg(long = "signature")]
+        signatures: Vec<String>,
+        /// Print a report for every run, not only for failing ones.
         #[arg(long)]
         verbose: bool,
     },
-    /// Lists the planted bugs that a sweep must catch, and the signs of each.
+    /// List the planted bugs that a sweep must catch, with the violation signatures of each.
     Planted,
-    /// Makes a failing seed small.
+    /// Reduce a failing seed to fewer faults, fewer devices and a shorter run.
     Shrink {
-        /// The seed.
+        /// The failing seed.
         seed: u64,
     },
 }
 
 fn main() -> ExitCode {
-    sim::prepare();
+    sim::init();
     let arguments = Arguments::parse();
     if !cfg!(tokio_unstable) {
-        eprintln!("built without --cfg tokio_unstable: runs do not repeat; use `cargo xtask sim`");
+        eprintln!(
+            "built without --cfg tokio_unstable, so runs are not reproducible; unset \
+             RUSTFLAGS or add the flag to it"
+        );
     }
     match arguments.task {
-        Some(Task::Sweep { from, count, jobs, commit, kept, fail_fast, signs, verbose }) => {
-            let kept = kept.map_or_else(Vec::new, |folder| read_kept(&folder));
-            many(&Sweep { from, count, jobs, kept, fail_fast, signs }, &commit, verbose)
+        Some(SimCommand::Sweep { from, count, jobs, commit, fail_fast, signatures, verbose }) => {
+            run_sweep(&SweepOptions { from, count, jobs, fail_fast, signatures }, &commit, verbose)
         }
-        Some(Task::Shrink { seed }) => smaller(seed),
-        Some(Task::Planted) => {
-            for (name, signs) in sim::CAUGHT {
-                println!("{name}\t{}", signs.join("\t"));
+        Some(SimCommand::Shrink { seed }) => shrink_seed(seed),
+        Some(SimCommand::Planted) => {
+            for (name, signatures) in sim::PLANTED_BUG_SIGNATURES {
+                println!("{name}\t{}", signatures.join("\t"));
             }
             ExitCode::SUCCESS
         }
-        None => one(&arguments.one),
+        None => run_seed(&arguments.one),
     }
 }
 
-fn one(one: &One) -> ExitCode {
-    let Some(seed) = one.seed else {
-        eprintln!("name a seed: --seed N; or see --help");
+fn run_seed(args: &RunArgs) -> ExitCode {
+    let Some(seed) = args.seed else {
+        eprintln!("no seed given: pass --seed N, or see --help");
         return ExitCode::from(2);
     };
-    if let Some(filter) = &one.log {
+    if let Some(filter) = &args.log {
         tracing_subscriber::fmt().with_env_filter(filter).without_time().init();
     }
-    let without = one.without.iter().copied().collect();
-    let plan = Plan { seed, without, devices: one.devices, lasts_ms: one.lasts };
-    if one.faults {
-        faults(&plan).iter().for_each(|fault| println!("{fault}"));
+    let without = args.without.iter().copied().collect();
+    let plan = Plan {
+        seed,
+        skipped_faults: without,
+        devices: args.devices,
+        fault_phase_ms: args.fault_phase_ms,
+    };
+    if args.faults {
+        describe_faults(&plan).iter().for_each(|fault| println!("{fault}"));
     }
-    let report = run(&plan, one.trace);
+    let report = run(&plan, args.trace);
     print!("{report}");
-    verdict(!report.is_broken())
+    exit_code(!report.has_violations())
 }
 
-fn many(what: &Sweep, commit: &str, verbose: bool) -> ExitCode {
-    let ledger = sweep(what, &|report: &Report| {
-        if verbose || report.is_broken() {
+fn run_sweep(options: &SweepOptions, commit: &str, verbose: bool) -> ExitCode {
+    let summary = sweep(options, &|report: &Report| {
+        if verbose || report.has_violations() {
             print!("{report}");
         }
     });
-    println!("{}", ledger.line(commit, what.from));
-    let found = ledger.broken.values().any(|report| what.finds(report));
-    verdict(found != what.signs.is_empty())
+    println!("{}", summary.table_row(commit, options.from));
+    let found = summary.failures.values().any(|report| options.matches(report));
+    exit_code(found != options.signatures.is_empty())
 }
 
-fn smaller(seed: u64) -> ExitCode {
+fn shrink_seed(seed: u64) -> ExitCode {
     let plan = Plan { seed, ..Plan::default() };
-    let found = shrink(&plan, &mut |report| eprint!("smaller: {report}"));
+    let found = shrink(&plan, &mut |report| eprint!("shrunk to: {report}"));
     let Some(report) = found else {
-        println!("seed {seed} breaks nothing");
+        println!("seed {seed} has no violation");
         return ExitCode::SUCCESS;
     };
     print!("{report}");
-    println!("again: cargo xtask sim {}", arguments(&report.plan));
-    for fault in faults(&report.plan) {
+    println!("reproduce with: cargo xtask sim {}", plan_to_args(&report.plan));
+    for fault in describe_faults(&report.plan) {
         let number =
             fault.split(':').next().and_then(|number| number.parse().ok()).unwrap_or(usize::MAX);
-        if !report.plan.without.contains(&number) {
+        if !report.plan.skipped_faults.contains(&number) {
             println!("  {fault}");
         }
     }
     ExitCode::from(1)
 }
 
-fn arguments(plan: &Plan) -> String {
+fn plan_to_args(plan: &Plan) -> String {
     let mut line = format!("--seed {}", plan.seed);
-    if !plan.without.is_empty() {
-        let without: Vec<String> = plan.without.iter().map(ToString::to_string).collect();
+    if !plan.skipped_faults.is_empty() {
+        let without: Vec<String> = plan.skipped_faults.iter().map(ToString::to_string).collect();
         line.push_str(&format!(" --without {}", without.join(",")));
     }
     if plan.devices > 0 {
         line.push_str(&format!(" --devices {}", plan.devices));
     }
-    if plan.lasts_ms > 0 {
-        line.push_str(&format!(" --lasts {}", plan.lasts_ms));
+    if plan.fault_phase_ms > 0 {
+        line.push_str(&format!(" --fault-phase-ms {}", plan.fault_phase_ms));
     }
     line
 }
 
-/// Kept plans: one file each, whose first line has the arguments of a single run.
-fn read_kept(folder: &Path) -> Vec<Plan> {
-    let Ok(files) = std::fs::read_dir(folder) else { return Vec::new() };
-    let mut paths: Vec<_> = files.filter_map(|file| Some(file.ok()?.path())).collect();
-    paths.sort();
-    paths.iter().filter_map(|path| read_plan(&std::fs::read_to_string(path).ok()?)).collect()
-}
-
-fn read_plan(text: &str) -> Option<Plan> {
-    let line = text.lines().find(|line| line.starts_with("--seed"))?;
-    let words = std::iter::once("sim").chain(line.split_whitespace());
-    let One { seed, without, devices, lasts, .. } = Arguments::try_parse_from(words).ok()?.one;
-    Some(Plan { seed: seed?, without: without.into_iter().collect(), devices, lasts_ms: lasts })
-}
-
-fn verdict(good: bool) -> ExitCode {
-    if good { ExitCode::SUCCESS } else { ExitCode::from(1) }
+fn exit_code(passed: bool) -> ExitCode {
+    if passed { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }

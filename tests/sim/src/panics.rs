@@ -1,34 +1,35 @@
-//! Panics of a run: inside a node they may never happen, and a runtime would swallow most of them.
+//! Captures the panics of a run. A node must never panic, and its runtime would swallow most
+//! panics.
 
 use std::cell::RefCell;
 
 thread_local! {
-    static SEEN: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
+    static CAPTURED: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
-/// Begins to note this thread's panics.
-pub(crate) fn watch() {
-    SEEN.set(Some(Vec::new()));
+/// Starts capturing the panics of the current thread.
+pub(crate) fn start_capturing() {
+    CAPTURED.set(Some(Vec::new()));
 }
 
-/// Has panics of watched threads noted instead of printed.
-pub(crate) fn install() {
-    let usual = std::panic::take_hook();
+/// Installs a panic hook that records the panics of capturing threads instead of printing them.
+pub(crate) fn install_hook() {
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        let noted = SEEN.try_with(|seen| match &mut *seen.borrow_mut() {
-            Some(seen) => {
-                seen.push(info.to_string());
+        let was_captured = CAPTURED.try_with(|captured| match &mut *captured.borrow_mut() {
+            Some(captured) => {
+                captured.push(info.to_string());
                 true
             }
             None => false,
         });
-        if !noted.unwrap_or(false) {
-            usual(info);
+        if !was_captured.unwrap_or(false) {
+            previous_hook(info);
         }
     }));
 }
 
-/// What was noted since the last call.
-pub(crate) fn take() -> Vec<String> {
-    SEEN.with_borrow_mut(|seen| seen.as_mut().map(std::mem::take).unwrap_or_default())
+/// Returns the panics captured since the last call.
+pub(crate) fn take_captured() -> Vec<String> {
+    CAPTURED.with_borrow_mut(|captured| captured.as_mut().map(std::mem::take).unwrap_or_default())
 }

@@ -1,63 +1,65 @@
-//! One run from its plan to its verdict, on a thread of its own.
+//! Executes one run on its own thread, checks its history, and builds the report.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use checkers::{Expectations, Faults, Judgement, Outcome, Verdict, judge};
+use checkers::{Analysis, Expectations, ExpectedFaults, Outcome, Verdict, analyze};
 
 use crate::panics;
-use crate::swarm::{Plan, Settings};
+use crate::settings::{Plan, Settings};
 use crate::world::World;
 
-/// A run that takes longer has a task that never rests.
-const REAL_TIME_MAX: Duration = Duration::from_secs(180);
-/// Whoever left is offline by then: 5 s after the last sign of life, plus 1 s, and the way of the last sign.
-const PRESENCE_NS: u64 = 7_000_000_000;
-/// A thread's stack: runtimes of five nodes live on it.
+/// A run that takes longer than this in real time has a task in a busy loop.
+const REAL_TIME_TIMEOUT: Duration = Duration::from_secs(180);
+/// A departed user must be shown as offline by then: 5 s after the last frame, plus 1 s, plus that
+/// frame's network delay.
+const OFFLINE_WITHIN_NS: u64 = 7_000_000_000;
+/// Stack size of a run's thread, which hosts the runtimes of up to five nodes.
 const STACK_BYTES: usize = 16 << 20;
 
-/// What a run came to.
+/// The result of one run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What was run.
+    /// The plan that was run.
     pub plan: Plan,
-    /// What it drew, in one line.
-    pub drawn: String,
-    /// Same plan, same hash.
-    pub hash: u64,
-    /// Virtual milliseconds.
+    /// A one-line summary of the settings drawn from the seed.
+    pub settings_summary: String,
+    /// The hash of the trace. The same plan always gives the same hash.
+    pub trace_hash: u64,
+    /// The length of the run in virtual milliseconds.
     pub virtual_ms: u64,
-    /// Messages on the wire.
+    /// The number of messages on the simulated network.
     pub messages: u64,
-    /// Operations that were judged.
+    /// The number of operations that the checkers analysed.
     pub operations: u64,
-    /// Sends that were acknowledged.
+    /// The number of acknowledged sends.
     pub acknowledged: u64,
-    /// Places on replicas whose epoch of keys was compared.
-    pub epochs: u64,
-    /// Faults that bit.
+    /// The number of encrypted messages whose epoch was checked, summed over replicas.
+    pub epochs_checked: u64,
+    /// The number of faults that took effect.
     pub faults: u64,
-    /// Everything that must not be.
-    pub broken: Vec<String>,
-    /// Why the run does not count, if it does not.
-    pub doubts: Vec<String>,
-    /// What else is worth knowing.
+    /// The violations that the simulator and the checkers found.
+    pub violations: Vec<String>,
+    /// Why the run is inconclusive; empty if it is not.
+    pub inconclusive_reasons: Vec<String>,
+    /// Noteworthy events that are not violations.
     pub notes: Vec<String>,
 }
 
 impl Report {
-    /// Whether a promise was broken.
+    /// Returns whether the run found any violation.
     #[must_use]
-    pub fn is_broken(&self) -> bool {
-        !self.broken.is_empty()
+    pub fn has_violations(&self) -> bool {
+        !self.violations.is_empty()
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = match (self.is_broken(), self.doubts.is_empty()) {
+        let verdict = match (self.has_violations(), self.inconclusive_reasons.is_empty()) {
             (true, _) => "VIOLATED",
             (false, true) => "valid",
             (false, false) => "unknown",
@@ -71,121 +73,151 @@ impl fmt::Display for Report {
             self.operations,
             self.acknowledged,
             self.faults,
-            self.hash
+            self.trace_hash
         )?;
-        writeln!(f, "  {}", self.drawn)?;
-        for (what, lines) in
-            [("broken", &self.broken), ("doubt", &self.doubts), ("note", &self.notes)]
-        {
+        writeln!(f, "  {}", self.settings_summary)?;
+        for (label, lines) in [
+            ("violation", &self.violations),
+            ("inconclusive", &self.inconclusive_reasons),
+            ("note", &self.notes),
+        ] {
             for line in lines.iter().take(12) {
-                writeln!(f, "  {what}: {line}")?;
+                writeln!(f, "  {label}: {line}")?;
             }
         }
         Ok(())
     }
 }
 
-/// Runs a plan. Prints each event when `traced`.
+/// Runs a plan and checks its history. Prints every event if `traced` is set.
 #[must_use]
-#[allow(clippy::disallowed_methods, reason = "one run, one fresh thread: see chance.rs")]
 pub fn run(plan: &Plan, traced: bool) -> Report {
-    let (tell, told) = mpsc::channel();
-    let own = plan.clone();
+    run_world(plan, Settings::from_plan(plan), traced, World::run)
+}
+
+/// Lets `drive` run a world with these settings, and checks its history.
+#[allow(clippy::disallowed_methods, reason = "each run needs a fresh thread: see os_random.rs")]
+pub(crate) fn run_world(
+    plan: &Plan,
+    settings: Settings,
+    traced: bool,
+    drive: impl FnOnce(&mut World) + Send + 'static,
+) -> Report {
+    let summary = summarize_settings(&settings);
+    let (result_tx, result_rx) = mpsc::channel();
+    let thread_plan = plan.clone();
     let thread =
         std::thread::Builder::new().name(format!("seed-{}", plan.seed)).stack_size(STACK_BYTES);
     let spawned = thread.spawn(move || {
-        panics::watch();
-        let result = std::panic::catch_unwind(|| run_here(&own, traced));
-        let _ = tell.send(result.map_err(|_| panics::take()));
+        panics::start_capturing();
+        let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
+            let mut world = World::new(settings, traced);
+            drive(&mut world);
+            build_report(&thread_plan, world)
+        }));
+        let _ = result_tx.send(result.map_err(|_| panics::take_captured()));
     });
-    spawned.expect("a thread for a run");
-    let failed = |what: String| Report {
+    spawned.expect("the run's thread starts");
+    let failed = |violation: String| Report {
         plan: plan.clone(),
-        drawn: drawn(&Settings::of(plan)),
-        hash: 0,
+        settings_summary: summary.clone(),
+        trace_hash: 0,
         virtual_ms: 0,
         messages: 0,
         operations: 0,
         acknowledged: 0,
-        epochs: 0,
+        epochs_checked: 0,
         faults: 0,
-        broken: vec![what],
-        doubts: Vec::new(),
+        violations: vec![violation],
+        inconclusive_reasons: Vec::new(),
         notes: Vec::new(),
     };
-    match told.recv_timeout(REAL_TIME_MAX) {
+    match result_rx.recv_timeout(REAL_TIME_TIMEOUT) {
         Ok(Ok(report)) => report,
         Ok(Err(panics)) => failed(format!("the simulator panicked: {panics:?}")),
-        Err(_) => failed(format!("no end within {} s of real time", REAL_TIME_MAX.as_secs())),
+        Err(_) => failed(format!(
+            "the run did not finish within {} s of real time",
+            REAL_TIME_TIMEOUT.as_secs()
+        )),
     }
 }
 
-fn run_here(plan: &Plan, traced: bool) -> Report {
-    let mut world = World::new(plan, traced);
-    world.run();
-    let World { wire, book, settings, mut notes, bitten, servers, .. } = world;
+fn build_report(plan: &Plan, world: World) -> Report {
+    let World { network, run_log, settings, mut notes, faults_applied, servers, .. } = world;
     drop(servers);
-    let (hash, messages, virtual_ms) = {
-        let inner = wire.0.lock();
-        (inner.trace.hash(), inner.messages, inner.now / 1000)
+    let (trace_hash, messages, virtual_ms) = {
+        let state = network.0.lock();
+        (state.trace.hash(), state.messages, state.now / 1000)
     };
-    let mut broken = book.broken.clone();
-    let (acknowledged, epochs) = (book.acknowledged, book.epochs);
-    if book.floors_fell > 0 {
-        notes
-            .push(format!("{} times a sender was told lower floors than before", book.floors_fell));
+    let mut violations = run_log.violations.clone();
+    let (acknowledged, epochs_checked) = (run_log.acknowledged, run_log.epochs_checked);
+    if run_log.status_regressions > 0 {
+        notes.push(format!(
+            "a sender's delivery status went backwards {} times",
+            run_log.status_regressions
+        ));
     }
-    let history = book.finish();
+    if run_log.duplicates > 0 {
+        notes.push(format!("{} sends were acknowledged as duplicates", run_log.duplicates));
+    }
+    let history = run_log.finish();
     if let Ok(path) = std::env::var("SIM_HISTORY") {
-        dump(&path, &history);
+        write_history(&path, &history);
     }
     let mut required = vec!["account", "order", "prefix"];
     required.extend(settings.encrypts.then_some("epoch"));
     required.extend(settings.changes_messages.then_some("changes"));
     let expectations = Expectations {
         ok_min: 1,
-        faults: if settings.faults.is_empty() { Faults::None } else { Faults::AtLeast(1) },
+        faults: if settings.faults.is_empty() {
+            ExpectedFaults::None
+        } else {
+            ExpectedFaults::AtLeast(1)
+        },
         required,
         recovery_ns: 0,
-        presence_ns: PRESENCE_NS,
+        presence_ns: OFFLINE_WITHIN_NS,
     };
-    let judgement = judge(&history, &expectations);
-    for (name, verdict) in &judgement.checks {
+    let analysis = analyze(&history, &expectations);
+    for (name, verdict) in &analysis.checks {
         for violation in verdict.violations().iter().take(4) {
-            broken.push(format!(
+            violations.push(format!(
                 "{name}: {} ops {:?} seqs {:?}",
-                violation.what, violation.ops, violation.seqs
+                violation.description, violation.ops, violation.seqs
             ));
         }
     }
-    let doubts =
-        if judgement.outcome == Outcome::Unknown { reasons(&judgement) } else { Vec::new() };
+    let inconclusive_reasons = if analysis.outcome == Outcome::Unknown {
+        explain_inconclusive(&analysis)
+    } else {
+        Vec::new()
+    };
     Report {
         plan: plan.clone(),
-        drawn: drawn(&settings),
-        hash,
+        settings_summary: summarize_settings(&settings),
+        trace_hash,
         virtual_ms,
         messages,
-        operations: judgement.ops,
+        operations: analysis.ops,
         acknowledged,
-        epochs,
-        faults: bitten,
-        broken,
-        doubts,
+        epochs_checked,
+        faults: faults_applied,
+        violations,
+        inconclusive_reasons,
         notes,
     }
 }
 
-/// Why a run is neither valid nor violated.
-fn reasons(judgement: &Judgement) -> Vec<String> {
-    let unknown = judgement.checks.iter().filter_map(|(name, verdict)| match verdict {
-        Verdict::Unknown { why } => Some(format!("{name}: {why}")),
+/// Returns why a run is neither valid nor violated.
+fn explain_inconclusive(analysis: &Analysis) -> Vec<String> {
+    let unknown = analysis.checks.iter().filter_map(|(name, verdict)| match verdict {
+        Verdict::Unknown { reason } => Some(format!("{name}: {reason}")),
         _ => None,
     });
-    judgement.doubts.iter().cloned().chain(unknown).collect()
+    analysis.unmet_expectations.iter().cloned().chain(unknown).collect()
 }
 
-fn dump(path: &str, history: &checkers::History) {
+fn write_history(path: &str, history: &checkers::History) {
     let write = || -> Result<(), String> {
         let file = std::fs::File::create(path).map_err(|error| error.to_string())?;
         let mut file = std::io::BufWriter::new(file);
@@ -195,31 +227,33 @@ fn dump(path: &str, history: &checkers::History) {
         Ok(())
     };
     if let Err(error) = write() {
-        eprintln!("the history could not be written to {path}: {error}");
+        eprintln!("cannot write the history to {path}: {error}");
     }
 }
 
-fn drawn(settings: &Settings) -> String {
+fn summarize_settings(settings: &Settings) -> String {
     let mut kinds: BTreeMap<&str, u32> = BTreeMap::new();
     for planned in &settings.faults {
         *kinds.entry(planned.fault.name()).or_default() += 1;
     }
     format!(
-        "{} nodes, {} shards, {:?}, {} users, {} devices, {} groups{}, faults {kinds:?}",
+        "{} nodes, {} shards, {:?}, {} users, {} devices, {} groups{}{}, faults {kinds:?}",
         settings.nodes,
         settings.shards,
-        settings.mood,
+        settings.fault_mode,
         settings.users,
         settings.devices,
         settings.groups,
-        if settings.encrypts { ", encrypted" } else { "" }
+        if settings.encrypts { ", encrypted" } else { "" },
+        if settings.restarts { ", client restarts" } else { "" }
     )
 }
 
-/// The faults of a plan, one a line, with their numbers.
+/// Returns one numbered line for each fault of the plan's seed, including the faults that the plan
+/// leaves out.
 #[must_use]
-pub fn faults(plan: &Plan) -> Vec<String> {
-    let whole = Plan { without: Default::default(), ..plan.clone() };
-    let all = Settings::of(&whole).faults;
+pub fn describe_faults(plan: &Plan) -> Vec<String> {
+    let full_plan = Plan { skipped_faults: Default::default(), ..plan.clone() };
+    let all = Settings::from_plan(&full_plan).faults;
     all.iter().enumerate().map(|(number, planned)| format!("{number}: {planned}")).collect()
 }

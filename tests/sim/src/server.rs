@@ -1,11 +1,11 @@
-//! One node of the simulated cluster with its machine: a runtime of its own, a disk, tables and a wall clock. It can be
-//! killed, lose its power, stand still and be started again.
+//! A simulated node and its machine: a runtime, a disk, tables and a wall clock. It can be killed,
+//! lose power, be paused and be restarted.
 //!
-//! Everything between the ports is the product's own code. All tasks of a node live on its runtime and nowhere else, so
-//! that dropping the runtime is what SIGKILL is.
+//! Everything behind the environment traits is production code. All tasks of a node run on its own
+//! runtime, so dropping the runtime simulates SIGKILL.
 
+pub(crate) mod client_requests;
 mod clock;
-pub(crate) mod door;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::StreamExt as _;
 use node::config::Config;
-use node::{DigestTempo, Front, Host, HostView, SeededEntropy, Surroundings};
+use node::{ClientGateway, DigestSchedule, EmbeddedNode, Environment, NodeView, SeededEntropy};
 use parking_lot::Mutex;
 use store::{
-    Blobs, Journal, JournalConfig, JournalSeen, MemoryDisk, MemoryTables, OneFolder, StoreError,
+    BlobStore, Journal, JournalConfig, JournalSummary, MemoryDisk, MemoryTables, SingleBlobDir,
+    StoreError,
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
@@ -27,396 +28,431 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
 use transport::peer::{Lane, PeerError, PeerHandler};
 
-use crate::dice::Dice;
 use crate::disk::SimDisk;
-use crate::plane::VirtualPlane;
-use crate::swarm::Settings;
-use crate::wire::{Arrival, Heard, Time, Wire};
-use crate::world::Slot;
+use crate::network::{DeviceEvent, NodeEvent, SimNetwork, Time};
+use crate::peer_network::SimPeerNetwork;
+use crate::rng::SeededRng;
+use crate::settings::Settings;
+use crate::world::ResponseSlot;
 
-pub(crate) use clock::Wall;
+pub(crate) use clock::WallClock;
 
-/// Replicas are compared all the time: a run lasts seconds, and has few rows.
-const TEMPO: DigestTempo = DigestTempo {
-    entries: 100,
-    rest: Duration::from_secs(1),
-    latest: Duration::from_secs(3),
-    look: Duration::from_millis(250),
-    reached_within: Duration::from_secs(2),
-    summed_within: Duration::from_secs(10),
+/// Compares replicas constantly, because a run lasts only seconds and has few rows.
+const DIGEST_SCHEDULE: DigestSchedule = DigestSchedule {
+    entries_threshold: 100,
+    interval_min: Duration::from_secs(1),
+    interval_max: Duration::from_secs(3),
+    poll_interval: Duration::from_millis(250),
+    apply_timeout: Duration::from_secs(2),
+    hash_timeout: Duration::from_secs(10),
     bytes_per_second: u64::MAX,
-    aside: false,
-    // What made them differ is to be found.
-    mended_for: None,
+    use_blocking_thread: false,
+    // Do not repair diverged replicas: the run must report the divergence.
+    repair_cooldown: None,
 };
 
-/// How a node stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum ServerState {
     Up,
-    /// The process does not run.
+    /// The process is not running.
     Down,
-    /// The process stands still (SIGSTOP).
+    /// The process is stopped (SIGSTOP).
     Paused,
-    /// Its disk is damaged: it refuses to start, and that is right.
-    Lost(String),
+    /// The disk is corrupted and the node correctly refuses to start, with this error.
+    Corrupted(String),
 }
 
-/// How a process goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    /// SIGKILL, or it stopped by itself: the page cache survives.
+pub(crate) enum CrashKind {
+    /// SIGKILL, or the process exited by itself. The page cache survives.
     Kill,
-    /// The machine is without power; the number says what survives.
-    Power(u64),
+    /// The machine lost power. The seed decides which unsynced data survives.
+    PowerLoss(u64),
 }
 
-/// See the module.
+/// A simulated node, across all its incarnations.
 pub(crate) struct Server {
     pub(crate) index: usize,
     settings: Arc<Settings>,
-    wire: Wire,
+    network: SimNetwork,
     pub(crate) disk: SimDisk,
     tables: MemoryTables,
-    /// The disk of assets.
+    /// The disk that stores assets.
     blobs: MemoryDisk,
-    pub(crate) wall: Arc<Wall>,
-    dice: Dice,
-    /// How much longer the disk takes than usual, times.
-    pub(crate) disk_slow: Arc<Mutex<u64>>,
-    pub(crate) state: State,
-    /// What the journal held before a bit of it rotted.
-    held: Option<JournalSeen>,
-    /// What the last start broke.
-    pub(crate) broken: Vec<String>,
-    up: Option<Up>,
+    pub(crate) wall_clock: Arc<WallClock>,
+    rng: SeededRng,
+    /// The factor by which the disk is slower than usual.
+    pub(crate) disk_slowdown: Arc<Mutex<u64>>,
+    pub(crate) state: ServerState,
+    /// What the journal contained before a bit of it was flipped.
+    before_corruption: Option<JournalSummary>,
+    /// The journal invariants that the last startup violated.
+    pub(crate) startup_violations: Vec<String>,
+    /// The operator runs `synod recover accept-loss` before the next start.
+    pub(crate) accepts_loss: bool,
+    process: Option<NodeProcess>,
 }
 
-/// A running process.
-struct Up {
-    // Dropped first: all tasks go before what they use.
+/// One incarnation of a node.
+struct NodeProcess {
+    // Dropped first, so that all tasks end before the state that they use.
     runtime: Runtime,
-    base: Instant,
-    since: Time,
-    life: u64,
+    start_instant: Instant,
+    started_at: Time,
+    incarnation: u64,
     handler: Arc<dyn PeerHandler>,
-    view: HostView,
-    front: Arc<Mutex<Option<Front>>>,
+    view: NodeView,
+    front: Arc<Mutex<Option<ClientGateway>>>,
     journal: Journal,
-    exited: Arc<Mutex<Option<String>>>,
-    pace: Pace,
-    ports: BTreeMap<u64, mpsc::UnboundedSender<Bytes>>,
+    exit_reason: Arc<Mutex<Option<String>>>,
+    disk_scheduler: DiskScheduler,
+    connections: BTreeMap<u64, mpsc::UnboundedSender<Bytes>>,
 }
 
-/// When the journal's work is done.
-struct Pace {
-    asked: Arc<Mutex<bool>>,
-    ask: Arc<dyn Fn() + Send + Sync>,
+/// Schedules the journal's disk work as events, at most one at a time.
+struct DiskScheduler {
+    is_scheduled: Arc<Mutex<bool>>,
+    schedule: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl Server {
-    pub(crate) fn new(index: usize, settings: Arc<Settings>, wire: Wire) -> Self {
+    pub(crate) fn new(index: usize, settings: Arc<Settings>, network: SimNetwork) -> Self {
         let seed = settings.seed;
         Self {
             index,
             disk: SimDisk::new(seed, index),
             tables: MemoryTables::new(),
             blobs: MemoryDisk::default(),
-            wall: Arc::new(Wall::default()),
-            dice: Dice::new(seed, &format!("server-{index}")),
-            disk_slow: Arc::new(Mutex::new(1)),
-            state: State::Down,
-            held: None,
-            broken: Vec::new(),
-            up: None,
+            wall_clock: Arc::new(WallClock::default()),
+            rng: SeededRng::new(seed, &format!("server-{index}")),
+            disk_slowdown: Arc::new(Mutex::new(1)),
+            state: ServerState::Down,
+            before_corruption: None,
+            startup_violations: Vec::new(),
+            accepts_loss: false,
+            process: None,
             settings,
-            wire,
+            network,
         }
     }
 
-    /// Starts the process. A folder that is damaged or a disk that fails keeps it down.
+    /// Starts the process. A corrupted data directory or a failing disk keeps it down.
     pub(crate) fn start(&mut self) {
-        assert!(self.up.is_none(), "a process is started once");
+        assert!(self.process.is_none(), "the process is already running");
         match self.boot() {
-            Ok(up) => {
-                self.up = Some(up);
-                self.state = State::Up;
+            Ok(process) => {
+                self.process = Some(process);
+                self.state = ServerState::Up;
             }
             Err(
                 error @ (StoreError::Corrupt { .. }
                 | StoreError::WrongVersion { .. }
                 | StoreError::WrongIdentity { .. }),
             ) => {
-                self.state = State::Lost(error.to_string());
+                self.state = ServerState::Corrupted(error.to_string());
             }
             Err(_) => self.disk.kill(),
         }
     }
 
-    fn boot(&mut self) -> Result<Up, StoreError> {
-        let now = self.wire.now();
-        let life = self.wire.0.lock().lives[self.index];
-        let runtime = runtime(self.dice.number());
+    fn boot(&mut self) -> Result<NodeProcess, StoreError> {
+        let now = self.network.now();
+        let incarnation = self.network.0.lock().incarnations[self.index];
+        let runtime = build_runtime(self.rng.next_u64());
         let guard = runtime.enter();
-        let mut config = JournalConfig::new(identity(self.index));
+        let mut config = JournalConfig::new(journal_identity(self.index));
         config.segment_bytes = self.settings.segment_bytes;
         config.segments_max = self.settings.segments_max;
         config.cache_bytes_per_group = self.settings.cache_bytes;
         let journal = Journal::open(Arc::new(self.disk.clone()), config)?;
-        self.judge_journal();
-        let pace = self.pace(life);
-        let ask = Arc::clone(&pace.ask);
-        journal.set_on_work(Box::new(move || ask()));
-        let surroundings = Surroundings {
+        self.check_recovered_journal();
+        if std::mem::take(&mut self.accepts_loss) {
+            journal.accept_loss()?;
+        }
+        let disk_scheduler = self.new_disk_scheduler(incarnation);
+        let schedule = Arc::clone(&disk_scheduler.schedule);
+        journal.set_on_work(Box::new(move || schedule()));
+        let environment = Environment {
             journal: journal.clone(),
             tables: Arc::new(self.tables.clone()),
-            blobs: Blobs::new(Arc::new(OneFolder(Arc::new(self.blobs.clone()))), None),
-            raft: self.settings.raft(self.index),
-            clock: Arc::clone(&self.wall) as Arc<dyn node::Clock>,
-            entropy: Arc::new(SeededEntropy::new(self.dice.number())),
-            plane: Arc::new(VirtualPlane {
+            blobs: BlobStore::new(Arc::new(SingleBlobDir(Arc::new(self.blobs.clone()))), None),
+            raft: self.settings.raft_config(self.index),
+            clock: Arc::clone(&self.wall_clock) as Arc<dyn node::Clock>,
+            entropy: Arc::new(crate::salts::RecordingEntropy(SeededEntropy::new(
+                self.rng.next_u64(),
+            ))),
+            transport: Arc::new(SimPeerNetwork {
                 node: self.index,
                 nodes: self.settings.nodes,
-                wire: self.wire.clone(),
+                network: self.network.clone(),
             }),
-            outgoing: Arc::new(node::NoOutgoing),
+            outgoing: Arc::new(node::NoPushHttpClient),
             mailboxes: self.settings.mailboxes,
-            digests: TEMPO,
+            digest_schedule: DIGEST_SCHEDULE,
         };
-        let host = Host::open(self.config(), surroundings, CancellationToken::new())
-            .expect("the settings of a seed are legal");
-        let (handler, view) = (host.handler(), host.view());
+        let host = EmbeddedNode::open(self.config(), environment, CancellationToken::new())
+            .expect("the generated settings are valid");
+        let (handler, view) = (host.peer_handler(), host.view());
         let front = Arc::new(Mutex::new(None));
-        let exited = Arc::new(Mutex::new(None));
-        let (slot, reason) = (Arc::clone(&front), Arc::clone(&exited));
+        let exit_reason = Arc::new(Mutex::new(None));
+        let (front_slot, reason) = (Arc::clone(&front), Arc::clone(&exit_reason));
         runtime.spawn(async move {
-            let error = host.run(move |front| *slot.lock() = Some(front)).await;
+            let error = host.run(move |front| *front_slot.lock() = Some(front)).await;
             *reason.lock() = Some(error.to_string());
         });
         drop(guard);
-        let base = runtime.block_on(async { Instant::now() });
-        let ports = BTreeMap::new();
-        Ok(Up {
+        let start_instant = runtime.block_on(async { Instant::now() });
+        let connections = BTreeMap::new();
+        Ok(NodeProcess {
             runtime,
-            base,
-            since: now,
-            life,
+            start_instant,
+            started_at: now,
+            incarnation,
             handler,
             view,
             front,
             journal,
-            exited,
-            pace,
-            ports,
+            exit_reason,
+            disk_scheduler,
+            connections,
         })
     }
 
-    /// A journal that was opened has made durable what it found, and has left out nothing that a damaged file held.
-    fn judge_journal(&mut self) {
-        let held = self.held.take();
-        let Some(seen) = self.disk.seen().filter(|seen| !seen.groups.is_empty()) else { return };
-        let durable = self.disk.seen_on_platter().map(|durable| durable.groups);
-        if durable.as_ref() != Some(&seen.groups) {
-            let what = "adopted: what a start took over is not on the platter";
-            self.broken.push(what.to_owned());
+    /// Checks that opening the journal made everything that it recovered durable, and silently
+    /// dropped no entries of a corrupted file.
+    fn check_recovered_journal(&mut self) {
+        let before = self.before_corruption.take();
+        let Some(recovered) =
+            self.disk.journal_summary().filter(|recovered| !recovered.groups.is_empty())
+        else {
+            return;
+        };
+        let durable = self.disk.durable_journal_summary().map(|durable| durable.groups);
+        if durable.as_ref() != Some(&recovered.groups) {
+            let violation = "adopted: the recovered journal contents are not durable";
+            self.startup_violations.push(violation.to_owned());
         }
-        let end = |seen: &JournalSeen, group| {
-            seen.groups.get(&group).and_then(|group| group.last).map(|last| last.index)
+        let last_index = |recovered: &JournalSummary, group| {
+            recovered.groups.get(&group).and_then(|group| group.last).map(|last| last.index)
         };
-        let shorter = |held: &JournalSeen| {
-            held.groups.keys().any(|group| end(&seen, *group) < end(held, *group))
+        let lost_entries = |before: &JournalSummary| {
+            before
+                .groups
+                .keys()
+                .any(|group| last_index(&recovered, *group) < last_index(before, *group))
         };
-        if held.is_some_and(|held| shorter(&held)) {
-            let what = "damage: a start went on without what a damaged journal held";
-            self.broken.push(what.to_owned());
+        if before.is_some_and(|before| lost_entries(&before)) {
+            let violation =
+                "damage: the node started without entries that its corrupted journal contained";
+            self.startup_violations.push(violation.to_owned());
         }
     }
 
-    /// A bit decays of what the journal wrote before its last batch: the next start must refuse. Which bit is told.
-    pub(crate) fn rot(&mut self) -> Option<String> {
-        self.held = self.disk.seen();
-        let what = self.disk.rot();
-        self.held = self.held.take().filter(|_| what.is_some());
-        what
+    /// Flips a bit of the journal before its last batch, so the next startup must fail. Returns the
+    /// location.
+    pub(crate) fn corrupt_earlier_batch(&mut self) -> Option<String> {
+        self.before_corruption = self.disk.journal_summary();
+        let location = self.disk.corrupt_earlier_batch();
+        self.before_corruption = self.before_corruption.take().filter(|_| location.is_some());
+        location
     }
 
-    /// Has the journal's work done some time after it is asked for.
-    fn pace(&mut self, life: u64) -> Pace {
-        let asked = Arc::new(Mutex::new(false));
-        let pending = Arc::clone(&asked);
-        let (wire, node, slow) = (self.wire.clone(), self.index, Arc::clone(&self.disk_slow));
-        let dice = Mutex::new(Dice::new(self.dice.number(), "barrier"));
-        let (min, max) = self.settings.barrier;
-        let ask = Arc::new(move || {
+    /// Creates a scheduler that runs each step of journal work after a random disk latency.
+    fn new_disk_scheduler(&mut self, incarnation: u64) -> DiskScheduler {
+        let is_scheduled = Arc::new(Mutex::new(false));
+        let pending = Arc::clone(&is_scheduled);
+        let (network, node, slowdown) =
+            (self.network.clone(), self.index, Arc::clone(&self.disk_slowdown));
+        let rng = Mutex::new(SeededRng::new(self.rng.next_u64(), "barrier"));
+        let (min, max) = self.settings.fsync_latency;
+        let schedule = Arc::new(move || {
             if !std::mem::replace(&mut *pending.lock(), true) {
-                let after = dice.lock().skewed(min, max) * *slow.lock();
-                wire.disk_step(node, life, after);
+                let latency = rng.lock().skewed(min, max) * *slowdown.lock();
+                network.schedule_disk_step(node, incarnation, latency);
             }
         });
-        Pace { asked, ask }
+        DiskScheduler { is_scheduled, schedule }
     }
 
     fn config(&self) -> Config {
-        let text = self.settings.node_file(self.index);
-        Config::parse(&text, std::path::Path::new("/")).expect("the simulation writes legal files")
+        let text = self.settings.config_file(self.index);
+        Config::parse(&text, std::path::Path::new("/")).expect("the generated config file is valid")
     }
 
-    /// Ends the process at once.
-    pub(crate) fn end(&mut self, end: End) {
-        let Some(up) = self.up.take() else { return };
-        match end {
-            End::Kill => {
+    /// Ends the process immediately. A random number of unflushed table batches survive.
+    pub(crate) fn crash(&mut self, kind: CrashKind) {
+        let Some(process) = self.process.take() else { return };
+        match kind {
+            CrashKind::Kill => {
                 self.disk.kill();
                 self.blobs = self.blobs.kill();
             }
-            End::Power(seed) => {
+            CrashKind::PowerLoss(seed) => {
                 self.disk.lose_power(seed);
                 self.blobs = self.blobs.power_loss(seed);
             }
         }
         let unflushed = self.tables.unflushed() as u64;
-        let kept = self.dice.below(unflushed + 1);
-        self.tables = self.tables.crash(usize::try_from(kept).expect("a count in memory"));
-        self.state = State::Down;
-        self.wire.ended(self.index, end == End::Kill);
-        drop(up);
+        let surviving = self.rng.below(unflushed + 1);
+        self.tables =
+            self.tables.crash(usize::try_from(surviving).expect("the count fits in usize"));
+        self.state = ServerState::Down;
+        self.network.on_process_exit(self.index, kind == CrashKind::Kill);
+        drop(process);
     }
 
-    /// Stops the process where it stands, or lets it go on.
-    pub(crate) fn pause(&mut self, pause: bool) {
-        match (pause, &self.state) {
-            (true, State::Up) => self.state = State::Paused,
-            (false, State::Paused) => {
-                self.state = State::Up;
-                if let Some(up) = &self.up {
-                    // The clock went on while nobody looked.
-                    let behind = up.behind(self.wire.now());
-                    up.runtime.block_on(async { tokio::time::advance(behind).await });
+    /// Pauses or resumes the process.
+    pub(crate) fn set_paused(&mut self, paused: bool) {
+        match (paused, &self.state) {
+            (true, ServerState::Up) => self.state = ServerState::Paused,
+            (false, ServerState::Paused) => {
+                self.state = ServerState::Up;
+                if let Some(process) = &self.process {
+                    // Time passed during the pause, so jump the runtime's clock forward.
+                    let lag = process.clock_lag(self.network.now());
+                    process.runtime.block_on(async { tokio::time::advance(lag).await });
                 }
             }
             _ => {}
         }
     }
 
-    /// Runs until the present of the world; why the process has stopped by itself, if it has.
-    pub(crate) fn run(&mut self) -> Option<String> {
-        let up = self.up.as_ref().filter(|_| self.state == State::Up)?;
-        let behind = up.behind(self.wire.now());
-        if !behind.is_zero() {
-            up.runtime.block_on(async { tokio::time::sleep(behind).await });
+    /// Runs the node's tasks up to the world's current time. Returns the reason if the process has
+    /// exited by itself.
+    pub(crate) fn run_until_now(&mut self) -> Option<String> {
+        let process = self.process.as_ref().filter(|_| self.state == ServerState::Up)?;
+        let lag = process.clock_lag(self.network.now());
+        if !lag.is_zero() {
+            process.runtime.block_on(async { tokio::time::sleep(lag).await });
         }
-        up.exited.lock().take()
+        process.exit_reason.lock().take()
     }
 
-    /// Whether clients are served.
+    /// Returns whether the node serves clients.
     pub(crate) fn is_ready(&self) -> bool {
-        self.state == State::Up && self.up.as_ref().is_some_and(|up| up.front.lock().is_some())
+        self.state == ServerState::Up
+            && self.process.as_ref().is_some_and(|process| process.front.lock().is_some())
     }
 
-    /// In which life it is.
-    pub(crate) fn life(&self) -> Option<u64> {
-        self.up.as_ref().map(|up| up.life)
+    /// Whether the process has run for `time` and still has groups with a suspect log.
+    pub(crate) fn is_suspect_after(&self, time: Time) -> bool {
+        let has_run = |process: &&NodeProcess| self.network.now() >= process.started_at + time;
+        self.process
+            .as_ref()
+            .filter(has_run)
+            .is_some_and(|process| !process.journal.suspect_groups().is_empty())
     }
 
-    /// Has something done by the node, whatever comes of it.
+    /// Returns the incarnation number of the process, if there is one.
+    pub(crate) fn incarnation(&self) -> Option<u64> {
+        self.process.as_ref().map(|process| process.incarnation)
+    }
+
+    /// Spawns a task on the node's runtime and discards its result.
     pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) {
-        if let Some(up) = &self.up {
-            up.runtime.spawn(work);
+        if let Some(process) = &self.process {
+            process.runtime.spawn(work);
         }
     }
 
-    /// Asks over REST, once; the answer will be in the slot. `None`: nobody serves.
-    pub(crate) fn ask(&self, path: &str, token: &str) -> Option<Slot> {
-        let front = self.up.as_ref().filter(|_| self.is_ready())?.front.lock().clone()?;
-        let answer = front.ask(("GET", path), token, String::new());
-        let slot = Slot::default();
-        let place = Arc::clone(&slot);
+    /// Sends one GET request, and returns the slot that will receive the response. Returns `None`
+    /// if the node is not ready.
+    pub(crate) fn rest_get(&self, path: &str, token: &str) -> Option<ResponseSlot> {
+        let front = self.process.as_ref().filter(|_| self.is_ready())?.front.lock().clone()?;
+        let response = front.request(("GET", path), token, String::new());
+        let slot = ResponseSlot::default();
+        let task_slot = Arc::clone(&slot);
         self.spawn(async move {
-            let answer = answer.await;
-            *place.lock() = Some(answer);
+            let response = response.await;
+            *task_slot.lock() = Some(response);
         });
         Some(slot)
     }
 
-    /// An observer's eyes.
-    pub(crate) fn view(&self) -> Option<&HostView> {
-        self.up.as_ref().map(|up| &up.view)
+    /// Returns a view of the node's internal state, if there is a process.
+    pub(crate) fn view(&self) -> Option<&NodeView> {
+        self.process.as_ref().map(|process| &process.view)
     }
 
-    /// Something reaches the node. A process that stands still gets it later, so the caller asks first.
-    pub(crate) fn take(&mut self, what: Arrival) {
+    /// Delivers an event to the node. The caller must hold back events while the node is paused.
+    pub(crate) fn deliver(&mut self, event: NodeEvent) {
         let index = self.index;
-        let wire = self.wire.clone();
-        let Some(up) = self.up.as_mut() else { return };
-        let _guard = up.runtime.enter();
-        match what {
-            Arrival::Call { from, lane, request, call } => {
-                let mut answer = up.handler.call(from as u64 + 1, lane, request);
-                let number = if lane == Lane::Raft { 0 } else { 1 };
-                if let Some(result) = answer.as_mut().now_or_never() {
-                    wire.answer((index, from), number, call, result.map_err(PeerError::Refused));
+        let network = self.network.clone();
+        let Some(process) = self.process.as_mut() else { return };
+        let _guard = process.runtime.enter();
+        match event {
+            NodeEvent::Call { from, lane, request, call } => {
+                let mut response = process.handler.call(from as u64 + 1, lane, request);
+                let lane_number = if lane == Lane::Raft { 0 } else { 1 };
+                if let Some(result) = response.as_mut().now_or_never() {
+                    network.respond(
+                        (index, from),
+                        lane_number,
+                        call,
+                        result.map_err(PeerError::Refused),
+                    );
                     return;
                 }
-                up.runtime.spawn(async move {
-                    let result = answer.await.map_err(PeerError::Refused);
-                    wire.answer((index, from), number, call, result);
+                process.runtime.spawn(async move {
+                    let result = response.await.map_err(PeerError::Refused);
+                    network.respond((index, from), lane_number, call, result);
                 });
             }
-            Arrival::Bulk { from, header, chunks, call } => {
+            NodeEvent::Bulk { from, header, chunks, call } => {
                 let chunks = UnboundedReceiverStream::new(chunks).boxed();
-                let answer = up.handler.bulk(from as u64 + 1, header, chunks);
-                up.runtime.spawn(async move {
-                    let result = answer.await.map_err(PeerError::Refused);
-                    wire.answer((index, from), 2, call, result);
+                let response = process.handler.bulk(from as u64 + 1, header, chunks);
+                process.runtime.spawn(async move {
+                    let result = response.await.map_err(PeerError::Refused);
+                    network.respond((index, from), 2, call, result);
                 });
             }
-            Arrival::DiskStep => up.disk_step(),
-            Arrival::Frame { link, frame } => {
-                if let Some(port) = up.ports.get(&link) {
-                    // The session may have ended; then the device is about to hear of it.
-                    let _ = port.send(frame);
+            NodeEvent::DiskStep => process.disk_step(),
+            NodeEvent::Frame { conn, frame } => {
+                if let Some(frame_tx) = process.connections.get(&conn) {
+                    // The session may have ended; the device is then about to be notified.
+                    let _ = frame_tx.send(frame);
                 }
             }
-            Arrival::Hangup { link } => {
-                up.ports.remove(&link);
+            NodeEvent::Disconnect { conn } => {
+                process.connections.remove(&conn);
             }
-            Arrival::Knock(knock) => up.open(knock, index, wire),
-            Arrival::Settled { call, result } => wire.settle(call, result),
+            NodeEvent::Client(request) => process.serve_client(request, index, network),
+            NodeEvent::DeferredResponse { call, result } => network.complete_call(call, result),
         }
     }
 }
 
-impl Up {
-    fn behind(&self, now: Time) -> Duration {
-        let passed = self.runtime.block_on(async { Instant::now() }) - self.base;
-        Duration::from_micros(now - self.since).saturating_sub(passed)
+impl NodeProcess {
+    fn clock_lag(&self, now: Time) -> Duration {
+        let elapsed = self.runtime.block_on(async { Instant::now() }) - self.start_instant;
+        Duration::from_micros(now - self.started_at).saturating_sub(elapsed)
     }
 
-    /// One batch or one chore; the next one follows while there is any.
+    /// Writes one batch or does one maintenance task, and schedules another step if there was work.
     fn disk_step(&self) {
-        *self.pace.asked.lock() = false;
+        *self.disk_scheduler.is_scheduled.lock() = false;
         if self.journal.step() {
-            (self.pace.ask)();
+            (self.disk_scheduler.schedule)();
         }
     }
 }
 
-fn runtime(seed: u64) -> Runtime {
+fn build_runtime(seed: u64) -> Runtime {
     let mut builder = Builder::new_current_thread();
     builder.enable_time().start_paused(true);
     #[cfg(tokio_unstable)]
     builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
     let _ = seed;
-    builder.build().expect("a runtime without IO needs nothing")
+    builder.build().expect("a runtime without IO always builds")
 }
 
-fn identity(index: usize) -> [u8; 16] {
+fn journal_identity(index: usize) -> [u8; 16] {
     let mut identity = *b"simulation------";
     identity[15] = u8::try_from(index).unwrap_or(u8::MAX);
     identity
 }
 
-/// Keeps a device informed that its link is gone, whatever ended it.
-pub(crate) fn gone(wire: &Wire, node: usize, device: usize, link: u64) {
-    wire.to_device(node, device, Heard::Gone { link });
+/// Notifies a device that its connection has closed.
+pub(crate) fn notify_closed(network: &SimNetwork, node: usize, device: usize, conn: u64) {
+    network.send_to_device(node, device, DeviceEvent::Closed { conn });
 }

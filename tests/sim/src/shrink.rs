@@ -1,15 +1,18 @@
-//! A smaller plan that breaks the same promise: without faults, then with fewer devices, then shorter.
+//! Shrinks a failing plan while it shows the same kind of violation: first removes faults, then
+//! devices, then shortens the run.
 
-use crate::run::{Report, faults, run};
-use crate::swarm::Plan;
+use crate::run::{Report, describe_faults, run};
+use crate::settings::Plan;
 
-/// Runs that a shrinking may cost.
+/// The maximum number of runs spent on shrinking one plan.
 const RUNS_MAX: usize = 200;
 
-/// Makes a failing plan small. Tells of each success.
-pub fn shrink(plan: &Plan, tell: &mut dyn FnMut(&Report)) -> Option<Report> {
+/// Shrinks a failing plan, and calls `on_progress` for each smaller one that still fails.
+///
+/// Returns the report of the smallest plan found, or `None` if `plan` does not fail.
+pub fn shrink(plan: &Plan, on_progress: &mut dyn FnMut(&Report)) -> Option<Report> {
     let first = run(plan, false);
-    if !first.is_broken() {
+    if !first.has_violations() {
         return None;
     }
     let mut best = first;
@@ -20,21 +23,22 @@ pub fn shrink(plan: &Plan, tell: &mut dyn FnMut(&Report)) -> Option<Report> {
             return false;
         }
         let report = run(&smaller, false);
-        let same = report.is_broken() && kind(&report) == kind(best);
+        let same = report.has_violations() && violation_kind(&report) == violation_kind(best);
         if same {
-            tell(&report);
+            on_progress(&report);
             *best = report;
         }
         same
     };
-    // Halves first, then one by one.
-    let all: Vec<usize> =
-        (0..faults(plan).len()).filter(|fault| !plan.without.contains(fault)).collect();
+    // Try removing faults in chunks, from half of them down to single ones.
+    let all: Vec<usize> = (0..describe_faults(plan).len())
+        .filter(|fault| !plan.skipped_faults.contains(fault))
+        .collect();
     let mut size = all.len().div_ceil(2);
     while size > 0 {
-        for some in all.chunks(size) {
+        for chunk in all.chunks(size) {
             let mut smaller = best.plan.clone();
-            smaller.without.extend(some);
+            smaller.skipped_faults.extend(chunk);
             attempt(&mut best, smaller);
         }
         size = if size == 1 { 0 } else { size.div_ceil(2) };
@@ -45,8 +49,8 @@ pub fn shrink(plan: &Plan, tell: &mut dyn FnMut(&Report)) -> Option<Report> {
             break;
         }
     }
-    for lasts_ms in [500, 1000, 2000, 4000, 8000] {
-        let smaller = Plan { lasts_ms, ..best.plan.clone() };
+    for fault_phase_ms in [500, 1000, 2000, 4000, 8000] {
+        let smaller = Plan { fault_phase_ms, ..best.plan.clone() };
         if attempt(&mut best, smaller) {
             break;
         }
@@ -54,9 +58,9 @@ pub fn shrink(plan: &Plan, tell: &mut dyn FnMut(&Report)) -> Option<Report> {
     Some(best)
 }
 
-/// Which promise was broken: the name of the first finding, without times and numbers.
-fn kind(report: &Report) -> String {
-    let first = report.broken.first().map_or("", String::as_str);
+/// Returns the first four words of the first violation, without times and numbers.
+fn violation_kind(report: &Report) -> String {
+    let first = report.violations.first().map_or("", String::as_str);
     let words = first.split(|c: char| !c.is_alphabetic()).filter(|word| word.len() > 2);
     words.take(4).collect::<Vec<_>>().join(" ")
 }

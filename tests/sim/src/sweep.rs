@@ -1,128 +1,121 @@
-//! Many seeds, several at once, and the line of the ledger that says what they came to.
+//! Runs a range of seeds in parallel and summarises the results.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::canaries::shows;
+use crate::canaries::has_signature;
 use crate::run::{Report, run};
-use crate::swarm::Plan;
+use crate::settings::Plan;
 
-/// One of so many seeds is run twice, and both runs must leave the same trace.
-const TWICE: u64 = 20;
+/// Seeds that are multiples of this run twice, to check that both runs give the same trace.
+const REPEAT_EVERY: u64 = 20;
 
-/// Which seeds.
+/// Which seeds a sweep runs, and what it looks for.
 #[derive(Clone, Debug)]
-pub struct Sweep {
-    /// The first.
+pub struct SweepOptions {
+    /// The first seed.
     pub from: u64,
-    /// How many.
+    /// The number of seeds.
     pub count: u64,
-    /// Runs at once.
+    /// The number of runs in parallel.
     pub jobs: usize,
-    /// Plans that are run before: whatever was found once.
-    pub kept: Vec<Plan>,
-    /// Ends with the first violation, or with the first that is looked for.
+    /// Whether to stop at the first run with a matching violation.
     pub fail_fast: bool,
-    /// Signs of the violation that is looked for; none: any.
-    pub signs: Vec<String>,
+    /// Substrings of which a matching violation must contain one. If empty, any violation matches.
+    pub signatures: Vec<String>,
 }
 
-impl Sweep {
-    /// Whether this run is one that was looked for.
+impl SweepOptions {
+    /// Returns whether the run has a violation that the sweep looks for.
     #[must_use]
-    pub fn finds(&self, report: &Report) -> bool {
-        report.is_broken() && (self.signs.is_empty() || shows(report, &self.signs))
+    pub fn matches(&self, report: &Report) -> bool {
+        report.has_violations()
+            && (self.signatures.is_empty() || has_signature(report, &self.signatures))
     }
 }
 
-/// What a sweep came to.
+/// The totals of a sweep.
 #[derive(Debug, Default)]
-pub struct Ledger {
-    /// Runs, without second ones.
+pub struct SweepSummary {
+    /// The number of runs, not counting repetitions.
     pub seeds: u64,
-    /// Of these with faults.
-    pub faulty: u64,
-    /// Faults that bit.
+    /// The number of runs in which a fault took effect.
+    pub runs_with_faults: u64,
+    /// The number of faults that took effect.
     pub faults: u64,
-    /// Operations that were judged.
+    /// The number of operations that the checkers analysed.
     pub operations: u64,
-    /// Sends that were acknowledged.
+    /// The number of acknowledged sends.
     pub acknowledged: u64,
-    /// Places on replicas whose epoch of keys was compared.
-    pub epochs: u64,
-    /// Virtual seconds.
+    /// The number of encrypted messages whose epoch was checked, summed over replicas.
+    pub epochs_checked: u64,
+    /// The total virtual time in seconds.
     pub virtual_s: u64,
-    /// Runs that were repeated, all of them the same.
+    /// The number of runs that were repeated and gave the same trace.
     pub repeated: u64,
-    /// Runs that do not count.
-    pub unknown: u64,
-    /// Runs with violations, by seed.
-    pub broken: BTreeMap<u64, Report>,
+    /// The number of inconclusive runs.
+    pub inconclusive: u64,
+    /// The reports of runs with violations, by seed.
+    pub failures: BTreeMap<u64, Report>,
 }
 
-impl Ledger {
-    fn add(&mut self, report: Report) {
+impl SweepSummary {
+    fn record(&mut self, report: Report) {
         self.seeds += 1;
-        self.faulty += u64::from(report.faults > 0);
+        self.runs_with_faults += u64::from(report.faults > 0);
         self.faults += report.faults;
         self.operations += report.operations;
         self.acknowledged += report.acknowledged;
-        self.epochs += report.epochs;
+        self.epochs_checked += report.epochs_checked;
         self.virtual_s += report.virtual_ms / 1000;
-        self.unknown += u64::from(!report.doubts.is_empty());
-        if report.is_broken() {
-            self.broken.insert(report.plan.seed, report);
+        self.inconclusive += u64::from(!report.inconclusive_reasons.is_empty());
+        if report.has_violations() {
+            self.failures.insert(report.plan.seed, report);
         }
     }
 
-    /// The line for the ledger.
+    /// Formats the totals as a row of the table in `docs/evidence/simulation.md`.
     #[must_use]
-    pub fn line(&self, commit: &str, from: u64) -> String {
-        let verdict = if self.broken.is_empty() {
+    pub fn table_row(&self, commit: &str, from: u64) -> String {
+        let verdict = if self.failures.is_empty() {
             "no violation".to_owned()
         } else {
-            format!("violations: {:?}", self.broken.keys().collect::<Vec<_>>())
+            format!("violations: {:?}", self.failures.keys().collect::<Vec<_>>())
         };
         format!(
             "| {commit} | {from}+{} | {} | {} | {} | {} | {} | {} | {} | {} | {verdict} |",
             self.seeds,
-            self.faulty,
+            self.runs_with_faults,
             self.faults,
             self.operations,
             self.acknowledged,
-            self.epochs,
+            self.epochs_checked,
             self.virtual_s,
             self.repeated,
-            self.unknown
+            self.inconclusive
         )
     }
 }
 
-/// Runs a sweep; `tell` hears of each run as it ends.
-pub fn sweep(what: &Sweep, tell: &(dyn Fn(&Report) + Sync)) -> Ledger {
-    let ledger = Mutex::new(Ledger::default());
+/// Runs a sweep, and calls `on_report` as each run ends.
+pub fn sweep(options: &SweepOptions, on_report: &(dyn Fn(&Report) + Sync)) -> SweepSummary {
+    let summary = Mutex::new(SweepSummary::default());
     let next = AtomicU64::new(0);
-    let total = what.count + what.kept.len() as u64;
+    let total = options.count;
     std::thread::scope(|scope| {
-        for _ in 0..what.jobs.max(1) {
+        for _ in 0..options.jobs.max(1) {
             scope.spawn(|| {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= total {
                         return;
                     }
-                    let plan = match what.kept.get(usize::try_from(number).unwrap_or(usize::MAX)) {
-                        Some(kept) => kept.clone(),
-                        None => Plan {
-                            seed: what.from + number - what.kept.len() as u64,
-                            ..Plan::default()
-                        },
-                    };
-                    let report = checked(&plan, &ledger);
-                    tell(&report);
-                    let stop = what.fail_fast && what.finds(&report);
-                    lock(&ledger).add(report);
+                    let plan = Plan { seed: options.from + number, ..Plan::default() };
+                    let report = run_with_determinism_check(&plan, &summary);
+                    on_report(&report);
+                    let stop = options.fail_fast && options.matches(&report);
+                    lock(&summary).record(report);
                     if stop {
                         next.store(total, Ordering::Relaxed);
                     }
@@ -130,23 +123,25 @@ pub fn sweep(what: &Sweep, tell: &(dyn Fn(&Report) + Sync)) -> Ledger {
             });
         }
     });
-    ledger.into_inner().unwrap_or_else(PoisonError::into_inner)
+    summary.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn lock(ledger: &Mutex<Ledger>) -> std::sync::MutexGuard<'_, Ledger> {
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(summary: &Mutex<SweepSummary>) -> std::sync::MutexGuard<'_, SweepSummary> {
+    summary.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn checked(plan: &Plan, ledger: &Mutex<Ledger>) -> Report {
+fn run_with_determinism_check(plan: &Plan, summary: &Mutex<SweepSummary>) -> Report {
     let mut report = run(plan, false);
-    if plan.seed.is_multiple_of(TWICE) {
-        let again = run(plan, false);
-        if again.hash == report.hash {
-            lock(ledger).repeated += 1;
+    if plan.seed.is_multiple_of(REPEAT_EVERY) {
+        let rerun = run(plan, false);
+        if rerun.trace_hash == report.trace_hash {
+            lock(summary).repeated += 1;
         } else {
-            let what =
-                format!("not deterministic: traces {:016x} and {:016x}", report.hash, again.hash);
-            report.broken.push(what);
+            let violation = format!(
+                "not deterministic: traces {:016x} and {:016x}",
+                report.trace_hash, rerun.trace_hash
+            );
+            report.violations.push(violation);
         }
     }
     report

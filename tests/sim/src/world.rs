@@ -1,135 +1,150 @@
-//! The world of one run: nodes, devices, the wire between them, and time. Phases: a cluster forms, people sign in, faults
-//! and work at once, everything is healed, everything drains, every replica is read.
+//! The simulated world of one run: nodes, devices, the network and the clock.
 //!
-//! Law: what happens is a function of the plan. Nodes take their turns in order, events in the order of their times.
+//! A run has these phases: the cluster forms, devices sign in, faults and workload run together,
+//! all faults are healed, the workload drains, and every replica is read.
+//!
+//! Invariant: a run is a function of its plan. Nodes run in index order, and events in time order.
 
 mod changes;
-mod finale;
-mod keys;
-mod laws;
-mod mending;
-mod reading;
-mod watch;
+mod epochs;
+mod final_queries;
+mod final_read;
+mod monitor;
+mod nemesis;
+#[cfg(test)]
+mod scenarios;
+mod violations;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chat::{ConversationId, UserId};
-use checkers::{F, Phase};
+use checkers::{FaultPhase, OpValue};
 
-use crate::book::Book;
-use crate::chance;
-use crate::device::{Around, Device, LINKS, To, user_name};
-use crate::faults::Planned;
-use crate::server::{End, Server, State, door::Knock};
-use crate::swarm::{Mood, Plan, Settings};
-use crate::wire::{Arrival, Event, HEARTBEAT, Heard, MS, SECOND, Time, Wire};
+use crate::device::{CONN_ID_STRIDE, Device, DeviceContext, Recipient, user_name};
+use crate::faults::ScheduledFault;
+use crate::network::{
+    DeviceEvent, Event, HEARTBEAT_INTERVAL, MS, NodeEvent, SECOND, SimNetwork, Time,
+};
+use crate::os_random;
+use crate::run_log::RunLog;
+use crate::server::{CrashKind, Server, ServerState, client_requests::ClientRequest};
+use crate::settings::{FaultMode, Settings};
 
-pub(crate) use finale::Slot;
-use watch::Watch;
+pub(crate) use final_queries::ResponseSlot;
+use monitor::InvariantMonitor;
 
-/// A cluster that has not formed, or people who could not sign in, by then never will.
-const BEGIN_MAX: Time = 60 * SECOND;
-/// How long after healing everything may take to drain. Several elections of the slowest settings.
-const DRAIN_MAX: Time = 90 * SECOND;
-/// Work goes on for so long after everything was healed.
-const BUSY_AFTER_HEAL: Time = 3 * SECOND;
-/// A cluster that tells nobody anything new for so long has nothing more to tell.
-const QUIET: Time = 3 * SECOND;
-/// How many entries a replica may be behind when everything is quiet.
+/// The time allowed for the cluster to form, and again for all devices to sign in.
+const STARTUP_TIMEOUT: Time = 60 * SECOND;
+/// The time allowed for draining after healing: several elections with the slowest settings.
+const DRAIN_TIMEOUT: Time = 90 * SECOND;
+/// How long the workload continues after all faults are healed.
+const WORKLOAD_AFTER_HEAL: Time = 3 * SECOND;
+/// The cluster is drained once no device has received anything new, and no replica has lagged, for
+/// this long.
+const QUIET_PERIOD: Time = 3 * SECOND;
+/// How many entries a replica may lag and still count as caught up.
 const LAG_MAX: u64 = 8;
-/// A drain that takes longer is worth a note.
-const DRAIN_SLOW: Time = 20 * SECOND;
-/// A process that stopped by itself is started again after so long.
-const RESTART_AFTER: Time = 500 * MS;
+/// A drain that takes longer is noted in the report.
+const SLOW_DRAIN_THRESHOLD: Time = 20 * SECOND;
+/// The delay before a process that exited by itself is restarted.
+const RESTART_DELAY: Time = 500 * MS;
 
-/// See the module.
+/// All state of one run.
 pub(crate) struct World {
     pub(crate) settings: Arc<Settings>,
-    pub(crate) wire: Wire,
+    pub(crate) network: SimNetwork,
     pub(crate) servers: Vec<Server>,
     devices: Vec<Device>,
-    pub(crate) book: Book,
+    pub(crate) run_log: RunLog,
     now: Time,
-    busy: bool,
-    /// Calls for a node that stands still.
-    held: Vec<(usize, u64, Arrival)>,
-    /// Faults that are at work, with the number of each and when they end.
-    active: Vec<(Time, usize, Planned)>,
-    /// Nodes to start, and when.
-    starts: Vec<(Time, usize)>,
-    /// Machines and processes that end when their disk has done so much more, when at the latest, and how.
-    failing: Vec<(Time, usize, End)>,
-    next_beat: Vec<Time>,
-    watch: Watch,
+    workload_active: bool,
+    /// Events for paused nodes: (node, incarnation, event).
+    deferred_events: Vec<(usize, u64, NodeEvent)>,
+    /// The faults in effect: (end time, fault number, fault).
+    active_faults: Vec<(Time, usize, ScheduledFault)>,
+    /// Scheduled node starts: (time, node).
+    pending_starts: Vec<(Time, usize)>,
+    /// Nodes that crash after a few more disk operations: (latest crash time, node, kind).
+    pending_crashes: Vec<(Time, usize, CrashKind)>,
+    next_heartbeat: Vec<Time>,
+    monitor: InvariantMonitor,
     pub(crate) notes: Vec<String>,
-    pub(crate) bitten: u64,
-    /// When replicas last differed in how far they are.
-    agreed: Time,
-    /// Epoch and last handshake of encrypted conversations as each node told them when all was at rest.
-    standings: Option<BTreeMap<(usize, ConversationId), (u64, u64)>>,
+    pub(crate) faults_applied: u64,
+    /// When a replica was last seen lagging.
+    last_lag_at: Time,
+    /// The epoch and last handshake seq that each node reported for each encrypted conversation
+    /// after the drain.
+    reported_epochs: Option<BTreeMap<(usize, ConversationId), (u64, u64)>>,
 }
 
 impl World {
-    pub(crate) fn new(plan: &Plan, traced: bool) -> Self {
-        chance::seed(plan.seed);
-        let settings = Arc::new(Settings::of(plan));
-        let wire = Wire::new(plan.seed, settings.nodes, settings.delays, traced);
+    pub(crate) fn new(settings: Settings, traced: bool) -> Self {
+        os_random::seed_thread(settings.seed);
+        let settings = Arc::new(settings);
+        let network = SimNetwork::new(settings.seed, settings.nodes, settings.delays, traced);
         let servers = (0..settings.nodes)
-            .map(|index| Server::new(index, Arc::clone(&settings), wire.clone()))
+            .map(|index| Server::new(index, Arc::clone(&settings), network.clone()))
             .collect();
-        let book = Book::default();
-        let devices = (0..settings.devices + settings.twins)
-            .map(|index| Device::new(index, &settings, &book))
+        let run_log = RunLog::default();
+        let devices = (0..settings.devices + settings.second_connections)
+            .map(|index| Device::new(index, &settings, &run_log))
             .collect();
         Self {
-            next_beat: (0..settings.nodes as u64).map(|node| node * 7 * MS).collect(),
-            watch: Watch::default(),
+            next_heartbeat: (0..settings.nodes as u64).map(|node| node * 7 * MS).collect(),
+            monitor: InvariantMonitor::default(),
             servers,
             devices,
-            book,
-            wire,
+            run_log,
+            network,
             settings,
             now: 0,
-            busy: false,
-            held: Vec::new(),
-            active: Vec::new(),
-            starts: Vec::new(),
-            failing: Vec::new(),
+            workload_active: false,
+            deferred_events: Vec::new(),
+            active_faults: Vec::new(),
+            pending_starts: Vec::new(),
+            pending_crashes: Vec::new(),
             notes: Vec::new(),
-            bitten: 0,
-            agreed: 0,
-            standings: None,
+            faults_applied: 0,
+            last_lag_at: 0,
+            reported_epochs: None,
         }
     }
 
-    /// Runs all phases.
+    /// Runs all phases, with the faults of its settings.
     pub(crate) fn run(&mut self) {
+        self.run_with(Self::run_fault_phase);
+    }
+
+    /// Runs all phases, with `script` as the fault phase.
+    fn run_with(&mut self, script: impl FnOnce(&mut Self)) {
         self.servers.iter_mut().for_each(Server::start);
         let ready = |world: &Self| world.servers.iter().all(Server::is_ready);
-        if !self.until(BEGIN_MAX, ready) {
-            self.book.broken(self.now, "the cluster did not form");
+        if !self.run_until(STARTUP_TIMEOUT, ready) {
+            self.run_log.record_violation(self.now, "the cluster did not form");
             return;
         }
-        let late = self.settings.latecomers;
-        let there = |device: &Device| device.is_signed_in() && (late || device.has_caught_up());
-        if !self.until(self.now + BEGIN_MAX, |world| world.devices.iter().all(there)) {
-            self.book.broken(self.now, "not everybody could sign in");
+        let late = self.settings.late_connections;
+        let is_online = |device: &Device| device.is_signed_in() && (late || device.has_caught_up());
+        if !self.run_until(self.now + STARTUP_TIMEOUT, |world| world.devices.iter().all(is_online))
+        {
+            self.run_log.record_violation(self.now, "not all devices could sign in");
             return;
         }
-        self.acquaint();
-        self.say("faults begin");
-        self.busy = true;
-        self.trouble();
-        self.say("healing");
+        self.set_up_conversations();
+        self.trace("faults begin");
+        self.workload_active = true;
+        script(self);
+        self.trace("healing");
         self.heal();
         self.drain();
-        self.read_all();
-        self.keys_were_compared();
+        self.read_all_replicas();
+        self.check_epochs_were_checked();
     }
 
-    /// Who speaks with whom, and which groups there are.
-    fn acquaint(&mut self) {
+    /// Records the direct conversations, gives each device its lanes, and queues the groups to
+    /// create.
+    fn set_up_conversations(&mut self) {
         let settings = Arc::clone(&self.settings);
         let groups: Vec<String> = (0..settings.groups).map(|group| format!("g{group}")).collect();
         let now = self.now;
@@ -137,105 +152,121 @@ impl World {
         for one in 0..users {
             for other in one + 1..users {
                 let names = (user_name(one), user_name(other));
-                let parse = |name: &str| UserId::parse(name).expect("a legal name");
+                let parse = |name: &str| UserId::parse(name).expect("a valid name");
                 let id = ConversationId::direct(&parse(&names.0), &parse(&names.1));
-                let c = self.book.conversation(id);
-                let members =
-                    vec![self.book.recorder().user(&names.0), self.book.recorder().user(&names.1)];
-                let by = self.book.device(&names.0, 1000 + one as u64);
-                self.book
-                    .made(now, F::Create { c, by, members, direct: true, all: true, error: None });
+                let conv = self.run_log.conversation_ref(id);
+                let members = vec![
+                    self.run_log.recorder().user(&names.0),
+                    self.run_log.recorder().user(&names.1),
+                ];
+                let by = self.run_log.device_ref(&names.0, 1000 + one as u64);
+                self.run_log.record_completed(
+                    now,
+                    OpValue::Create {
+                        conv,
+                        by,
+                        members,
+                        direct: true,
+                        history_visible: true,
+                        error: None,
+                    },
+                );
             }
         }
         for device in self.devices.iter_mut().take(settings.devices) {
             let own = device.user.clone();
-            let all = (0..users).map(|user| UserId::parse(&user_name(user)).expect("a legal name"));
+            let all = (0..users).map(|user| UserId::parse(&user_name(user)).expect("a valid name"));
             for other in all.filter(|other| *other != own) {
-                device.add_lane(To::User(other), &settings, &self.book);
+                device.add_lane(Recipient::User(other), &settings, &self.run_log);
             }
             if users == settings.users {
                 for group in &groups {
-                    device.add_lane(To::Group(group.clone()), &settings, &self.book);
+                    device.add_lane(Recipient::Group(group.clone()), &settings, &self.run_log);
                 }
             }
         }
         if users == settings.users {
-            self.devices[0].desk.to_make = groups;
-            self.devices[0].desk.changes = settings.changes_members;
+            self.devices[0].group_admin.to_create = groups;
+            self.devices[0].group_admin.changes_members = settings.changes_members;
         }
     }
 
-    /// The phase with faults.
-    fn trouble(&mut self) {
-        let began = self.now;
-        let mut planned: Vec<(usize, Planned)> =
+    fn run_fault_phase(&mut self) {
+        let started = self.now;
+        let mut planned: Vec<(usize, ScheduledFault)> =
             self.settings.faults.iter().cloned().enumerate().collect();
-        // The first is last; of one moment, in the order of their numbers.
+        // Sorted so that `pop` yields the earliest fault, and simultaneous ones in the order of
+        // their numbers.
         planned.reverse();
         planned.sort_by_key(|(_, fault)| std::cmp::Reverse(fault.at));
-        let end = began + self.settings.faults_last;
+        let end = started + self.settings.fault_phase;
         while self.now < end {
-            while planned.last().is_some_and(|(_, fault)| began + fault.at <= self.now) {
-                let (number, fault) = planned.pop().expect("there is one");
-                self.install(number, fault);
+            while planned.last().is_some_and(|(_, fault)| started + fault.at <= self.now) {
+                let (number, fault) = planned.pop().expect("checked by the loop condition");
+                self.inject_fault(number, fault);
             }
             self.step();
         }
     }
 
-    /// Runs until a condition holds; `false`: it did not in time.
-    fn until(&mut self, end: Time, holds: impl Fn(&Self) -> bool) -> bool {
-        while self.now < end {
+    /// Steps until `condition` holds. Returns `false` if the deadline passes first.
+    fn run_until(&mut self, deadline: Time, condition: impl Fn(&Self) -> bool) -> bool {
+        while self.now < deadline {
             self.step();
-            if holds(self) {
+            if condition(self) {
                 return true;
             }
         }
         false
     }
 
-    /// After healing: some more work, then none, then everything must have been answered and told.
+    /// Continues the workload briefly after healing, stops it, and waits until every request is
+    /// answered and every message delivered.
     fn drain(&mut self) {
-        let end = self.now + BUSY_AFTER_HEAL;
+        let end = self.now + WORKLOAD_AFTER_HEAL;
         while self.now < end {
             self.step();
         }
-        self.busy = false;
-        self.devices.iter_mut().for_each(|device| device.away_until = 0);
-        if self.too_much_lost() {
-            self.notes.push("a majority is lost for good: safety only".to_owned());
-            self.end_devices(false);
+        self.workload_active = false;
+        self.devices.iter_mut().for_each(|device| device.offline_until = 0);
+        if self.has_lost_quorum() {
+            self.notes.push(
+                "a majority of the nodes is permanently lost: only safety is checked".to_owned(),
+            );
+            self.finish_devices(false);
             return;
         }
         let drained = |world: &Self| {
-            world
-                .servers
-                .iter()
-                .all(|server| server.is_ready() || matches!(server.state, State::Lost(_)))
-                && world.devices.iter().all(Device::is_drained)
-                && world.agreed + QUIET < world.now
-                && world.devices.iter().all(|device| device.moved + QUIET < world.now)
+            world.servers.iter().all(|server| {
+                server.is_ready() || matches!(server.state, ServerState::Corrupted(_))
+            }) && world.devices.iter().all(Device::is_drained)
+                && world.last_lag_at + QUIET_PERIOD < world.now
+                && world
+                    .devices
+                    .iter()
+                    .all(|device| device.last_progress + QUIET_PERIOD < world.now)
         };
-        let began = self.now;
-        let done = self.until(began + DRAIN_MAX, drained);
-        if done && self.now > began + DRAIN_SLOW {
+        let started = self.now;
+        let done = self.run_until(started + DRAIN_TIMEOUT, drained);
+        if done && self.now > started + SLOW_DRAIN_THRESHOLD {
             self.notes.push(format!(
                 "slow: drained only {} s after healing",
-                (self.now - began + BUSY_AFTER_HEAL) / SECOND
+                (self.now - started + WORKLOAD_AFTER_HEAL) / SECOND
             ));
         }
         if !done {
-            self.not_drained();
+            self.record_drain_failure();
         }
-        self.end_devices(done);
+        self.finish_devices(done);
         if done {
-            self.finale();
+            self.run_final_queries();
         }
     }
 
-    /// Whether every replica that runs has applied about as much as the others: a little is always being written.
-    fn replicas_agree(&self) -> bool {
-        let mut most = BTreeMap::<u32, u64>::new();
+    /// Returns whether every running replica is within `LAG_MAX` entries of the most advanced one.
+    /// Exact equality is not required, because a little is always being written.
+    fn replicas_caught_up(&self) -> bool {
+        let mut highest_applied = BTreeMap::<u32, u64>::new();
         let groups: Vec<_> = self
             .servers
             .iter()
@@ -243,191 +274,209 @@ impl World {
             .flat_map(|view| view.groups())
             .collect();
         for group in &groups {
-            let known = most.entry(group.group).or_default();
-            *known = (*known).max(group.applied.unwrap_or(0));
+            let known = highest_applied.entry(group.group).or_default();
+            *known = (*known).max(group.applied_index.unwrap_or(0));
         }
-        groups.iter().all(|group| group.applied.unwrap_or(0) + LAG_MAX >= most[&group.group])
+        groups.iter().all(|group| {
+            group.applied_index.unwrap_or(0) + LAG_MAX >= highest_applied[&group.group]
+        })
     }
 
-    fn end_devices(&mut self, drained: bool) {
+    fn finish_devices(&mut self, drained: bool) {
         let mut devices = std::mem::take(&mut self.devices);
         for device in &mut devices {
-            let mut around = self.around();
+            let mut ctx = self.device_context();
             if drained {
-                device.finish(&mut around);
+                device.record_final_catch_up(&mut ctx);
             }
-            device.give_up(&mut around);
+            device.abandon_sends(&mut ctx);
         }
         self.devices = devices;
     }
 
-    fn around(&mut self) -> Around<'_> {
-        Around {
-            wire: &self.wire,
-            book: &mut self.book,
+    fn device_context(&mut self) -> DeviceContext<'_> {
+        DeviceContext {
+            network: &self.network,
+            run_log: &mut self.run_log,
             settings: &self.settings,
             now: self.now,
-            busy: self.busy,
+            workload_active: self.workload_active,
         }
     }
 
-    /// One step of time.
+    /// Advances time by one tick: updates faults, delivers due events, runs nodes and devices, and
+    /// checks invariants.
     fn step(&mut self) {
         self.now += self.settings.tick;
-        self.wire.0.lock().now = self.now;
-        self.mend();
-        while let Some(event) = self.wire.due() {
+        self.network.0.lock().now = self.now;
+        self.run_due_actions();
+        self.accept_loss_if_blocked();
+        while let Some(event) = self.network.pop_due() {
             self.dispatch(event);
         }
         for index in 0..self.servers.len() {
             let server = &mut self.servers[index];
-            server.wall.tick(self.now / MS);
-            if server.state == State::Up && self.now >= self.next_beat[index] {
-                self.next_beat[index] = self.now + HEARTBEAT;
-                self.wire.beat(index);
+            server.wall_clock.set_time(self.now / MS);
+            if server.state == ServerState::Up && self.now >= self.next_heartbeat[index] {
+                self.next_heartbeat[index] = self.now + HEARTBEAT_INTERVAL;
+                self.network.send_heartbeats(index);
             }
-            if server.state == State::Up {
-                self.wire.listen(index);
+            if server.state == ServerState::Up {
+                self.network.detect_dead_peers(index);
             }
-            if let Some(reason) = server.run() {
-                self.exited(index, &reason);
+            if let Some(reason) = server.run_until_now() {
+                self.on_node_exit(index, &reason);
             }
         }
         let mut devices = std::mem::take(&mut self.devices);
         for device in &mut devices {
-            let mut around = self.around();
-            device.tick(&mut around);
-            device.administer(&mut around);
+            let mut ctx = self.device_context();
+            device.tick(&mut ctx);
+            device.administer_groups(&mut ctx);
         }
         self.devices = devices;
-        self.open_lanes();
-        if !self.busy && !self.replicas_agree() {
-            self.agreed = self.now;
+        self.open_group_lanes();
+        if !self.workload_active && !self.replicas_caught_up() {
+            self.last_lag_at = self.now;
         }
-        self.watch.look(self.now, &self.servers, &mut self.book);
-        if self.watch.is_time_for_cursors(self.now) {
+        self.monitor.check_nodes(self.now, &self.servers, &mut self.run_log);
+        if self.monitor.is_time_for_cursors(self.now) {
             let conversations = self.conversations();
-            self.watch.cursors(self.now, &self.servers, &conversations, &mut self.book);
+            self.monitor.sample_cursors(self.now, &self.servers, &conversations, &mut self.run_log);
         }
-        for panic in crate::panics::take() {
-            // The engine panics when a follower has lost what it had acknowledged.
-            if self.watch.has_damage() && panic.contains("log reversion") {
+        for panic in crate::panics::take_captured() {
+            // openraft panics when a follower has lost entries that it had acknowledged.
+            if self.monitor.has_damage() && panic.contains("log reversion") {
                 self.notes.push(format!("panic: {panic}"));
             } else {
-                self.book.broken(self.now, format!("panic: {panic}"));
+                self.run_log.record_violation(self.now, format!("panic: {panic}"));
             }
         }
     }
 
-    fn open_lanes(&mut self) {
-        let made: Vec<String> = self
+    fn open_group_lanes(&mut self) {
+        let created: Vec<String> = self
             .devices
             .first()
             .into_iter()
-            .flat_map(|owner| owner.desk.made.keys().cloned())
+            .flat_map(|owner| owner.group_admin.groups.keys().cloned())
             .collect();
-        for group in made {
+        for group in created {
             self.devices.iter_mut().for_each(|device| device.open_lane(&group));
         }
     }
 
-    /// A process has stopped by itself: it is started again, as an operator's supervisor does.
-    fn exited(&mut self, index: usize, reason: &str) {
-        self.say(&format!("node {} stopped: {reason}", index + 1));
-        self.notes.push(format!("node {} stopped by itself: {reason}", index + 1));
-        self.watch.stopped(index, reason, self.now, &self.settings, &mut self.book);
-        let end = self.was_ended(index).unwrap_or(End::Kill);
-        self.servers[index].end(end);
-        self.hang_up_on(index, end == End::Kill);
-        self.starts.push((self.now + RESTART_AFTER, index));
+    /// Handles a process that exited by itself, and schedules its restart as a supervisor would.
+    fn on_node_exit(&mut self, index: usize, reason: &str) {
+        self.trace(&format!("node {} stopped: {reason}", index + 1));
+        self.notes.push(format!("node {} exited by itself: {reason}", index + 1));
+        self.monitor.check_stop_is_explained(
+            index,
+            reason,
+            self.now,
+            &self.settings,
+            &mut self.run_log,
+        );
+        let crash = self.take_pending_crash(index).unwrap_or(CrashKind::Kill);
+        self.servers[index].crash(crash);
+        self.reset_connections(index, crash == CrashKind::Kill);
+        self.pending_starts.push((self.now + RESTART_DELAY, index));
     }
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Node { node, life, what } => self.arrive(node, life, what),
-            Event::Answer { to, call, result, .. } => {
-                if self.servers[to].state == State::Paused {
-                    // It is read when the process goes on; the caller's timers decide meanwhile.
-                    self.held_answers(to, call, result);
+            Event::Node { node, incarnation, event: payload } => {
+                self.deliver_to_node(node, incarnation, payload)
+            }
+            Event::Response { to, call, result, .. } => {
+                if self.servers[to].state == ServerState::Paused {
+                    // Delivered when the process resumes, unless the caller's timeout fires first.
+                    self.defer_response(to, call, result);
                 } else {
-                    self.wire.settle(call, result);
+                    self.network.complete_call(call, result);
                 }
             }
-            Event::Beat { from, to } => {
-                if self.servers[to].state == State::Up {
-                    self.wire.heard(from, to);
+            Event::Heartbeat { from, to } => {
+                if self.servers[to].state == ServerState::Up {
+                    self.network.on_heartbeat(from, to);
                 }
             }
-            Event::Device { device, what } => {
+            Event::Device { device, event: payload } => {
                 let mut devices = std::mem::take(&mut self.devices);
-                devices[device].hear(what, &mut self.around());
+                devices[device].handle_event(payload, &mut self.device_context());
                 self.devices = devices;
             }
         }
     }
 
-    fn held_answers(
+    fn defer_response(
         &mut self,
         to: usize,
         call: u64,
         result: Result<bytes::Bytes, transport::peer::PeerError>,
     ) {
-        let life = self.servers[to].life().unwrap_or_default();
-        self.held.push((to, life, Arrival::Settled { call, result }));
+        let incarnation = self.servers[to].incarnation().unwrap_or_default();
+        self.deferred_events.push((to, incarnation, NodeEvent::DeferredResponse { call, result }));
     }
 
-    fn arrive(&mut self, node: usize, life: u64, what: Arrival) {
+    fn deliver_to_node(&mut self, node: usize, incarnation: u64, event: NodeEvent) {
         let server = &mut self.servers[node];
-        if server.life() != Some(life) {
-            self.refuse(node, what);
-        } else if server.state == State::Paused {
-            self.held.push((node, life, what));
-        } else if let Arrival::Settled { call, result } = what {
-            self.wire.settle(call, result);
+        if server.incarnation() != Some(incarnation) {
+            self.refuse_connection(node, event);
+        } else if server.state == ServerState::Paused {
+            self.deferred_events.push((node, incarnation, event));
+        } else if let NodeEvent::DeferredResponse { call, result } = event {
+            self.network.complete_call(call, result);
         } else {
-            server.take(what);
+            server.deliver(event);
         }
     }
 
-    /// Nobody is there any more: a connection is refused, if the machine runs at all.
-    fn refuse(&mut self, node: usize, what: Arrival) {
-        let link = match what {
-            Arrival::Frame { link, .. } | Arrival::Knock(Knock::Connect { link, .. }) => link,
+    /// Handles an event for an incarnation that no longer runs: the device's connection is refused.
+    fn refuse_connection(&mut self, node: usize, event: NodeEvent) {
+        let conn = match event {
+            NodeEvent::Frame { conn, .. }
+            | NodeEvent::Client(ClientRequest::Connect { conn, .. }) => conn,
             _ => return,
         };
-        let device = usize::try_from(link / LINKS).expect("links are numbered by their devices");
-        self.wire.to_device(node, device, Heard::Gone { link });
+        let device = usize::try_from(conn / CONN_ID_STRIDE)
+            .expect("the connection id encodes a device index");
+        self.network.send_to_device(node, device, DeviceEvent::Closed { conn });
     }
 
-    /// Devices learn at once that a process has ended, unless the whole machine has.
-    fn hang_up_on(&mut self, node: usize, resets: bool) {
+    /// Notifies devices at once that the node's process has ended. After a power loss (`resets` is
+    /// false) they get no notice.
+    fn reset_connections(&mut self, node: usize, resets: bool) {
         if resets {
-            let links: Vec<(usize, u64)> = self
+            let conns: Vec<(usize, u64)> = self
                 .devices
                 .iter()
                 .enumerate()
-                .filter_map(|(index, device)| device.link_to(node).map(|link| (index, link)))
+                .filter_map(|(index, device)| device.connection_to(node).map(|conn| (index, conn)))
                 .collect();
-            for (device, link) in links {
-                self.wire.to_device(node, device, Heard::Gone { link });
+            for (device, conn) in conns {
+                self.network.send_to_device(node, device, DeviceEvent::Closed { conn });
             }
         }
     }
 
-    fn too_much_lost(&self) -> bool {
-        let lost =
-            self.servers.iter().filter(|server| matches!(server.state, State::Lost(_))).count();
+    fn has_lost_quorum(&self) -> bool {
+        let lost = self
+            .servers
+            .iter()
+            .filter(|server| matches!(server.state, ServerState::Corrupted(_)))
+            .count();
         lost * 2 >= self.servers.len()
     }
 
-    pub(crate) fn say(&self, sentence: &str) {
-        self.wire.0.lock().trace.say(self.now, sentence);
+    pub(crate) fn trace(&self, text: &str) {
+        self.network.0.lock().trace.record_text(self.now, text);
     }
 
-    fn fault(&self, planned: &Planned, phase: Phase) {
-        let keeps_quorum = self.settings.mood != Mood::Anybody;
+    fn record_fault(&self, planned: &ScheduledFault, phase: FaultPhase) {
+        let keeps_quorum = self.settings.fault_mode != FaultMode::Unrestricted;
         let (name, detail) = (planned.fault.name(), planned.to_string());
-        self.book.recorder().fault(self.now * 1000, name, &detail, phase, keeps_quorum);
-        self.say(&format!("{phase:?}: {planned}"));
+        self.run_log.recorder().record_fault(self.now * 1000, name, &detail, phase, keeps_quorum);
+        self.trace(&format!("{phase:?}: {planned}"));
     }
 }

@@ -1,58 +1,58 @@
-//! Everybody who could try a call, and what a session or its lack alone decides.
+//! The callers and access rules of the authorisation matrix, and the result expected for each pair.
 
-use super::judge::Verdict;
+use super::matrix::Verdict;
 
-/// A caller on the client plane.
+/// A kind of caller of the client API, identified by its role or by what is wrong with its
+/// credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Who {
-    /// Made the group, and writes with the other party.
+pub(crate) enum CallerKind {
+    /// Created the group, and has a direct conversation with `OtherParty`.
     Owner,
     /// The owner on a second device.
     OwnersOtherDevice,
-    /// In the group, and an admin of it.
+    /// An admin of the group.
     Admin,
-    /// In the group.
+    /// An ordinary member of the group.
     Member,
     /// The member on a second device.
     MembersOtherDevice,
-    /// Was in the group, said something there, was removed.
+    /// Sent a message to the group and was then removed from it.
     ExMember,
-    /// Writes with the owner, is not in the group.
+    /// Has a direct conversation with the owner, but is not in the group.
     OtherParty,
-    /// Has an account and nothing else.
-    Stranger,
-    /// Shows no token at all.
-    Nobody,
-    /// Shows no token, but the certificate of a node.
+    /// Has an account but no conversations.
+    UnrelatedUser,
+    /// Presents no token.
+    Anonymous,
+    /// Presents a node's certificate but no token.
     NodeCertificate,
-    /// The owner's session, after it was ended.
+    /// The token of an ended session of the owner.
     Revoked,
-    /// The owner's token, made by the cluster's own key, past its time.
+    /// An expired token of the owner, signed with the cluster's key.
     Expired,
-    /// A token by the cluster's own key for a device that never was.
-    DeviceThatNeverWas,
-    /// The owner's claims, a header that says `none`, no signature.
+    /// A token signed with the cluster's key for a device that never existed.
+    UnknownDevice,
+    /// The owner's claims with algorithm `none` and no signature.
     AlgorithmNone,
-    /// The owner's claims, signed by HMAC with the public key.
+    /// The owner's claims, signed with HMAC using the public key as the secret.
     AlgorithmHmac,
-    /// The owner's claims under the right key's name, signed by another.
+    /// The owner's claims with the right key id, signed with another key.
     OtherKey,
-    /// The same without the name of a key.
-    NoKeyNamed,
-    /// The stranger's own token with the owner's name put in.
+    /// Like `OtherKey`, but without a key id.
+    NoKeyId,
+    /// The unrelated user's token with its user id changed to the owner's.
     AlteredUser,
-    /// The expired token with its time put off.
+    /// The expired token with its expiry time extended.
     AlteredExpiry,
-    /// A token of a user of the owner's name in another cluster.
+    /// A token from another cluster, for a user with the owner's name.
     OtherCluster,
-    /// The owner's refresh token where an access token belongs.
+    /// The owner's refresh token, used as an access token.
     RefreshToken,
-    /// The owner's token twice, joined.
+    /// The owner's token, concatenated with itself.
     Doubled,
 }
 
-impl Who {
-    /// All of them.
+impl CallerKind {
     pub(crate) const ALL: [Self; 22] = [
         Self::Owner,
         Self::OwnersOtherDevice,
@@ -61,16 +61,16 @@ impl Who {
         Self::MembersOtherDevice,
         Self::ExMember,
         Self::OtherParty,
-        Self::Stranger,
-        Self::Nobody,
+        Self::UnrelatedUser,
+        Self::Anonymous,
         Self::NodeCertificate,
         Self::Revoked,
         Self::Expired,
-        Self::DeviceThatNeverWas,
+        Self::UnknownDevice,
         Self::AlgorithmNone,
         Self::AlgorithmHmac,
         Self::OtherKey,
-        Self::NoKeyNamed,
+        Self::NoKeyId,
         Self::AlteredUser,
         Self::AlteredExpiry,
         Self::OtherCluster,
@@ -78,8 +78,8 @@ impl Who {
         Self::Doubled,
     ];
 
-    /// Why this caller has no session; `None` for those who have one.
-    pub(crate) fn unknown(self) -> Option<Verdict> {
+    /// Returns the expected refusal if this caller has no valid session.
+    pub(crate) fn authentication_failure(self) -> Option<Verdict> {
         match self {
             Self::Owner
             | Self::OwnersOtherDevice
@@ -88,23 +88,23 @@ impl Who {
             | Self::MembersOtherDevice
             | Self::ExMember
             | Self::OtherParty
-            | Self::Stranger => None,
-            Self::Revoked | Self::DeviceThatNeverWas => Some(Verdict::refused("session_ended")),
+            | Self::UnrelatedUser => None,
+            Self::Revoked | Self::UnknownDevice => Some(Verdict::refused("session_ended")),
             _ => Some(Verdict::refused("unauthenticated")),
         }
     }
 
-    /// Whether this is the owner's user.
+    /// Returns whether the caller is one of the owner's devices.
     pub(crate) fn is_owner(self) -> bool {
         matches!(self, Self::Owner | Self::OwnersOtherDevice)
     }
 
-    /// Whether this caller is in the group.
+    /// Returns whether the caller is a member of the group.
     pub(crate) fn is_member(self) -> bool {
         self.is_owner() || matches!(self, Self::Admin | Self::Member | Self::MembersOtherDevice)
     }
 
-    /// The user behind the session, if there is one.
+    /// Returns the caller's user id, if it has a valid session.
     pub(crate) fn user(self) -> Option<&'static str> {
         match self {
             Self::Owner | Self::OwnersOtherDevice => Some("az-owner"),
@@ -112,71 +112,83 @@ impl Who {
             Self::Member | Self::MembersOtherDevice => Some("az-member"),
             Self::ExMember => Some("az-ex"),
             Self::OtherParty => Some("az-party"),
-            Self::Stranger => Some("az-stranger"),
+            Self::UnrelatedUser => Some("az-stranger"),
             _ => None,
         }
     }
 }
 
-/// Who may, where a session alone does not decide.
+/// Specifies which callers may make a request. String fields are the error code expected on
+/// refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rule {
-    /// Anybody, token or not.
+pub(crate) enum AccessRule {
+    /// Allowed with or without a token.
     Public,
-    /// Nobody, token or not; with this code.
-    Never(&'static str),
-    /// Everybody with a session.
-    Session,
-    /// Nobody with a session either; with this code.
-    Nowhere(&'static str),
-    /// Members of the group.
-    Group,
-    /// Owner and admins of the group.
-    Managers,
-    /// The owner of the group alone, of its members.
-    Owners,
-    /// Nobody now; members of the group are told why, with this code.
-    NotNow(&'static str),
-    /// The two of the direct conversation; for others there is no such thing, with this code.
-    Direct(&'static str),
-    /// Whoever shares a conversation with the owner.
+    /// Refused with this code, with or without a token.
+    AlwaysRefused(&'static str),
+    /// Allowed with any valid session.
+    Authenticated,
+    /// Requires a valid session, and is then refused with this code.
+    RefusedAfterAuth(&'static str),
+    /// Allowed for members of the group.
+    GroupMembers,
+    /// Allowed for the group's owner and admins.
+    GroupAdmins,
+    /// Allowed only for the group's owner.
+    GroupOwner,
+    /// Refused for all: members of the group get this code, others `not_a_member`.
+    RefusedForMembers(&'static str),
+    /// Allowed for the two parties of the direct conversation; others get this code, as if it did
+    /// not exist.
+    DirectParties(&'static str),
+    /// Allowed for users who share a conversation with the owner.
     OwnersContacts,
-    /// Members of the group; others are told this.
-    Sent(&'static str),
-    /// The owner's user alone; others are told this.
-    OwnersUser(&'static str),
+    /// Allowed for members of the group, to which the asset was sent; others get this code.
+    Recipients(&'static str),
+    /// Allowed only for the owner's devices; others get this code.
+    OwnerAccount(&'static str),
 }
 
-impl Rule {
-    /// What must come of it.
-    pub(crate) fn verdict(self, who: Who) -> Verdict {
+impl AccessRule {
+    /// Returns the expected result of a request by `caller`.
+    pub(crate) fn expected_for(self, caller: CallerKind) -> Verdict {
         match self {
             Self::Public => return Verdict::Allowed,
-            Self::Never(code) => return Verdict::refused(code),
+            Self::AlwaysRefused(code) => return Verdict::refused(code),
             _ => {}
         }
-        if let Some(unknown) = who.unknown() {
-            return unknown;
+        if let Some(refusal) = caller.authentication_failure() {
+            return refusal;
         }
-        let (owner, member) = (who.is_owner(), who.is_member());
+        let (owner, member) = (caller.is_owner(), caller.is_member());
         let refused_unless = |allowed: bool, code: &str| match allowed {
             true => Verdict::Allowed,
             false => Verdict::refused(code),
         };
         match self {
-            Self::Public | Self::Session => Verdict::Allowed,
-            Self::Never(code) | Self::Nowhere(code) => Verdict::refused(code),
-            Self::Group => refused_unless(member, "not_a_member"),
-            Self::Sent(code) => refused_unless(member, code),
-            _ if matches!(self, Self::Managers | Self::Owners | Self::NotNow(_)) && !member => {
+            Self::Public | Self::Authenticated => Verdict::Allowed,
+            Self::AlwaysRefused(code) | Self::RefusedAfterAuth(code) => Verdict::refused(code),
+            Self::GroupMembers => refused_unless(member, "not_a_member"),
+            Self::Recipients(code) => refused_unless(member, code),
+            _ if matches!(
+                self,
+                Self::GroupAdmins | Self::GroupOwner | Self::RefusedForMembers(_)
+            ) && !member =>
+            {
                 Verdict::refused("not_a_member")
             }
-            Self::Managers => refused_unless(owner || who == Who::Admin, "not_allowed"),
-            Self::Owners => refused_unless(owner, "not_allowed"),
-            Self::NotNow(code) => Verdict::refused(code),
-            Self::Direct(code) => refused_unless(owner || who == Who::OtherParty, code),
-            Self::OwnersContacts => refused_unless(member || who == Who::OtherParty, "not_allowed"),
-            Self::OwnersUser(code) => refused_unless(owner, code),
+            Self::GroupAdmins => {
+                refused_unless(owner || caller == CallerKind::Admin, "not_allowed")
+            }
+            Self::GroupOwner => refused_unless(owner, "not_allowed"),
+            Self::RefusedForMembers(code) => Verdict::refused(code),
+            Self::DirectParties(code) => {
+                refused_unless(owner || caller == CallerKind::OtherParty, code)
+            }
+            Self::OwnersContacts => {
+                refused_unless(member || caller == CallerKind::OtherParty, "not_allowed")
+            }
+            Self::OwnerAccount(code) => refused_unless(owner, code),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Tokens that must not work: made by hand, with the cluster's own key where the point is another one.
+//! Builds forged tokens that must be rejected. Tokens whose defect is not the signature are signed
+//! with the cluster's real key.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,62 +10,68 @@ use cluster_config::TokenKey;
 use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
-use store::seal::{NodeKey, Sealer, SystemEntropy};
+use store::encryption::{DataCipher, NodeKey, SystemEntropy};
 use store::tables::{Engine, TablesOptions, open_tables};
 
-/// The cluster's signing key, from the disk of a node that does not run: whoever has node key and disk has it.
-pub(crate) fn key_of(home: &Path) -> TokenKey {
-    let data = home.join("data");
-    let node_key =
-        NodeKey::load_or_create(&data.join("node.key"), &SystemEntropy).expect("its key");
-    let sealer = Sealer::open(&data.join("data.keys"), node_key, Box::new(SystemEntropy));
-    let sealer = Some(Arc::new(sealer.expect("its key ring")));
-    let options = TablesOptions { sealer, ..TablesOptions::default() };
-    let tables = open_tables(Engine::Fjall, data.join("tables"), &options).expect("its tables");
-    let row = tables.get(&proto::keys::cluster_config()).expect("readable").expect("founded");
+/// Reads the cluster's token signing key from the disk of a stopped node, which is possible with
+/// the node key.
+pub(crate) fn read_signing_key(node_dir: &Path) -> TokenKey {
+    let data = node_dir.join("data");
+    let node_key = NodeKey::load_or_create(&data.join("node.key"), &SystemEntropy)
+        .expect("the node key loads");
+    let sealer = DataCipher::open(&data.join("data.keys"), node_key, Box::new(SystemEntropy));
+    let sealer = Some(Arc::new(sealer.expect("the key ring opens")));
+    let options = TablesOptions { cipher: sealer, ..TablesOptions::default() };
+    let tables =
+        open_tables(Engine::Fjall, data.join("tables"), &options).expect("the tables open");
+    let row = tables.get(&proto::keys::cluster_config()).expect("readable").expect("bootstrapped");
     let config = proto::cluster::decode_cluster_config(&row).expect("a configuration");
     config.keys.last().expect("a cluster has a key").clone()
 }
 
-/// The claims of a token.
+/// Decodes a token's claims.
 pub(crate) fn claims(token: &str) -> Value {
-    part(token, 1)
+    decode_part(token, 1)
 }
 
-/// The header of a token.
+/// Decodes a token's header.
 pub(crate) fn header(token: &str) -> Value {
-    part(token, 0)
+    decode_part(token, 0)
 }
 
-fn part(token: &str, at: usize) -> Value {
-    let part = token.split('.').nth(at).expect("three parts");
+fn decode_part(token: &str, index: usize) -> Value {
+    let part = token.split('.').nth(index).expect("three parts");
     let bytes = URL_SAFE_NO_PAD.decode(part).expect("base64url");
     serde_json::from_slice(&bytes).expect("JSON")
 }
 
-/// A token of these parts, signed by `sign`.
-pub(crate) fn token(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
+/// Builds a token from a header and claims, signed by `sign`.
+pub(crate) fn sign_token(
+    header: &Value,
+    claims: &Value,
+    sign: impl Fn(&[u8]) -> Vec<u8>,
+) -> String {
     let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
     let signed = format!("{}.{}", encode(header), encode(claims));
     let signature = sign(signed.as_bytes());
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
-/// An Ed25519 signature by the key of this seed.
-pub(crate) fn by(seed: &[u8; 32]) -> impl Fn(&[u8]) -> Vec<u8> {
+/// Returns a signer that uses the Ed25519 key derived from `seed`.
+pub(crate) fn ed25519_signer(seed: &[u8; 32]) -> impl Fn(&[u8]) -> Vec<u8> {
     let pair = Ed25519KeyPair::from_seed_unchecked(seed).expect("32 bytes");
     move |signed| pair.sign(signed).as_ref().to_vec()
 }
 
-/// What a server that confuses algorithms would accept: an HMAC under the public key.
-pub(crate) fn by_public(seed: &[u8; 32]) -> impl Fn(&[u8]) -> Vec<u8> {
+/// Returns a signer for the algorithm confusion attack: HMAC with the public key as the secret.
+pub(crate) fn public_key_hmac_signer(seed: &[u8; 32]) -> impl Fn(&[u8]) -> Vec<u8> {
     let pair = Ed25519KeyPair::from_seed_unchecked(seed).expect("32 bytes");
     let key = hmac::Key::new(hmac::HMAC_SHA256, pair.public_key().as_ref());
     move |signed| hmac::sign(&key, signed).as_ref().to_vec()
 }
 
-/// The same token with other claims: header and signature stay.
-pub(crate) fn altered(token: &str, claim: &str, value: &Value) -> String {
+/// Changes one claim of a token, keeping its header and signature.
+pub(crate) fn tamper_with_claim(token: &str, claim: &str, value: &Value) -> String {
     let mut claims = claims(token);
     claims[claim] = value.clone();
     let parts: Vec<&str> = token.split('.').collect();
@@ -72,15 +79,15 @@ pub(crate) fn altered(token: &str, claim: &str, value: &Value) -> String {
     format!("{}.{claims}.{}", parts[0], parts[2])
 }
 
-/// The claims of a token with one of them changed.
-pub(crate) fn claiming(token: &str, claim: &str, value: impl Into<Value>) -> Value {
+/// Returns a token's claims with one of them changed.
+pub(crate) fn claims_with(token: &str, claim: &str, value: impl Into<Value>) -> Value {
     let mut claims = claims(token);
     claims[claim] = value.into();
     claims
 }
 
-/// A header that names an algorithm, and a key if there is one.
-pub(crate) fn header_of(algorithm: &str, key: Option<&Value>) -> Value {
+/// Builds a JWT header with the given algorithm and optional key id.
+pub(crate) fn build_header(algorithm: &str, key: Option<&Value>) -> Value {
     let mut header = json!({ "typ": "JWT", "alg": algorithm });
     if let Some(key) = key {
         header["kid"] = key.clone();

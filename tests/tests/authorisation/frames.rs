@@ -1,4 +1,5 @@
-//! `/chat`: every frame a client can say, binary over QUIC and WebSocket, and the specification's JSON, by everybody.
+//! Authorisation of `/chat`: every client frame by every caller, in binary over QUIC, WebSocket and
+//! WebTransport, and in the specification's JSON.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,31 +13,34 @@ use prost::Message as _;
 use proto::frames::{
     self, ClientFrame, ServerFrame, client_frame, read_history, send, server_frame,
 };
-use proto::spec_json::{Inbound, Item};
+use proto::spec_json::{InboundFrame, PayloadItem};
 use serde_json::{Value, json};
-use tests::{Chat, in_time, items};
+use tests::{ChatConnection, payload_items, with_timeout};
 use tokio::time::timeout;
 use transport::browsers::CertificateHash;
-use transport::{ClientTls, Encoding, Link};
+use transport::{ClientTls, Encoding, FramedConnection};
 
-use super::callers::{Rule, Who};
-use super::judge::{Judge, Verdict};
-use super::rest::keeps_secrets;
+use super::callers::{AccessRule, CallerKind};
+use super::matrix::{AuthzMatrix, Verdict};
+use super::rest::leaks_no_secret;
 use super::world::{EPOCH, GROUP, GROUP_SECRET, World};
-use crate::encryption::{keys, secret};
+use crate::encryption::{ciphertext_body, key_change_body};
 
-/// What clients can say in binary.
+/// The schema of the binary client frames.
 const SCHEMA: &str = include_str!("../../../proto/schema/frames.proto");
-/// How long something that must not come is waited for, where nothing after it would prove its absence.
-const NOTHING_FOR: Duration = Duration::from_secs(5);
-/// Frames that follow a token that is no good: the first answer must be to the token. A link for each would be a thousand more.
-const BEHIND_A_TOKEN: usize = 8;
+/// How long to wait for a response that must not come, when no later response can prove its
+/// absence.
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of frames pipelined after an invalid token; the first response must refuse the token.
+/// One connection per frame would need a thousand more connections.
+const FRAMES_PER_BAD_TOKEN: usize = 8;
 
-/// The names of a message's alternatives in a schema.
-pub(crate) fn oneof(schema: &str, message: &str, name: &str) -> BTreeSet<String> {
-    let after = schema.split(&format!("message {message} {{")).nth(1).expect("the message");
-    let after = after.split(&format!("oneof {name} {{")).nth(1).expect("the oneof");
-    let fields = after.split('}').next().expect("its end");
+/// Returns the field names of the oneof `name` of `message` in a protobuf schema.
+pub(crate) fn oneof_fields(schema: &str, message: &str, name: &str) -> BTreeSet<String> {
+    let after =
+        schema.split(&format!("message {message} {{")).nth(1).expect("the schema has the message");
+    let after = after.split(&format!("oneof {name} {{")).nth(1).expect("the message has the oneof");
+    let fields = after.split('}').next().expect("the oneof has a body");
     let lines = fields.lines().map(|line| line.split("//").next().unwrap_or_default());
     let text: String = lines.collect();
     let fields =
@@ -44,215 +48,242 @@ pub(crate) fn oneof(schema: &str, message: &str, name: &str) -> BTreeSet<String>
     fields.map(str::to_owned).collect()
 }
 
-/// A frame, who may say it, and its name: kind first, then in which way.
-struct Row {
+/// A row of the matrix: a frame and who may send it. `kind` is its field name in the schema.
+struct FrameCase {
     kind: &'static str,
-    what: String,
-    rule: Rule,
+    label: String,
+    rule: AccessRule,
     frame: client_frame::Frame,
 }
 
-fn row(kind: &'static str, what: impl Into<String>, rule: Rule, frame: client_frame::Frame) -> Row {
-    Row { kind, what: what.into(), rule, frame }
+fn case(
+    kind: &'static str,
+    label: impl Into<String>,
+    rule: AccessRule,
+    frame: client_frame::Frame,
+) -> FrameCase {
+    FrameCase { kind, label: label.into(), rule, frame }
 }
 
-fn id(conversation: ConversationId) -> Bytes {
+fn id_bytes(conversation: ConversationId) -> Bytes {
     Bytes::copy_from_slice(conversation.as_bytes())
 }
 
-fn open_text() -> frames::MessageBody {
+fn plaintext_body() -> frames::MessageBody {
     frames::MessageBody { text: "hello".to_owned(), ..Default::default() }
 }
 
-/// Every frame but the first; `message` is an id that nobody has used.
-fn rows(world: &World, message: &str) -> Vec<Row> {
+/// Returns the cases for all frames after `Hello`. `id_prefix` must be unique, as message ids
+/// derive from it.
+fn all_cases(world: &World, id_prefix: &str) -> Vec<FrameCase> {
     use client_frame::Frame;
     let [group, direct] = world.conversations;
-    let mut rows = vec![row("ping", "", Rule::Session, Frame::Ping(frames::Ping { tag: 1 }))];
-    let none = "no_such_conversation";
+    let mut cases =
+        vec![case("ping", "", AccessRule::Authenticated, Frame::Ping(frames::Ping { tag: 1 }))];
+    let not_found = "no_such_conversation";
     for (to, rule) in [
-        (send::To::Receiver("az-owner".to_owned()), Rule::Session),
-        (send::To::Receiver("az-nobody".to_owned()), Rule::Nowhere("no_such_user")),
-        (send::To::Group(GROUP.to_owned()), Rule::Group),
-        (send::To::Group("az-nothing".to_owned()), Rule::Nowhere(none)),
-        (send::To::Conversation(id(group)), Rule::Group),
-        (send::To::Conversation(id(direct)), Rule::Direct(none)),
+        (send::To::Receiver("az-owner".to_owned()), AccessRule::Authenticated),
+        (send::To::Receiver("az-nobody".to_owned()), AccessRule::RefusedAfterAuth("no_such_user")),
+        (send::To::Group(GROUP.to_owned()), AccessRule::GroupMembers),
+        (send::To::Group("az-nothing".to_owned()), AccessRule::RefusedAfterAuth(not_found)),
+        (send::To::Conversation(id_bytes(group)), AccessRule::GroupMembers),
+        (send::To::Conversation(id_bytes(direct)), AccessRule::DirectParties(not_found)),
     ] {
-        let what = format!("to {to:?}");
-        let message_id = format!("{message}-{}", rows.len());
-        let body = Some(open_text());
-        let send = frames::Send { tag: 1, to: Some(to), order: 0, message_id, body };
-        rows.push(row("send", what, rule, Frame::Send(send)));
+        let label = format!("to {to:?}");
+        let message_id = format!("{id_prefix}-{}", cases.len());
+        let body = Some(plaintext_body());
+        let send =
+            frames::Send { tag: 1, to: Some(to), order: 0, predecessor: None, message_id, body };
+        cases.push(case("send", label, rule, Frame::Send(send)));
     }
-    for (what, rule, body) in [
-        ("sealed", Rule::Group, secret(EPOCH, "bytes")),
-        ("sealed with keys that are gone", Rule::NotNow("stale_epoch"), secret(1, "bytes")),
-        ("keys that others have changed", Rule::NotNow("stale_epoch"), keys(1, 0, "somebody")),
-        ("open among sealed", Rule::NotNow("encrypted_only"), open_text()),
+    for (label, rule, body) in [
+        ("sealed", AccessRule::GroupMembers, ciphertext_body(EPOCH, "bytes")),
+        (
+            "encrypted under a stale epoch",
+            AccessRule::RefusedForMembers("stale_epoch"),
+            ciphertext_body(1, "bytes"),
+        ),
+        (
+            "a handshake for a stale epoch",
+            AccessRule::RefusedForMembers("stale_epoch"),
+            key_change_body(world.encrypted_group, 1, 0, "somebody"),
+        ),
+        (
+            "plaintext in an encrypted group",
+            AccessRule::RefusedForMembers("encrypted_only"),
+            plaintext_body(),
+        ),
     ] {
-        let (to, message_id) = (Some(id(world.sealed)), format!("{message}-{}", rows.len()));
+        let (to, message_id) =
+            (Some(id_bytes(world.encrypted_group)), format!("{id_prefix}-{}", cases.len()));
         let to = to.map(send::To::Conversation);
-        let send = frames::Send { tag: 1, to, order: 0, message_id, body: Some(body) };
-        rows.push(row("send", what, rule, Frame::Send(send)));
+        let send =
+            frames::Send { tag: 1, to, order: 0, predecessor: None, message_id, body: Some(body) };
+        cases.push(case("send", label, rule, Frame::Send(send)));
     }
-    for (of, rule) in [(group, Rule::Group), (direct, Rule::Direct(none))] {
+    for (target, rule) in
+        [(group, AccessRule::GroupMembers), (direct, AccessRule::DirectParties(not_found))]
+    {
         for read in [false, true] {
-            let confirm = frames::Confirm { tag: 1, conversation: id(of), seq: 1, read };
-            rows.push(row("confirm", format!("{of}"), rule, Frame::Confirm(confirm)));
+            let confirm = frames::Confirm { tag: 1, conversation: id_bytes(target), seq: 1, read };
+            cases.push(case("confirm", format!("{target}"), rule, Frame::Confirm(confirm)));
         }
     }
-    rows.extend(changes(group, direct, message));
-    rows.extend(histories(group, direct));
-    rows
+    cases.extend(change_cases(group, direct, id_prefix));
+    cases.extend(history_cases(group, direct));
+    cases
 }
 
-fn changes(group: ConversationId, direct: ConversationId, message: &str) -> Vec<Row> {
-    use frames::change_message::Wish;
-    let none = "no_such_conversation";
-    let mut rows = Vec::new();
-    let react = || Wish::React("+1".to_owned());
-    for (n, (of, rule, wish)) in [
-        (group, Rule::Group, react()),
-        (direct, Rule::Direct(none), react()),
-        (group, Rule::Owners, Wish::Edit(GROUP_SECRET.to_owned())),
+fn change_cases(group: ConversationId, direct: ConversationId, id_prefix: &str) -> Vec<FrameCase> {
+    use frames::change_message::Op;
+    let not_found = "no_such_conversation";
+    let mut cases = Vec::new();
+    let react = || Op::React("+1".to_owned());
+    for (n, (target, rule, op)) in [
+        (group, AccessRule::GroupMembers, react()),
+        (direct, AccessRule::DirectParties(not_found), react()),
+        (group, AccessRule::GroupOwner, Op::Edit(GROUP_SECRET.to_owned())),
     ]
     .into_iter()
     .enumerate()
     {
-        let (what, change_id) = (format!("{wish:?} in {of}"), format!("{message}-c{n}"));
-        let conversation = id(of);
+        let (label, change_id) = (format!("{op:?} in {target}"), format!("{id_prefix}-c{n}"));
+        let conversation = id_bytes(target);
         let change =
-            frames::ChangeMessage { tag: 1, conversation, seq: 1, change_id, wish: Some(wish) };
+            frames::ChangeMessage { tag: 1, conversation, seq: 1, change_id, op: Some(op) };
         let frame = client_frame::Frame::ChangeMessage(change);
-        rows.push(row("change_message", what, rule, frame));
+        cases.push(case("change_message", label, rule, frame));
     }
-    for (of, rule) in [(group, Rule::Group), (direct, Rule::Direct(none))] {
-        let confirm = frames::ConfirmChanges { tag: 1, conversation: id(of), change: 0 };
+    for (target, rule) in
+        [(group, AccessRule::GroupMembers), (direct, AccessRule::DirectParties(not_found))]
+    {
+        let confirm = frames::ConfirmChanges { tag: 1, conversation: id_bytes(target), change: 0 };
         let frame = client_frame::Frame::ConfirmChanges(confirm);
-        rows.push(row("confirm_changes", format!("{of}"), rule, frame));
+        cases.push(case("confirm_changes", format!("{target}"), rule, frame));
     }
-    rows
+    cases
 }
 
-fn histories(group: ConversationId, direct: ConversationId) -> Vec<Row> {
-    let none = "no_such_conversation";
-    let mut rows = Vec::new();
-    for (of, rule) in [
-        (read_history::Of::Peer(GROUP.to_owned()), Rule::Group),
-        (read_history::Of::Peer("az-owner".to_owned()), Rule::Session),
-        (read_history::Of::Conversation(id(group)), Rule::Group),
-        (read_history::Of::Conversation(id(direct)), Rule::Direct(none)),
+fn history_cases(group: ConversationId, direct: ConversationId) -> Vec<FrameCase> {
+    let not_found = "no_such_conversation";
+    let mut cases = Vec::new();
+    for (target, rule) in [
+        (read_history::Of::Peer(GROUP.to_owned()), AccessRule::GroupMembers),
+        (read_history::Of::Peer("az-owner".to_owned()), AccessRule::Authenticated),
+        (read_history::Of::Conversation(id_bytes(group)), AccessRule::GroupMembers),
+        (read_history::Of::Conversation(id_bytes(direct)), AccessRule::DirectParties(not_found)),
     ] {
         for consistency in ["LINEARIZABLE", "AT_LEAST", "LOCAL"] {
             for before in [0, 100] {
-                let known =
+                let level =
                     frames::Consistency::from_str_name(&format!("CONSISTENCY_{consistency}"));
                 let history = frames::ReadHistory {
                     tag: 1,
-                    of: Some(of.clone()),
+                    of: Some(target.clone()),
                     after: 0,
                     before,
                     limit: 10,
-                    consistency: known.expect("a level").into(),
+                    consistency: level.expect("a known consistency level").into(),
                     at_least: 0,
                     around: 0,
                 };
-                let what = format!("{of:?} {consistency} before {before}");
-                rows.push(row(
+                let label = format!("{target:?} {consistency} before {before}");
+                cases.push(case(
                     "read_history",
-                    what,
+                    label,
                     rule,
                     client_frame::Frame::ReadHistory(history),
                 ));
             }
         }
     }
-    rows
+    cases
 }
 
-/// The schema, the rows and the code must speak of the same frames.
-fn nothing_is_missing(world: &World) {
+/// Asserts that the cases cover every frame in the schema.
+fn assert_all_frames_covered(world: &World) {
     let mut kinds: BTreeSet<String> =
-        rows(world, "x").iter().map(|row| row.kind.to_owned()).collect();
-    // Nothing answers it, and nobody who takes no part is passed on: `tests/changes.rs` waits for what follows.
+        all_cases(world, "x").iter().map(|case| case.kind.to_owned()).collect();
+    // It has no response. `tests/changes.rs` checks that it is not relayed for non-members.
     kinds.insert("typing".to_owned());
-    // It is answered user by user: `tests/presence.rs` has who is told of whom.
+    // It is answered per user. `tests/presence.rs` checks who may see whose presence.
     kinds.insert("watch_presence".to_owned());
     kinds.insert("hello".to_owned());
-    assert_eq!(kinds, oneof(SCHEMA, "ClientFrame", "frame"), "every frame has a row");
-    let ways = |names: [&str; 3]| names.map(str::to_owned).into_iter().collect::<BTreeSet<_>>();
-    assert_eq!(oneof(SCHEMA, "Send", "to"), ways(["receiver", "group", "conversation"]));
-    assert_eq!(oneof(SCHEMA, "ReadHistory", "of").len(), 2);
-    assert_eq!(SCHEMA.matches("  CONSISTENCY_").count(), 3, "three levels");
+    assert_eq!(kinds, oneof_fields(SCHEMA, "ClientFrame", "frame"), "every frame has a case");
+    let name_set = |names: [&str; 3]| names.map(str::to_owned).into_iter().collect::<BTreeSet<_>>();
+    assert_eq!(oneof_fields(SCHEMA, "Send", "to"), name_set(["receiver", "group", "conversation"]));
+    assert_eq!(oneof_fields(SCHEMA, "ReadHistory", "of").len(), 2);
+    assert_eq!(SCHEMA.matches("  CONSISTENCY_").count(), 3, "there are three consistency levels");
 }
 
-/// How a link with binary frames comes.
 #[derive(Debug, Clone, Copy)]
-enum Over {
+enum BinaryTransport {
     Quic,
     WebSocket,
     WebTransport,
 }
 
-/// A link with binary frames.
-struct Native {
-    link: Link,
-    heard: Vec<Bytes>,
+/// A connection with binary frames that keeps every frame it receives.
+struct BinaryConnection {
+    conn: FramedConnection,
+    received: Vec<Bytes>,
 }
 
-impl Native {
-    async fn dial(world: &World, who: Who, over: Over) -> Self {
-        let tls = ClientTls::from_ca_pem(&world.cluster.ca_pem()).expect("the cluster's authority");
-        let address = world.link_address(who);
-        let link = match over {
-            Over::Quic => transport::dial::quic(&tls, address).await,
-            Over::WebSocket => {
+impl BinaryConnection {
+    async fn connect(world: &World, caller: CallerKind, transport_kind: BinaryTransport) -> Self {
+        let tls =
+            ClientTls::from_ca_pem(&world.cluster.ca_pem()).expect("the cluster's CA is valid");
+        let address = world.client_address_for(caller);
+        let conn = match transport_kind {
+            BinaryTransport::Quic => transport::dial::quic(&tls, address).await,
+            BinaryTransport::WebSocket => {
                 transport::dial::websocket(&tls, address, Encoding::Binary, None).await
             }
-            Over::WebTransport => {
-                let known = certificates(world, who).await;
-                transport::dial::web_transport(&tls, address, &known).await
+            BinaryTransport::WebTransport => {
+                let hashes = certificate_hashes(world, caller).await;
+                transport::dial::web_transport(&tls, address, &hashes).await
             }
         };
-        Self { link: link.expect("anybody may dial"), heard: Vec::new() }
+        Self { conn: conn.expect("any caller can connect"), received: Vec::new() }
     }
 
-    async fn say(&mut self, frames: impl IntoIterator<Item = client_frame::Frame>) {
+    async fn send(&mut self, frames: impl IntoIterator<Item = client_frame::Frame>) {
         let bytes = |frame| ClientFrame { frame: Some(frame) }.encode_to_vec().into();
         let mut frames = frames.into_iter().map(bytes).collect();
-        // The node may have ended the link already.
-        let _ = self.link.writer.send(&mut frames).await;
+        // The node may have closed the connection already.
+        let _ = self.conn.writer.send(&mut frames).await;
     }
 
-    /// Says a frame, again while the answer is to say it again, and tells what came of it.
-    async fn asked(&mut self, frame: &client_frame::Frame) -> Verdict {
-        let asked = async {
+    /// Sends a frame, retries while the refusal is retryable, and returns the verdict.
+    async fn request(&mut self, frame: &client_frame::Frame) -> Verdict {
+        let attempts = async {
             loop {
-                self.say([frame.clone()]).await;
-                let found = self.verdict().await;
-                if !found.is_none_yet() {
-                    return found;
+                self.send([frame.clone()]).await;
+                let actual = self.read_verdict().await;
+                if !actual.is_retryable() {
+                    return actual;
                 }
             }
         };
-        in_time(asked).await
+        with_timeout(attempts).await
     }
 
-    /// What came of the last thing that was said. Frames that answer nothing are passed over, and kept.
-    async fn verdict(&mut self) -> Verdict {
+    /// Reads frames up to the next response, and returns its verdict. Other frames are skipped but
+    /// kept.
+    async fn read_verdict(&mut self) -> Verdict {
         loop {
-            let Ok(Some(bytes)) = in_time(self.link.reader.next()).await else {
-                return Verdict::refused("the link ended without a word");
+            let Ok(Some(bytes)) = with_timeout(self.conn.reader.next()).await else {
+                return Verdict::refused("connection closed without a response");
             };
-            self.heard.push(bytes.clone());
-            let frame = ServerFrame::decode(bytes).expect("the node speaks its own frames").frame;
-            let problem = match frame.expect("a kind of frame") {
+            self.received.push(bytes.clone());
+            let frame = ServerFrame::decode(bytes).expect("the node sends valid frames").frame;
+            let problem = match frame.expect("the frame is not empty") {
                 server_frame::Frame::Welcome(_) | server_frame::Frame::Pong(_) => None,
                 server_frame::Frame::Sent(sent) => match sent.result.expect("a result") {
                     frames::sent::Result::Stored(_) => None,
                     frames::sent::Result::Problem(problem) => Some(problem),
                 },
-                // The user's other device has read something.
+                // Not a response: the user's other device has confirmed something.
                 server_frame::Frame::Confirmed(confirmed) if confirmed.tag == 0 => continue,
                 server_frame::Frame::Confirmed(confirmed) => confirmed.problem,
                 server_frame::Frame::HistoryPage(page) => page.problem,
@@ -263,7 +294,7 @@ impl Native {
                 server_frame::Frame::Deliver(_)
                 | server_frame::Frame::Status(_)
                 | server_frame::Frame::GoAway(_)
-                | server_frame::Frame::Held(_)
+                | server_frame::Frame::Throttled(_)
                 | server_frame::Frame::Left(_)
                 | server_frame::Frame::Nodes(_)
                 | server_frame::Frame::Changes(_)
@@ -276,237 +307,310 @@ impl Native {
     }
 }
 
-/// The certificates by which a browser knows the node that `who` talks to.
-async fn certificates(world: &World, who: Who) -> Vec<CertificateHash> {
-    let (_, known) =
-        world.ask(Who::Nobody, world.node_of(who), "GET", "/v1/web-transport", None).await;
-    let hashes = known["certificateHashes"].as_array().expect("a list").iter();
+/// Fetches the certificate hashes with which a browser verifies the caller's node.
+async fn certificate_hashes(world: &World, caller: CallerKind) -> Vec<CertificateHash> {
+    let (_, value) = world
+        .request(CallerKind::Anonymous, world.node_for(caller), "GET", "/v1/web-transport", None)
+        .await;
+    let hashes = value["certificateHashes"].as_array().expect("a list").iter();
     let hash = |hash: &Value| STANDARD.decode(hash.as_str()?).ok()?.try_into().ok();
-    hashes.map(|known| hash(known).expect("a hash")).collect()
+    hashes.map(|value| hash(value).expect("a hash")).collect()
 }
 
-fn hello(world: &World, who: Who) -> Option<client_frame::Frame> {
-    let token = world.tokens.get(&who)?.clone();
+fn hello(world: &World, caller: CallerKind) -> Option<client_frame::Frame> {
+    let token = world.tokens.get(&caller)?.clone();
     Some(client_frame::Frame::Hello(frames::Hello { token, version: 1, ..Default::default() }))
 }
 
-pub(crate) async fn judge(world: &mut World, judge: &Judge) {
-    nothing_is_missing(world);
-    let everybody = || Who::ALL.into_iter();
-    for over in [Over::Quic, Over::WebSocket, Over::WebTransport] {
-        join_all(everybody().map(|who| binary(world, judge, who, over))).await;
+pub(crate) async fn check(world: &mut World, matrix: &AuthzMatrix) {
+    assert_all_frames_covered(world);
+    let callers = || CallerKind::ALL.into_iter();
+    for transport_kind in
+        [BinaryTransport::Quic, BinaryTransport::WebSocket, BinaryTransport::WebTransport]
+    {
+        join_all(
+            callers().map(|caller| check_binary_frames(world, matrix, caller, transport_kind)),
+        )
+        .await;
     }
-    join_all(everybody().map(|who| text(world, judge, who))).await;
-    old_link(world, judge).await;
+    join_all(callers().map(|caller| check_json_frames(world, matrix, caller))).await;
+    check_connection_of_removed_member(world, matrix).await;
 }
 
-async fn binary(world: &World, judge: &Judge, who: Who, over: Over) {
-    let rows = rows(world, &format!("{who:?}-{over:?}"));
-    let heard = match who.unknown() {
+async fn check_binary_frames(
+    world: &World,
+    matrix: &AuthzMatrix,
+    caller: CallerKind,
+    transport_kind: BinaryTransport,
+) {
+    let cases = all_cases(world, &format!("{caller:?}-{transport_kind:?}"));
+    let received = match caller.authentication_failure() {
         Some(expected) => {
-            let mut heard = Vec::new();
-            let hello = hello(world, who);
-            // Without a token each frame is the first one of a link.
-            let at_once = if hello.is_some() { BEHIND_A_TOKEN } else { 1 };
-            for rows in rows.chunks(at_once) {
-                // They come right behind the token, so that a node that looks later would be caught.
-                let mut link = Native::dial(world, who, over).await;
-                let frames = rows.iter().map(|row| row.frame.clone());
-                link.say(hello.clone().into_iter().chain(frames)).await;
-                let found = link.verdict().await;
-                for row in rows {
-                    let call = format!("{} {} over {over:?}", row.kind, row.what);
-                    judge.cell(&call, who, &expected, &found);
+            let mut received = Vec::new();
+            let hello = hello(world, caller);
+            // Without a token, each frame is the first of its own connection.
+            let batch_size = if hello.is_some() { FRAMES_PER_BAD_TOKEN } else { 1 };
+            for cases in cases.chunks(batch_size) {
+                // Pipelined right after the token, to catch a node that authenticates too late.
+                let mut conn = BinaryConnection::connect(world, caller, transport_kind).await;
+                let frames = cases.iter().map(|case| case.frame.clone());
+                conn.send(hello.clone().into_iter().chain(frames)).await;
+                let actual = conn.read_verdict().await;
+                for case in cases {
+                    let call = format!("{} {} over {transport_kind:?}", case.kind, case.label);
+                    matrix.check_cell(&call, caller, &expected, &actual);
                 }
-                heard.append(&mut link.heard);
+                received.append(&mut conn.received);
             }
-            heard
+            received
         }
         None => {
-            let mut link = Native::dial(world, who, over).await;
-            link.say(hello(world, who)).await;
-            let found = link.verdict().await;
-            judge.cell(&format!("hello over {over:?}"), who, &Verdict::Allowed, &found);
-            // Who somebody is, is settled once: the owner's token on a link of another makes nobody the owner.
-            link.say(hello(world, Who::Owner)).await;
-            for row in rows {
-                let found = link.asked(&row.frame).await;
-                let call = format!("{} {} over {over:?}", row.kind, row.what);
-                judge.cell(&call, who, &row.rule.verdict(who), &found);
+            let mut conn = BinaryConnection::connect(world, caller, transport_kind).await;
+            conn.send(hello(world, caller)).await;
+            let actual = conn.read_verdict().await;
+            matrix.check_cell(
+                &format!("hello over {transport_kind:?}"),
+                caller,
+                &Verdict::Allowed,
+                &actual,
+            );
+            // A connection authenticates once: a second `Hello` with the owner's token must not
+            // change its user.
+            conn.send(hello(world, CallerKind::Owner)).await;
+            for case in cases {
+                let actual = conn.request(&case.frame).await;
+                let call = format!("{} {} over {transport_kind:?}", case.kind, case.label);
+                matrix.check_cell(&call, caller, &case.rule.expected_for(caller), &actual);
             }
-            link.heard
+            conn.received
         }
     };
-    let kept = heard.iter().all(|frame| keeps_secrets(who, frame));
-    judge.law(kept, || format!("a link over {over:?} told {who:?} too much"));
+    let no_leak = received.iter().all(|frame| leaks_no_secret(caller, frame));
+    matrix.check_invariant(no_leak, || {
+        format!("a connection over {transport_kind:?} leaked a secret to {caller:?}")
+    });
 }
 
-/// What JSON can say: a new kind of it does not compile here without a row below.
-fn kinds_of_json(inbound: &Inbound) {
+/// Stops compiling when a kind of JSON frame is added, as a reminder to add a case below.
+fn exhaustive_json_kinds(inbound: &InboundFrame) {
     match inbound {
-        // Answered like the frames of these names, through the same core.
-        Inbound::Token { .. } | Inbound::Changes(_) | Inbound::Typing(_) | Inbound::Watch(_) => {}
-        Inbound::Payload { items, .. } => {
+        // Handled by the same session core as the binary frames of these names.
+        InboundFrame::Token { .. }
+        | InboundFrame::Changes(_)
+        | InboundFrame::Typing(_)
+        | InboundFrame::Watch(_) => {}
+        InboundFrame::Payload { items, .. } => {
             for item in items.iter().flatten() {
                 match item {
-                    Item::Message(_) | Item::Confirm(_) | Item::ConfirmChanges(..) => {}
+                    PayloadItem::Message(_)
+                    | PayloadItem::Confirm(_)
+                    | PayloadItem::ConfirmChanges(..) => {}
                 }
             }
         }
     }
 }
 
-async fn text(world: &World, judge: &Judge, who: Who) {
-    let _: fn(&Inbound) = kinds_of_json;
-    for header in [true, false] {
-        let token = world.tokens.get(&who).map(String::as_str);
-        let what = if header { "a header's token" } else { "a token" };
-        let opened = open(world, who, token, header).await;
-        let (found, chat) = match opened {
+async fn check_json_frames(world: &World, matrix: &AuthzMatrix, caller: CallerKind) {
+    let _: fn(&InboundFrame) = exhaustive_json_kinds;
+    for token_in_header in [true, false] {
+        let token = world.tokens.get(&caller).map(String::as_str);
+        let label =
+            if token_in_header { "a token in the header" } else { "a token in the first frame" };
+        let opened = open_json_chat(world, caller, token, token_in_header).await;
+        let (actual, chat) = match opened {
             Ok(chat) => (Verdict::Allowed, Some(chat)),
             Err(code) => (Verdict::refused(code), None),
         };
-        let expected = Rule::Session.verdict(who);
-        judge.cell(what, who, &expected, &found);
+        let expected = AccessRule::Authenticated.expected_for(caller);
+        matrix.check_cell(label, caller, &expected, &actual);
         if let Some(mut chat) = chat {
-            sends(judge, &mut chat, who, &format!("{who:?}-{header}")).await;
-            confirms(world, judge, &mut chat, who, header).await;
+            check_json_sends(matrix, &mut chat, caller, &format!("{caller:?}-{token_in_header}"))
+                .await;
+            check_json_confirms(world, matrix, &mut chat, caller, token_in_header).await;
         }
     }
 }
 
-/// Opens `/chat` in JSON; the code that the node gives when it does not.
-async fn open(world: &World, who: Who, token: Option<&str>, header: bool) -> Result<Chat, String> {
-    let visitor = world.stranger.at(world.cluster.plain_address(world.node_of(who)));
-    let mut chat = match header {
-        true => visitor.chat_claiming(who.user().unwrap_or("az-owner"), token).await,
-        false => visitor.chat_claiming(who.user().unwrap_or("az-owner"), None).await,
+/// Opens `/chat` in JSON mode. Returns the error code if the node refuses.
+async fn open_json_chat(
+    world: &World,
+    caller: CallerKind,
+    token: Option<&str>,
+    token_in_header: bool,
+) -> Result<ChatConnection, String> {
+    let client = world.unrelated_user.via(world.cluster.plain_address(world.node_for(caller)));
+    let mut chat = match token_in_header {
+        true => client.open_chat_as(caller.user().unwrap_or("az-owner"), token).await,
+        false => client.open_chat_as(caller.user().unwrap_or("az-owner"), None).await,
     };
     match token {
-        Some(token) if !header => chat.raw(&json!({ "token": token }).to_string()).await,
+        Some(token) if !token_in_header => {
+            chat.send_raw(&json!({ "token": token }).to_string()).await
+        }
         Some(_) => {}
-        None => chat.raw("{\"payload\":[]}").await,
+        None => chat.send_raw("{\"payload\":[]}").await,
     }
-    let first = chat.try_next().await.ok_or("the link ended without a word")?;
+    let first = chat.try_next_frame().await.ok_or("connection closed without a response")?;
     match first["error"]["code"].as_str() {
         Some(code) => Err(code.to_owned()),
         None => Ok(chat),
     }
 }
 
-async fn sends(judge: &Judge, chat: &mut Chat, who: Who, id: &str) {
-    let user = who.user().expect("a session has a user");
-    let from = |sender: &str, to: &str, name: &str, n: u8| json!({ "senderId": sender, to: name, "messageId": format!("{id}-{n}"), "messageText": "hello" });
-    for (what, rule, item) in [
-        ("to a user", Rule::Session, from(user, "receiverId", "az-owner", 1)),
-        ("to nobody", Rule::Nowhere("no_such_user"), from(user, "receiverId", "az-nobody", 2)),
-        ("to the group", Rule::Group, from(user, "groupId", GROUP, 3)),
+async fn check_json_sends(
+    matrix: &AuthzMatrix,
+    chat: &mut ChatConnection,
+    caller: CallerKind,
+    id: &str,
+) {
+    let user = caller.user().expect("a session has a user");
+    let message = |sender: &str, to: &str, name: &str, n: u8| json!({ "senderId": sender, to: name, "messageId": format!("{id}-{n}"), "messageText": "hello" });
+    for (label, rule, item) in [
+        ("to a user", AccessRule::Authenticated, message(user, "receiverId", "az-owner", 1)),
         (
-            "to no group",
-            Rule::Nowhere("no_such_conversation"),
-            from(user, "groupId", "az-nothing", 4),
+            "to an unknown user",
+            AccessRule::RefusedAfterAuth("no_such_user"),
+            message(user, "receiverId", "az-nobody", 2),
+        ),
+        ("to the group", AccessRule::GroupMembers, message(user, "groupId", GROUP, 3)),
+        (
+            "to an unknown group",
+            AccessRule::RefusedAfterAuth("no_such_conversation"),
+            message(user, "groupId", "az-nothing", 4),
         ),
         (
             "as the owner",
-            Rule::OwnersUser("not_allowed"),
-            from("az-owner", "receiverId", "az-owner", 5),
+            AccessRule::OwnerAccount("not_allowed"),
+            message("az-owner", "receiverId", "az-owner", 5),
         ),
         (
             "as the owner, to the group",
-            Rule::OwnersUser("not_allowed"),
-            from("az-owner", "groupId", GROUP, 6),
+            AccessRule::OwnerAccount("not_allowed"),
+            message("az-owner", "groupId", GROUP, 6),
         ),
     ] {
-        let found = sent(chat, item).await;
-        judge.cell(&format!("a message {what} in JSON"), who, &rule.verdict(who), &found);
+        let actual = send_with_retry(chat, item).await;
+        matrix.check_cell(
+            &format!("a message {label} in JSON"),
+            caller,
+            &rule.expected_for(caller),
+            &actual,
+        );
     }
 }
 
-/// Sends a message, again while the answer is to send it again, and tells what came of it.
-async fn sent(chat: &mut Chat, item: Value) -> Verdict {
-    let sent = async {
+/// Sends a message, retries while the refusal is retryable, and returns the verdict.
+async fn send_with_retry(chat: &mut ChatConnection, item: Value) -> Verdict {
+    let attempts = async {
         loop {
-            let answer = chat.sent(item.clone()).await;
-            let found = match answer["receivedServer"] == json!(true) {
+            let response = chat.request(item.clone()).await;
+            let actual = match response["receivedServer"] == json!(true) {
                 true => Verdict::Allowed,
-                false => refused(&answer),
+                false => refusal_from(&response),
             };
-            if !found.is_none_yet() {
-                return found;
+            if !actual.is_retryable() {
+                return actual;
             }
         }
     };
-    in_time(sent).await
+    with_timeout(attempts).await
 }
 
-async fn confirms(world: &World, judge: &Judge, chat: &mut Chat, who: Who, header: bool) {
+async fn check_json_confirms(
+    world: &World,
+    matrix: &AuthzMatrix,
+    chat: &mut ChatConnection,
+    caller: CallerKind,
+    token_in_header: bool,
+) {
     let [group, direct] = world.conversations;
-    let none = "no_such_conversation";
-    let name = |n: u8| format!("{who:?}-{header}-after-{n}");
-    for (n, of, rule, to) in [
-        (1, group, Rule::Group, ("groupId", GROUP)),
-        (2, direct, Rule::Direct(none), ("receiverId", other(who))),
+    let not_found = "no_such_conversation";
+    let name = |n: u8| format!("{caller:?}-{token_in_header}-after-{n}");
+    for (n, target, rule, to) in [
+        (1, group, AccessRule::GroupMembers, ("groupId", GROUP)),
+        (2, direct, AccessRule::DirectParties(not_found), ("receiverId", direct_peer(caller))),
     ] {
-        let confirm = json!({ "conversationId": of.to_string(), "sequence": 1, "read": true });
-        let expected = rule.verdict(who);
-        let refusal =
-            |item: &Value| item["conversationId"] == of.to_string() && item["error"].is_object();
-        let found = if expected == Verdict::Allowed {
-            // A confirmation is answered only when refused: the answer to what follows it in the same conversation
-            // proves that it was not.
+        let confirm = json!({ "conversationId": target.to_string(), "sequence": 1, "read": true });
+        let expected = rule.expected_for(caller);
+        let is_refusal = |item: &Value| {
+            item["conversationId"] == target.to_string() && item["error"].is_object()
+        };
+        let actual = if expected == Verdict::Allowed {
+            // A confirmation gets a response only if it is refused. The acknowledgement of a later
+            // message in the same conversation proves that it was not.
             let message = json!({ to.0: to.1, "messageId": name(n), "messageText": "hello" });
-            chat.say_all(&[confirm, message]).await;
-            let done =
+            chat.send_items(&[confirm, message]).await;
+            let is_ack =
                 |item: &Value| item["messageId"] == name(n) && item.get("messageText").is_none();
-            let first = chat.until(|item| refusal(item) || done(item)).await;
-            if refusal(&first) { refused(&first) } else { Verdict::Allowed }
+            let first = chat.wait_for_item(|item| is_refusal(item) || is_ack(item)).await;
+            if is_refusal(&first) { refusal_from(&first) } else { Verdict::Allowed }
         } else {
-            chat.say(confirm).await;
-            match timeout(NOTHING_FOR, chat.until(refusal)).await {
-                Ok(item) => refused(&item),
+            chat.send_item(confirm).await;
+            match timeout(ABSENCE_TIMEOUT, chat.wait_for_item(is_refusal)).await {
+                Ok(item) => refusal_from(&item),
                 Err(_) => Verdict::Allowed,
             }
         };
-        judge.cell(&format!("a confirmation in {of} in JSON"), who, &expected, &found);
+        matrix.check_cell(
+            &format!("a confirmation in {target} in JSON"),
+            caller,
+            &expected,
+            &actual,
+        );
     }
 }
 
-/// The one that the owner writes with, and the other way round.
-fn other(who: Who) -> &'static str {
-    if who == Who::OtherParty { "az-owner" } else { "az-party" }
+/// Returns the other user of the direct conversation.
+fn direct_peer(caller: CallerKind) -> &'static str {
+    if caller == CallerKind::OtherParty { "az-owner" } else { "az-party" }
 }
 
-fn refused(item: &Value) -> Verdict {
+fn refusal_from(item: &Value) -> Verdict {
     Verdict::refused(item["error"]["code"].as_str().unwrap_or("no code"))
 }
 
-/// A link that was open when its user was removed is no way around it.
-async fn old_link(world: &mut World, judge: &Judge) {
-    let mut chat = world.old_link.take().expect("it is used once");
+/// Checks that a connection opened before its user's removal gives no access to the group.
+async fn check_connection_of_removed_member(world: &mut World, matrix: &AuthzMatrix) {
+    let mut chat = world.ex_member_conn.take().expect("the connection is used only once");
     let expected = Verdict::refused("not_a_member");
-    let item = chat.to_group(GROUP, "after all", "let me in");
-    let found = sent(&mut chat, item).await;
-    judge.cell("a message to the group on an old link", Who::ExMember, &expected, &found);
+    let item = chat.group_message(GROUP, "after all", "let me in");
+    let actual = send_with_retry(&mut chat, item).await;
+    matrix.check_cell(
+        "a message to the group on a connection from before the removal",
+        CallerKind::ExMember,
+        &expected,
+        &actual,
+    );
     let [group, _] = world.conversations;
-    chat.say(json!({ "conversationId": group.to_string(), "sequence": 1, "read": true })).await;
-    let found = chat.until(|item| item["error"].is_object()).await;
-    judge.cell("a confirmation on an old link", Who::ExMember, &expected, &refused(&found));
-    // Whatever the others said meanwhile did not come here: the next message is one for them alone.
-    let mut hers = world.owner.chat().await;
-    let item = hers.to_group(GROUP, "not for all", "not for you");
-    assert_eq!(sent(&mut hers, item).await, Verdict::Allowed);
-    let item = hers.message("az-ex", "for you", "goodbye");
-    assert_eq!(sent(&mut hers, item).await, Verdict::Allowed);
-    let next = in_time(async {
+    chat.send_item(json!({ "conversationId": group.to_string(), "sequence": 1, "read": true }))
+        .await;
+    let actual = chat.wait_for_item(|item| item["error"].is_object()).await;
+    matrix.check_cell(
+        "a confirmation on a connection from before the removal",
+        CallerKind::ExMember,
+        &expected,
+        &refusal_from(&actual),
+    );
+    // Group messages must not arrive either: the owner's first message here must be the direct one,
+    // which is sent second.
+    let mut owner_chat = world.owner.open_chat().await;
+    let item = owner_chat.group_message(GROUP, "not for all", "not for you");
+    assert_eq!(send_with_retry(&mut owner_chat, item).await, Verdict::Allowed);
+    let item = owner_chat.message("az-ex", "for you", "goodbye");
+    assert_eq!(send_with_retry(&mut owner_chat, item).await, Verdict::Allowed);
+    let next = with_timeout(async {
         loop {
-            let frame = chat.next().await;
+            let frame = chat.next_frame().await;
             let mut messages =
-                items(&frame).into_iter().filter(|item| item.get("messageText").is_some());
+                payload_items(&frame).into_iter().filter(|item| item.get("messageText").is_some());
             if let Some(first) = messages.find(|item| item["senderId"] == "az-owner") {
                 break first;
             }
         }
     });
     let next = next.await;
-    judge.law(next["messageId"] == "for you", || format!("an old link heard {next}"));
+    matrix.check_invariant(next["messageId"] == "for you", || {
+        format!("a removed member's connection received {next}")
+    });
 }

@@ -1,33 +1,35 @@
-//! The authorisation matrix: every call of the public interface, by everybody who could try it, and what must come of it.
+//! The authorisation matrix: every call of the public API, by every kind of caller, with its
+//! expected result.
 //!
-//! The calls are not listed here: REST and operations come from the tables that the routers are built from, frames from
-//! the schema's own enums by exhaustive matches, lanes from the peer plane. A call without a row fails the test or does
-//! not compile. Each cell says who is allowed and with which code the others are refused; whoever is refused also
-//! learns nothing of what was said and changes nothing. What an allowed call does is claimed in other files.
+//! The list of calls comes from the code: REST and operations routes from the routers' tables,
+//! frames from the schema and exhaustive matches, and peer requests from the peer schema. A call
+//! without a row fails the test or does not compile. Each row says who is allowed, and with which
+//! code the others are refused. A refused caller must also learn no message content and change
+//! nothing. Other test files cover what allowed calls do.
 
 mod callers;
 mod forged;
 mod frames;
-mod judge;
+mod matrix;
 mod peers;
 mod ports;
 mod rest;
 mod world;
 
-use judge::Judge;
+use matrix::AuthzMatrix;
 use world::World;
 
-/// Fewer cells than this means that rows or callers have gone missing.
+/// Fewer cells than this means that rows or callers are missing.
 const CELLS_MIN: usize = 6000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_is_granted_to_those_who_may_and_to_nobody_else() {
-    let mut world = Box::pin(World::begin()).await;
-    let judge = Judge::default();
-    rest::judge(&world, &judge).await;
-    ports::judge(&world, &judge).await;
-    frames::judge(&mut world, &judge).await;
-    peers::judge(&mut world, &judge).await;
-    world.end().await;
-    judge.close(CELLS_MIN);
+async fn every_call_is_allowed_only_for_authorised_callers() {
+    let mut world = Box::pin(World::start()).await;
+    let matrix = AuthzMatrix::default();
+    rest::check(&world, &matrix).await;
+    ports::check(&world, &matrix).await;
+    frames::check(&mut world, &matrix).await;
+    peers::check(&mut world, &matrix).await;
+    world.stop().await;
+    matrix.assert_passed(CELLS_MIN);
 }

@@ -1,5 +1,6 @@
-//! The peer plane: by everybody who could knock there. Whoever is not a node of the cluster gets no answer at all, not
-//! even a protocol's greeting; a node is who its certificate says and may do what nodes do, and no more.
+//! Authorisation of the peer port. A caller that is not a node of the cluster gets no response at
+//! all, not even the HTTP/2 preface. A node is identified by its certificate, and may make only the
+//! requests that nodes make.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,160 +13,179 @@ use prost::Message as _;
 use proto::peer as wire;
 use proto::peer::{forward_request, raft_request};
 use rustls::pki_types::ServerName;
-use tests::{in_time, tls};
+use tests::{tls, with_timeout};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
-use transport::peer::{Config, Identity, Lane, PeerError, PeerHandler, PeerPlane};
+use transport::peer::{Config, Lane, PeerError, PeerHandler, PeerIdentity, PeerTransport};
 
-use super::frames::oneof;
-use super::judge::{Judge, Verdict};
+use super::frames::oneof_fields;
+use super::matrix::{AuthzMatrix, Verdict};
 use super::world::World;
 
-/// What messages the peer plane knows.
+/// The schema of the peer protocol.
 const SCHEMA: &str = include_str!("../../../proto/schema/peer.proto");
-/// How long one call may take.
-const CALL_DEADLINE: Duration = Duration::from_secs(3);
-/// The node whose certificate is used by somebody else: it does not run meanwhile.
-const STOLEN: u64 = 3;
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The node whose certificate the test uses. It is stopped meanwhile.
+const IMPERSONATED_NODE: u64 = 3;
 
-/// Who knocks.
+/// The kinds of caller on the peer port, by the certificate that they present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Knocks {
+enum PeerCaller {
     /// A node of this cluster.
     Node,
-    /// With the name of a node, by the right authority, that the cluster does not know.
+    /// Signed by the cluster's CA, for a node id that the cluster does not know.
     UnknownNode,
-    /// By the right authority, for a cluster of another name.
-    OtherName,
-    /// With the name of a node, by another authority.
-    OtherAuthority,
-    /// With the certificate of a node's client port.
-    ClientPlane,
-    /// Without any.
-    Nobody,
+    /// Signed by the cluster's CA, for a cluster with another name.
+    OtherClusterName,
+    /// Has a node's name, but is signed by another CA.
+    OtherCa,
+    /// The certificate of a node's client port.
+    ClientPortCertificate,
+    NoCertificate,
 }
 
-impl Knocks {
+impl PeerCaller {
     const ALL: [Self; 6] = [
         Self::Node,
         Self::UnknownNode,
-        Self::OtherName,
-        Self::OtherAuthority,
-        Self::ClientPlane,
-        Self::Nobody,
+        Self::OtherClusterName,
+        Self::OtherCa,
+        Self::ClientPortCertificate,
+        Self::NoCertificate,
     ];
 
-    /// Certificate and key, PEM.
-    fn shown(self, world: &World) -> Option<(Vec<u8>, Vec<u8>)> {
-        let read = |home: std::path::PathBuf, name: &str| {
-            let part =
-                |end: &str| std::fs::read(home.join(format!("{name}.{end}"))).expect("a file");
+    /// Returns the caller's certificate and key as PEM.
+    fn certificate_and_key(self, world: &World) -> Option<(Vec<u8>, Vec<u8>)> {
+        let read = |node_dir: std::path::PathBuf, name: &str| {
+            let part = |extension: &str| {
+                std::fs::read(node_dir.join(format!("{name}.{extension}"))).expect("a file")
+            };
             Some((part("pem"), part("key")))
         };
-        let issued = |cluster: &str, node| Some(world.cluster.certificates().issued(cluster, node));
+        let issued = |cluster: &str, node| Some(world.cluster.ca().issue_node_pem(cluster, node));
         match self {
-            Self::Node => read(world.cluster.home(STOLEN), "peer"),
+            Self::Node => read(world.cluster.node_dir(IMPERSONATED_NODE), "peer"),
             Self::UnknownNode => issued("test", 9),
-            Self::OtherName => issued("best", STOLEN),
-            Self::OtherAuthority => Some(world.elsewhere.certificates().issued("test", STOLEN)),
-            Self::ClientPlane => read(world.cluster.home(STOLEN), "client"),
-            Self::Nobody => None,
+            Self::OtherClusterName => issued("best", IMPERSONATED_NODE),
+            Self::OtherCa => {
+                Some(world.other_cluster.ca().issue_node_pem("test", IMPERSONATED_NODE))
+            }
+            Self::ClientPortCertificate => {
+                read(world.cluster.node_dir(IMPERSONATED_NODE), "client")
+            }
+            Self::NoCertificate => None,
         }
     }
 }
 
-pub(crate) async fn judge(world: &mut World, judge: &Judge) {
-    world.cluster.stop_node(STOLEN).await;
-    for who in Knocks::ALL {
-        let greeted = greeted(world, who).await;
-        let expected = match who {
-            Knocks::Node => Verdict::Allowed,
-            _ => Verdict::refused("no answer"),
+pub(crate) async fn check(world: &mut World, matrix: &AuthzMatrix) {
+    world.cluster.stop_node(IMPERSONATED_NODE).await;
+    for caller in PeerCaller::ALL {
+        let expected = match caller {
+            PeerCaller::Node => Verdict::Allowed,
+            _ => Verdict::refused("no response"),
         };
         for node in [1, 2] {
-            judge.cell(&format!("the peer port of node {node}"), who, &expected, &greeted);
+            let actual = probe_peer_port(world, caller, node).await;
+            matrix.check_cell(&format!("the peer port of node {node}"), caller, &expected, &actual);
         }
     }
-    let (plane, stop) =
-        plane(world, Knocks::Node, STOLEN, "test").await.expect("its own certificate");
-    calls(&plane, judge).await;
+    let (peer_transport, stop) =
+        start_transport(world, PeerCaller::Node, IMPERSONATED_NODE, "test")
+            .await
+            .expect("the node's own certificate is valid");
+    check_node_requests(&peer_transport, matrix).await;
     stop.cancel();
-    for (who, node, cluster) in [
-        (Knocks::UnknownNode, 9, "test"),
-        (Knocks::OtherName, STOLEN, "best"),
-        (Knocks::OtherAuthority, STOLEN, "test"),
+    for (caller, node, cluster) in [
+        (PeerCaller::UnknownNode, 9, "test"),
+        (PeerCaller::OtherClusterName, IMPERSONATED_NODE, "best"),
+        (PeerCaller::OtherCa, IMPERSONATED_NODE, "test"),
     ] {
-        let (plane, stop) = plane_of(world, who, node, cluster).await;
-        for (lane, name, request) in requests() {
-            let answer = plane.call(1, lane, request, CALL_DEADLINE).await;
-            let found = verdict(answer);
-            judge.cell(
+        let (peer_transport, stop) = start_rogue_transport(world, caller, node, cluster).await;
+        for (lane, name, request) in harmless_requests() {
+            let response = peer_transport.call(1, lane, request, CALL_TIMEOUT).await;
+            let actual = verdict_from(response);
+            matrix.check_cell(
                 &format!("{name} on {}", lane.name()),
-                who,
+                caller,
                 &Verdict::refused("unreachable"),
-                &found,
+                &actual,
             );
         }
-        let bulk = plane.send_bulk(1, Bytes::new(), futures::stream::empty().boxed()).await;
-        judge.cell("bulk", who, &Verdict::refused("unreachable"), &verdict(bulk));
+        let bulk =
+            peer_transport.send_bulk(1, Bytes::new(), futures::stream::empty().boxed()).await;
+        matrix.check_cell("bulk", caller, &Verdict::refused("unreachable"), &verdict_from(bulk));
         stop.cancel();
     }
-    world.cluster.start_node(STOLEN);
-    world.cluster.wait_ready(STOLEN).await;
+    world.cluster.start_node(IMPERSONATED_NODE);
+    world.cluster.wait_ready(IMPERSONATED_NODE).await;
 }
 
-async fn plane_of(
+async fn start_rogue_transport(
     world: &World,
-    who: Knocks,
+    caller: PeerCaller,
     node: u64,
     cluster: &str,
-) -> (PeerPlane, CancellationToken) {
-    plane(world, who, node, cluster).await.expect("a plane of its own begins with any certificate")
+) -> (PeerTransport, CancellationToken) {
+    start_transport(world, caller, node, cluster)
+        .await
+        .expect("a transport starts with any certificate")
 }
 
-/// Whether the listener says a single byte beyond TLS to somebody who begins as tonic does.
-async fn greeted(world: &World, who: Knocks) -> Verdict {
-    let shown = who.shown(world);
-    let shown = shown.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
-    let name = ServerName::try_from("node-1.test.synod").expect("a name");
-    let address = world.cluster.peer_address(1);
-    let stream = tls::connect_as(address, name, &world.cluster.ca_pem(), "h2", shown).await;
-    let Ok(mut stream) = stream else { return Verdict::refused("no answer") };
-    let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    if stream.write_all(begin).await.is_err() {
-        return Verdict::refused("no answer");
+/// Sends the HTTP/2 preface as tonic does. The verdict is `Allowed` if the listener sends any byte
+/// after the TLS handshake.
+async fn probe_peer_port(world: &World, caller: PeerCaller, node: u64) -> Verdict {
+    let credentials = caller.certificate_and_key(world);
+    let credentials =
+        credentials.as_ref().map(|(certificate, key)| (certificate.as_slice(), key.as_slice()));
+    let name = ServerName::try_from(format!("node-{node}.test.synod")).expect("a name");
+    let address = world.cluster.peer_address(node);
+    let stream =
+        tls::connect_with_name(address, name, &world.cluster.ca_pem(), "h2", credentials).await;
+    let Ok(mut stream) = stream else { return Verdict::refused("no response") };
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    if stream.write_all(preface).await.is_err() {
+        return Verdict::refused("no response");
     }
     let mut byte = [0];
-    match in_time(stream.read(&mut byte)).await {
+    match with_timeout(stream.read(&mut byte)).await {
         Ok(1) => Verdict::Allowed,
-        _ => Verdict::refused("no answer"),
+        _ => Verdict::refused("no response"),
     }
 }
 
-/// Every kind of call, as the schema has them, harmless to a cluster that would take it.
-fn requests() -> Vec<(Lane, String, Bytes)> {
-    // Of a term long past, so that even one that is heard moves nothing.
-    let vote = Some(wire::Vote { term: 1, node: STOLEN, committed: false });
-    let led = Some(wire::Vote { term: 1, node: STOLEN, committed: true });
-    let past = wire::VoteRequest { vote, last: None, leadership_transfer: false };
+/// Returns one request of every kind in the schema, each harmless to a cluster that accepts it.
+fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
+    // An old term, so that even an accepted request changes nothing.
+    let vote = Some(wire::Vote { term: 1, node: IMPERSONATED_NODE, committed: false });
+    let leader_vote = Some(wire::Vote { term: 1, node: IMPERSONATED_NODE, committed: true });
+    let stale_vote_request =
+        wire::VoteRequest { vote, last_log_id: None, leadership_transfer: false };
     let raft = [
         (
             "append",
-            raft_request::Request::Append(wire::AppendEntries { vote: led, ..Default::default() }),
+            raft_request::Request::Append(wire::AppendEntries {
+                vote: leader_vote,
+                ..Default::default()
+            }),
         ),
-        ("vote", raft_request::Request::Vote(past)),
-        ("pre_vote", raft_request::Request::PreVote(past)),
+        ("vote", raft_request::Request::Vote(stale_vote_request)),
+        ("pre_vote", raft_request::Request::PreVote(stale_vote_request)),
         (
             "transfer",
-            raft_request::Request::Transfer(wire::TransferLeader { from: vote, to: 2, last: None }),
+            raft_request::Request::Transfer(wire::TransferLeader {
+                from: vote,
+                to: 2,
+                last_log_id: None,
+            }),
         ),
         ("read_index", raft_request::Request::ReadIndex(wire::ReadIndexRequest {})),
         ("fetch", raft_request::Request::Fetch(wire::FetchState { at_least: u64::MAX })),
     ];
     let asset = Bytes::from_static(&[7; 16]);
-    let nowhere = wire::AssetRead { asset: asset.clone(), offset: 0, length: 1 };
-    let look = Some(wire::upload_call::Step::Look(wire::Empty {}));
-    let nothing = wire::UploadCall { upload: asset, user: "az-owner".to_owned(), step: look };
+    let asset_read = wire::AssetRead { asset: asset.clone(), offset: 0, length: 1 };
+    let step = Some(wire::upload_request::Step::Status(wire::Empty {}));
+    let upload = wire::UploadRequest { upload: asset, user: "az-owner".to_owned(), step };
     let forward = [
         (
             "propose",
@@ -173,9 +193,11 @@ fn requests() -> Vec<(Lane, String, Bytes)> {
         ),
         (
             "presence",
-            forward_request::Request::Presence(wire::PresenceQuery { user: "az-owner".to_owned() }),
+            forward_request::Request::Presence(wire::PresenceRequest {
+                user: "az-owner".to_owned(),
+            }),
         ),
-        ("presences", forward_request::Request::Presences(wire::PresenceQueries::default())),
+        ("presences", forward_request::Request::Presences(wire::PresenceBatchRequest::default())),
         (
             "typing",
             forward_request::Request::Typing(wire::Typing {
@@ -184,20 +206,23 @@ fn requests() -> Vec<(Lane, String, Bytes)> {
                 on: true,
             }),
         ),
-        ("asset_read", forward_request::Request::AssetRead(nowhere)),
-        ("upload", forward_request::Request::Upload(nothing)),
-        ("founded", forward_request::Request::Founded(wire::FoundedQuery {})),
-        ("digest", forward_request::Request::Digest(wire::DigestQuery::default())),
-        ("compared", forward_request::Request::Compared(wire::Compared::default())),
+        ("asset_read", forward_request::Request::AssetRead(asset_read)),
+        ("upload", forward_request::Request::Upload(upload)),
+        ("node_info", forward_request::Request::NodeInfo(wire::NodeInfoRequest {})),
+        ("digest", forward_request::Request::Digest(wire::DigestRequest::default())),
+        ("digest_report", forward_request::Request::DigestReport(wire::DigestReport::default())),
         ("release_reserve", forward_request::Request::ReleaseReserve(wire::Empty {})),
         ("fault", forward_request::Request::Fault(wire::FaultSwitch { cut: vec![2] })),
     ];
     let names = |names: &[&str]| -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
     };
-    assert_eq!(oneof(SCHEMA, "RaftRequest", "request"), names(&raft.each_ref().map(|one| one.0)));
     assert_eq!(
-        oneof(SCHEMA, "ForwardRequest", "request"),
+        oneof_fields(SCHEMA, "RaftRequest", "request"),
+        names(&raft.each_ref().map(|one| one.0))
+    );
+    assert_eq!(
+        oneof_fields(SCHEMA, "ForwardRequest", "request"),
         names(&forward.each_ref().map(|one| one.0))
     );
     let raft = raft.into_iter().map(|(name, request)| {
@@ -211,68 +236,77 @@ fn requests() -> Vec<(Lane, String, Bytes)> {
     raft.chain(forward).collect()
 }
 
-/// What a node's certificate opens, and what it does not.
-async fn calls(plane: &PeerPlane, judge: &Judge) {
-    let joined = async {
-        let ask = |lane, request| plane.call(1, lane, request, CALL_DEADLINE);
-        let of =
-            |name: &str| requests().into_iter().find(|one| one.1 == name).expect("there is one");
-        while ask(Lane::Raft, of("read_index").2).await.is_err()
-            || ask(Lane::Forward, of("presence").2).await.is_err()
+/// Checks what a node's certificate permits, and what it does not.
+async fn check_node_requests(peer_transport: &PeerTransport, matrix: &AuthzMatrix) {
+    let connected = async {
+        let call = |lane, request| peer_transport.call(1, lane, request, CALL_TIMEOUT);
+        let request_named = |name: &str| {
+            harmless_requests().into_iter().find(|one| one.1 == name).expect("the request exists")
+        };
+        while call(Lane::Raft, request_named("read_index").2).await.is_err()
+            || call(Lane::Forward, request_named("presence").2).await.is_err()
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    in_time(joined).await;
-    for (lane, name, request) in requests() {
-        let found = verdict(plane.call(1, lane, request, CALL_DEADLINE).await);
+    with_timeout(connected).await;
+    for (lane, name, request) in harmless_requests() {
+        let actual = verdict_from(peer_transport.call(1, lane, request, CALL_TIMEOUT).await);
         let expected = match name.as_str() {
-            // The switch is on the operations port alone.
+            // Faults can be injected only through the operations port.
             "fault" => Verdict::refused("not_allowed"),
             "asset_read" => Verdict::refused("not_here"),
             _ => Verdict::Allowed,
         };
-        judge.cell(&format!("{name} on {}", lane.name()), Knocks::Node, &expected, &found);
+        matrix.check_cell(
+            &format!("{name} on {}", lane.name()),
+            PeerCaller::Node,
+            &expected,
+            &actual,
+        );
     }
-    // In another's name: a certificate is good for its own node alone.
+    // Requests in another node's name: a certificate is valid only for its own node.
     let vote = Some(wire::Vote { term: 1 << 40, node: 2, committed: false });
-    let asks = wire::VoteRequest { vote, last: None, leadership_transfer: true };
-    let leads = Some(wire::Vote { term: 1 << 40, node: 2, committed: true });
+    let vote_request = wire::VoteRequest { vote, last_log_id: None, leadership_transfer: true };
+    let leader_vote = Some(wire::Vote { term: 1 << 40, node: 2, committed: true });
     for (name, request) in [
         (
             "append",
             raft_request::Request::Append(wire::AppendEntries {
-                vote: leads,
+                vote: leader_vote,
                 ..Default::default()
             }),
         ),
-        ("vote", raft_request::Request::Vote(asks)),
-        ("pre_vote", raft_request::Request::PreVote(asks)),
+        ("vote", raft_request::Request::Vote(vote_request)),
+        ("pre_vote", raft_request::Request::PreVote(vote_request)),
         (
             "transfer",
             raft_request::Request::Transfer(wire::TransferLeader {
-                from: leads,
+                from: leader_vote,
                 to: 1,
-                last: None,
+                last_log_id: None,
             }),
         ),
     ] {
         let request = wire::RaftRequest { group: 1, request: Some(request) };
-        let answer = plane.call(1, Lane::Raft, request.encode_to_vec().into(), CALL_DEADLINE).await;
-        let refused = matches!(answer, Err(PeerError::Refused(_)));
-        judge.law(refused, || format!("{name} in the name of another node was heard: {answer:?}"));
-        let found = if refused { Verdict::refused("refused") } else { Verdict::Allowed };
-        judge.cell(
-            &format!("{name} in another's name"),
-            Knocks::Node,
+        let response =
+            peer_transport.call(1, Lane::Raft, request.encode_to_vec().into(), CALL_TIMEOUT).await;
+        let refused = matches!(response, Err(PeerError::Refused(_)));
+        matrix.check_invariant(refused, || {
+            format!("{name} in another node's name was not refused: {response:?}")
+        });
+        let actual = if refused { Verdict::refused("refused") } else { Verdict::Allowed };
+        matrix.check_cell(
+            &format!("{name} in another node's name"),
+            PeerCaller::Node,
             &Verdict::refused("refused"),
-            &found,
+            &actual,
         );
     }
 }
 
-fn verdict(answer: Result<Bytes, PeerError>) -> Verdict {
-    match answer {
+fn verdict_from(response: Result<Bytes, PeerError>) -> Verdict {
+    match response {
         Ok(_) => Verdict::Allowed,
         Err(PeerError::Unreachable) => Verdict::refused("unreachable"),
         Err(PeerError::Refused(code)) => Verdict::refused(code),
@@ -280,15 +314,17 @@ fn verdict(answer: Result<Bytes, PeerError>) -> Verdict {
     }
 }
 
-/// A plane with this certificate that knows node 1; whoever calls it back learns nothing.
-async fn plane(
+/// Starts a peer transport with the caller's certificate that knows node 1 and rejects all incoming
+/// requests.
+async fn start_transport(
     world: &World,
-    who: Knocks,
+    caller: PeerCaller,
     node: u64,
     cluster: &str,
-) -> Result<(PeerPlane, CancellationToken), transport::peer::Error> {
-    let (certificate, key) = who.shown(world).expect("it has one");
-    let identity = Identity::from_pem(&certificate, &key, &world.cluster.ca_pem())?;
+) -> Result<(PeerTransport, CancellationToken), transport::peer::Error> {
+    let (certificate, key) =
+        caller.certificate_and_key(world).expect("the caller has a certificate");
+    let identity = PeerIdentity::from_pem(&certificate, &key, &world.cluster.ca_pem())?;
     let config = Config {
         node,
         cluster: cluster.to_owned(),
@@ -296,18 +332,18 @@ async fn plane(
         identity,
         peers: BTreeMap::from([(1, vec![world.cluster.peer_address(1).to_string()])]),
         incarnation: None,
-        heartbeat: Config::HEARTBEAT,
-        dead_after: Config::DEAD_AFTER,
+        heartbeat_interval: Config::HEARTBEAT_INTERVAL,
+        failure_timeout: Config::FAILURE_TIMEOUT,
     };
     let stop = CancellationToken::new();
-    let plane = PeerPlane::serve(config, Arc::new(Deaf), stop.clone()).await?;
-    Ok((plane, stop))
+    let peer_transport =
+        PeerTransport::serve(config, Arc::new(RejectingHandler), stop.clone()).await?;
+    Ok((peer_transport, stop))
 }
 
-/// Answers nothing.
-struct Deaf;
+struct RejectingHandler;
 
-impl PeerHandler for Deaf {
+impl PeerHandler for RejectingHandler {
     fn call(&self, _: u64, _: Lane, _: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         Box::pin(async { Err("deaf".to_owned()) })
     }

@@ -1,13 +1,14 @@
-//! Who answers what on which port: operators' calls are not for clients, and clients' calls are not for operators.
+//! Separation of the ports: clients cannot make operators' calls, and the operations port does not
+//! serve the client API.
 
 use tests::http;
 
-use super::callers::{Rule, Who};
-use super::judge::{Judge, Verdict};
+use super::callers::{AccessRule, CallerKind};
+use super::matrix::{AuthzMatrix, Verdict};
 use super::world::World;
 
-/// A path of the router without its names.
-fn filled(route: &str) -> String {
+/// Replaces the parameters of a route with sample values.
+fn fill_path_params(route: &str) -> String {
     route
         .replace("{group}", "az-crew")
         .replace("{user}", "az-temp")
@@ -19,85 +20,122 @@ fn filled(route: &str) -> String {
         .replace("{id}", "0123456789abcdef0123456789abcdef-1")
 }
 
-pub(crate) async fn judge(world: &World, judge: &Judge) {
-    let [clients, desk, operators] = node::calls();
-    judge_desk(world, judge, &desk).await;
-    // The operations port asks nobody who they are: it is on loopback, and the file says so.
-    for (method, path) in &operators {
-        let body = match *path {
-            "/fault" => "{\"cut\":[]}".to_owned(),
-            "/claim" => claim(),
-            "/drain" => format!("{{\"expires_at_ms\":{},\"mark\":\"AAAA\"}}", u64::MAX),
-            _ => String::new(),
-        };
-        let address = world.cluster.operations_address(1);
-        let (status, _) =
-            http::plain(address, method, &filled(path), None, &body).await.expect("an answer");
-        // These nodes were not started with a file, and say so.
-        let none = status == 409 && *path == "/reload";
-        let found = if none { Verdict::Allowed } else { found(status) };
-        // Whoever becomes an operator by it, or sends clients away, has to have more than a way to the port.
-        let expected = match *path {
-            "/claim" | "/drain" => Verdict::refused("403"),
-            _ => Verdict::Allowed,
-        };
-        judge.cell(&format!("{method} {path} (operations)"), "anybody there", &expected, &found);
-    }
-    for (method, route) in &clients {
-        for who in [Who::Owner, Who::Nobody] {
-            let token = world.tokens.get(&who).map(String::as_str);
+pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
+    let [client_routes, admin_routes, operations_routes] = node::http_routes();
+    check_admin_api(world, matrix, &admin_routes).await;
+    check_operations_port(world, matrix, &operations_routes).await;
+    for (method, route) in &client_routes {
+        for caller in [CallerKind::Owner, CallerKind::Anonymous] {
+            let token = world.tokens.get(&caller).map(String::as_str);
             let address = world.cluster.operations_address(1);
             let (status, _) =
-                http::plain(address, method, &filled(route), token, "{}").await.expect("an answer");
+                http::status_and_body(address, method, &fill_path_params(route), token, "{}")
+                    .await
+                    .expect("a response");
             let call = format!("{method} {route} at the operations port");
-            judge.cell(&call, who, &Verdict::refused("404"), &found(status));
+            matrix.check_cell(
+                &call,
+                caller,
+                &Verdict::refused("404"),
+                &verdict_from_status(status),
+            );
         }
     }
-    for (method, path) in operators {
-        for who in Who::ALL {
-            let (status, answer) = world.ask(who, 1, method, &filled(path), None).await;
-            let found = match status / 100 {
+    for (method, path) in operations_routes {
+        for caller in CallerKind::ALL {
+            let (status, response) =
+                world.request(caller, 1, method, &fill_path_params(path), None).await;
+            let actual = match status / 100 {
                 2 => Verdict::Allowed,
-                _ => Verdict::refused(answer["code"].as_str().unwrap_or("no code")),
+                _ => Verdict::refused(response["code"].as_str().unwrap_or("no code")),
             };
-            let call = format!("{method} {path} at the clients' port");
-            judge.cell(&call, who, &Rule::Never("not_found").verdict(who), &found);
-        }
-    }
-}
-
-/// A claim that the node's key does not vouch for.
-fn claim() -> String {
-    let claim = serde_json::json!({ "secret": "77".repeat(32), "expires_at_ms": u64::MAX });
-    serde_json::json!({ "claim": claim, "mark": "AAAA" }).to_string()
-}
-
-/// The operators' interface at the clients' port: no token of a user opens it, whoever that user is.
-async fn judge_desk(world: &World, judge: &Judge, calls: &[(&'static str, &'static str)]) {
-    for (method, path) in calls {
-        // These two ask for a secret in the body, and an empty body shows none.
-        let open = ["/v1/cluster/join", "/v1/cluster/claim"].contains(path);
-        let refusal = if open { "invalid_request" } else { "unauthenticated" };
-        for who in Who::ALL {
-            let body = serde_json::json!({});
-            let (status, answer) = world.ask(who, 1, method, &filled(path), Some(&body)).await;
-            let found = match status / 100 {
-                2 => Verdict::Allowed,
-                _ => Verdict::refused(answer["code"].as_str().unwrap_or("no code")),
-            };
-            judge.cell(
-                &format!("{method} {path}"),
-                who,
-                &Rule::Never(refusal).verdict(who),
-                &found,
+            let call = format!("{method} {path} at the client port");
+            if path == "/readyz" {
+                // Load balancers have no token.
+                matrix.check_cell(
+                    &call,
+                    caller,
+                    &Verdict::Allowed,
+                    &self::verdict_from_status(status),
+                );
+                continue;
+            }
+            matrix.check_cell(
+                &call,
+                caller,
+                &AccessRule::AlwaysRefused("not_found").expected_for(caller),
+                &actual,
             );
         }
     }
 }
 
-fn found(status: u16) -> Verdict {
+/// The operations port serves metrics and health without authentication. A user's token gives
+/// access to nothing else.
+async fn check_operations_port(
+    world: &World,
+    matrix: &AuthzMatrix,
+    calls: &[(&'static str, &'static str)],
+) {
+    let address = world.cluster.operations_address(1);
+    for (method, path) in calls {
+        let (body, expected) = match *path {
+            "/metrics" | "/livez" | "/readyz" | "/status" => (String::new(), Verdict::Allowed),
+            "/claim" => (forged_claim(), Verdict::refused("403")),
+            _ => (String::new(), Verdict::refused("401")),
+        };
+        for caller in [CallerKind::Owner, CallerKind::Anonymous] {
+            let token = world.tokens.get(&caller).map(String::as_str);
+            let (status, _) = http::status_and_body(address, method, path, token, &body)
+                .await
+                .expect("a response");
+            matrix.check_cell(
+                &format!("{method} {path} (operations)"),
+                caller,
+                &expected,
+                &verdict_from_status(status),
+            );
+        }
+    }
+}
+
+/// Returns a claim that is not signed with the node's key.
+fn forged_claim() -> String {
+    let claim = serde_json::json!({ "secret": "77".repeat(32), "expires_at_ms": u64::MAX });
+    serde_json::json!({ "claim": claim, "mark": "AAAA" }).to_string()
+}
+
+/// The admin API on the client port must refuse every user's token.
+async fn check_admin_api(
+    world: &World,
+    matrix: &AuthzMatrix,
+    calls: &[(&'static str, &'static str)],
+) {
+    for (method, path) in calls {
+        // These two expect a secret in the body, and the empty body has none.
+        let is_public = ["/v1/cluster/join", "/v1/cluster/claim"].contains(path);
+        let refusal = if is_public { "invalid_request" } else { "unauthenticated" };
+        for caller in CallerKind::ALL {
+            let body = serde_json::json!({});
+            let (status, response) =
+                world.request(caller, 1, method, &fill_path_params(path), Some(&body)).await;
+            let actual = match status / 100 {
+                2 => Verdict::Allowed,
+                _ => Verdict::refused(response["code"].as_str().unwrap_or("no code")),
+            };
+            matrix.check_cell(
+                &format!("{method} {path}"),
+                caller,
+                &AccessRule::AlwaysRefused(refusal).expected_for(caller),
+                &actual,
+            );
+        }
+    }
+}
+
+fn verdict_from_status(status: u16) -> Verdict {
     match status {
-        // Not ready is an answer, too.
+        // 503 means "not ready", which is not a refusal.
         200..=299 | 503 => Verdict::Allowed,
         other => Verdict::refused(other.to_string()),
     }

@@ -1,610 +1,842 @@
-//! REST: the calls that the gateway registers, by everybody.
+//! Authorisation of the REST API: every route, by every caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use proto::ProblemCode;
 use serde_json::{Value, json};
-use tests::{PASSWORD, Stranger, in_time};
+use tests::{ExternalClient, PASSWORD, with_timeout};
 
-use super::callers::{Rule, Who};
-use super::judge::{Judge, Verdict};
-use super::world::{DIRECT_SECRET, GROUP, GROUP_SECRET, LOOK_AGAIN, World};
+use super::callers::{AccessRule, CallerKind};
+use super::matrix::{AuthzMatrix, Verdict};
+use super::world::{DIRECT_SECRET, GROUP, GROUP_SECRET, POLL_INTERVAL, World};
 
-/// A request of a caller.
-struct Ask {
+struct RestRequest {
     path: String,
     body: Option<Value>,
 }
 
-/// How a caller makes a request.
-type Asks = Box<dyn Fn(&Made, Who) -> Ask>;
+/// Builds the request that a given caller sends.
+type RequestBuilder = Box<dyn Fn(&RestFixtures, CallerKind) -> RestRequest>;
 
-/// A call in one of the ways to make it.
-struct Row {
+/// A row of the matrix: one way to call a route, and who may do so.
+struct RestCase {
     method: &'static str,
-    /// As the router has it.
+    /// The route pattern as the router registers it.
     route: &'static str,
-    what: &'static str,
-    rule: Rule,
-    ask: Asks,
+    label: &'static str,
+    rule: AccessRule,
+    build: RequestBuilder,
 }
 
-/// What rows need beside the world.
-struct Made {
-    said: [String; 2],
-    /// A message of the owner in the group that may be deleted. It says nothing, so that nobody misses it.
-    doomed: String,
-    /// One that was sent to the group, and one that was sent to nobody.
+/// The resources that the cases need in addition to the [`World`].
+struct RestFixtures {
+    message_ids: [String; 2],
+    /// A group message of the owner that may be deleted. Its text is empty, so deleting it does not
+    /// change the fingerprint.
+    deletable_message: String,
+    /// An asset that was sent to the group, and one that was never sent.
     assets: [String; 2],
-    /// Sessions that may be spent.
-    spare: BTreeMap<Who, Stranger>,
-    /// Registrations of the owner's user.
-    pushes: [String; 2],
-    /// The encrypted group.
-    sealed: String,
-    /// For each caller, to a group of its own.
-    invited: BTreeMap<Who, String>,
+    /// Sessions that the cases may refresh or end.
+    spare_sessions: BTreeMap<CallerKind, ExternalClient>,
+    /// Push registrations of the owner's account.
+    push_ids: [String; 2],
+    /// The conversation id of the encrypted group.
+    encrypted_group: String,
+    /// An invitation token for each caller, each to a separate group.
+    invitations: BTreeMap<CallerKind, String>,
 }
 
-fn row(
+fn case(
     method: &'static str,
     route: &'static str,
-    what: &'static str,
-    rule: Rule,
-    ask: impl Fn(&Made, Who) -> Ask + 'static,
-) -> Row {
-    Row { method, route, what, rule, ask: Box::new(ask) }
+    label: &'static str,
+    rule: AccessRule,
+    build: impl Fn(&RestFixtures, CallerKind) -> RestRequest + 'static,
+) -> RestCase {
+    RestCase { method, route, label, rule, build: Box::new(build) }
 }
 
-fn get(path: impl Into<String>) -> Ask {
-    Ask { path: path.into(), body: None }
+fn without_body(path: impl Into<String>) -> RestRequest {
+    RestRequest { path: path.into(), body: None }
 }
 
-fn with(path: impl Into<String>, body: Value) -> Ask {
-    Ask { path: path.into(), body: Some(body) }
+fn with_body(path: impl Into<String>, body: Value) -> RestRequest {
+    RestRequest { path: path.into(), body: Some(body) }
 }
 
-/// Everybody's first account is named after them.
-fn new_name(who: Who) -> String {
-    format!("az-new-{who:?}")
+/// Returns the name of the account that the caller registers.
+fn new_user_name(caller: CallerKind) -> String {
+    format!("az-new-{caller:?}")
 }
 
-fn rows() -> Vec<Row> {
-    let mut rows = accounts();
-    rows.extend(changes());
-    rows.extend(settings());
-    rows.extend(encryption());
-    // Who was removed is missed from there on.
-    rows.extend(assets());
-    rows.extend(pushes());
-    rows.extend(invitations());
-    // The last of these leave the group without one of its members.
-    rows.extend(groups());
-    rows.extend(history());
-    rows.extend(messages());
-    rows.extend(search());
-    rows.push(row("GET", "/v1/conversations", "mine", Rule::Session, |_, _| {
-        get("/v1/conversations")
+fn all_cases() -> Vec<RestCase> {
+    let mut cases = account_cases();
+    cases.extend(change_cases());
+    cases.extend(settings_cases());
+    cases.extend(encryption_cases());
+    // The order matters: a removed member is missing from all later cases.
+    cases.extend(asset_cases());
+    cases.extend(push_cases());
+    cases.extend(invitation_cases());
+    // The last of these removes a member from the group.
+    cases.extend(group_cases());
+    cases.extend(history_cases());
+    cases.extend(message_cases());
+    cases.extend(search_cases());
+    cases.push(case("GET", "/v1/conversations", "mine", AccessRule::Authenticated, |_, _| {
+        without_body("/v1/conversations")
     }));
     // The other members of the group and the other party are the owner's contacts.
-    rows.push(row("GET", "/v1/presence/{user}", "of a contact", Rule::OwnersContacts, |_, _| {
-        get("/v1/presence/az-owner")
-    }));
-    rows.push(row("GET", "/v1/users/{user}", "of another", Rule::Session, |_, _| {
-        get("/v1/users/az-owner")
+    cases.push(case(
+        "GET",
+        "/v1/presence/{user}",
+        "of a contact",
+        AccessRule::OwnersContacts,
+        |_, _| without_body("/v1/presence/az-owner"),
+    ));
+    cases.push(case("GET", "/v1/users/{user}", "of another", AccessRule::Authenticated, |_, _| {
+        without_body("/v1/users/az-owner")
     }));
     for document in ["/openapi.json", "/asyncapi.json", "/docs", "/v1/web-transport"] {
-        rows.push(row("GET", document, "by anybody", Rule::Public, move |_, _| get(document)));
+        cases.push(case("GET", document, "by anybody", AccessRule::Public, move |_, _| {
+            without_body(document)
+        }));
     }
-    rows
+    cases
 }
 
-fn accounts() -> Vec<Row> {
+fn account_cases() -> Vec<RestCase> {
     const USERS: &str = "/v1/users";
     const SESSIONS: &str = "/v1/sessions";
     const REFRESH: &str = "/v1/sessions/refresh";
     let login = |user: &str, password: &str| {
-        with(SESSIONS, json!({ "userId": user, "password": password, "deviceName": "x" }))
+        with_body(SESSIONS, json!({ "userId": user, "password": password, "deviceName": "x" }))
     };
     vec![
-        row("POST", USERS, "a new one", Rule::Public, |_, who| {
-            with(USERS, json!({ "userId": new_name(who), "password": PASSWORD }))
+        case("POST", USERS, "a new one", AccessRule::Public, |_, caller| {
+            with_body(USERS, json!({ "userId": new_user_name(caller), "password": PASSWORD }))
         }),
-        row("POST", USERS, "one that is taken", Rule::Never("name_taken"), |_, _| {
-            with(USERS, json!({ "userId": "az-owner", "password": PASSWORD }))
+        case(
+            "POST",
+            USERS,
+            "one that is taken",
+            AccessRule::AlwaysRefused("name_taken"),
+            |_, _| with_body(USERS, json!({ "userId": "az-owner", "password": PASSWORD })),
+        ),
+        case("POST", SESSIONS, "with the password", AccessRule::Public, move |_, caller| {
+            login(&new_user_name(caller), PASSWORD)
         }),
-        row("POST", SESSIONS, "with the password", Rule::Public, move |_, who| {
-            login(&new_name(who), PASSWORD)
+        case(
+            "POST",
+            SESSIONS,
+            "without it",
+            AccessRule::AlwaysRefused("wrong_credentials"),
+            move |_, _| login("az-owner", "a guess"),
+        ),
+        case(
+            "POST",
+            SESSIONS,
+            "of an unknown user",
+            AccessRule::AlwaysRefused("wrong_credentials"),
+            move |_, _| login("az-nobody", PASSWORD),
+        ),
+        case("POST", REFRESH, "one's own", AccessRule::Public, |fixtures, caller| {
+            with_body(REFRESH, json!({ "refreshToken": fixtures.spare_sessions[&caller].refresh }))
         }),
-        row("POST", SESSIONS, "without it", Rule::Never("wrong_credentials"), move |_, _| {
-            login("az-owner", "a guess")
-        }),
-        row("POST", SESSIONS, "of nobody", Rule::Never("wrong_credentials"), move |_, _| {
-            login("az-nobody", PASSWORD)
-        }),
-        row("POST", REFRESH, "one's own", Rule::Public, |made, who| {
-            with(REFRESH, json!({ "refreshToken": made.spare[&who].refresh }))
-        }),
-        row("POST", REFRESH, "a made-up one", Rule::Never("stale_refresh"), |made, _| {
-            let real: Vec<&str> = made.spare[&Who::Owner].refresh.split('.').collect();
-            let guess = format!("{}.{}.{}", real[0], real[1], "A".repeat(43));
-            with(REFRESH, json!({ "refreshToken": guess }))
-        }),
-        row("GET", SESSIONS, "mine", Rule::Session, |_, _| get(SESSIONS)),
-        row(
+        case(
+            "POST",
+            REFRESH,
+            "a made-up one",
+            AccessRule::AlwaysRefused("stale_refresh"),
+            |fixtures, _| {
+                let real: Vec<&str> =
+                    fixtures.spare_sessions[&CallerKind::Owner].refresh.split('.').collect();
+                let guess = format!("{}.{}.{}", real[0], real[1], "A".repeat(43));
+                with_body(REFRESH, json!({ "refreshToken": guess }))
+            },
+        ),
+        case("GET", SESSIONS, "mine", AccessRule::Authenticated, |_, _| without_body(SESSIONS)),
+        case(
             "DELETE",
             "/v1/sessions/{device}",
             "nobody's",
-            Rule::Nowhere("no_such_device"),
-            |_, _| get("/v1/sessions/00000000deadbeef"),
+            AccessRule::RefusedAfterAuth("no_such_device"),
+            |_, _| without_body("/v1/sessions/00000000deadbeef"),
         ),
-        row(
+        case(
             "DELETE",
             "/v1/sessions/{device}",
             "another user's",
-            Rule::Nowhere("no_such_device"),
-            |made, _| get(format!("/v1/sessions/{}", made.spare[&Who::Nobody].device)),
+            AccessRule::RefusedAfterAuth("no_such_device"),
+            |fixtures, _| {
+                without_body(format!(
+                    "/v1/sessions/{}",
+                    fixtures.spare_sessions[&CallerKind::Anonymous].device
+                ))
+            },
         ),
-        row(
+        case(
             "PUT",
             "/v1/users/me/password",
             "by a guess",
-            Rule::Nowhere("wrong_credentials"),
+            AccessRule::RefusedAfterAuth("wrong_credentials"),
             |_, _| {
-                let body = json!({ "oldPassword": "a guess", "newPassword": "another" });
-                with("/v1/users/me/password", body)
+                let body = json!({ "oldPassword": "a guess", "newPassword": "another password" });
+                with_body("/v1/users/me/password", body)
             },
         ),
-        row("PUT", "/v1/users/me/profile", "mine", Rule::Session, |_, _| {
-            with("/v1/users/me/profile", json!({ "displayName": "x" }))
+        case("PUT", "/v1/users/me/profile", "mine", AccessRule::Authenticated, |_, _| {
+            with_body("/v1/users/me/profile", json!({ "displayName": "x" }))
         }),
-        row("DELETE", "/v1/sessions/current", "mine", Rule::Session, |_, _| {
-            get("/v1/sessions/current")
+        case("DELETE", "/v1/sessions/current", "mine", AccessRule::Authenticated, |_, _| {
+            without_body("/v1/sessions/current")
         }),
     ]
 }
 
-fn groups() -> Vec<Row> {
+fn group_cases() -> Vec<RestCase> {
     const GROUPS: &str = "/v1/groups";
     const MEMBERS: &str = "/v1/groups/{group}/members";
-    let add = |who: &str| with(format!("/v1/groups/{GROUP}/members"), json!({ "members": [who] }));
+    let add =
+        |user: &str| with_body(format!("/v1/groups/{GROUP}/members"), json!({ "members": [user] }));
     let create = |group: &str| {
-        with(GROUPS, json!({ "groupId": group, "name": "G", "members": ["az-temp"] }))
+        with_body(GROUPS, json!({ "groupId": group, "name": "G", "members": ["az-temp"] }))
     };
     vec![
-        row("POST", GROUPS, "a new one", Rule::Session, move |_, who| {
-            create(&format!("az-g-{who:?}"))
+        case("POST", GROUPS, "a new one", AccessRule::Authenticated, move |_, user| {
+            create(&format!("az-g-{user:?}"))
         }),
-        row("POST", GROUPS, "one that exists", Rule::Nowhere("name_taken"), move |_, _| {
-            create(GROUP)
+        case(
+            "POST",
+            GROUPS,
+            "one that exists",
+            AccessRule::RefusedAfterAuth("name_taken"),
+            move |_, _| create(GROUP),
+        ),
+        case(
+            "POST",
+            GROUPS,
+            "under a user's name",
+            AccessRule::RefusedAfterAuth("name_taken"),
+            move |_, _| create("az-owner"),
+        ),
+        case("GET", "/v1/groups/{group}", "the group", AccessRule::GroupMembers, |_, _| {
+            without_body(format!("/v1/groups/{GROUP}"))
         }),
-        row("POST", GROUPS, "under a user's name", Rule::Nowhere("name_taken"), move |_, _| {
-            create("az-owner")
-        }),
-        row("GET", "/v1/groups/{group}", "the group", Rule::Group, |_, _| {
-            get(format!("/v1/groups/{GROUP}"))
-        }),
-        row(
+        case(
             "GET",
             "/v1/groups/{group}",
             "a user's name",
-            Rule::Nowhere("no_such_conversation"),
-            |_, _| get("/v1/groups/az-owner"),
+            AccessRule::RefusedAfterAuth("no_such_conversation"),
+            |_, _| without_body("/v1/groups/az-owner"),
         ),
-        row("POST", MEMBERS, "one who is there", Rule::Managers, move |_, _| add("az-temp")),
-        row(
+        case("POST", MEMBERS, "an existing member", AccessRule::GroupAdmins, move |_, _| {
+            add("az-temp")
+        }),
+        case(
             "POST",
             MEMBERS,
             "one who does not exist",
-            Rule::Nowhere("no_such_user"),
+            AccessRule::RefusedAfterAuth("no_such_user"),
             move |_, _| add("az-nobody"),
         ),
-        row("PATCH", "/v1/groups/{group}", "its name", Rule::Managers, |_, who| {
-            with(format!("/v1/groups/{GROUP}"), json!({ "name": format!("{who:?}'s") }))
+        case("PATCH", "/v1/groups/{group}", "its name", AccessRule::GroupAdmins, |_, user| {
+            with_body(format!("/v1/groups/{GROUP}"), json!({ "name": format!("{user:?}'s") }))
         }),
-        row("PUT", "/v1/groups/{group}/members/{user}", "a role", Rule::Owners, |_, _| {
-            with(format!("/v1/groups/{GROUP}/members/az-temp"), json!({ "role": "member" }))
+        case(
+            "PUT",
+            "/v1/groups/{group}/members/{user}",
+            "a role",
+            AccessRule::GroupOwner,
+            |_, _| {
+                with_body(
+                    format!("/v1/groups/{GROUP}/members/az-temp"),
+                    json!({ "role": "member" }),
+                )
+            },
+        ),
+        case("PUT", "/v1/groups/{group}/retention", "for ever", AccessRule::GroupOwner, |_, _| {
+            with_body(format!("/v1/groups/{GROUP}/retention"), json!({ "days": null }))
         }),
-        row("PUT", "/v1/groups/{group}/retention", "for ever", Rule::Owners, |_, _| {
-            with(format!("/v1/groups/{GROUP}/retention"), json!({ "days": null }))
-        }),
-        row("DELETE", "/v1/groups/{group}/members/{user}", "another", Rule::Managers, |_, _| {
-            get(format!("/v1/groups/{GROUP}/members/az-temp"))
-        }),
+        case(
+            "DELETE",
+            "/v1/groups/{group}/members/{user}",
+            "another",
+            AccessRule::GroupAdmins,
+            |_, _| without_body(format!("/v1/groups/{GROUP}/members/az-temp")),
+        ),
     ]
 }
 
-/// Whoever has a session joins by what they are shown, and nobody by a token that is for something else.
-fn invitations() -> Vec<Row> {
+/// Any signed-in user can join with an invitation, but not with another kind of token.
+fn invitation_cases() -> Vec<RestCase> {
     const ONE: &str = "/v1/invitations/{invitation}";
     const ACCEPT: &str = "/v1/invitations";
-    const NONE: Rule = Rule::Nowhere("no_such_invitation");
-    let shown = |token: &str| with(ACCEPT, json!({ "token": token }));
+    const NO_SUCH_INVITATION: AccessRule = AccessRule::RefusedAfterAuth("no_such_invitation");
+    let accept = |token: &str| with_body(ACCEPT, json!({ "token": token }));
     vec![
-        row("POST", "/v1/groups/{group}/invitations", "to the group", Rule::Managers, |_, _| {
-            with(format!("/v1/groups/{GROUP}/invitations"), json!({}))
+        case(
+            "POST",
+            "/v1/groups/{group}/invitations",
+            "to the group",
+            AccessRule::GroupAdmins,
+            |_, _| with_body(format!("/v1/groups/{GROUP}/invitations"), json!({})),
+        ),
+        case("GET", ONE, "one's own", AccessRule::Authenticated, |fixtures, caller| {
+            without_body(format!("/v1/invitations/{}", fixtures.invitations[&caller]))
         }),
-        row("GET", ONE, "one's own", Rule::Session, |made, who| {
-            get(format!("/v1/invitations/{}", made.invited[&who]))
+        case("POST", ACCEPT, "one's own", AccessRule::Authenticated, move |fixtures, caller| {
+            accept(&fixtures.invitations[&caller])
         }),
-        row("POST", ACCEPT, "one's own", Rule::Session, move |made, who| {
-            shown(&made.invited[&who])
-        }),
-        row("POST", ACCEPT, "an access token", NONE, move |made, _| {
-            shown(&made.spare[&Who::Owner].token)
+        case("POST", ACCEPT, "an access token", NO_SUCH_INVITATION, move |fixtures, _| {
+            accept(&fixtures.spare_sessions[&CallerKind::Owner].token)
         }),
     ]
 }
 
-/// Whose message it is edits it; in the group the owner has said it, and deletes it. Whoever sees it reacts.
-fn changes() -> Vec<Row> {
+/// Only the author, here the owner, may edit a message; group admins may also delete it. Any member
+/// may react.
+fn change_cases() -> Vec<RestCase> {
     const ONE: &str = "/v1/messages/{id}";
     const REACTION: &str = "/v1/messages/{id}/reaction";
     const CHANGES: &str = "/v1/conversations/{conversation}/changes";
     const RETENTION: &str = "/v1/conversations/{conversation}/retention";
-    let none = "no_such_conversation";
-    let kept = |id: &str| {
+    let not_found = "no_such_conversation";
+    let retention = |id: &str| {
         let (conversation, _) = id.rsplit_once('-').expect("a canonical id");
-        with(format!("/v1/conversations/{conversation}/retention"), json!({ "days": null }))
+        with_body(format!("/v1/conversations/{conversation}/retention"), json!({ "days": null }))
     };
     let page = |id: &str| {
         let (conversation, _) = id.rsplit_once('-').expect("a canonical id");
-        get(format!("/v1/conversations/{conversation}/changes"))
+        without_body(format!("/v1/conversations/{conversation}/changes"))
     };
     let reaction =
-        |id: &str| with(format!("/v1/messages/{id}/reaction"), json!({ "reaction": "+1" }));
+        |id: &str| with_body(format!("/v1/messages/{id}/reaction"), json!({ "reaction": "+1" }));
     vec![
-        row("PATCH", ONE, "of the owner in the group", Rule::Owners, |made, _| {
+        case("PATCH", ONE, "of the owner in the group", AccessRule::GroupOwner, |fixtures, _| {
             let same = json!({ "messageText": GROUP_SECRET });
-            with(format!("/v1/messages/{}", made.said[0]), same)
+            with_body(format!("/v1/messages/{}", fixtures.message_ids[0]), same)
         }),
-        row("DELETE", ONE, "of the owner in the group", Rule::Managers, |made, _| {
-            get(format!("/v1/messages/{}", made.doomed))
+        case("DELETE", ONE, "of the owner in the group", AccessRule::GroupAdmins, |fixtures, _| {
+            without_body(format!("/v1/messages/{}", fixtures.deletable_message))
         }),
-        row("PUT", REACTION, "in the group", Rule::Group, move |made, _| reaction(&made.said[0])),
-        row("PUT", REACTION, "of two", Rule::Direct(none), move |made, _| reaction(&made.said[1])),
-        row("DELETE", REACTION, "in the group", Rule::Group, |made, _| {
-            get(format!("/v1/messages/{}/reaction", made.said[0]))
+        case("PUT", REACTION, "in the group", AccessRule::GroupMembers, move |fixtures, _| {
+            reaction(&fixtures.message_ids[0])
         }),
-        row("PUT", RETENTION, "of the group", Rule::Owners, move |made, _| kept(&made.said[0])),
-        row("PUT", RETENTION, "of two", Rule::Direct(none), move |made, _| kept(&made.said[1])),
-        row("GET", CHANGES, "of the group", Rule::Group, move |made, _| page(&made.said[0])),
-        row("GET", CHANGES, "of two", Rule::Direct(none), move |made, _| page(&made.said[1])),
+        case(
+            "PUT",
+            REACTION,
+            "in the direct conversation",
+            AccessRule::DirectParties(not_found),
+            move |fixtures, _| reaction(&fixtures.message_ids[1]),
+        ),
+        case("DELETE", REACTION, "in the group", AccessRule::GroupMembers, |fixtures, _| {
+            without_body(format!("/v1/messages/{}/reaction", fixtures.message_ids[0]))
+        }),
+        case("PUT", RETENTION, "of the group", AccessRule::GroupOwner, move |fixtures, _| {
+            retention(&fixtures.message_ids[0])
+        }),
+        case(
+            "PUT",
+            RETENTION,
+            "of the direct conversation",
+            AccessRule::DirectParties(not_found),
+            move |fixtures, _| retention(&fixtures.message_ids[1]),
+        ),
+        case("GET", CHANGES, "of the group", AccessRule::GroupMembers, move |fixtures, _| {
+            page(&fixtures.message_ids[0])
+        }),
+        case(
+            "GET",
+            CHANGES,
+            "of the direct conversation",
+            AccessRule::DirectParties(not_found),
+            move |fixtures, _| page(&fixtures.message_ids[1]),
+        ),
     ]
 }
 
-/// Words of both secrets: whoever may ask is told only what is theirs, as the answer's text is judged.
-fn search() -> Vec<Row> {
+/// Searches for words of both secrets. Every response is checked for leaks, so callers must find
+/// only their own messages.
+fn search_cases() -> Vec<RestCase> {
     const WITHIN: &str = "/v1/conversations/{conversation}/search";
     let within = |id: &str| {
         let (conversation, _) = id.rsplit_once('-').expect("a canonical id");
-        get(format!("/v1/conversations/{conversation}/search?q=the"))
+        without_body(format!("/v1/conversations/{conversation}/search?q=the"))
     };
-    let mut rows = vec![
-        row("GET", WITHIN, "the group", Rule::Group, move |made, _| within(&made.said[0])),
-        row(
+    let mut cases = vec![
+        case("GET", WITHIN, "the group", AccessRule::GroupMembers, move |fixtures, _| {
+            within(&fixtures.message_ids[0])
+        }),
+        case(
             "GET",
             WITHIN,
-            "what two said",
-            Rule::Direct("no_such_conversation"),
-            move |made, _| within(&made.said[1]),
+            "the direct conversation",
+            AccessRule::DirectParties("no_such_conversation"),
+            move |fixtures, _| within(&fixtures.message_ids[1]),
         ),
     ];
-    for question in ["treasure", "only+you", "treasure&consistency=local"] {
-        rows.push(row("GET", "/v1/search", question, Rule::Session, move |_, _| {
-            get(format!("/v1/search?q={question}"))
+    for query in ["treasure", "only+you", "treasure&consistency=local"] {
+        cases.push(case("GET", "/v1/search", query, AccessRule::Authenticated, move |_, _| {
+            without_body(format!("/v1/search?q={query}"))
         }));
     }
-    rows
+    cases
 }
 
-/// What a device needs to join: of a conversation its members have it, and a user's key packages have all who may write.
-fn encryption() -> Vec<Row> {
-    const STANDING: &str = "/v1/conversations/{conversation}/encryption";
-    const OFFER: &str = "/v1/sessions/current/key-package";
+/// Only members may read a conversation's encryption state. Any signed-in user may fetch another
+/// user's key packages.
+fn encryption_cases() -> Vec<RestCase> {
+    const ENCRYPTION: &str = "/v1/conversations/{conversation}/encryption";
+    const KEY_PACKAGE: &str = "/v1/sessions/current/key-package";
     vec![
-        row("PUT", OFFER, "mine", Rule::Session, |_, who| {
-            with(OFFER, json!({ "any": format!("bytes of {who:?}") }))
+        case("PUT", KEY_PACKAGE, "mine", AccessRule::Authenticated, |_, caller| {
+            with_body(KEY_PACKAGE, json!({ "any": format!("bytes of {caller:?}") }))
         }),
-        row("GET", "/v1/users/{user}/key-packages", "of another", Rule::Session, |_, _| {
-            get("/v1/users/az-owner/key-packages")
+        case(
+            "GET",
+            "/v1/users/{user}/key-packages",
+            "of another",
+            AccessRule::Authenticated,
+            |_, _| without_body("/v1/users/az-owner/key-packages"),
+        ),
+        case("GET", ENCRYPTION, "of a group", AccessRule::GroupMembers, |fixtures, _| {
+            without_body(format!("/v1/conversations/{}/encryption", fixtures.encrypted_group))
         }),
-        row("GET", STANDING, "of a group", Rule::Group, |made, _| {
-            get(format!("/v1/conversations/{}/encryption", made.sealed))
-        }),
-        row("GET", STANDING, "of nothing", Rule::Nowhere("no_such_conversation"), |_, _| {
-            get(format!("/v1/conversations/{}/encryption", "0123456789abcdef".repeat(2)))
-        }),
+        case(
+            "GET",
+            ENCRYPTION,
+            "of an unknown conversation",
+            AccessRule::RefusedAfterAuth("no_such_conversation"),
+            |_, _| {
+                without_body(format!(
+                    "/v1/conversations/{}/encryption",
+                    "0123456789abcdef".repeat(2)
+                ))
+            },
+        ),
     ]
 }
 
-fn settings() -> Vec<Row> {
+fn settings_cases() -> Vec<RestCase> {
     const SETTINGS: &str = "/v1/users/me/settings";
     vec![
-        row("GET", SETTINGS, "mine", Rule::Session, |_, _| get(SETTINGS)),
-        row("PUT", SETTINGS, "mine", Rule::Session, |_, _| {
-            with(SETTINGS, json!({ "hideRead": false }))
+        case("GET", SETTINGS, "mine", AccessRule::Authenticated, |_, _| without_body(SETTINGS)),
+        case("PUT", SETTINGS, "mine", AccessRule::Authenticated, |_, _| {
+            with_body(SETTINGS, json!({ "hideRead": false }))
         }),
     ]
 }
 
-fn pushes() -> Vec<Row> {
+fn push_cases() -> Vec<RestCase> {
     const PUSH: &str = "/v1/push";
     const ONE: &str = "/v1/push/{push}";
     const REPLAY: &str = "/v1/push/{push}/replay";
-    const GONE: &str = "no_such_registration";
-    // Of the owner's user, one for each of its devices to take away.
-    let owners = |made: &Made, who: Who| {
-        let which = usize::from(who == Who::OwnersOtherDevice);
-        format!("/v1/push/{}", made.pushes[which])
+    const NO_SUCH_REGISTRATION: &str = "no_such_registration";
+    // The owner's account has two registrations, so that each of its devices can delete one.
+    let owner_push_path = |fixtures: &RestFixtures, caller: CallerKind| {
+        let index = usize::from(caller == CallerKind::OwnersOtherDevice);
+        format!("/v1/push/{}", fixtures.push_ids[index])
     };
     vec![
-        row("POST", PUSH, "a webhook", Rule::Session, |_, who| {
-            with(PUSH, json!({ "kind": "webhook", "url": format!("https://127.0.0.1:9/{who:?}") }))
+        case("POST", PUSH, "a webhook", AccessRule::Authenticated, |_, caller| {
+            with_body(
+                PUSH,
+                json!({ "kind": "webhook", "url": format!("https://127.0.0.1:9/{caller:?}") }),
+            )
         }),
-        row(
+        case(
             "POST",
             PUSH,
-            "a device that is not served",
-            Rule::Nowhere("target_not_allowed"),
-            |_, _| with(PUSH, json!({ "kind": "fcm", "token": "x" })),
+            "a push service that is not enabled",
+            AccessRule::RefusedAfterAuth("target_not_allowed"),
+            |_, _| with_body(PUSH, json!({ "kind": "fcm", "token": "x" })),
         ),
-        row("GET", PUSH, "mine", Rule::Session, |_, _| get(PUSH)),
-        row("POST", REPLAY, "the owner's", Rule::OwnersUser(GONE), move |made, who| {
-            with(format!("{}/replay", owners(made, who)), json!({ "from": 1 }))
-        }),
-        row("POST", REPLAY, "of nobody", Rule::Nowhere(GONE), |_, _| {
-            with("/v1/push/0123456789abcdef/replay", json!({ "from": 1 }))
-        }),
-        row("DELETE", ONE, "of nobody", Rule::Nowhere(GONE), |_, _| {
-            get("/v1/push/0000000000000000")
-        }),
-        row("DELETE", ONE, "the owner's", Rule::OwnersUser(GONE), move |made, who| {
-            get(owners(made, who))
-        }),
+        case("GET", PUSH, "mine", AccessRule::Authenticated, |_, _| without_body(PUSH)),
+        case(
+            "POST",
+            REPLAY,
+            "the owner's",
+            AccessRule::OwnerAccount(NO_SUCH_REGISTRATION),
+            move |fixtures, caller| {
+                with_body(
+                    format!("{}/replay", owner_push_path(fixtures, caller)),
+                    json!({ "from": 1 }),
+                )
+            },
+        ),
+        case(
+            "POST",
+            REPLAY,
+            "an unknown registration",
+            AccessRule::RefusedAfterAuth(NO_SUCH_REGISTRATION),
+            |_, _| with_body("/v1/push/0123456789abcdef/replay", json!({ "from": 1 })),
+        ),
+        case(
+            "DELETE",
+            ONE,
+            "an unknown registration",
+            AccessRule::RefusedAfterAuth(NO_SUCH_REGISTRATION),
+            |_, _| without_body("/v1/push/0000000000000000"),
+        ),
+        case(
+            "DELETE",
+            ONE,
+            "the owner's",
+            AccessRule::OwnerAccount(NO_SUCH_REGISTRATION),
+            move |fixtures, caller| without_body(owner_push_path(fixtures, caller)),
+        ),
     ]
 }
 
-fn history() -> Vec<Row> {
+fn history_cases() -> Vec<RestCase> {
     const PAGE: &str = "/messages/{name}";
-    let mut rows = Vec::new();
+    let mut cases = Vec::new();
     for query in
         ["", "?consistency=linearizable", "?consistency=local", "?consistency=at_least&at_least=1"]
     {
         let path = format!("/messages/{GROUP}{query}");
-        rows.push(row("GET", PAGE, "of the group", Rule::Group, move |_, _| get(path.clone())));
+        cases.push(case("GET", PAGE, "of the group", AccessRule::GroupMembers, move |_, _| {
+            without_body(path.clone())
+        }));
         let path = format!("/messages/az-owner{query}");
         let rule = match query.contains("at_least") {
-            // Who never wrote to the owner has nothing to wait for.
+            // A caller who never wrote to the owner has no seq to wait for.
             true => continue,
-            false => Rule::Session,
+            false => AccessRule::Authenticated,
         };
-        rows.push(row("GET", PAGE, "with another user", rule, move |_, _| get(path.clone())));
-    }
-    for cut in ["after_id", "before_id"] {
-        rows.push(row("GET", PAGE, "of the group, cut", Rule::Group, move |made, _| {
-            get(format!("/messages/{GROUP}?{cut}={}", made.said[0]))
+        cases.push(case("GET", PAGE, "with another user", rule, move |_, _| {
+            without_body(path.clone())
         }));
-        rows.push(row(
+    }
+    // Only the owner has written to `az-party`; for other callers the message id is beyond the end.
+    for (bound, rule) in [
+        ("after_id", AccessRule::OwnerAccount("beyond_end")),
+        ("before_id", AccessRule::Authenticated),
+    ] {
+        cases.push(case(
             "GET",
             PAGE,
-            "with another, cut where others talk",
-            Rule::Session,
-            move |made, _| get(format!("/messages/az-party?{cut}={}", made.said[1])),
+            "of the group, from a message id",
+            AccessRule::GroupMembers,
+            move |fixtures, _| {
+                without_body(format!("/messages/{GROUP}?{bound}={}", fixtures.message_ids[0]))
+            },
+        ));
+        cases.push(case(
+            "GET",
+            PAGE,
+            "with another user, from a message id of the owner's conversation",
+            rule,
+            move |fixtures, _| {
+                without_body(format!("/messages/az-party?{bound}={}", fixtures.message_ids[1]))
+            },
         ));
     }
-    rows.push(row("GET", PAGE, "of nothing", Rule::Nowhere("no_such_user"), |_, _| {
-        get("/messages/az-nothing")
-    }));
-    rows
+    cases.push(case(
+        "GET",
+        PAGE,
+        "of an unknown name",
+        AccessRule::RefusedAfterAuth("no_such_user"),
+        |_, _| without_body("/messages/az-nothing"),
+    ));
+    cases
 }
 
-fn messages() -> Vec<Row> {
+fn message_cases() -> Vec<RestCase> {
     const ONE: &str = "/v1/messages/{id}";
-    let mut rows = Vec::new();
+    let mut cases = Vec::new();
     for query in ["", "?consistency=local", "?consistency=at_least&at_least=1"] {
-        rows.push(row("GET", ONE, "of the group", Rule::Group, move |made, _| {
-            get(format!("/v1/messages/{}{query}", made.said[0]))
-        }));
-        // A conversation of two is nobody else's business: its id can be computed from their names.
-        rows.push(row("GET", ONE, "of two", Rule::Direct("not_found"), move |made, _| {
-            get(format!("/v1/messages/{}{query}", made.said[1]))
-        }));
+        cases.push(case(
+            "GET",
+            ONE,
+            "of the group",
+            AccessRule::GroupMembers,
+            move |fixtures, _| {
+                without_body(format!("/v1/messages/{}{query}", fixtures.message_ids[0]))
+            },
+        ));
+        // A direct conversation's id can be computed from the user names, so its existence must not
+        // be revealed.
+        cases.push(case(
+            "GET",
+            ONE,
+            "of the direct conversation",
+            AccessRule::DirectParties("not_found"),
+            move |fixtures, _| {
+                without_body(format!("/v1/messages/{}{query}", fixtures.message_ids[1]))
+            },
+        ));
     }
-    rows.push(row("GET", ONE, "of two, guessed", Rule::Nowhere("not_found"), |made, _| {
-        get(format!("/v1/messages/{}77", made.said[1]))
-    }));
-    rows.push(row("GET", ONE, "of nothing", Rule::Nowhere("not_found"), |_, _| {
-        get(format!("/v1/messages/{}-1", "0123456789abcdef".repeat(2)))
-    }));
-    rows
+    cases.push(case(
+        "GET",
+        ONE,
+        "of the direct conversation, with a guessed seq",
+        AccessRule::RefusedAfterAuth("not_found"),
+        |fixtures, _| without_body(format!("/v1/messages/{}77", fixtures.message_ids[1])),
+    ));
+    cases.push(case(
+        "GET",
+        ONE,
+        "of an unknown conversation",
+        AccessRule::RefusedAfterAuth("not_found"),
+        |_, _| without_body(format!("/v1/messages/{}-1", "0123456789abcdef".repeat(2))),
+    ));
+    cases
 }
 
-fn assets() -> Vec<Row> {
-    let mut rows = vec![row("POST", "/asset", "a file", Rule::Session, |_, who| {
-        with("/asset", json!({ "by": format!("{who:?}") }))
-    })];
-    // Without its version no step is taken; who may take one is told before.
-    const VERSION: Rule = Rule::Nowhere("unsupported_version");
+fn asset_cases() -> Vec<RestCase> {
+    let mut cases =
+        vec![case("POST", "/asset", "a file", AccessRule::Authenticated, |_, caller| {
+            with_body("/asset", json!({ "by": format!("{caller:?}") }))
+        })];
+    // Without the tus version header these requests do nothing, but authentication is checked
+    // first.
+    const VERSION: AccessRule = AccessRule::RefusedAfterAuth("unsupported_version");
     const UPLOAD: &str = "/v1/uploads/{upload}";
-    let upload = || get("/v1/uploads/1-00000000000000000000000000000000");
-    rows.push(row("OPTIONS", "/v1/uploads", "versions", Rule::Public, |_, _| get("/v1/uploads")));
-    rows.push(row("POST", "/v1/uploads", "in steps", VERSION, |_, _| get("/v1/uploads")));
+    let upload = || without_body("/v1/uploads/1-00000000000000000000000000000000");
+    cases.push(case("OPTIONS", "/v1/uploads", "versions", AccessRule::Public, |_, _| {
+        without_body("/v1/uploads")
+    }));
+    cases.push(case("POST", "/v1/uploads", "a resumable upload", VERSION, |_, _| {
+        without_body("/v1/uploads")
+    }));
     for method in ["HEAD", "PATCH", "DELETE"] {
-        rows.push(row(method, UPLOAD, "a step", VERSION, move |_, _| upload()));
+        cases.push(case(method, UPLOAD, "a resumable upload request", VERSION, move |_, _| {
+            upload()
+        }));
     }
     for (route, prefix) in [("/asset/{id}", "/asset"), ("/v1.0/asset/{id}", "/v1.0/asset")] {
         for query in ["", "?consistency=local"] {
-            let no = "asset_not_accessible";
-            rows.push(row("GET", route, "sent to the group", Rule::Sent(no), move |made, _| {
-                get(format!("{prefix}/{}{query}", made.assets[0]))
-            }));
-            rows.push(row("GET", route, "sent to nobody", Rule::OwnersUser(no), move |made, _| {
-                get(format!("{prefix}/{}{query}", made.assets[1]))
-            }));
+            let code = "asset_not_accessible";
+            cases.push(case(
+                "GET",
+                route,
+                "sent to the group",
+                AccessRule::Recipients(code),
+                move |fixtures, _| without_body(format!("{prefix}/{}{query}", fixtures.assets[0])),
+            ));
+            cases.push(case(
+                "GET",
+                route,
+                "never sent",
+                AccessRule::OwnerAccount(code),
+                move |fixtures, _| without_body(format!("{prefix}/{}{query}", fixtures.assets[1])),
+            ));
         }
-        rows.push(row("GET", route, "guessed", Rule::Nowhere("not_found"), move |made, _| {
-            let mut digits: Vec<char> = made.assets[0].chars().collect();
-            digits.reverse();
-            get(format!("{prefix}/{}", digits.iter().collect::<String>()))
-        }));
+        cases.push(case(
+            "GET",
+            route,
+            "guessed",
+            AccessRule::RefusedAfterAuth("not_found"),
+            move |fixtures, _| {
+                let mut digits: Vec<char> = fixtures.assets[0].chars().collect();
+                digits.reverse();
+                without_body(format!("{prefix}/{}", digits.iter().collect::<String>()))
+            },
+        ));
     }
-    rows
+    cases
 }
 
-/// Two assets of the owner, of which the group has one, and every node knows.
-async fn files(world: &World) -> [String; 2] {
+/// Uploads two assets as the owner, sends the first to the group, and waits until every node serves
+/// both.
+async fn upload_assets(world: &World) -> [String; 2] {
     let content = json!({ "secret": GROUP_SECRET });
     let mut ids = Vec::new();
     for _ in 0..2 {
-        let made = world.owner.granted("POST", "/asset", Some(&content)).await;
-        ids.push(made["assetId"].as_str().expect("an id").to_owned());
+        let created = world.owner.request_ok("POST", "/asset", Some(&content)).await;
+        ids.push(created["assetId"].as_str().expect("an id").to_owned());
     }
-    let mut chat = world.owner.chat().await;
-    let mut item = chat.to_group(GROUP, "file", "a file");
+    let mut chat = world.owner.open_chat().await;
+    let mut item = chat.group_message(GROUP, "file", "a file");
     item["attachmentURI"] = json!(format!("/v1.0/asset/{}", ids[0]));
-    chat.accepted(item).await;
+    chat.send_ok(item).await;
     let path = |id: &str| format!("/asset/{id}?consistency=local");
-    let known = async {
+    let replicated = async {
         for node in 1..=3 {
-            for (who, id) in [(Who::Member, &ids[0]), (Who::Owner, &ids[1])] {
-                while world.ask(who, node, "GET", &path(id), None).await.0 != 200 {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+            for (caller, id) in [(CallerKind::Member, &ids[0]), (CallerKind::Owner, &ids[1])] {
+                while world.request(caller, node, "GET", &path(id), None).await.0 != 200 {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }
     };
-    in_time(known).await;
+    with_timeout(replicated).await;
     ids.try_into().expect("two")
 }
 
-/// Judges every call; one that has no row, or a row without a call, is wrong.
-pub(crate) async fn judge(world: &World, judge: &Judge) {
-    let rows = rows();
-    let [calls, _, _] = node::calls();
+/// Checks every REST case. Fails if a route has no case, or a case has no route.
+pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
+    let cases = all_cases();
+    let [calls, _, _] = node::http_routes();
     let calls: BTreeSet<_> = calls.into_iter().collect();
-    let judged: BTreeSet<_> = rows.iter().map(|row| (row.method, row.route)).collect();
-    assert_eq!(calls, judged, "every call of the gateway has a row, and every row a call");
-    let pushes = [hook(world, "one").await, hook(world, "other").await];
-    let (assets, spare) = (files(world).await, spare(world).await);
-    let (doomed, sealed) = (doomed(world).await, world.sealed.to_string());
-    let invited = invited(world).await;
-    let made = Made { said: world.said.clone(), doomed, assets, spare, pushes, sealed, invited };
+    let covered: BTreeSet<_> = cases.iter().map(|case| (case.method, case.route)).collect();
+    assert_eq!(calls, covered, "the cases cover exactly the REST routes");
+    let push_ids = [register_webhook(world, "one").await, register_webhook(world, "other").await];
+    let (assets, spare_sessions) = (upload_assets(world).await, create_spare_sessions(world).await);
+    let (deletable_message, encrypted_group) =
+        (send_deletable_message(world).await, world.encrypted_group.to_string());
+    let invitations = create_invitations(world).await;
+    let fixtures = RestFixtures {
+        message_ids: world.message_ids.clone(),
+        deletable_message,
+        assets,
+        spare_sessions,
+        push_ids,
+        encrypted_group,
+        invitations,
+    };
     let before = world.fingerprint().await;
-    for row in &rows {
-        if row.method == "GET" || row.rule == Rule::Public {
-            join_all(Who::ALL.map(|who| one(world, judge, &made, row, who))).await;
+    for case in &cases {
+        if case.method == "GET" || case.rule == AccessRule::Public {
+            join_all(
+                CallerKind::ALL.map(|caller| check_case(world, matrix, &fixtures, case, caller)),
+            )
+            .await;
             continue;
         }
-        // First those who may not, and nothing has changed; then those who may.
-        let (allowed, refused): (Vec<Who>, Vec<Who>) =
-            Who::ALL.iter().partition(|who| row.rule.verdict(**who) == Verdict::Allowed);
-        join_all(refused.into_iter().map(|who| one(world, judge, &made, row, who))).await;
+        // The refused callers go first and must change nothing; then the allowed ones.
+        let (allowed, refused): (Vec<CallerKind>, Vec<CallerKind>) = CallerKind::ALL
+            .iter()
+            .partition(|caller| case.rule.expected_for(**caller) == Verdict::Allowed);
+        join_all(
+            refused.into_iter().map(|caller| check_case(world, matrix, &fixtures, case, caller)),
+        )
+        .await;
         let after = world.fingerprint().await;
-        judge.law(after == before, || {
-            format!("{} {} was refused and changed something: {after}", row.method, row.route)
+        matrix.check_invariant(after == before, || {
+            format!("{} {} was refused but changed the state: {after}", case.method, case.route)
         });
-        join_all(allowed.into_iter().map(|who| one(world, judge, &made, row, who))).await;
+        join_all(
+            allowed.into_iter().map(|caller| check_case(world, matrix, &fixtures, case, caller)),
+        )
+        .await;
     }
-    patience(world, judge, &made).await;
-    // The one who was removed by those who may.
+    check_at_least_reads_leak_nothing(world, matrix, &fixtures).await;
+    // Add back the member that the allowed callers removed.
     let back = json!({ "members": ["az-temp"] });
-    world.owner.granted("POST", &format!("/v1/groups/{GROUP}/members"), Some(&back)).await;
+    world.owner.request_ok("POST", &format!("/v1/groups/{GROUP}/members"), Some(&back)).await;
     assert_eq!(world.fingerprint().await, before);
 }
 
-async fn doomed(world: &World) -> String {
-    let mut hers = world.owner.chat().await;
-    let item = hers.to_group(GROUP, "doomed", "");
-    hers.accepted(item).await["canonicalId"].as_str().expect("a name").to_owned()
+async fn send_deletable_message(world: &World) -> String {
+    let mut owner_chat = world.owner.open_chat().await;
+    let item = owner_chat.group_message(GROUP, "doomed", "");
+    owner_chat.send_ok(item).await["canonicalId"].as_str().expect("a canonical id").to_owned()
 }
 
-/// Whoever has no part in a conversation does not learn how far it has got by waiting for a sequence.
-async fn patience(world: &World, judge: &Judge, made: &Made) {
+/// Checks that a non-member cannot learn a conversation's length from reads that wait for a seq.
+async fn check_at_least_reads_leak_nothing(
+    world: &World,
+    matrix: &AuthzMatrix,
+    fixtures: &RestFixtures,
+) {
     let group = format!("/messages/{GROUP}");
-    let [one, two] = made.said.each_ref().map(|id| format!("/v1/messages/{id}"));
-    for (path, rule) in [(group, Rule::Group), (one, Rule::Group), (two, Rule::Direct("not_found"))]
-    {
-        let outsiders = [Who::ExMember, Who::Stranger].map(async |who| {
+    let [group_message, direct_message] =
+        fixtures.message_ids.each_ref().map(|id| format!("/v1/messages/{id}"));
+    for (path, rule) in [
+        (group, AccessRule::GroupMembers),
+        (group_message, AccessRule::GroupMembers),
+        (direct_message, AccessRule::DirectParties("not_found")),
+    ] {
+        let outsiders = [CallerKind::ExMember, CallerKind::UnrelatedUser].map(async |caller| {
             for at_least in [1, 1000] {
                 let path = format!("{path}?consistency=at_least&at_least={at_least}");
-                let node = world.node_of(who);
-                let (_, answer) = world.ask(who, node, "GET", &path, None).await;
-                let found = Verdict::refused(answer["code"].as_str().unwrap_or("no code"));
-                judge.cell(&format!("GET {path}"), who, &rule.verdict(who), &found);
+                let node = world.node_for(caller);
+                let (_, response) = world.request(caller, node, "GET", &path, None).await;
+                let actual = Verdict::refused(response["code"].as_str().unwrap_or("no code"));
+                matrix.check_cell(
+                    &format!("GET {path}"),
+                    caller,
+                    &rule.expected_for(caller),
+                    &actual,
+                );
             }
         });
         join_all(outsiders).await;
     }
 }
 
-/// A registration of the owner's user.
-async fn hook(world: &World, path: &str) -> String {
+/// Registers a webhook for the owner's account, and returns its id.
+async fn register_webhook(world: &World, path: &str) -> String {
     let body = json!({ "kind": "webhook", "url": format!("https://127.0.0.1:9/{path}") });
-    let made = world.owner.granted("POST", "/v1/push", Some(&body)).await;
-    made["id"].as_str().expect("an id").to_owned()
+    let created = world.owner.request_ok("POST", "/v1/push", Some(&body)).await;
+    created["id"].as_str().expect("an id").to_owned()
 }
 
-/// An invitation for each caller, to a group that nobody else is invited to: whoever meets in a group are contacts.
-async fn invited(world: &World) -> BTreeMap<Who, String> {
-    let host = Stranger::arrive(world.cluster.plain_address(1), "az-host").await;
-    let invited = Who::ALL.map(async |who| {
-        let group = json!({ "groupId": format!("az-open-{who:?}") });
-        host.granted("POST", "/v1/groups", Some(&group)).await;
-        let path = format!("/v1/groups/az-open-{who:?}/invitations");
-        let made = host.granted("POST", &path, Some(&json!({}))).await;
-        (who, made["token"].as_str().expect("a text").to_owned())
+/// Creates an invitation for each caller. Each is to a separate group, because users who share a
+/// group become contacts.
+async fn create_invitations(world: &World) -> BTreeMap<CallerKind, String> {
+    let host = ExternalClient::register(world.cluster.plain_address(1), "az-host").await;
+    let invitations = CallerKind::ALL.map(async |caller| {
+        let group = json!({ "groupId": format!("az-open-{caller:?}") });
+        host.request_ok("POST", "/v1/groups", Some(&group)).await;
+        let path = format!("/v1/groups/az-open-{caller:?}/invitations");
+        let created = host.request_ok("POST", &path, Some(&json!({}))).await;
+        (caller, created["token"].as_str().expect("a token").to_owned())
     });
-    join_all(invited).await.into_iter().collect()
+    join_all(invitations).await.into_iter().collect()
 }
 
-/// Sessions that the matrix spends: of the caller's user, or of a stranger who knows no better.
-async fn spare(world: &World) -> BTreeMap<Who, Stranger> {
-    let sessions = Who::ALL.map(async |who| {
-        let node = world.cluster.plain_address(world.node_of(who));
-        let session = match who.user() {
-            Some(user) => Stranger::log_in(node, user, "spare").await,
-            None => Stranger::arrive(node, &format!("az-spare-{who:?}")).await,
+/// Creates a session for each caller that the cases may use up: of the caller's own user, or of a
+/// new user if it has none.
+async fn create_spare_sessions(world: &World) -> BTreeMap<CallerKind, ExternalClient> {
+    let sessions = CallerKind::ALL.map(async |caller| {
+        let node = world.cluster.plain_address(world.node_for(caller));
+        let session = match caller.user() {
+            Some(user) => ExternalClient::log_in(node, user, "spare").await,
+            None => ExternalClient::register(node, &format!("az-spare-{caller:?}")).await,
         };
-        (who, session)
+        (caller, session)
     });
     join_all(sessions).await.into_iter().collect()
 }
 
-async fn one(world: &World, judge: &Judge, made: &Made, row: &Row, who: Who) {
-    let Ask { path, body } = (row.ask)(made, who);
-    let call = format!("{} {path} ({})", row.method, row.what);
-    let ends = row.method == "DELETE" && row.route.starts_with("/v1/sessions");
-    let (status, answer) = if ends && who.user().is_some() {
-        made.spare[&who].ask(row.method, &path, None).await
+async fn check_case(
+    world: &World,
+    matrix: &AuthzMatrix,
+    fixtures: &RestFixtures,
+    case: &RestCase,
+    caller: CallerKind,
+) {
+    let RestRequest { path, body } = (case.build)(fixtures, caller);
+    let call = format!("{} {path} ({})", case.method, case.label);
+    let ends_session = case.method == "DELETE" && case.route.starts_with("/v1/sessions");
+    let (status, response) = if ends_session && caller.user().is_some() {
+        fixtures.spare_sessions[&caller].request_json(case.method, &path, None).await
     } else {
-        world.ask(who, world.node_of(who), row.method, &path, body.as_ref()).await
+        world.request(caller, world.node_for(caller), case.method, &path, body.as_ref()).await
     };
-    let code = answer["code"].as_str().unwrap_or("no code");
-    let expected = row.rule.verdict(who);
-    let found = match status / 100 {
+    let code = response["code"].as_str().unwrap_or("no code");
+    let expected = case.rule.expected_for(caller);
+    let actual = match status / 100 {
         2 => Verdict::Allowed,
-        // An answer without a body says what it says with its status alone.
-        _ if row.method == "HEAD" && expected.status() == Some(status) => expected.clone(),
+        // A response to HEAD has no body, so only its status can be compared.
+        _ if case.method == "HEAD" && expected.status() == Some(status) => expected.clone(),
         _ => Verdict::refused(code),
     };
-    judge.cell(&call, who, &expected, &found);
-    if found != Verdict::Allowed && row.method != "HEAD" {
+    matrix.check_cell(&call, caller, &expected, &actual);
+    if actual != Verdict::Allowed && case.method != "HEAD" {
         let listed = ProblemCode::from_code(code).map(ProblemCode::status);
-        judge.law(listed == Some(status), || format!("{call} by {who:?}: {status} with {code}"));
+        matrix.check_invariant(listed == Some(status), || {
+            format!("{call} by {caller:?}: {status} with {code}")
+        });
     }
-    let text = answer.to_string();
-    judge.law(keeps_secrets(who, text.as_bytes()), || {
-        format!("{call} told {who:?} too much: {text}")
+    let text = response.to_string();
+    matrix.check_invariant(leaks_no_secret(caller, text.as_bytes()), || {
+        format!("{call} leaked a secret to {caller:?}: {text}")
     });
 }
 
-/// Whether nothing in `told` is a secret to `who`.
-pub(crate) fn keeps_secrets(who: Who, told: &[u8]) -> bool {
-    let (owner, member) = (who.is_owner(), who.is_member());
-    // The library's own search: documents are long, and whoever else waits in this task loses patience.
-    let told = String::from_utf8_lossy(told);
-    let holds = |secret: &str| told.contains(secret);
-    (member || !holds(GROUP_SECRET)) && (owner || who == Who::OtherParty || !holds(DIRECT_SECRET))
+/// Returns whether `response` contains no secret that `caller` must not see.
+pub(crate) fn leaks_no_secret(caller: CallerKind, response: &[u8]) -> bool {
+    let (owner, member) = (caller.is_owner(), caller.is_member());
+    // Use the standard library's fast search: documents are long, and a slow one would make other
+    // requests of this task time out.
+    let response = String::from_utf8_lossy(response);
+    let contains = |secret: &str| response.contains(secret);
+    (member || !contains(GROUP_SECRET))
+        && (owner || caller == CallerKind::OtherParty || !contains(DIRECT_SECRET))
 }

@@ -1,4 +1,5 @@
-//! What the matrix is judged in: three nodes, a group, a direct conversation, and a token or none for each caller.
+//! The fixture of the authorisation matrix: three nodes, a group, a direct conversation, and a
+//! token for each caller that has one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,282 +8,309 @@ use std::time::Duration;
 use chat::{ConversationId, UserId};
 use proto::frames::send;
 use serde_json::{Value, json};
-use tests::{Chat, Cluster, Shape, Stranger, http, in_time, tls};
+use tests::{ChatConnection, Cluster, ClusterOptions, ExternalClient, http, tls, with_timeout};
 
-use super::callers::Who;
+use super::callers::CallerKind;
 use super::forged;
-use crate::encryption::{Device, keys};
+use crate::encryption::{BinaryClient, key_change_body};
 
-/// The group.
+/// The id of the group.
 pub(crate) const GROUP: &str = "az-crew";
-/// What was said in the group; nobody else may ever see it.
+/// A message text in the group, which non-members must never see.
 pub(crate) const GROUP_SECRET: &str = "the treasure lies under the old oak";
-/// What was said between two.
+/// A message text in the direct conversation, which only its two users may see.
 pub(crate) const DIRECT_SECRET: &str = "and only you know";
-/// Nodes.
 const NODES: u64 = 3;
-/// A pause between two looks.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The world.
+/// The clusters, accounts and conversations that the matrix runs against.
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
-    /// Another cluster, whose nodes nobody here knows.
-    pub(crate) elsewhere: Cluster,
-    pub(crate) tokens: BTreeMap<Who, String>,
-    pub(crate) owner: Stranger,
-    pub(crate) stranger: Stranger,
-    /// A link of the one who was removed, from before the removal.
-    pub(crate) old_link: Option<Chat>,
-    /// The conversation of the group, and of the two.
+    /// An unrelated cluster with its own CA and keys.
+    pub(crate) other_cluster: Cluster,
+    pub(crate) tokens: BTreeMap<CallerKind, String>,
+    pub(crate) owner: ExternalClient,
+    pub(crate) unrelated_user: ExternalClient,
+    /// A connection of the removed member, opened before the removal.
+    pub(crate) ex_member_conn: Option<ChatConnection>,
+    /// The group and the direct conversation.
     pub(crate) conversations: [ConversationId; 2],
-    /// A message of each, by its canonical id.
-    pub(crate) said: [String; 2],
-    /// An encrypted group of the same members, which lost the same one. Its keys have changed since.
-    pub(crate) sealed: ConversationId,
+    /// The canonical id of one message in each.
+    pub(crate) message_ids: [String; 2],
+    /// An encrypted group with the same members, from which the same user was removed. Its keys
+    /// were changed after that.
+    pub(crate) encrypted_group: ConversationId,
 }
 
-/// The epoch of the encrypted group.
+/// The current epoch of the encrypted group.
 pub(crate) const EPOCH: u64 = 2;
 
 impl World {
-    /// Lets everything happen that the callers come from.
-    pub(crate) async fn begin() -> Self {
-        let mut cluster = Cluster::start(Shape { shards: 4, ..Shape::default() }).await;
-        let elsewhere = Cluster::start(Shape { nodes: 1, shards: 1, engine: "fjall" }).await;
-        // A key that was read from a disk makes tokens that only their time or their device forbids.
+    /// Starts the clusters, and creates the accounts, conversations and tokens of all callers.
+    pub(crate) async fn start() -> Self {
+        let mut cluster =
+            Cluster::start(ClusterOptions { shards: 4, ..ClusterOptions::default() }).await;
+        let other_cluster =
+            Cluster::start(ClusterOptions { nodes: 1, shards: 1, engine: "fjall" }).await;
+        // With the real signing key, read from a node's disk, tokens can be forged that are invalid
+        // only in their expiry or device.
         cluster.stop_node(NODES).await;
-        let key = forged::key_of(&cluster.home(NODES));
+        let key = forged::read_signing_key(&cluster.node_dir(NODES));
         cluster.start_node(NODES);
         cluster.wait_ready(NODES).await;
 
         let node = cluster.plain_address(1);
-        let owner = Stranger::arrive(node, "az-owner").await;
-        let member = Stranger::arrive(node, "az-member").await;
-        let admin = Stranger::arrive(node, "az-admin").await;
-        let ex = Stranger::arrive(node, "az-ex").await;
-        let party = Stranger::arrive(node, "az-party").await;
-        let stranger = Stranger::arrive(node, "az-stranger").await;
-        Stranger::arrive(node, "az-temp").await;
-        let foreign = Stranger::arrive(elsewhere.plain_address(1), "az-owner").await;
-        let (said, old_link) = history(&owner, &member, &ex, &party).await;
-        let sealed = sealed(node, &owner).await;
+        let owner = ExternalClient::register(node, "az-owner").await;
+        let member = ExternalClient::register(node, "az-member").await;
+        let admin = ExternalClient::register(node, "az-admin").await;
+        let ex = ExternalClient::register(node, "az-ex").await;
+        let party = ExternalClient::register(node, "az-party").await;
+        let unrelated_user = ExternalClient::register(node, "az-stranger").await;
+        ExternalClient::register(node, "az-temp").await;
+        let foreign = ExternalClient::register(other_cluster.plain_address(1), "az-owner").await;
+        let (message_ids, ex_member_conn) =
+            create_conversations(&owner, &member, &ex, &party).await;
+        let encrypted_group = create_encrypted_group(node, &owner).await;
 
-        let revoked = owner.another("revoked").await;
-        let other_device = owner.another("second").await;
-        let members_other = member.another("second").await;
-        revoked.granted("DELETE", "/v1/sessions/current", None).await;
+        let revoked = owner.new_device("revoked").await;
+        let other_device = owner.new_device("second").await;
+        let members_other = member.new_device("second").await;
+        revoked.request_ok("DELETE", "/v1/sessions/current", None).await;
 
         let kid = forged::header(&owner.token)["kid"].clone();
-        let good = forged::header_of("EdDSA", Some(&kid));
+        let valid_header = forged::build_header("EdDSA", Some(&kid));
         let claims = forged::claims(&owner.token);
+        let expired = forged::claims_with(
+            &owner.token,
+            "exp",
+            claims["iat"].as_u64().expect("a time") - 7200,
+        );
         let expired =
-            forged::claiming(&owner.token, "exp", claims["iat"].as_u64().expect("a time") - 7200);
-        let expired = forged::token(&good, &expired, forged::by(&key.seed));
-        let never = forged::claiming(&owner.token, "device", "00000000deadbeef");
-        let other_key = forged::by(&[7; 32]);
-        let hmac = forged::by_public(&key.seed);
+            forged::sign_token(&valid_header, &expired, forged::ed25519_signer(&key.seed));
+        let unknown_device = forged::claims_with(&owner.token, "device", "00000000deadbeef");
+        let other_key = forged::ed25519_signer(&[7; 32]);
+        let hmac = forged::public_key_hmac_signer(&key.seed);
         let tokens = BTreeMap::from([
-            (Who::Owner, owner.token.clone()),
-            (Who::OwnersOtherDevice, other_device.token),
-            (Who::Admin, admin.token),
-            (Who::Member, member.token.clone()),
-            (Who::MembersOtherDevice, members_other.token),
-            (Who::ExMember, ex.token.clone()),
-            (Who::OtherParty, party.token.clone()),
-            (Who::Stranger, stranger.token.clone()),
-            (Who::Revoked, revoked.token),
-            (Who::DeviceThatNeverWas, forged::token(&good, &never, forged::by(&key.seed))),
+            (CallerKind::Owner, owner.token.clone()),
+            (CallerKind::OwnersOtherDevice, other_device.token),
+            (CallerKind::Admin, admin.token),
+            (CallerKind::Member, member.token.clone()),
+            (CallerKind::MembersOtherDevice, members_other.token),
+            (CallerKind::ExMember, ex.token.clone()),
+            (CallerKind::OtherParty, party.token.clone()),
+            (CallerKind::UnrelatedUser, unrelated_user.token.clone()),
+            (CallerKind::Revoked, revoked.token),
             (
-                Who::AlgorithmNone,
-                forged::token(&forged::header_of("none", Some(&kid)), &claims, |_| Vec::new()),
+                CallerKind::UnknownDevice,
+                forged::sign_token(
+                    &valid_header,
+                    &unknown_device,
+                    forged::ed25519_signer(&key.seed),
+                ),
             ),
             (
-                Who::AlgorithmHmac,
-                forged::token(&forged::header_of("HS256", Some(&kid)), &claims, hmac),
+                CallerKind::AlgorithmNone,
+                forged::sign_token(&forged::build_header("none", Some(&kid)), &claims, |_| {
+                    Vec::new()
+                }),
             ),
-            (Who::OtherKey, forged::token(&good, &claims, &other_key)),
             (
-                Who::NoKeyNamed,
-                forged::token(&forged::header_of("EdDSA", None), &claims, &other_key),
+                CallerKind::AlgorithmHmac,
+                forged::sign_token(&forged::build_header("HS256", Some(&kid)), &claims, hmac),
             ),
-            (Who::AlteredUser, forged::altered(&stranger.token, "sub", &json!("az-owner"))),
-            (Who::AlteredExpiry, forged::altered(&expired, "exp", &claims["exp"])),
-            (Who::Expired, expired),
-            (Who::OtherCluster, foreign.token),
-            (Who::RefreshToken, owner.refresh.clone()),
-            (Who::Doubled, format!("{0},{0}", owner.token)),
+            (CallerKind::OtherKey, forged::sign_token(&valid_header, &claims, &other_key)),
+            (
+                CallerKind::NoKeyId,
+                forged::sign_token(&forged::build_header("EdDSA", None), &claims, &other_key),
+            ),
+            (
+                CallerKind::AlteredUser,
+                forged::tamper_with_claim(&unrelated_user.token, "sub", &json!("az-owner")),
+            ),
+            (CallerKind::AlteredExpiry, forged::tamper_with_claim(&expired, "exp", &claims["exp"])),
+            (CallerKind::Expired, expired),
+            (CallerKind::OtherCluster, foreign.token),
+            (CallerKind::RefreshToken, owner.refresh.clone()),
+            (CallerKind::Doubled, format!("{0},{0}", owner.token)),
         ]);
-        let id = |name: &str| UserId::parse(name).expect("legal");
-        let group = ConversationId::group(&chat::GroupId::parse(GROUP).expect("legal"));
+        let id = |name: &str| UserId::parse(name).expect("valid");
+        let group = ConversationId::group(&chat::GroupId::parse(GROUP).expect("valid"));
         let direct = ConversationId::direct(&id("az-owner"), &id("az-party"));
         let world = Self {
             cluster,
-            elsewhere,
+            other_cluster,
             tokens,
             owner,
-            stranger,
-            old_link: Some(old_link),
+            unrelated_user,
+            ex_member_conn: Some(ex_member_conn),
             conversations: [group, direct],
-            said,
-            sealed,
+            message_ids,
+            encrypted_group,
         };
-        world.settled().await;
+        world.wait_for_replication().await;
         world
     }
 
-    /// Waits until every node has heard of the removal and of the ended session, so that local reads are judged too.
-    async fn settled(&self) {
+    /// Waits until every node has applied the removal and the revocation, so that local reads can
+    /// be checked too.
+    async fn wait_for_replication(&self) {
         let path = format!("/messages/{GROUP}?consistency=local");
-        let heard = async {
+        let replicated = async {
             for node in 1..=NODES {
-                for who in [Who::ExMember, Who::Revoked] {
-                    while self.ask(who, node, "GET", &path, None).await.0 == 200 {
-                        tokio::time::sleep(LOOK_AGAIN).await;
+                for caller in [CallerKind::ExMember, CallerKind::Revoked] {
+                    while self.request(caller, node, "GET", &path, None).await.0 == 200 {
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 }
-                // A session's other devices are known there.
-                for who in [Who::Owner, Who::MembersOtherDevice] {
-                    while self.ask(who, node, "GET", &path, None).await.0 != 200 {
-                        tokio::time::sleep(LOOK_AGAIN).await;
+                // The node must also know the valid sessions.
+                for caller in [CallerKind::Owner, CallerKind::MembersOtherDevice] {
+                    while self.request(caller, node, "GET", &path, None).await.0 != 200 {
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 }
                 let path = "/messages/az-party?consistency=local";
                 while !self
-                    .ask(Who::Owner, node, "GET", path, None)
+                    .request(CallerKind::Owner, node, "GET", path, None)
                     .await
                     .1
                     .to_string()
                     .contains(DIRECT_SECRET)
                 {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        in_time(heard).await;
+        with_timeout(replicated).await;
     }
 
-    /// One request of `who` at a node, repeated while the answer is to ask again.
-    pub(crate) async fn ask(
+    /// Sends a request as `caller` to a node, and retries while the error is retryable.
+    pub(crate) async fn request(
         &self,
-        who: Who,
+        caller: CallerKind,
         node: u64,
         method: &str,
         path: &str,
         body: Option<&Value>,
     ) -> (u16, Value) {
-        let answered = async {
+        let attempts = async {
             loop {
-                let (status, answer) = self.ask_once(who, node, method, path, body).await;
-                // Not ready is an answer of the operations port.
-                if answer["retryable"] != json!(true) {
-                    return (status, answer);
+                let (status, response) = self.request_once(caller, node, method, path, body).await;
+                // Only `retryable` causes a retry: a plain "not ready" status is a final response.
+                if response["retryable"] != json!(true) {
+                    return (status, response);
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        in_time(answered).await
+        with_timeout(attempts).await
     }
 
-    async fn ask_once(
+    async fn request_once(
         &self,
-        who: Who,
+        caller: CallerKind,
         node: u64,
         method: &str,
         path: &str,
         body: Option<&Value>,
     ) -> (u16, Value) {
-        if who == Who::NodeCertificate {
-            return self.ask_as_node(node, (method, path), body).await;
+        if caller == CallerKind::NodeCertificate {
+            return self.request_with_node_certificate(node, (method, path), body).await;
         }
         let address = self.cluster.plain_address(node);
-        let token = self.tokens.get(&who).map(String::as_str);
+        let token = self.tokens.get(&caller).map(String::as_str);
         http::json(address, method, path, token, body).await
     }
 
-    /// One request over TLS with the certificate of a node and no token.
-    async fn ask_as_node(
+    /// Sends one request over TLS with a node's certificate and no token.
+    async fn request_with_node_certificate(
         &self,
         node: u64,
         call: (&str, &str),
         body: Option<&Value>,
     ) -> (u16, Value) {
-        let read = |name: &str| std::fs::read(self.cluster.home(node).join(name)).expect("a file");
+        let read =
+            |name: &str| std::fs::read(self.cluster.node_dir(node).join(name)).expect("a file");
         let (certificate, key) = (read("peer.pem"), read("peer.key"));
-        let shown = Some((certificate.as_slice(), key.as_slice()));
+        let identity = Some((certificate.as_slice(), key.as_slice()));
         let address = self.cluster.client_address(node);
-        let stream = tls::connect(address, &self.cluster.ca_pem(), "http/1.1", shown).await;
+        let stream = tls::connect(address, &self.cluster.ca_pem(), "http/1.1", identity).await;
         let body = body.map_or_else(String::new, Value::to_string);
-        let answer = http::request_over(stream.expect("TLS"), call, None, &body).await;
-        let answer = answer.unwrap_or_else(|| panic!("node {node} does not answer {call:?}"));
-        (answer.status, answer.json())
+        let response = http::request_over(stream.expect("TLS"), call, None, &body).await;
+        let response =
+            response.unwrap_or_else(|| panic!("node {node} did not respond to {call:?}"));
+        (response.status, response.json())
     }
 
-    /// The node that a caller talks to: all of them get their share.
-    pub(crate) fn node_of(&self, who: Who) -> u64 {
-        1 + (who as u64) % NODES
+    /// Returns the node that a caller uses. Callers are spread over all nodes.
+    pub(crate) fn node_for(&self, caller: CallerKind) -> u64 {
+        1 + (caller as u64) % NODES
     }
 
-    /// Where links of `who` go.
-    pub(crate) fn link_address(&self, who: Who) -> SocketAddr {
-        self.cluster.client_address(self.node_of(who))
+    pub(crate) fn client_address_for(&self, caller: CallerKind) -> SocketAddr {
+        self.cluster.client_address(self.node_for(caller))
     }
 
-    /// What must be as it was after everything that was refused: the group, and what was said.
+    /// Returns the group's members and message texts, which no refused call may change.
     pub(crate) async fn fingerprint(&self) -> String {
-        let group = self.owner.granted("GET", &format!("/v1/groups/{GROUP}"), None).await;
+        let group = self.owner.request_ok("GET", &format!("/v1/groups/{GROUP}"), None).await;
         let history = self.owner.history(GROUP).await;
         let texts: Vec<&Value> = history.iter().map(|message| &message["messageText"]).collect();
         format!("{} {texts:?}", group["members"])
     }
 
-    /// Ends it.
-    pub(crate) async fn end(self) {
-        drop(self.old_link);
+    pub(crate) async fn stop(self) {
+        drop(self.ex_member_conn);
         self.cluster.stop().await;
-        self.elsewhere.stop().await;
+        self.other_cluster.stop().await;
     }
 }
 
-/// A group that loses a member, a direct conversation, and a link that was open meanwhile.
-async fn history(
-    owner: &Stranger,
-    member: &Stranger,
-    ex: &Stranger,
-    party: &Stranger,
-) -> ([String; 2], Chat) {
+/// Creates the group and the direct conversation, sends a secret to each, and removes a member.
+/// Returns the two message ids, and the removed member's connection, which is still open.
+async fn create_conversations(
+    owner: &ExternalClient,
+    member: &ExternalClient,
+    ex: &ExternalClient,
+    party: &ExternalClient,
+) -> ([String; 2], ChatConnection) {
     let group = json!({
         "groupId": GROUP, "name": "Crew", "members": ["az-admin", member.user, ex.user, "az-temp"], "history": "all",
     });
-    assert_eq!(owner.answer("POST", "/v1/groups", Some(&group)).await.status, 201);
+    assert_eq!(owner.request("POST", "/v1/groups", Some(&group)).await.status, 201);
     let role = json!({ "role": "admin" });
-    owner.granted("PUT", &format!("/v1/groups/{GROUP}/members/az-admin"), Some(&role)).await;
-    let mut hers = owner.chat().await;
-    let mut old_link = ex.chat().await;
-    let item = hers.to_group(GROUP, "secret", GROUP_SECRET);
-    let one = hers.accepted(item).await;
-    let item = old_link.to_group(GROUP, "mine", "I was here");
-    old_link.accepted(item).await;
-    let other = hers.stored(&party.user, "direct", DIRECT_SECRET).await;
-    let removed =
-        owner.ask("DELETE", &format!("/v1/groups/{GROUP}/members/{}", ex.user), None).await;
+    owner.request_ok("PUT", &format!("/v1/groups/{GROUP}/members/az-admin"), Some(&role)).await;
+    let mut owner_chat = owner.open_chat().await;
+    let mut ex_member_conn = ex.open_chat().await;
+    let item = owner_chat.group_message(GROUP, "secret", GROUP_SECRET);
+    let group_message = owner_chat.send_ok(item).await;
+    let item = ex_member_conn.group_message(GROUP, "mine", "I was here");
+    ex_member_conn.send_ok(item).await;
+    let direct_message = owner_chat.send_text_ok(&party.user, "direct", DIRECT_SECRET).await;
+    let removed = owner
+        .request_json("DELETE", &format!("/v1/groups/{GROUP}/members/{}", ex.user), None)
+        .await;
     assert_eq!(removed.0, 204, "{}", removed.1);
-    let name = |message: &Value| message["canonicalId"].as_str().expect("a name").to_owned();
-    ([name(&one), name(&other)], old_link)
+    let canonical_id =
+        |message: &Value| message["canonicalId"].as_str().expect("a canonical id").to_owned();
+    ([canonical_id(&group_message), canonical_id(&direct_message)], ex_member_conn)
 }
 
-async fn sealed(node: SocketAddr, owner: &Stranger) -> ConversationId {
+async fn create_encrypted_group(node: SocketAddr, owner: &ExternalClient) -> ConversationId {
     const NAME: &str = "az-sealed";
     let members = ["az-admin", "az-member", "az-ex", "az-temp"];
     let group = json!({ "groupId": NAME, "members": members });
-    owner.granted("POST", "/v1/groups", Some(&group)).await;
-    let mut device = Device::at(node, owner).await;
+    owner.request_ok("POST", "/v1/groups", Some(&group)).await;
+    let mut device = BinaryClient::connect(node, owner).await;
     let to = || send::To::Group(NAME.to_owned());
-    assert_eq!(device.send(to(), "keys", keys(0, 0, "owner")).await, Ok(1));
-    owner.granted("DELETE", &format!("/v1/groups/{NAME}/members/az-ex"), None).await;
-    // Whoever changes the keys must know of the removal, and is told how far to look.
-    let told = device.send(to(), "more", keys(EPOCH - 1, 0, "owner")).await;
-    let change = told.expect_err("it does not know of the removal").expected;
-    assert_eq!(device.send(to(), "more", keys(EPOCH - 1, change, "owner")).await, Ok(2));
-    ConversationId::group(&chat::GroupId::parse(NAME).expect("legal"))
+    let id = ConversationId::group(&chat::GroupId::parse(NAME).expect("valid"));
+    assert_eq!(device.send(to(), "keys", key_change_body(id, 0, 0, "owner")).await, Ok(1));
+    owner.request_ok("DELETE", &format!("/v1/groups/{NAME}/members/az-ex"), None).await;
+    // A handshake must know of the removal. The refusal returns the change number that it needs.
+    let result = device.send(to(), "more", key_change_body(id, EPOCH - 1, 0, "owner")).await;
+    let change = result.expect_err("the handshake does not know of the removal").expected;
+    assert_eq!(
+        device.send(to(), "more", key_change_body(id, EPOCH - 1, change, "owner")).await,
+        Ok(2)
+    );
+    id
 }

@@ -1,91 +1,98 @@
-//! Clients that mean harm, against a node in a process of its own. The law: everybody else's messages go on, each
-//! acknowledged within a deadline; a hostile link ends with a typed reason or costs a bounded amount; the node's
-//! memory stays bounded. No time is asserted but by a deadline. What a single rule of a link says is claimed in
-//! `transport/tests`; here many break many rules at once and somebody honest is watched meanwhile.
+//! Tests with malicious clients against a node in its own process.
+//!
+//! Three invariants are checked: honest clients' messages are still acknowledged within a timeout;
+//! a hostile connection is closed with a specific reason or has a bounded cost; and the node's
+//! memory stays bounded. Timing is asserted only through timeouts. Individual protocol rules are
+//! tested in `transport/tests`; here many clients break many rules at once.
 
+#![allow(clippy::too_many_lines, reason = "a test may be one long scenario")]
+
+mod brute_force;
 mod floods;
-mod guesses;
-mod large;
-mod process;
+mod honest_clients;
+mod large_files;
+mod malformed;
+mod node_process;
 mod quic;
-mod shape;
-mod slow;
-mod witness;
+mod slowloris;
 
-use process::Process;
-use witness::Witness;
+use honest_clients::HonestClients;
+use node_process::NodeProcess;
 
-/// What the node may have grown by when all are gone: caches that filled, buffers that the allocator keeps.
-const GROWN_MIB_MAX: u64 = 160;
-/// The most it may ever have had, however many were there at once.
+/// Allowed memory growth after the attackers have left, for filled caches and buffers that the
+/// allocator retains.
+const GROWTH_MIB_MAX: u64 = 160;
+/// Allowed peak memory, regardless of the number of attackers.
 const PEAK_MIB_MAX: u64 = 512;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_slow_and_the_silent_are_ended_and_nobody_else_waits() {
-    let node = Process::start().await;
-    let witness = Witness::begin(&node).await;
+async fn slow_and_idle_connections_time_out_without_blocking_others() {
+    let node = NodeProcess::start().await;
+    let honest = HonestClients::start(&node).await;
     let before = node.memory_mib();
     tokio::join!(
-        slow::says_nothing(&node),
-        slow::drips_a_handshake(&node),
-        slow::says_nothing_after_tls(&node),
-        slow::drips_a_head(&node),
-        slow::stalls_in_a_body(&node),
-        slow::drips_frames_without_a_token(&node),
-        slow::never_answers(&node),
-        slow::never_reads(&node),
+        slowloris::idles_after_connect(&node),
+        slowloris::drips_a_handshake(&node),
+        slowloris::idles_after_tls(&node),
+        slowloris::drips_a_request_head(&node),
+        slowloris::stalls_in_a_body(&node),
+        slowloris::drips_frames_without_a_token(&node),
+        slowloris::ignores_pings(&node),
+        slowloris::never_reads(&node),
     );
-    finish("slow", node, witness, before).await;
+    check_and_stop("slow", node, honest, before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_and_misshapen_frames_end_their_links_and_nobody_else_waits() {
-    let node = Process::start().await;
-    let witness = Witness::begin(&node).await;
+async fn floods_and_malformed_frames_are_cut_off_without_blocking_others() {
+    let node = NodeProcess::start().await;
+    let honest = HonestClients::start(&node).await;
     let before = node.memory_mib();
-    shape::offers_compression(&node).await;
-    shape::sends_what_is_too_large(&node).await;
-    shape::sends_bombs(&node).await;
+    malformed::offers_compression(&node).await;
+    malformed::sends_oversized_input(&node).await;
+    malformed::sends_bombs(&node).await;
     floods::pings(&node).await;
     floods::fragments(&node).await;
-    floods::frames_without_their_end(&node).await;
+    floods::incomplete_frames(&node).await;
     floods::small_frames(&node).await;
-    floods::streams_that_are_reset(&node).await;
-    floods::connections(&node).await;
-    guesses::ids(&node).await;
-    guesses::passwords(&node).await;
-    // Hundreds of requests: what a thread did counts in hundredths of a second.
-    assert!(node.worked("aside"), "no message waits for a request");
-    finish("floods", node, witness, before).await;
+    floods::rapid_reset(&node).await;
+    floods::connection_churn(&node).await;
+    brute_force::guess_ids(&node).await;
+    brute_force::guess_passwords(&node).await;
+    // This takes hundreds of requests, because a thread's CPU time is counted in hundredths of a
+    // second.
+    assert!(node.thread_used_cpu("background"), "HTTP requests run on the background threads");
+    check_and_stop("floods", node, honest, before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_and_first_packets_without_end_are_not_amplified_and_nobody_else_waits() {
-    let node = Process::start().await;
-    let witness = Witness::begin(&node).await;
+async fn quic_floods_are_not_amplified_and_do_not_block_others() {
+    let node = NodeProcess::start().await;
+    let honest = HonestClients::start(&node).await;
     let before = node.memory_mib();
     quic::garbage(&node).await;
-    quic::first_packets(&node).await;
-    quic::frames_without_end(&node).await;
-    quic::a_link_that_moves_all_the_time(&node).await;
-    finish("datagrams", node, witness, before).await;
+    quic::initial_packet_flood(&node).await;
+    quic::frame_flood(&node).await;
+    quic::constant_migration(&node).await;
+    check_and_stop("datagrams", node, honest, before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_files_pass_through_and_nobody_else_waits() {
-    let node = Process::start().await;
-    let witness = Witness::begin(&node).await;
+async fn large_files_are_streamed_without_blocking_others() {
+    let node = NodeProcess::start().await;
+    let honest = HonestClients::start(&node).await;
     let before = node.memory_mib();
-    large::files(&node).await;
-    finish("large", node, witness, before).await;
+    large_files::upload_and_download(&node).await;
+    check_and_stop("large", node, honest, before).await;
 }
 
-/// Honest messages went on, and the node is as large as it was.
-async fn finish(name: &str, node: Process, witness: Witness, before: u64) {
-    let seen = witness.end(&node).await;
+/// Asserts that the honest messages were all acknowledged and that memory stayed bounded, then
+/// stops the node.
+async fn check_and_stop(name: &str, node: NodeProcess, honest: HonestClients, before: u64) {
+    let stats = honest.finish(&node).await;
     let (after, peak) = (node.memory_mib(), node.peak_mib());
-    println!("{name}: {seen}; node {before} MiB before, {after} after, {peak} at most");
-    assert!(after <= before + GROWN_MIB_MAX, "the node grew from {before} to {after} MiB");
-    assert!(peak <= PEAK_MIB_MAX, "the node had {peak} MiB");
+    println!("{name}: {stats}; node memory {before} MiB before, {after} after, {peak} at peak");
+    assert!(after <= before + GROWTH_MIB_MAX, "the node grew from {before} to {after} MiB");
+    assert!(peak <= PEAK_MIB_MAX, "peak memory was {peak} MiB");
     node.stop().await;
 }

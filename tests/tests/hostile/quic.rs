@@ -1,5 +1,8 @@
-//! Datagrams: garbage, first packets without end, links that move. A forged address must not be turned into a weapon:
-//! what the node sends to one that it has not validated is at most three times what it got (RFC 9000, 8.1).
+//! Attacks over QUIC: garbage datagrams, floods of Initial packets and frames, and constant
+//! connection migration.
+//!
+//! The node must not amplify traffic to a spoofed address: it may send an unvalidated address at
+//! most three times what it received (RFC 9000, 8.1).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,194 +11,215 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use proto::frames::{MessageBody, Ping, Send, client_frame, send};
-use tests::{Stranger, in_time};
+use tests::{ExternalClient, with_timeout};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use transport::ClientTls;
 
-use crate::process::Process;
-use crate::witness::{link_of, say, stored};
+use crate::honest_clients::{connect_quic, send_frame, wait_for_ack};
+use crate::node_process::NodeProcess;
 
-/// The factor that no address is sent more than.
-const AMPLIFIED_MAX: usize = 3;
-/// How long answers that may come are waited for once everything was sent.
-const LAST_ANSWERS: Duration = Duration::from_millis(500);
-/// The smallest first packet (RFC 9000, 14.1).
-const FIRST_BYTES: usize = 1200;
+const AMPLIFICATION_MAX: usize = 3;
+/// How long to wait for further responses after everything has been sent.
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
+/// Minimum size of a datagram with an Initial packet (RFC 9000, 14.1).
+const INITIAL_PACKET_BYTES: usize = 1200;
 
-async fn socket() -> UdpSocket {
+async fn bind_socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").await.expect("a free port")
 }
 
-/// Everything that comes back within a moment of silence, bytes.
-async fn answers(socket: &UdpSocket) -> usize {
+/// Receives until the socket is quiet for [`QUIET_PERIOD`], and returns the number of bytes.
+async fn count_response_bytes(socket: &UdpSocket) -> usize {
     let mut bytes = 0;
     let mut buffer = vec![0; 64 << 10];
-    while let Ok(Ok(length)) = timeout(LAST_ANSWERS, socket.recv(&mut buffer)).await {
+    while let Ok(Ok(length)) = timeout(QUIET_PERIOD, socket.recv(&mut buffer)).await {
         bytes += length;
     }
     bytes
 }
 
-/// Bytes that look like nothing, like a first packet, like a packet of a link, like an unknown version.
-pub(crate) async fn garbage(node: &Process) {
+/// Sends random datagrams, some of them with an Initial, Handshake, unknown-version or short
+/// header.
+pub(crate) async fn garbage(node: &NodeProcess) {
     let mut seed = 7_u64;
-    let mut noise = move || {
+    let mut random_byte = move || {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (seed >> 33) as u8
     };
-    let heads: [&[u8]; 5] = [
+    let headers: [&[u8]; 5] = [
         b"",
-        // Initial of version 1, with ids of 8 bytes.
+        // Initial packet of version 1, with 8-byte connection ids.
         &[0xc3, 0, 0, 0, 1, 8],
-        // Handshake of version 1.
+        // Handshake packet of version 1.
         &[0xe3, 0, 0, 0, 1, 8],
-        // A version that nobody speaks.
+        // An unsupported version.
         &[0xc3, 0x1a, 0x2a, 0x3a, 0x4a, 8],
         // A short header.
         &[0x43],
     ];
-    let sent_by: Vec<UdpSocket> = join_all((0..8).map(async |_| socket().await)).await;
+    let sockets: Vec<UdpSocket> = join_all((0..8).map(async |_| bind_socket().await)).await;
     let mut sent = 0;
     for round in 0..4_000_usize {
-        let head = heads[round % heads.len()];
-        let length = [1, 20, 300, FIRST_BYTES][round / heads.len() % 4].max(head.len());
-        let mut packet = head.to_vec();
-        packet.resize_with(length, &mut noise);
-        // A full buffer is as good a flood as any.
-        let _ = sent_by[round % sent_by.len()].try_send_to(&packet, node.address());
+        let header = headers[round % headers.len()];
+        let length =
+            [1, 20, 300, INITIAL_PACKET_BYTES][round / headers.len() % 4].max(header.len());
+        let mut packet = header.to_vec();
+        packet.resize_with(length, &mut random_byte);
+        // Dropping a packet when the send buffer is full is fine for a flood.
+        let _ = sockets[round % sockets.len()].try_send_to(&packet, node.client_address());
         sent += packet.len();
         if round % 64 == 0 {
             tokio::task::yield_now().await;
         }
     }
-    let back: usize = join_all(sent_by.iter().map(answers)).await.into_iter().sum();
-    assert!(back <= AMPLIFIED_MAX * sent, "{back} bytes for {sent}");
+    let received: usize =
+        join_all(sockets.iter().map(count_response_bytes)).await.into_iter().sum();
+    assert!(received <= AMPLIFICATION_MAX * sent, "received {received} bytes after sending {sent}");
 }
 
-/// First packets of real handshakes, which nobody goes on with, from many addresses each.
-pub(crate) async fn first_packets(node: &Process) {
+/// Replays real Initial packets from many addresses and never completes the handshakes.
+pub(crate) async fn initial_packet_flood(node: &NodeProcess) {
     const HANDSHAKES: usize = 20;
     const ADDRESSES: usize = 10;
     const ROUNDS_MIN: usize = 3;
     const ROUNDS_MAX: usize = 60;
-    let tls = ClientTls::from_ca_pem(&node.ca_pem()).expect("the cluster's authority");
+    let tls = ClientTls::from_ca_pem(&node.ca_pem()).expect("a valid CA certificate");
     let mut packets = Vec::new();
     for _ in 0..HANDSHAKES {
-        // A place of its own for each: what comes there first begins a handshake, what comes later ends it.
-        let trap = socket().await;
-        let address = trap.local_addr().expect("bound");
+        // Capture each on its own socket: the first packet starts a handshake, but later ones close
+        // it.
+        let capture = bind_socket().await;
+        let address = capture.local_addr().expect("bound");
         let mut packet = vec![0; 2048];
         let length = tokio::select! {
-            length = in_time(trap.recv(&mut packet)) => length.expect("a packet"),
-            _ = transport::dial::quic(&tls, address) => unreachable!("nobody answers"),
+            length = with_timeout(capture.recv(&mut packet)) => length.expect("a packet"),
+            _ = transport::dial::quic(&tls, address) => unreachable!("the capture socket never responds"),
         };
-        assert!(length >= FIRST_BYTES, "first packets are padded");
+        assert!(length >= INITIAL_PACKET_BYTES, "Initial packets are padded");
         packet.truncate(length);
         packets.push(packet);
     }
-    let heard = AtomicUsize::new(0);
+    let received_total = AtomicUsize::new(0);
     let flood = (0..ADDRESSES).map(async |_| {
-        let from = socket().await;
+        let from = bind_socket().await;
         for packet in &packets {
-            from.send_to(packet, node.address()).await.expect("sent");
+            from.send_to(packet, node.client_address()).await.expect("sent");
         }
         let sent: usize = packets.iter().map(Vec::len).sum();
-        // A handshake that is not gone on with is repeated for some time and then given up. One handshake answers at
-        // the address that was first; a busy node answers late.
+        // The node retransmits an unfinished handshake for a while and then gives up. Each
+        // handshake responds only to the address that sent it first, and a busy node responds late.
         for round in 0..ROUNDS_MAX {
-            heard.fetch_add(answers(&from).await, Ordering::Relaxed);
-            if round >= ROUNDS_MIN && heard.load(Ordering::Relaxed) > 0 {
+            received_total.fetch_add(count_response_bytes(&from).await, Ordering::Relaxed);
+            if round >= ROUNDS_MIN && received_total.load(Ordering::Relaxed) > 0 {
                 break;
             }
         }
         sent
     });
-    // Over all addresses: the library credits a handshake with what came for it from anywhere, so one address may get
-    // more than three times what came from it, yet nobody gets more out than thrice what they put in.
+    // Compare totals over all addresses. The QUIC library credits a handshake with the bytes from
+    // any address, so one address may get more than three times what it sent, but the attacker as a
+    // whole does not.
     let sent: usize = join_all(flood).await.into_iter().sum();
-    let back = heard.load(Ordering::Relaxed);
-    assert!(back <= AMPLIFIED_MAX * sent, "{back} bytes for {sent}");
-    assert!(heard.load(Ordering::Relaxed) > 0, "they were real");
+    let received = received_total.load(Ordering::Relaxed);
+    assert!(received <= AMPLIFICATION_MAX * sent, "received {received} bytes after sending {sent}");
+    assert!(
+        received_total.load(Ordering::Relaxed) > 0,
+        "the node responded, so the packets were valid"
+    );
 }
 
-/// Frames on a link that reads nothing: the node stops reading, too.
-pub(crate) async fn frames_without_end(node: &Process) {
-    let who = Stranger::arrive(node.plain(), "chatterer").await;
-    let tls = Arc::new(ClientTls::from_ca_pem(&node.ca_pem()).expect("the cluster's authority"));
-    let mut link = link_of(node, &tls, &who.token).await;
+/// Sends frames without reading the responses. The node must apply backpressure.
+pub(crate) async fn frame_flood(node: &NodeProcess) {
+    let attacker = ExternalClient::register(node.plain_address(), "chatterer").await;
+    let tls = Arc::new(ClientTls::from_ca_pem(&node.ca_pem()).expect("a valid CA certificate"));
+    let mut conn = connect_quic(node, &tls, &attacker.token).await;
     let before = node.memory_mib();
     let flood = async {
         for tag in 0..400_000 {
             let ping = client_frame::Frame::Ping(Ping { tag });
             let bytes =
                 prost::Message::encode_to_vec(&proto::frames::ClientFrame { frame: Some(ping) });
-            if link.writer.send(&mut [bytes.into()].into()).await.is_err() {
+            if conn.writer.send(&mut [bytes.into()].into()).await.is_err() {
                 return;
             }
         }
     };
-    // Either it ends, or it waits: both are bounded.
+    // The connection is either closed or blocked; both bound the node's memory.
     let _ = timeout(Duration::from_secs(2), flood).await;
-    assert!(node.memory_mib() <= before + 64, "what nobody reads does not pile up");
+    assert!(node.memory_mib() <= before + 64, "unread responses do not accumulate");
 }
 
-/// A link whose packets come from another address each time, and once more from one that is not its own.
-pub(crate) async fn a_link_that_moves_all_the_time(node: &Process) {
-    let proxy = Arc::new(Proxy::begin(node.address()).await);
-    let run = tokio::spawn(Arc::clone(&proxy).run());
-    let who = Stranger::arrive(node.plain(), "nomad").await;
-    let tls = ClientTls::from_ca_pem(&node.ca_pem()).expect("the cluster's authority");
-    let mut link = transport::dial::quic(&tls, proxy.address).await.expect("a link");
-    let hello = proto::frames::Hello { token: who.token.clone(), version: 1, ..Default::default() };
-    say(&mut link, client_frame::Frame::Hello(hello)).await;
-    proxy.moving.store(1, Ordering::Relaxed);
-    let talk = async {
+/// Chats over a connection whose source address keeps changing, while some of its packets are
+/// replayed from a spoofed address.
+pub(crate) async fn constant_migration(node: &NodeProcess) {
+    let proxy = Arc::new(MigratingProxy::bind(node.client_address()).await);
+    let proxy_task = tokio::spawn(Arc::clone(&proxy).run());
+    let attacker = ExternalClient::register(node.plain_address(), "nomad").await;
+    let tls = ClientTls::from_ca_pem(&node.ca_pem()).expect("a valid CA certificate");
+    let mut conn = transport::dial::quic(&tls, proxy.address).await.expect("the connection opens");
+    let hello =
+        proto::frames::Hello { token: attacker.token.clone(), version: 1, ..Default::default() };
+    send_frame(&mut conn, client_frame::Frame::Hello(hello)).await;
+    proxy.migrating.store(1, Ordering::Relaxed);
+    let sending = async {
         for tag in 1..=30 {
             let body = Some(MessageBody { text: "on the way".to_owned(), ..Default::default() });
             let to = Some(send::To::Receiver("nomad".to_owned()));
-            let send = Send { tag, to, order: tag, message_id: format!("m{tag}"), body };
-            say(&mut link, client_frame::Frame::Send(send)).await;
-            stored(&mut link, tag).await;
+            let send = Send {
+                tag,
+                to,
+                order: tag,
+                predecessor: None,
+                message_id: format!("m{tag}"),
+                body,
+            };
+            send_frame(&mut conn, client_frame::Frame::Send(send)).await;
+            wait_for_ack(&mut conn, tag).await;
         }
     };
-    in_time(talk).await;
-    let (there, back) =
-        (proxy.stray_sent.load(Ordering::Relaxed), proxy.stray_heard.load(Ordering::Relaxed));
-    assert!(there > 0, "packets came from where the link is not");
-    assert!(back <= AMPLIFIED_MAX * there, "{back} bytes to a stray address for {there}");
-    run.abort();
+    with_timeout(sending).await;
+    let (sent, received) = (
+        proxy.spoofed_sent.load(Ordering::Relaxed),
+        proxy.spoofed_received.load(Ordering::Relaxed),
+    );
+    assert!(sent > 0, "packets were replayed from the spoofed address");
+    assert!(
+        received <= AMPLIFICATION_MAX * sent,
+        "the spoofed address received {received} bytes after sending {sent}"
+    );
+    proxy_task.abort();
 }
 
-/// Between one client and the node: sends each packet on from another port.
-struct Proxy {
+/// A UDP proxy between one client and the node that rotates its source port.
+struct MigratingProxy {
     address: SocketAddr,
     node: SocketAddr,
-    inside: UdpSocket,
-    outside: Vec<UdpSocket>,
-    /// Repeats packets of the link from an address that never belonged to it.
-    stray: UdpSocket,
-    /// 0: as a wire; 1: moving.
-    moving: AtomicUsize,
-    stray_sent: AtomicUsize,
-    stray_heard: AtomicUsize,
+    client_side: UdpSocket,
+    node_side: Vec<UdpSocket>,
+    /// Replays packets from an address that never belonged to the connection.
+    spoofed: UdpSocket,
+    /// 1 to rotate the source port, 0 to forward from a fixed one.
+    migrating: AtomicUsize,
+    spoofed_sent: AtomicUsize,
+    spoofed_received: AtomicUsize,
 }
 
-impl Proxy {
-    async fn begin(node: SocketAddr) -> Self {
-        let inside = socket().await;
-        let outside = join_all((0..6).map(async |_| socket().await)).await;
-        let address = inside.local_addr().expect("bound");
-        let (moving, stray_sent, stray_heard) = Default::default();
+impl MigratingProxy {
+    async fn bind(node: SocketAddr) -> Self {
+        let client_side = bind_socket().await;
+        let node_side = join_all((0..6).map(async |_| bind_socket().await)).await;
+        let address = client_side.local_addr().expect("bound");
+        let (migrating, spoofed_sent, spoofed_received) = Default::default();
         Self {
             address,
             node,
-            inside,
-            outside,
-            stray: socket().await,
-            moving,
-            stray_sent,
-            stray_heard,
+            client_side,
+            node_side,
+            spoofed: bind_socket().await,
+            migrating,
+            spoofed_sent,
+            spoofed_received,
         }
     }
 
@@ -204,33 +228,34 @@ impl Proxy {
         let mut count = 0_usize;
         let mut packet = vec![0; 64 << 10];
         loop {
-            let mut back = vec![vec![0; 4096]; self.outside.len()];
-            let returned = self.outside.iter().zip(&mut back).map(|(socket, buffer)| {
+            let mut buffers = vec![vec![0; 4096]; self.node_side.len()];
+            let responses = self.node_side.iter().zip(&mut buffers).map(|(socket, buffer)| {
                 Box::pin(async move {
                     socket.recv(buffer).await.map(|length| buffer[..length].to_vec())
                 })
             });
-            let mut stray = vec![0; 4096];
+            let mut spoofed_buffer = vec![0; 4096];
             tokio::select! {
-                Ok((length, from)) = self.inside.recv_from(&mut packet) => {
+                Ok((length, from)) = self.client_side.recv_from(&mut packet) => {
                     client = Some(from);
                     count += 1;
-                    let moving = self.moving.load(Ordering::Relaxed) == 1;
-                    // A new address every few packets: faster, and no honest path could be validated.
-                    let at = if moving { count / 8 % self.outside.len() } else { 0 };
-                    let _ = self.outside[at].send_to(&packet[..length], self.node).await;
-                    if moving && count.is_multiple_of(3) {
-                        let _ = self.stray.send_to(&packet[..length], self.node).await;
-                        self.stray_sent.fetch_add(length, Ordering::Relaxed);
+                    let migrating = self.migrating.load(Ordering::Relaxed) == 1;
+                    // Change the address every few packets. Any faster, and no legitimate path
+                    // could be validated.
+                    let index = if migrating { count / 8 % self.node_side.len() } else { 0 };
+                    let _ = self.node_side[index].send_to(&packet[..length], self.node).await;
+                    if migrating && count.is_multiple_of(3) {
+                        let _ = self.spoofed.send_to(&packet[..length], self.node).await;
+                        self.spoofed_sent.fetch_add(length, Ordering::Relaxed);
                     }
                 }
-                (Ok(answer), ..) = futures::future::select_all(returned) => {
+                (Ok(response), ..) = futures::future::select_all(responses) => {
                     if let Some(client) = client {
-                        let _ = self.inside.send_to(&answer, client).await;
+                        let _ = self.client_side.send_to(&response, client).await;
                     }
                 }
-                Ok(length) = self.stray.recv(&mut stray) => {
-                    self.stray_heard.fetch_add(length, Ordering::Relaxed);
+                Ok(length) = self.spoofed.recv(&mut spoofed_buffer) => {
+                    self.spoofed_received.fetch_add(length, Ordering::Relaxed);
                 }
             }
         }

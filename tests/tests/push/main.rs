@@ -1,6 +1,7 @@
-//! Who is away is told: webhooks, browsers and devices, against servers that are not ours.
+//! Tests of push notifications to offline users (webhooks, Web Push, APNs and FCM) against mock
+//! servers.
 
 mod browsers;
-mod devices;
-mod receiver;
+mod mobile;
+mod mock_server;
 mod webhooks;

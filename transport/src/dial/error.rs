@@ -1,53 +1,55 @@
-//! Why nobody could be reached, or did not answer.
+//! Errors from connecting to a node or sending it an HTTP request.
 
 use std::net::SocketAddr;
 
 use crate::{Certainty, Retry, TlsError};
 
-/// Why no link came about. Nothing of the application was sent.
+/// An error connecting to a node or sending it an HTTP request. [`DialError::certainty`] says
+/// whether a request may have taken effect.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// The trust anchor cannot be used.
+    /// The TLS configuration is invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// Nobody answered at the address, or the connection broke while it was made.
+    /// The connection was refused, or broke during setup.
     #[error("cannot reach {address}: {detail}")]
     Unreachable {
-        /// Who was dialled.
+        /// The address that was dialed.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         detail: String,
     },
-    /// The other side's certificate is not one this client trusts.
-    #[error("{address} shows a certificate that is not trusted: {detail}")]
+    /// The server's certificate failed verification.
+    #[error("{address} presented an untrusted certificate: {detail}")]
     Untrusted {
-        /// Who was dialled.
+        /// The address that was dialed.
         address: SocketAddr,
-        /// What TLS said.
+        /// The TLS error.
         detail: String,
     },
-    /// The connection took longer to make than the deadline.
-    #[error("{address} did not answer in time")]
+    /// The connection was not established within the timeout.
+    #[error("timed out connecting to {address}")]
     TimedOut {
-        /// Who was dialled.
+        /// The address that was dialed.
         address: SocketAddr,
     },
-    /// The other side answered, and said no.
-    #[error("the other side refused with HTTP status {status}")]
+    /// The server rejected the WebSocket or WebTransport handshake.
+    #[error("the server refused the connection with HTTP status {status}")]
     Refused {
-        /// HTTP status of the answer.
+        /// The HTTP status of the response.
         status: u16,
     },
-    /// The answer is not what the protocol allows, or is larger than the limit.
-    #[error("the answer makes no sense: {0}")]
+    /// The request could not be built, or the response violates the protocol.
+    #[error("protocol error: {0}")]
     Protocol(String),
-    /// A request was sent, and its answer did not come in time or not completely.
-    #[error("no complete answer: {0}")]
+    /// A request was sent, but the response timed out, was cut short or exceeded the size limit.
+    #[error("no complete response: {0}")]
     Interrupted(String),
 }
 
 impl DialError {
-    /// Whether a request may have had an effect. A link that never stood had none.
+    /// Returns whether the request may have taken effect. It cannot have if no connection was
+    /// established.
     #[must_use]
     pub fn certainty(&self) -> Certainty {
         match self {
@@ -56,7 +58,7 @@ impl DialError {
         }
     }
 
-    /// What to try next.
+    /// Returns whether and where to retry.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {

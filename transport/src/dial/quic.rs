@@ -1,4 +1,4 @@
-//! Dialling the native protocol over QUIC.
+//! Client side of the native protocol over QUIC.
 
 use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -12,63 +12,66 @@ use quinn::{
 };
 use tokio::time::timeout;
 
-use super::{DIAL_DEADLINE, DialError};
+use super::{DIAL_TIMEOUT, DialError};
 use crate::{
-    ClientTls, Encoding, Link, LinkKind, LinkReader, LinkWriter,
-    client_plane::{quic_socket, quic_transport},
-    link::{
-        ReaderKind, SILENCE_MAX, WRITE_DEADLINE, WriterKind,
-        quic::{self, session::Session},
-        stop::Stop,
+    ClientTls, Encoding, FrameReader, FrameWriter, FramedConnection, TransportKind,
+    client_listener::{quic_socket, quic_transport},
+    connection::{
+        KEEPALIVE_TIMEOUT, ReaderKind, WRITE_TIMEOUT, WriterKind,
+        quic::{self, session::WebTransportSession},
+        stop::StopSignal,
     },
 };
 
-/// One UDP socket per address family for all links of one [`ClientTls`].
+/// One UDP socket per address family, shared by all connections of one [`ClientTls`].
 #[derive(Debug, Default)]
-pub(crate) struct Endpoints {
+pub(crate) struct QuicEndpoints {
     v4: Mutex<Option<Endpoint>>,
     v6: Mutex<Option<Endpoint>>,
 }
 
-/// Dials the native protocol over QUIC. The node learns of the link with its first frame.
+/// Connects using the native protocol over QUIC. The node sees the stream only once the first frame
+/// is sent.
 ///
 /// # Errors
 /// See [`DialError`].
-pub async fn quic(tls: &ClientTls, address: SocketAddr) -> Result<Link, DialError> {
+pub async fn quic(tls: &ClientTls, address: SocketAddr) -> Result<FramedConnection, DialError> {
     let connecting = connect(tls, Arc::clone(&tls.inner.quic), address)?;
-    let stand = async {
+    let establish = async {
         let connection = connecting.await?;
         let stream = connection.open_bi().await?;
         Ok::<_, ConnectionError>((connection, stream))
     };
-    let (connection, stream) = timeout(DIAL_DEADLINE, stand)
+    let (connection, stream) = timeout(DIAL_TIMEOUT, establish)
         .await
         .map_err(|_| DialError::TimedOut { address })?
-        .map_err(|error| failed(address, &error))?;
-    Ok(link(address, connection, stream, None))
+        .map_err(|error| dial_error(address, &error))?;
+    Ok(framed_connection(address, connection, stream, None))
 }
 
-/// The link on this stream; `session` as for [`quic::halves`].
-pub(super) fn link(
+/// Wraps `stream` in a framed connection. `session` is set for WebTransport.
+pub(super) fn framed_connection(
     address: SocketAddr,
     connection: Connection,
     stream: (SendStream, RecvStream),
-    session: Option<Session>,
-) -> Link {
-    let kind = if session.is_some() { LinkKind::WebTransport } else { LinkKind::Quic };
-    let (reader, writer) = quic::halves(connection, stream, session, WRITE_DEADLINE, Stop::never());
-    Link {
-        reader: LinkReader::new(ReaderKind::Quic(Box::new(reader))),
-        writer: LinkWriter::new(WriterKind::Quic(writer)),
+    session: Option<WebTransportSession>,
+) -> FramedConnection {
+    let kind = if session.is_some() { TransportKind::WebTransport } else { TransportKind::Quic };
+    let (reader, writer) =
+        quic::new_halves(connection, stream, session, WRITE_TIMEOUT, StopSignal::never());
+    FramedConnection {
+        reader: FrameReader::new(ReaderKind::Quic(Box::new(reader))),
+        writer: FrameWriter::new(WriterKind::Quic(writer)),
         encoding: Encoding::Binary,
         kind,
         peer: Some(address),
         bearer: None,
-        resume: None,
+        resume_token: None,
+        permit: None,
     }
 }
 
-/// Begins a handshake with this configuration, from the sockets of `tls`.
+/// Starts a QUIC handshake with `config`, using the sockets of `tls`.
 pub(super) fn connect(
     tls: &ClientTls,
     config: Arc<rustls::ClientConfig>,
@@ -77,11 +80,11 @@ pub(super) fn connect(
     let crypto = QuicClientConfig::try_from(config)
         .map_err(|error| DialError::Protocol(error.to_string()))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(quic_transport(SILENCE_MAX)));
-    tls.inner.endpoints.connect(config, address, &tls.host(address))
+    config.transport_config(Arc::new(quic_transport(KEEPALIVE_TIMEOUT)));
+    tls.inner.endpoints.connect(config, address, &tls.server_name(address))
 }
 
-impl Endpoints {
+impl QuicEndpoints {
     fn connect(
         &self,
         config: ClientConfig,
@@ -89,8 +92,8 @@ impl Endpoints {
         name: &str,
     ) -> Result<Connecting, DialError> {
         let unreachable = |detail: String| DialError::Unreachable { address, detail };
-        let mut kept = if address.is_ipv4() { self.v4.lock() } else { self.v6.lock() };
-        if let Some(endpoint) = kept.as_ref() {
+        let mut cached = if address.is_ipv4() { self.v4.lock() } else { self.v6.lock() };
+        if let Some(endpoint) = cached.as_ref() {
             match endpoint.connect_with(config.clone(), address, name) {
                 // The runtime that drove this endpoint is gone.
                 Err(ConnectError::EndpointStopping) => {}
@@ -108,7 +111,7 @@ impl Endpoints {
                 Endpoint::new(EndpointConfig::default(), None, socket, runtime)
             })
             .map_err(|error| unreachable(error.to_string()))?;
-        let endpoint = kept.insert(endpoint);
+        let endpoint = cached.insert(endpoint);
         endpoint.connect_with(config, address, name).map_err(|error| unreachable(error.to_string()))
     }
 }
@@ -116,7 +119,7 @@ impl Endpoints {
 /// QUIC carries TLS alerts as codes 0x100 + alert; these are the ones about certificates.
 const CERTIFICATE_ALERTS: std::ops::RangeInclusive<u64> = 0x12a..=0x130;
 
-pub(super) fn failed(address: SocketAddr, error: &ConnectionError) -> DialError {
+pub(super) fn dial_error(address: SocketAddr, error: &ConnectionError) -> DialError {
     let detail = error.to_string();
     match error {
         ConnectionError::TimedOut => DialError::TimedOut { address },

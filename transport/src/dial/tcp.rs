@@ -1,4 +1,4 @@
-//! TCP and TLS towards a client plane, for WebSocket and for REST.
+//! Client-side TCP and TLS setup, for WebSocket and REST.
 
 use std::{io, net::SocketAddr};
 
@@ -9,7 +9,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use super::DialError;
 use crate::ClientTls;
 
-/// Connects and proves who answers: the certificate has to name the address, or the host by which it was found.
+/// Connects and verifies the server. Its certificate must be valid for the host name that resolved
+/// to `address`, or for the IP address if there is none.
 pub(crate) async fn connect(
     tls: &ClientTls,
     address: SocketAddr,
@@ -19,12 +20,12 @@ pub(crate) async fn connect(
     let stream = TcpStream::connect(address).await.map_err(unreachable)?;
     stream.set_nodelay(true).map_err(unreachable)?;
     let connector = TlsConnector::from(std::sync::Arc::clone(&tls.inner.tcp));
-    let name = ServerName::try_from(tls.host(address))
+    let name = ServerName::try_from(tls.server_name(address))
         .map_err(|error| DialError::Untrusted { address, detail: error.to_string() })?;
-    connector.connect(name, stream).await.map_err(|error| not_trusted(address, &error))
+    connector.connect(name, stream).await.map_err(|error| handshake_error(address, &error))
 }
 
-fn not_trusted(address: SocketAddr, error: &io::Error) -> DialError {
+fn handshake_error(address: SocketAddr, error: &io::Error) -> DialError {
     let detail = error.to_string();
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {

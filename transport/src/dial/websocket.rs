@@ -1,4 +1,4 @@
-//! Dialling a WebSocket over HTTP/1.1.
+//! Client side of WebSocket over HTTP/1.1.
 
 use std::net::SocketAddr;
 
@@ -18,17 +18,17 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::tungstenite::handshake::{client::generate_key, derive_accept_key};
 
-use super::{DIAL_DEADLINE, DialError, connect};
+use super::{DIAL_TIMEOUT, DialError, connect};
 use crate::{
-    ClientTls, Encoding, Link, LinkKind, LinkReader, LinkWriter,
-    link::{
-        Pace, ReaderKind, WriterKind,
-        stop::Stop,
-        websocket::{self, Io, Role},
+    ClientTls, Encoding, FrameReader, FrameWriter, FramedConnection, TransportKind,
+    connection::{
+        ConnectionTimeouts, ReaderKind, WriterKind,
+        stop::StopSignal,
+        websocket::{self, Role, WebSocketIo},
     },
 };
 
-/// Dials a WebSocket over HTTP/1.1, with a bearer token in its header if one is given.
+/// Opens a WebSocket over HTTP/1.1, sending `bearer` in the `Authorization` header if it is given.
 ///
 /// # Errors
 /// See [`DialError`].
@@ -37,8 +37,8 @@ pub async fn websocket(
     address: SocketAddr,
     encoding: Encoding,
     bearer: Option<&str>,
-) -> Result<Link, DialError> {
-    timeout(DIAL_DEADLINE, Box::pin(dial(tls, address, encoding, bearer)))
+) -> Result<FramedConnection, DialError> {
+    timeout(DIAL_TIMEOUT, Box::pin(dial(tls, address, encoding, bearer)))
         .await
         .map_err(|_| DialError::TimedOut { address })?
 }
@@ -48,41 +48,43 @@ async fn dial(
     address: SocketAddr,
     encoding: Encoding,
     bearer: Option<&str>,
-) -> Result<Link, DialError> {
+) -> Result<FramedConnection, DialError> {
     let stream = connect(tls, address).await?;
-    let broken =
+    let unreachable =
         |error: hyper::Error| DialError::Unreachable { address, detail: error.to_string() };
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    // Lives until the connection is handed over, or breaks.
+    let (mut sender, connection) =
+        http1::handshake(TokioIo::new(stream)).await.map_err(unreachable)?;
+    // The task ends when the connection is upgraded or fails.
     tokio::spawn(connection.with_upgrades());
     let key = generate_key();
-    let request = request(address, encoding, bearer, &key)?;
-    let response = sender.send_request(request).await.map_err(broken)?;
-    check(&response, &key)?;
-    let upgraded = hyper::upgrade::on(response).await.map_err(broken)?;
+    let request = upgrade_request(address, encoding, bearer, &key)?;
+    let response = sender.send_request(request).await.map_err(unreachable)?;
+    check_upgrade_response(&response, &key)?;
+    let upgraded = hyper::upgrade::on(response).await.map_err(unreachable)?;
     let parts = upgraded
         .downcast::<TokioIo<TlsStream<TcpStream>>>()
-        .map_err(|_| DialError::Protocol("not the stream that was dialled".into()))?;
-    let (reader, writer) = websocket::halves(
-        Io::Client(Box::new(parts.io.into_inner())),
+        .map_err(|_| DialError::Protocol("the upgraded stream has an unexpected type".into()))?;
+    let (reader, writer) = websocket::new_halves(
+        WebSocketIo::ClientTls(Box::new(parts.io.into_inner())),
         &parts.read_buf,
         Role::Client,
         encoding,
-        Pace::default(),
-        Stop::never(),
+        ConnectionTimeouts::default(),
+        StopSignal::never(),
     );
-    Ok(Link {
-        reader: LinkReader::new(ReaderKind::WebSocket(reader)),
-        writer: LinkWriter::new(WriterKind::WebSocket(writer)),
+    Ok(FramedConnection {
+        reader: FrameReader::new(ReaderKind::WebSocket(reader)),
+        writer: FrameWriter::new(WriterKind::WebSocket(writer)),
         encoding,
-        kind: LinkKind::WebSocket,
+        kind: TransportKind::WebSocket,
         peer: Some(address),
         bearer: None,
-        resume: None,
+        resume_token: None,
+        permit: None,
     })
 }
 
-fn request(
+fn upgrade_request(
     address: SocketAddr,
     encoding: Encoding,
     bearer: Option<&str>,
@@ -101,26 +103,28 @@ fn request(
         .header(SEC_WEBSOCKET_VERSION, "13")
         .header(SEC_WEBSOCKET_KEY, key);
     if let Some(token) = bearer {
-        request = request.header(AUTHORIZATION, bearer_value(token)?);
+        request = request.header(AUTHORIZATION, bearer_header(token)?);
     }
     request.body(Empty::new()).map_err(|error| DialError::Protocol(error.to_string()))
 }
 
-/// `Bearer <token>`, kept out of debug output.
-pub(crate) fn bearer_value(token: &str) -> Result<HeaderValue, DialError> {
+/// Builds a `Bearer <token>` header value, marked sensitive to keep it out of debug output.
+pub(crate) fn bearer_header(token: &str) -> Result<HeaderValue, DialError> {
     let mut value = HeaderValue::try_from(format!("Bearer {token}"))
-        .map_err(|_| DialError::Protocol("this token cannot stand in a header".into()))?;
+        .map_err(|_| DialError::Protocol("the token is not a valid HTTP header value".into()))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-fn check(response: &Response<Incoming>, key: &str) -> Result<(), DialError> {
+fn check_upgrade_response(response: &Response<Incoming>, key: &str) -> Result<(), DialError> {
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(DialError::Refused { status: response.status().as_u16() });
     }
     let accept = derive_accept_key(key.as_bytes());
     match response.headers().get(SEC_WEBSOCKET_ACCEPT) {
         Some(value) if value.as_bytes() == accept.as_bytes() => Ok(()),
-        _ => Err(DialError::Protocol("the handshake's key was not answered".into())),
+        _ => Err(DialError::Protocol(
+            "Sec-WebSocket-Accept is missing or does not match the key".into(),
+        )),
     }
 }

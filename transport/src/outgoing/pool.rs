@@ -1,7 +1,8 @@
-//! Requests with large bodies to servers that the operator names: object stores.
+//! A streaming HTTP client for servers configured by the operator, such as object stores.
 //!
-//! Unlike [`Client`](super::Client) it may reach any address and streams both ways; it keeps a bounded number of idle
-//! connections. It follows no redirect and repeats nothing: whoever asks knows what may be repeated.
+//! Unlike [`Client`](super::Client), it may connect to any address, and it streams both bodies. It
+//! pools a bounded number of idle connections. It follows no redirects and never retries, because
+//! only the caller knows which requests are safe to repeat.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,103 +22,107 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::place::Place;
-use super::{CONNECT_DEADLINE, Error, trust, unreachable};
-use crate::{TlsError, reach};
+use super::parsed_url::ParsedUrl;
+use super::{CONNECT_TIMEOUT, Error, trust, unreachable};
+use crate::{TlsError, happy_eyeballs};
 
-/// Idle connections that are kept for one server: as many as there are transfers at a time.
-const IDLE_MAX: usize = 8;
-/// How long they are kept: less than servers wait.
-const IDLE_FOR: Duration = Duration::from_secs(15);
+/// Maximum idle connections per server, matching the number of concurrent transfers.
+const IDLE_CONNECTIONS_MAX: usize = 8;
+/// How long idle connections are pooled. Shorter than typical server idle timeouts.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A client with kept connections. Cheap to clone; clones share them. `B` is the body of requests.
+/// An HTTP/1.1 client with a connection pool. Cheap to clone; clones share the pool. `B` is the
+/// request body type.
 #[derive(Debug, Clone)]
-pub struct Pool<B>(legacy::Client<Dialer, B>);
+pub struct PooledClient<B>(legacy::Client<Dialer, B>);
 
-/// Makes connections.
+/// The connector that opens the pool's connections.
 #[derive(Debug, Clone)]
 struct Dialer {
     tls: Arc<rustls::ClientConfig>,
     allow_plain: bool,
 }
 
-/// A connection of either kind.
 #[derive(Debug)]
-enum Stream {
+enum MaybeTlsStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl<B> Pool<B>
+impl<B> PooledClient<B>
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    /// A client that trusts these authorities, PEM, or those of the system.
+    /// Creates a client that trusts the CA certificates in `ca_pem`, or the system's for `None`.
     ///
     /// # Errors
-    /// When the authorities cannot be used.
-    pub fn new(authorities: Option<&[u8]>, allow_plain: bool) -> Result<Self, TlsError> {
-        let mut tls = trust::client_config(authorities)?.as_ref().clone();
-        // A stream of HTTP/2 would share its connection's window: bulk is better off with one each.
+    /// If the CA certificates are invalid.
+    pub fn new(ca_pem: Option<&[u8]>, allow_plain: bool) -> Result<Self, TlsError> {
+        let mut tls = trust::client_config(ca_pem)?.as_ref().clone();
+        // HTTP/2 streams would share one flow control window. Bulk transfers are faster with a
+        // connection each.
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let dialer = Dialer { tls: Arc::new(tls), allow_plain };
         let client = legacy::Client::builder(TokioExecutor::new())
-            .pool_max_idle_per_host(IDLE_MAX)
-            .pool_idle_timeout(IDLE_FOR)
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_timer(TokioTimer::new())
             .retry_canceled_requests(false)
             .build(dialer);
         Ok(Self(client))
     }
 
-    /// Sends one request. The answer's body comes as it is read; how long that may take is for the caller to say.
+    /// Sends one request and returns the response with a streaming body. The caller applies the
+    /// timeout.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] when nobody can have got it, [`Error::Interrupted`] when somebody may.
+    /// [`Error::Unreachable`] if the request was not sent, and [`Error::Interrupted`] if it may
+    /// have been.
     pub async fn send(
         &self,
         request: hyper::Request<B>,
     ) -> Result<hyper::Response<Incoming>, Error> {
         self.0.request(request).await.map_err(|error| match error.is_connect() {
-            true => Error::Unreachable(told(&error)),
-            false => Error::Interrupted(told(&error)),
+            true => Error::Unreachable(error_chain(&error)),
+            false => Error::Interrupted(error_chain(&error)),
         })
     }
 }
 
-/// An error with what it comes from: the outermost says nothing.
-fn told(error: &dyn std::error::Error) -> String {
-    let mut told = error.to_string();
+/// Formats an error with all its sources, because hyper's outermost message is uninformative.
+fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut message = error.to_string();
     let mut source = error.source();
     while let Some(inner) = source {
-        told = format!("{told}: {inner}");
+        message = format!("{message}: {inner}");
         source = inner.source();
     }
-    told
+    message
 }
 
 impl Dialer {
-    async fn dial(self, uri: Uri) -> Result<Stream, Error> {
-        let place = Place::parse(&uri.to_string())?;
-        if !place.tls && !self.allow_plain {
-            return Err(Error::Url("must begin with https://"));
+    async fn dial(self, uri: Uri) -> Result<MaybeTlsStream, Error> {
+        let target = ParsedUrl::parse(&uri.to_string())?;
+        if !target.tls && !self.allow_plain {
+            return Err(Error::InvalidUrl("must begin with https://"));
         }
-        let found = lookup_host((place.bare_host(), place.port)).await.map_err(unreachable)?;
-        let stream = reach::first(found.collect()).await.map_err(unreachable)?;
+        let addresses =
+            lookup_host((target.bare_host(), target.port)).await.map_err(unreachable)?;
+        let stream = happy_eyeballs::connect_any(addresses.collect()).await.map_err(unreachable)?;
         stream.set_nodelay(true).map_err(unreachable)?;
-        if !place.tls {
-            return Ok(Stream::Plain(stream));
+        if !target.tls {
+            return Ok(MaybeTlsStream::Plain(stream));
         }
-        let name = ServerName::try_from(place.bare_host().to_owned())
-            .map_err(|_| Error::Url("has a host that cannot be in a certificate"))?;
+        let name = ServerName::try_from(target.bare_host().to_owned())
+            .map_err(|_| Error::InvalidUrl("has a host that is not a valid TLS server name"))?;
         let stream = TlsConnector::from(self.tls).connect(name, stream).await;
-        Ok(Stream::Tls(Box::new(stream.map_err(unreachable)?)))
+        Ok(MaybeTlsStream::Tls(Box::new(stream.map_err(unreachable)?)))
     }
 }
 
 impl tower::Service<Uri> for Dialer {
-    type Response = TokioIo<Stream>;
+    type Response = TokioIo<MaybeTlsStream>;
     type Error = Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Error>> + Send>>;
 
@@ -126,21 +131,22 @@ impl tower::Service<Uri> for Dialer {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let dialed = timeout(CONNECT_DEADLINE, self.clone().dial(uri));
+        let dialed = timeout(CONNECT_TIMEOUT, self.clone().dial(uri));
         Box::pin(async move {
-            let dialed = dialed.await.map_err(|_| Error::Unreachable("not in time".to_owned()))?;
+            let dialed =
+                dialed.await.map_err(|_| Error::Unreachable("connection timed out".to_owned()))?;
             dialed.map(TokioIo::new)
         })
     }
 }
 
-impl Connection for Stream {
+impl Connection for MaybeTlsStream {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -153,7 +159,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

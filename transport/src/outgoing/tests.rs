@@ -1,4 +1,4 @@
-//! Claims about where requests go, and where they do not.
+//! Tests of URL validation, SSRF protection, redirects and timeouts.
 
 use std::net::IpAddr;
 
@@ -7,14 +7,14 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-fn public(address: &str) -> bool {
-    guard::is_public(address.parse::<IpAddr>().expect("an address"))
+fn is_public(address: &str) -> bool {
+    ssrf::is_public(address.parse::<IpAddr>().expect("an address"))
 }
 
 #[test]
-fn only_addresses_of_the_world_are_public() {
+fn only_globally_routable_addresses_are_public() {
     for address in ["1.1.1.1", "100.63.0.1", "172.32.0.1", "198.20.0.1", "2606:4700::1111"] {
-        assert!(public(address), "{address}");
+        assert!(is_public(address), "{address}");
     }
     let private = [
         "0.0.0.0",
@@ -44,15 +44,15 @@ fn only_addresses_of_the_world_are_public() {
         "2001::1",
     ];
     for address in private {
-        assert!(!public(address), "{address}");
+        assert!(!is_public(address), "{address}");
     }
 }
 
 #[test]
-fn a_url_is_judged_before_anything_is_asked() {
+fn check_url_rejects_private_and_malformed_urls() {
     for url in ["https://push.example.org/x?y", "https://1.1.1.1:8443/", "https://[2606:4700::1]/"]
     {
-        assert_eq!(check(url, false, false), Ok(()), "{url}");
+        assert_eq!(check_url(url, false, false), Ok(()), "{url}");
     }
     let private = [
         "https://localhost/",
@@ -65,89 +65,91 @@ fn a_url_is_judged_before_anything_is_asked() {
         "https://[::ffff:10.0.0.1]/",
     ];
     for url in private {
-        assert_eq!(check(url, false, false), Err(Error::Private), "{url}");
-        assert_eq!(check(url, false, true), Ok(()), "{url}");
+        assert_eq!(check_url(url, false, false), Err(Error::PrivateAddress), "{url}");
+        assert_eq!(check_url(url, false, true), Ok(()), "{url}");
     }
-    let never = ["ftp://a/", "//a/", "/x", "", "https://", "https://u:p@a/", "https://a b/"];
-    for url in never {
-        assert!(matches!(check(url, true, true), Err(Error::Url(_))), "{url}");
+    let invalid = ["ftp://a/", "//a/", "/x", "", "https://", "https://u:p@a/", "https://a b/"];
+    for url in invalid {
+        assert!(matches!(check_url(url, true, true), Err(Error::InvalidUrl(_))), "{url}");
     }
-    assert!(matches!(check("http://a.org/", false, false), Err(Error::Url(_))));
-    assert_eq!(check("http://a.org/", true, false), Ok(()));
+    assert!(matches!(check_url("http://a.org/", false, false), Err(Error::InvalidUrl(_))));
+    assert_eq!(check_url("http://a.org/", true, false), Ok(()));
 }
 
 #[test]
-fn a_place_says_its_authority_as_a_browser_would() {
-    let place = |url: &str| Place::parse(url).expect("a place");
-    assert_eq!(place("https://A.org").authority(), "a.org");
-    assert_eq!(place("https://a.org:8443/x?y=1").authority(), "a.org:8443");
-    assert_eq!(place("http://a.org:80/").authority(), "a.org");
-    assert_eq!(place("https://a.org").path, "/");
-    assert_eq!(place("https://[::1]:9/x").bare_host(), "::1");
+fn parsed_url_normalizes_host_port_and_path() {
+    let parse = |url: &str| ParsedUrl::parse(url).expect("a valid URL");
+    assert_eq!(parse("https://A.org").authority(), "a.org");
+    assert_eq!(parse("https://a.org:8443/x?y=1").authority(), "a.org:8443");
+    assert_eq!(parse("http://a.org:80/").authority(), "a.org");
+    assert_eq!(parse("https://a.org").path, "/");
+    assert_eq!(parse("https://[::1]:9/x").bare_host(), "::1");
 }
 
 fn client(allow_private: bool) -> Client {
-    let config = Config { authorities: None, allow_plain: true, allow_private };
-    Client::new(&config).expect("no authorities are needed")
+    let config = Config { ca_pem: None, allow_plain: true, allow_private };
+    Client::new(&config).expect("no CA certificates are needed")
 }
 
 fn post(url: String) -> Request {
     Request { url, headers: vec![("x-one", "1".to_owned())], body: Bytes::from_static(b"{}") }
 }
 
-/// A server that says `answer` to the first request, and how often it was connected to.
-async fn server(answer: &'static str) -> (u16, Arc<Mutex<Vec<String>>>) {
+/// Starts a server that sends `response` on every connection. Returns its port and the requests it
+/// received.
+async fn start_server(response: &'static str) -> (u16, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("it is bound").port();
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let tell = Arc::clone(&asked);
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&requests);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = [0; 4096];
             let read = stream.read(&mut request).await.unwrap_or(0);
-            tell.lock().push(String::from_utf8_lossy(&request[..read]).into_owned());
-            let _ = stream.write_all(answer.as_bytes()).await;
+            recorded.lock().push(String::from_utf8_lossy(&request[..read]).into_owned());
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     });
-    (port, asked)
+    (port, requests)
 }
 
-const EMPTY: &str = "HTTP/1.1 204 X\r\nRetry-After: 7\r\n\r\n";
+const NO_CONTENT_RESPONSE: &str = "HTTP/1.1 204 X\r\nRetry-After: 7\r\n\r\n";
 
 #[tokio::test]
-async fn a_name_that_stands_for_this_machine_is_not_reached_whatever_it_looks_like() {
-    let (port, asked) = server(EMPTY).await;
-    // No address as this room reads them, and loopback to the system's resolver.
+async fn obfuscated_loopback_hosts_are_rejected() {
+    let (port, requests) = start_server(NO_CONTENT_RESPONSE).await;
+    // This crate does not parse these as IP addresses, but the system resolver maps them to
+    // loopback.
     for host in ["127.1", "2130706433", "0x7f000001"] {
-        let refused = client(false).send(post(format!("http://{host}:{port}/"))).await;
-        assert_eq!(refused.expect_err("private"), Error::Private, "{host}");
+        let result = client(false).send(post(format!("http://{host}:{port}/"))).await;
+        assert_eq!(result.expect_err("private"), Error::PrivateAddress, "{host}");
     }
-    assert!(asked.lock().is_empty(), "nobody connected");
-    let answer = client(true).send(post(format!("http://127.1:{port}/x?y"))).await;
-    let answer = answer.expect("it may");
-    assert_eq!((answer.status, answer.retry_after), (204, Some(Duration::from_secs(7))));
-    let asked = asked.lock().join("");
-    assert!(asked.starts_with("POST /x?y HTTP/1.1\r\n"), "{asked}");
-    assert!(asked.contains(&format!("host: 127.1:{port}\r\n")), "{asked}");
-    assert!(asked.contains("x-one: 1\r\n") && asked.ends_with("\r\n\r\n{}"), "{asked}");
+    assert!(requests.lock().is_empty(), "the server must get no connection");
+    let response = client(true).send(post(format!("http://127.1:{port}/x?y"))).await;
+    let response = response.expect("private addresses are allowed");
+    assert_eq!((response.status, response.retry_after), (204, Some(Duration::from_secs(7))));
+    let requests = requests.lock().join("");
+    assert!(requests.starts_with("POST /x?y HTTP/1.1\r\n"), "{requests}");
+    assert!(requests.contains(&format!("host: 127.1:{port}\r\n")), "{requests}");
+    assert!(requests.contains("x-one: 1\r\n") && requests.ends_with("\r\n\r\n{}"), "{requests}");
 }
 
 #[tokio::test]
-async fn a_redirect_is_an_answer_and_nothing_to_follow() {
-    let (hidden, asked) = server(EMPTY).await;
-    let answer = format!(
-        "HTTP/1.1 307 X\r\nLocation: http://127.0.0.1:{hidden}/\r\nContent-Length: 0\r\n\r\n"
+async fn redirects_are_not_followed() {
+    let (redirect_port, requests) = start_server(NO_CONTENT_RESPONSE).await;
+    let response = format!(
+        "HTTP/1.1 307 X\r\nLocation: http://127.0.0.1:{redirect_port}/\r\nContent-Length: 0\r\n\r\n"
     );
-    let (port, _) = server(answer.leak()).await;
-    let answer = client(true).send(post(format!("http://127.0.0.1:{port}/"))).await;
-    assert_eq!(answer.expect("an answer").status, 307);
-    assert!(asked.lock().is_empty());
+    let (port, _) = start_server(response.leak()).await;
+    let response = client(true).send(post(format!("http://127.0.0.1:{port}/"))).await;
+    assert_eq!(response.expect("a response").status, 307);
+    assert!(requests.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_never_answers_is_left_after_the_deadline() {
+async fn unresponsive_server_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("it is bound").port();
-    let answer = client(true).send(post(format!("http://127.0.0.1:{port}/"))).await;
-    assert!(matches!(answer, Err(Error::Interrupted(_) | Error::Unreachable(_))), "{answer:?}");
+    let response = client(true).send(post(format!("http://127.0.0.1:{port}/"))).await;
+    assert!(matches!(response, Err(Error::Interrupted(_) | Error::Unreachable(_))), "{response:?}");
 }

@@ -1,4 +1,5 @@
-//! Whom an outgoing connection believes: the authorities of a file, or those that the system trusts.
+//! Trusted root certificates for outgoing connections, from a configured file or the system's CA
+//! bundle.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,26 +7,27 @@ use std::sync::Arc;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::TlsError;
-use crate::tls::{certificates, provider};
+use crate::tls::{parse_certificates, provider};
 
-/// Where systems keep the bundle of their authorities: Debian and Alpine, Fedora, openSUSE, macOS and the BSDs.
-const BUNDLES: [&str; 4] = [
+/// Locations of the system CA bundle on Debian and Alpine, Fedora, openSUSE, and macOS and the
+/// BSDs.
+const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
 
-pub(super) fn client_config(authorities: Option<&[u8]>) -> Result<Arc<ClientConfig>, TlsError> {
-    let roots = match authorities {
+pub(super) fn client_config(ca_pem: Option<&[u8]>) -> Result<Arc<ClientConfig>, TlsError> {
+    let roots = match ca_pem {
         Some(pem) => {
             let mut roots = RootCertStore::empty();
-            for certificate in certificates(pem, "authorities for outgoing requests")? {
+            for certificate in parse_certificates(pem, "CA certificates for outgoing requests")? {
                 roots.add(certificate)?;
             }
             roots
         }
-        None => of_system(),
+        None => system_roots(),
     };
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
@@ -35,17 +37,18 @@ pub(super) fn client_config(authorities: Option<&[u8]>) -> Result<Arc<ClientConf
     Ok(Arc::new(config))
 }
 
-/// Without a bundle nobody is trusted, and every request over TLS fails: a machine that pushes nothing needs none.
-fn of_system() -> RootCertStore {
+/// Loads the system's CA bundle. Without one the store is empty and every HTTPS request fails,
+/// which is fine for a node that makes none.
+fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     let read = |path: &&str| std::fs::read(Path::new(path)).ok();
-    let Some(pem) = BUNDLES.iter().find_map(read) else {
-        tracing::info!("the system has no bundle of authorities; set push.authorities to push");
+    let Some(pem) = SYSTEM_CA_BUNDLES.iter().find_map(read) else {
+        tracing::info!("no system CA bundle found; set push.ca_file to send push notifications");
         return roots;
     };
-    let all = certificates(&pem, "the system's authorities").unwrap_or_default();
-    // Old bundles hold certificates that no verifier takes any more.
-    let (taken, passed_over) = roots.add_parsable_certificates(all);
-    tracing::debug!(taken, passed_over, "the system's authorities");
+    let all = parse_certificates(&pem, "the system CA bundle").unwrap_or_default();
+    // Old bundles contain certificates that can no longer be parsed.
+    let (added, ignored) = roots.add_parsable_certificates(all);
+    tracing::debug!(added, ignored, "loaded the system CA bundle");
     roots
 }

@@ -1,9 +1,9 @@
-//! The calling end of one lane to one peer: the line in which calls wait, and the slots their
-//! answers come back to.
+//! The client side of one lane to one peer: the queue of outgoing calls and the channels for their
+//! responses.
 //!
-//! A call takes its place in the line when it is made, not when its future is first polled. The line
-//! itself is the stream that tonic sends, so a call wakes the connection's writer and nothing else.
-//! While the link is down nothing waits: calls fail at once.
+//! A call is enqueued when it is made, not when its future is first polled. tonic polls the queue
+//! directly as its request stream, so a call wakes only the connection's writer. While the
+//! connection is down, calls fail immediately.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,39 +21,41 @@ use tokio::sync::oneshot;
 use tonic::transport::Channel;
 
 use super::{
-    Condition, PeerError, code,
-    condition::Said,
+    NodeHealth, PeerError,
+    address_gossip::AddressGossip,
+    code,
+    health::AtomicHealth,
+    idle_timer::IdleTimer,
     limits::{BATCH_BYTES_MAX, CALLS_MAX, PACKET_BYTES_MAX, QUEUED_BYTES_MAX},
-    pace::Pace,
-    whereabouts::Whereabouts,
 };
 
-type Answer = Result<Bytes, PeerError>;
+type CallResult = Result<Bytes, PeerError>;
 
-/// One lane to one peer, for as long as the peer is known; links come and go beneath it.
+/// The outgoing calls of one lane to one peer. It outlives individual connections.
 #[derive(Default)]
-pub(super) struct Line {
+pub(super) struct CallQueue {
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The connection beneath, while the link is up.
+    /// The current connection, while it is up.
     channel: Option<Channel>,
-    /// Counts links; a stream of an earlier link finds another number here and ends.
-    link: u64,
-    waiting: VecDeque<(u64, Bytes)>,
-    waiting_bytes: usize,
-    last_call: u64,
-    /// Calls up to here have left the line: the peer may have them.
-    taken: u64,
-    slots: BTreeMap<u64, oneshot::Sender<Answer>>,
+    /// Incremented on every connect and disconnect. A stream from an older generation ends.
+    generation: u64,
+    queued: VecDeque<(u64, Bytes)>,
+    queued_bytes: usize,
+    last_call_id: u64,
+    /// Calls up to this id have left the queue, so the peer may have received them.
+    last_sent_id: u64,
+    responders: BTreeMap<u64, oneshot::Sender<CallResult>>,
     writer: Option<Waker>,
 }
 
-impl Line {
-    /// Takes a place in line for a call, or says at once why it cannot be made.
-    pub(super) fn begin(self: &Arc<Self>, request: Bytes) -> Result<Call, PeerError> {
+impl CallQueue {
+    /// Enqueues a call. Fails immediately if it is too large, the lane is down or the queue is
+    /// full.
+    pub(super) fn enqueue(self: &Arc<Self>, request: Bytes) -> Result<PendingCall, PeerError> {
         if request.len() > PACKET_BYTES_MAX {
             return Err(PeerError::refused(code::TOO_LARGE));
         }
@@ -61,36 +63,38 @@ impl Line {
         if state.channel.is_none() {
             return Err(PeerError::Unreachable);
         }
-        if state.slots.len() >= CALLS_MAX || state.waiting_bytes + request.len() > QUEUED_BYTES_MAX
+        if state.responders.len() >= CALLS_MAX
+            || state.queued_bytes + request.len() > QUEUED_BYTES_MAX
         {
             return Err(PeerError::refused(code::OVERLOADED));
         }
-        state.last_call += 1;
-        let id = state.last_call;
-        let (sender, answer) = oneshot::channel();
-        state.slots.insert(id, sender);
-        state.waiting_bytes += request.len();
-        state.waiting.push_back((id, request));
+        state.last_call_id += 1;
+        let id = state.last_call_id;
+        let (sender, response) = oneshot::channel();
+        state.responders.insert(id, sender);
+        state.queued_bytes += request.len();
+        state.queued.push_back((id, request));
         let writer = state.writer.take();
         drop(state);
         if let Some(writer) = writer {
             writer.wake();
         }
-        Ok(Call { line: self.clone(), id, answer })
+        Ok(PendingCall { queue: self.clone(), id, response })
     }
 
-    /// Begins a new link and returns its number. Calls fail until [`Line::up`].
-    pub(super) fn renew(&self) -> u64 {
+    /// Starts a new connection generation and returns it. Calls fail until [`CallQueue::mark_up`].
+    pub(super) fn next_generation(&self) -> u64 {
         let mut state = self.state.lock();
-        debug_assert!(state.channel.is_none(), "the link before this one was taken down");
-        state.link += 1;
-        state.link
+        debug_assert!(state.channel.is_none(), "the previous connection was marked down");
+        state.generation += 1;
+        state.generation
     }
 
-    /// Link number `link` answers: calls may be made. False: it was taken down while it was opened.
-    pub(super) fn up(&self, link: u64, channel: Channel) -> bool {
+    /// Starts accepting calls on `channel`. Returns false if the queue was marked down while this
+    /// generation was connecting.
+    pub(super) fn mark_up(&self, generation: u64, channel: Channel) -> bool {
         let mut state = self.state.lock();
-        let current = state.link == link;
+        let current = state.generation == generation;
         if current {
             state.channel = Some(channel);
         }
@@ -105,132 +109,153 @@ impl Line {
         self.state.lock().channel.clone()
     }
 
-    /// The link is gone: ends its stream and answers everybody who waits.
-    pub(super) fn down(&self) {
+    /// Ends the current request stream and fails all pending calls.
+    pub(super) fn mark_down(&self) {
         let mut state = self.state.lock();
         state.channel = None;
-        state.link += 1;
-        state.waiting.clear();
-        state.waiting_bytes = 0;
-        let slots = std::mem::take(&mut state.slots);
-        let (taken, writer) = (state.taken, state.writer.take());
+        state.generation += 1;
+        state.queued.clear();
+        state.queued_bytes = 0;
+        let responders = std::mem::take(&mut state.responders);
+        let (last_sent_id, writer) = (state.last_sent_id, state.writer.take());
         drop(state);
         if let Some(writer) = writer {
             writer.wake();
         }
-        for (id, slot) in slots {
-            // A slot whose caller went away needs no answer.
-            let _ =
-                slot.send(Err(if id <= taken { PeerError::Lost } else { PeerError::Unreachable }));
+        for (id, responder) in responders {
+            // The send fails only if the caller has stopped waiting.
+            let _ = responder.send(Err(if id <= last_sent_id {
+                PeerError::Lost
+            } else {
+                PeerError::Unreachable
+            }));
         }
     }
 
-    /// Hands the answers of one batch to their callers.
-    pub(super) fn answer(&self, batch: Batch) {
-        let mut answers = Vec::with_capacity(batch.packets.len());
+    /// Delivers the responses in `batch` to their callers.
+    pub(super) fn complete_calls(&self, batch: Batch) {
+        let mut responses = Vec::with_capacity(batch.packets.len());
         let mut state = self.state.lock();
         for packet in batch.packets {
-            let answer = match packet.kind {
+            let response = match packet.kind {
                 Some(Kind::Response(body)) => Ok(body),
                 Some(Kind::Failure(code)) => Err(PeerError::Refused(code)),
                 Some(Kind::Heartbeat(_) | Kind::Request(_)) | None => continue,
             };
-            // No slot: the caller went away or its deadline passed.
-            if let Some(slot) = state.slots.remove(&packet.call) {
-                answers.push((slot, answer));
+            // There is no responder if the call was dropped or timed out.
+            if let Some(responder) = state.responders.remove(&packet.call_id) {
+                responses.push((responder, response));
             }
         }
         drop(state);
-        for (slot, answer) in answers {
-            let _ = slot.send(answer);
+        for (responder, response) in responses {
+            let _ = responder.send(response);
         }
     }
 
-    /// Frees the slot of a caller that no longer waits; true if the call never left the line.
-    fn forget(&self, id: u64) -> bool {
+    /// Removes a call whose caller has stopped waiting. Returns true if it was never sent.
+    fn cancel(&self, id: u64) -> bool {
         let mut state = self.state.lock();
-        state.slots.remove(&id).is_some() && id > state.taken
+        state.responders.remove(&id).is_some() && id > state.last_sent_id
     }
 }
 
-/// A call in flight. Dropping it frees its slot, and takes it back if it has not left yet.
-pub(super) struct Call {
-    line: Arc<Line>,
+/// A call in flight. Dropping it discards the response, and cancels the call if it has not been
+/// sent yet.
+pub(super) struct PendingCall {
+    queue: Arc<CallQueue>,
     id: u64,
-    answer: oneshot::Receiver<Answer>,
+    response: oneshot::Receiver<CallResult>,
 }
 
-impl Call {
-    /// Waits for the answer, no longer than `deadline` from now.
-    pub(super) async fn answer(mut self, deadline: Duration) -> Answer {
-        match tokio::time::timeout(deadline, &mut self.answer).await {
-            Ok(Ok(answer)) => answer,
-            // The line drops slots only by answering them; a plane that stops drops the line.
+impl PendingCall {
+    /// Waits up to `timeout` for the response.
+    pub(super) async fn wait(mut self, timeout: Duration) -> CallResult {
+        match tokio::time::timeout(timeout, &mut self.response).await {
+            Ok(Ok(response)) => response,
+            // A responder is dropped unanswered only when the transport stops and drops the queue.
             Ok(Err(_)) => Err(PeerError::Lost),
-            Err(_) if self.line.forget(self.id) => Err(PeerError::Unreachable),
-            Err(_) => self.answer.try_recv().unwrap_or(Err(PeerError::Timeout)),
+            Err(_) if self.queue.cancel(self.id) => Err(PeerError::Unreachable),
+            Err(_) => self.response.try_recv().unwrap_or(Err(PeerError::Timeout)),
         }
     }
 }
 
-impl Drop for Call {
+impl Drop for PendingCall {
     fn drop(&mut self) {
-        self.line.forget(self.id);
+        self.queue.cancel(self.id);
     }
 }
 
-/// What one link sends: the line's calls, and a sign of life when there are none.
-pub(super) struct Requests {
-    line: Arc<Line>,
-    link: u64,
-    pace: Option<Pace>,
-    life: Option<Life>,
-    /// Up to which edition the peer was told where nodes are.
-    told: u64,
+/// The request stream of one connection: batches of queued calls, or heartbeats when idle.
+pub(super) struct RequestStream {
+    queue: Arc<CallQueue>,
+    generation: u64,
+    idle_timer: Option<IdleTimer>,
+    heartbeat_source: Option<HeartbeatSource>,
+    /// The address gossip version last sent to the peer.
+    sent_version: u64,
 }
 
-/// What the lane that carries signs of life says besides calls.
-pub(super) struct Life {
-    pub(super) heartbeat: Duration,
-    /// How this node is.
-    pub(super) said: Arc<Said>,
-    /// Where nodes are.
-    pub(super) whereabouts: Arc<Whereabouts>,
+/// What the raft lane sends besides calls: heartbeats, this node's health and address gossip.
+pub(super) struct HeartbeatSource {
+    pub(super) interval: Duration,
+    pub(super) health: Arc<AtomicHealth>,
+    pub(super) gossip: Arc<AddressGossip>,
 }
 
-impl Requests {
-    /// The stream of link number `link`; `life` on the lane that carries signs of life.
-    pub(super) fn new(line: Arc<Line>, link: u64, life: Option<Life>) -> Requests {
-        let pace = life.as_ref().map(|life| Pace::new(life.heartbeat));
-        Requests { line, link, pace, life, told: 0 }
+impl RequestStream {
+    /// Creates the stream for one connection generation. `heartbeat_source` is set for the raft
+    /// lane.
+    pub(super) fn new(
+        queue: Arc<CallQueue>,
+        generation: u64,
+        heartbeat_source: Option<HeartbeatSource>,
+    ) -> RequestStream {
+        let idle_timer = heartbeat_source
+            .as_ref()
+            .map(|heartbeat_source| IdleTimer::new(heartbeat_source.interval));
+        RequestStream { queue, generation, idle_timer, heartbeat_source, sent_version: 0 }
     }
 
-    fn batch(&mut self, packets: Vec<Packet>) -> Batch {
-        let Some(life) = &self.life else { return Batch { packets, ..Batch::default() } };
-        let Condition { slow, full, spent, leaving, reach, clock_ms } = life.said.get();
-        let addresses = life.whereabouts.since(&mut self.told);
-        Batch { packets, slow, full, spent, leaving, reach, clock_ms, addresses }
+    fn build_batch(&mut self, packets: Vec<Packet>) -> Batch {
+        let Some(heartbeat_source) = &self.heartbeat_source else {
+            return Batch { packets, ..Batch::default() };
+        };
+        let NodeHealth { disk_slow, disk_low, disk_critical, leaving, journal_position, clock_ms } =
+            heartbeat_source.health.load();
+        let addresses = heartbeat_source.gossip.updates_since(&mut self.sent_version);
+        Batch {
+            packets,
+            disk_slow,
+            disk_low,
+            disk_critical,
+            leaving,
+            journal_position,
+            clock_ms,
+            addresses,
+        }
     }
 
-    fn take(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<Packet>>> {
-        let mut guard = self.line.state.lock();
+    fn poll_packets(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<Packet>>> {
+        let mut guard = self.queue.state.lock();
         let state = &mut *guard;
-        if state.link != self.link {
+        if state.generation != self.generation {
             return Poll::Ready(None);
         }
         let mut packets = Vec::new();
         let mut bytes = 0;
         while bytes < BATCH_BYTES_MAX
-            && let Some((call, request)) = state.waiting.pop_front()
+            && let Some((call, request)) = state.queued.pop_front()
         {
-            state.waiting_bytes -= request.len();
-            // The caller went away: the call is not made.
-            if !state.slots.contains_key(&call) {
+            state.queued_bytes -= request.len();
+            // Skip calls that were cancelled while queued.
+            if !state.responders.contains_key(&call) {
                 continue;
             }
             bytes += request.len();
-            state.taken = call;
-            packets.push(Packet { call, kind: Some(Kind::Request(request)) });
+            state.last_sent_id = call;
+            packets.push(Packet { call_id: call, kind: Some(Kind::Request(request)) });
         }
         if packets.is_empty() {
             state.writer = Some(cx.waker().clone());
@@ -240,19 +265,19 @@ impl Requests {
     }
 }
 
-impl Stream for Requests {
+impl Stream for RequestStream {
     type Item = Batch;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Batch>> {
-        if let Poll::Ready(taken) = self.take(cx) {
-            if let Some(pace) = &mut self.pace {
-                pace.touch();
+        if let Poll::Ready(dequeued) = self.poll_packets(cx) {
+            if let Some(idle_timer) = &mut self.idle_timer {
+                idle_timer.record_activity();
             }
-            return Poll::Ready(taken.map(|packets| self.batch(packets)));
+            return Poll::Ready(dequeued.map(|packets| self.build_batch(packets)));
         }
-        let Some(pace) = &mut self.pace else { return Poll::Pending };
-        let beat = std::task::ready!(pace.poll_heartbeat(cx));
-        Poll::Ready(Some(self.batch(beat.packets)))
+        let Some(idle_timer) = &mut self.idle_timer else { return Poll::Pending };
+        let heartbeat = std::task::ready!(idle_timer.poll_heartbeat(cx));
+        Poll::Ready(Some(self.build_batch(heartbeat.packets)))
     }
 }
 
@@ -264,48 +289,52 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(3600);
 
-    fn line() -> (Arc<Line>, Requests) {
-        let line = Arc::new(Line::default());
-        let link = line.renew();
-        let requests = Requests::new(line.clone(), link, None);
-        line.up(link, tonic::transport::Endpoint::from_static("http://nobody.test").connect_lazy());
-        (line, requests)
+    fn connected_queue() -> (Arc<CallQueue>, RequestStream) {
+        let queue = Arc::new(CallQueue::default());
+        let generation = queue.next_generation();
+        let requests = RequestStream::new(queue.clone(), generation, None);
+        queue.mark_up(
+            generation,
+            tonic::transport::Endpoint::from_static("http://nobody.test").connect_lazy(),
+        );
+        (queue, requests)
     }
 
-    fn call(line: &Arc<Line>) -> Call {
-        line.begin(Bytes::from_static(b"hi")).expect("the line is up and empty")
+    fn call(queue: &Arc<CallQueue>) -> PendingCall {
+        queue.enqueue(Bytes::from_static(b"hi")).expect("the queue is up and empty")
     }
 
     #[tokio::test]
-    async fn a_lost_link_tells_calls_that_left_from_calls_that_did_not() {
-        let (line, mut requests) = line();
-        let left = call(&line);
+    async fn disconnect_distinguishes_sent_from_unsent_calls() {
+        let (queue, mut requests) = connected_queue();
+        let sent = call(&queue);
         assert_eq!(requests.next().await.expect("a batch").packets.len(), 1);
-        let waiting = call(&line);
-        line.down();
-        assert_eq!(left.answer(LONG).await, Err(PeerError::Lost));
-        assert_eq!(waiting.answer(LONG).await, Err(PeerError::Unreachable));
-        assert!(requests.next().await.is_none(), "the stream of a lost link ends");
-        assert_eq!(line.begin(Bytes::new()).err(), Some(PeerError::Unreachable));
+        let queued = call(&queue);
+        queue.mark_down();
+        assert_eq!(sent.wait(LONG).await, Err(PeerError::Lost));
+        assert_eq!(queued.wait(LONG).await, Err(PeerError::Unreachable));
+        assert!(requests.next().await.is_none(), "the stream ends on disconnect");
+        assert_eq!(queue.enqueue(Bytes::new()).err(), Some(PeerError::Unreachable));
     }
 
     #[tokio::test]
-    async fn a_deadline_that_passes_in_line_takes_the_call_back() {
-        let (line, mut requests) = line();
-        let waited = call(&line).answer(Duration::from_millis(1)).await;
-        assert_eq!(waited, Err(PeerError::Unreachable));
-        let next = call(&line);
+    async fn call_that_times_out_while_queued_is_not_sent() {
+        let (queue, mut requests) = connected_queue();
+        let result = call(&queue).wait(Duration::from_millis(1)).await;
+        assert_eq!(result, Err(PeerError::Unreachable));
+        let next = call(&queue);
         let batch = requests.next().await.expect("a batch");
-        assert_eq!(batch.packets.len(), 1, "the first call is not sent any more");
-        assert_eq!(batch.packets[0].call, 2);
-        assert_eq!(next.answer(Duration::from_millis(1)).await, Err(PeerError::Timeout));
+        assert_eq!(batch.packets.len(), 1, "the timed-out call is not sent");
+        assert_eq!(batch.packets[0].call_id, 2);
+        assert_eq!(next.wait(Duration::from_millis(1)).await, Err(PeerError::Timeout));
     }
 
     #[tokio::test]
-    async fn packets_that_wait_together_travel_together_up_to_the_bound() {
-        let (line, mut requests) = line();
+    async fn queued_calls_are_batched_up_to_the_size_limit() {
+        let (queue, mut requests) = connected_queue();
         let half = Bytes::from(vec![0; BATCH_BYTES_MAX / 2]);
-        let calls: Vec<_> = (0..5).map(|_| line.begin(half.clone()).expect("room")).collect();
+        let calls: Vec<_> =
+            (0..5).map(|_| queue.enqueue(half.clone()).expect("enough space")).collect();
         let sizes: Vec<usize> = [
             requests.next().await.expect("a batch").packets.len(),
             requests.next().await.expect("a batch").packets.len(),

@@ -1,13 +1,17 @@
-//! Who is alive, as far as this node can tell.
+//! The peer failure detector.
 //!
-//! Two kinds of evidence. **Silence**: nothing heard on any lane for `dead_after`. **Loss**: an
-//! established raft link ended *and* the attempt to dial again, made at once, was refused or broke.
-//! A link that merely flaps is redialled within a millisecond or two and nobody is held for dead; a
-//! killed process closes its sockets and its listener together, so it is noticed just as fast. A
-//! dial that hangs proves nothing: then silence decides.
+//! A peer is declared dead in two cases:
 //!
-//! A node that was itself stopped or starved has heard nobody, which says nothing about the others:
-//! when the watch comes too late to its own appointment it judges no one for two heartbeats.
+//! - Timeout: nothing was received on any lane for the failure timeout.
+//! - Connection loss: an established raft lane connection ended *and* the immediate redial was
+//!   refused or broke.
+//!
+//! A connection that merely flaps is redialed within a millisecond or two, so the peer stays alive.
+//! A killed process closes its sockets and its listener together, so it is detected just as fast. A
+//! dial that hangs proves nothing, and the timeout decides.
+//!
+//! If this node was itself paused or starved, its timestamps say nothing about its peers. So when
+//! the detector wakes up late, it declares no timeouts for two heartbeat intervals.
 
 use std::{
     sync::{
@@ -24,29 +28,29 @@ use tokio::{
 };
 
 use super::{
-    Liveness,
-    limits::EVENTS_MAX,
-    peers::{Peer, Peers},
+    LivenessEvent,
+    limits::LIVENESS_EVENTS_MAX,
+    registry::{Peer, PeerRegistry},
 };
 
-/// What is known about one peer's pulse.
-pub(super) struct Pulse {
-    /// Microseconds since the detector began.
-    heard: AtomicU64,
+/// The failure detector's state for one peer.
+pub(super) struct PeerLiveness {
+    /// When a packet was last received, in microseconds since the detector started.
+    last_received_us: AtomicU64,
     alive: AtomicBool,
-    /// Goes up each time the peer is held for dead: every link to it ends.
-    deaths: watch::Sender<u64>,
-    /// Goes up each time the peer is heard again: whoever waits before the next dial need not.
-    returns: watch::Sender<u64>,
+    /// Incremented when the peer is declared dead, which closes all outgoing connections to it.
+    disconnects: watch::Sender<u64>,
+    /// Incremented when the peer becomes alive, which cuts the redial backoff short.
+    recoveries: watch::Sender<u64>,
 }
 
-impl Pulse {
-    pub(super) fn new() -> Pulse {
-        Pulse {
-            heard: AtomicU64::new(0),
+impl PeerLiveness {
+    pub(super) fn new() -> PeerLiveness {
+        PeerLiveness {
+            last_received_us: AtomicU64::new(0),
             alive: AtomicBool::new(false),
-            deaths: watch::Sender::new(0),
-            returns: watch::Sender::new(0),
+            disconnects: watch::Sender::new(0),
+            recoveries: watch::Sender::new(0),
         }
     }
 
@@ -54,117 +58,124 @@ impl Pulse {
         self.alive.load(Ordering::Acquire)
     }
 
-    pub(super) fn deaths(&self) -> watch::Receiver<u64> {
-        self.deaths.subscribe()
+    pub(super) fn disconnects(&self) -> watch::Receiver<u64> {
+        self.disconnects.subscribe()
     }
 
-    pub(super) fn returns(&self) -> watch::Receiver<u64> {
-        self.returns.subscribe()
+    pub(super) fn recoveries(&self) -> watch::Receiver<u64> {
+        self.recoveries.subscribe()
     }
 
-    /// Tells every link to the peer to end.
-    pub(super) fn end_links(&self) {
-        self.deaths.send_modify(|n| *n += 1);
+    /// Signals all outgoing connections to the peer to close.
+    pub(super) fn disconnect_all(&self) {
+        self.disconnects.send_modify(|n| *n += 1);
     }
 }
 
-/// The detector of one node.
-pub(super) struct Detector {
-    began: Instant,
-    heartbeat: Duration,
-    dead_after: Duration,
-    events: broadcast::Sender<Liveness>,
-    /// One change at a time, so that events are in the order of the changes.
-    changing: Mutex<()>,
-    born: Notify,
+/// Tracks the liveness of all peers and broadcasts changes.
+pub(super) struct FailureDetector {
+    started: Instant,
+    heartbeat_interval: Duration,
+    failure_timeout: Duration,
+    events: broadcast::Sender<LivenessEvent>,
+    /// Serializes state changes, so that events are sent in order.
+    transition_lock: Mutex<()>,
+    peer_alive: Notify,
 }
 
-impl Detector {
-    pub(super) fn new(heartbeat: Duration, dead_after: Duration) -> Detector {
-        Detector {
-            began: Instant::now(),
-            heartbeat,
-            dead_after,
-            events: broadcast::Sender::new(EVENTS_MAX),
-            changing: Mutex::new(()),
-            born: Notify::new(),
+impl FailureDetector {
+    pub(super) fn new(heartbeat_interval: Duration, failure_timeout: Duration) -> FailureDetector {
+        FailureDetector {
+            started: Instant::now(),
+            heartbeat_interval,
+            failure_timeout,
+            events: broadcast::Sender::new(LIVENESS_EVENTS_MAX),
+            transition_lock: Mutex::new(()),
+            peer_alive: Notify::new(),
         }
     }
 
-    pub(super) fn subscribe(&self) -> broadcast::Receiver<Liveness> {
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<LivenessEvent> {
         self.events.subscribe()
     }
 
-    fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
+    fn now_us(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// A packet of this peer arrived.
-    pub(super) fn heard(&self, peer: &Peer) {
-        let pulse = &peer.pulse;
-        pulse.heard.store(self.now(), Ordering::Release);
-        if !pulse.is_alive() {
-            self.change(peer, true);
-            self.born.notify_one();
+    /// Returns the time since the last packet from `peer`, or since startup if there was none.
+    pub(super) fn idle_time(&self, peer: &Peer) -> Duration {
+        let last_received_us = peer.liveness.last_received_us.load(Ordering::Acquire);
+        Duration::from_micros(self.now_us().saturating_sub(last_received_us))
+    }
+
+    /// Records that a packet arrived from `peer`, and marks it alive.
+    pub(super) fn record_activity(&self, peer: &Peer) {
+        let liveness = &peer.liveness;
+        liveness.last_received_us.store(self.now_us(), Ordering::Release);
+        if !liveness.is_alive() {
+            self.set_alive(peer, true);
+            self.peer_alive.notify_one();
         }
     }
 
-    /// The peer cannot be reached right after its link was lost, or it was removed.
-    pub(super) fn lost(&self, peer: &Peer) {
-        self.change(peer, false);
+    /// Marks `peer` dead because the redial after a lost connection failed, or it was removed.
+    pub(super) fn mark_dead(&self, peer: &Peer) {
+        self.set_alive(peer, false);
     }
 
-    fn change(&self, peer: &Peer, alive: bool) {
-        let _one_at_a_time = self.changing.lock();
-        if peer.pulse.alive.swap(alive, Ordering::AcqRel) == alive {
+    fn set_alive(&self, peer: &Peer, alive: bool) {
+        let _guard = self.transition_lock.lock();
+        if peer.liveness.alive.swap(alive, Ordering::AcqRel) == alive {
             return;
         }
         let node = peer.node;
         tracing::info!(peer = node, alive, "peer liveness changed");
         match alive {
-            // Before anybody hears of it: whoever does finds that calls fail at once.
-            false => peer.take_down(),
-            true => peer.pulse.returns.send_modify(|n| *n += 1),
+            // Disconnect before sending the event, so that subscribers see calls fail immediately.
+            false => peer.disconnect(),
+            true => peer.liveness.recoveries.send_modify(|n| *n += 1),
         }
-        // Nobody listens: then nobody needs to know.
-        let _ = self.events.send(Liveness { node, alive });
+        // The send fails only if there are no subscribers.
+        let _ = self.events.send(LivenessEvent { node, alive });
     }
 
-    /// Watches for silence. Never returns.
-    pub(super) async fn watch(self: Arc<Self>, peers: Arc<Peers>) {
-        let dead_after = micros(self.dead_after);
-        let (mut due, mut lenient_until) = (u64::MAX, 0);
+    /// Declares peers dead when they time out. Never returns.
+    pub(super) async fn run(self: Arc<Self>, peers: Arc<PeerRegistry>) {
+        let failure_timeout = micros(self.failure_timeout);
+        let (mut due, mut grace_until) = (u64::MAX, 0);
         loop {
-            self.wait(due, lenient_until).await;
-            let now = self.now();
-            if due != u64::MAX && now > due.max(lenient_until) + micros(self.heartbeat) {
-                lenient_until = now + 2 * micros(self.heartbeat);
+            self.wait(due, grace_until).await;
+            let now = self.now_us();
+            if due != u64::MAX && now > due.max(grace_until) + micros(self.heartbeat_interval) {
+                grace_until = now + 2 * micros(self.heartbeat_interval);
             }
             due = u64::MAX;
             for peer in peers.all() {
-                let pulse = &peer.pulse;
-                if !pulse.is_alive() {
+                let liveness = &peer.liveness;
+                if !liveness.is_alive() {
                     continue;
                 }
-                let silent_at = pulse.heard.load(Ordering::Acquire) + dead_after;
-                if silent_at <= now && lenient_until <= now {
-                    self.change(&peer, false);
+                let expires_at =
+                    liveness.last_received_us.load(Ordering::Acquire) + failure_timeout;
+                if expires_at <= now && grace_until <= now {
+                    self.set_alive(&peer, false);
                 } else {
-                    due = due.min(silent_at);
+                    due = due.min(expires_at);
                 }
             }
         }
     }
 
-    /// Until the next appointment, or until somebody new is alive.
-    async fn wait(&self, due: u64, lenient_until: u64) {
+    /// Sleeps until the next timeout is due or a peer becomes alive.
+    async fn wait(&self, due: u64, grace_until: u64) {
         if due == u64::MAX {
-            return self.born.notified().await;
+            return self.peer_alive.notified().await;
         }
-        let at = self.began + Duration::from_micros(due.max(lenient_until));
+        let at = self.started + Duration::from_micros(due.max(grace_until));
         tokio::select! {
             () = tokio::time::sleep_until(at) => {}
-            () = self.born.notified() => {}
+            () = self.peer_alive.notified() => {}
         }
     }
 }

@@ -1,41 +1,45 @@
-//! How a call between nodes can fail, and what the caller may conclude from it.
+//! Errors of the peer transport, and what a caller can conclude from each.
 //!
-//! Station 4 (route) and 6 (record) act on these: an entry or a forwarded command whose call was
-//! [`PeerError::Lost`] may have arrived. This file decides nothing about retrying.
+//! Raft replication and request forwarding rely on the distinction: a call that failed with
+//! [`PeerError::Lost`] may have been delivered. The retry policy belongs to the caller.
 
 pub use crate::error::{Certainty, Retry};
 
-use super::Doubt;
+use super::IncarnationError;
 
-/// Failure codes that the plane itself gives; handlers add their own.
+/// Error codes produced by the transport itself. Handlers define their own in addition.
 pub mod code {
-    /// More calls in flight than the bound allows. Nothing was done.
+    /// Too many calls are in flight. The call had no effect.
     pub const OVERLOADED: &str = "overloaded";
-    /// A request, answer or chunk above its size bound. Nothing was done.
+    /// A request, response or chunk exceeds its size limit.
     pub const TOO_LARGE: &str = "too_large";
-    /// The callee could not read the packet, or it does not belong on this stream.
+    /// The receiver could not decode the packet, or it is not valid on this stream.
     pub const MALFORMED: &str = "malformed";
-    /// The caller's certificate is that of a node that was removed from the cluster. Nothing was done, nor ever will be.
+    /// The caller was permanently removed from the cluster. The call had no effect.
     pub const REMOVED: &str = "removed";
-    /// The caller's journal is behind what the caller said before: see [`Doubt::Behind`](super::Doubt::Behind). Nothing was done.
-    pub const BEHIND: &str = "behind";
-    /// Another run of the caller is there: see [`Doubt::Double`](super::Doubt::Double). Nothing was done.
-    pub const DOUBLE: &str = "double";
+    /// The caller's journal is behind the position it reported earlier; see
+    /// [`IncarnationError::JournalBehind`](super::IncarnationError::JournalBehind). The call had no
+    /// effect.
+    pub const JOURNAL_BEHIND: &str = "behind";
+    /// Another incarnation of the caller is running; see
+    /// [`IncarnationError::Duplicate`](super::IncarnationError::Duplicate). The call had no effect.
+    pub const DUPLICATE: &str = "double";
 }
 
-/// Why a call to a peer has no answer.
+/// An error from a call to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// There is no live link, or the link ended before the call left: it was definitely not sent.
+    /// The call was definitely not sent: there is no connection, or the call was still queued when
+    /// the connection ended or the timeout expired.
     #[error("the peer cannot be reached; nothing was sent")]
     Unreachable,
-    /// The link ended while the call was under way: the peer may have acted on it.
-    #[error("the link was lost; the peer may have received the call")]
+    /// The connection ended while the call was in flight. The peer may have processed it.
+    #[error("the connection was lost; the peer may have received the call")]
     Lost,
-    /// No answer within the caller's deadline: the peer may have acted, or may still.
-    #[error("no answer within the deadline")]
+    /// No response arrived within the timeout. The peer may have processed the call, or may still.
+    #[error("timed out waiting for the peer's response")]
     Timeout,
-    /// The peer, or this end of the plane, refused with a stable code.
+    /// The peer or the local transport refused the call with a stable error code.
     #[error("refused: {0}")]
     Refused(String),
 }
@@ -45,7 +49,8 @@ impl PeerError {
         PeerError::Refused(code.to_owned())
     }
 
-    /// Whether the peer may have acted. A handler's own refusal is as definite as its code says.
+    /// Returns whether the peer may have processed the call. For a handler's refusal, the error
+    /// code has the final say.
     pub fn certainty(&self) -> Certainty {
         match self {
             PeerError::Unreachable | PeerError::Refused(_) => Certainty::Definite,
@@ -53,7 +58,7 @@ impl PeerError {
         }
     }
 
-    /// Whether the same call may succeed later.
+    /// Returns whether the same call may succeed later.
     pub fn retry(&self) -> Retry {
         match self {
             PeerError::Refused(code) if code == code::TOO_LARGE || code == code::MALFORMED => {
@@ -64,89 +69,93 @@ impl PeerError {
     }
 }
 
-/// Why the plane could not begin.
+/// An error starting or reconfiguring the peer transport.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The listening address could not be taken.
+    /// The listen address could not be bound.
     #[error("cannot listen for peers on {address}: {source}")]
     Listen {
-        /// What was asked for.
+        /// The requested address.
         address: std::net::SocketAddr,
-        /// The system's reason.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// Certificate, key or authority are not usable.
-    #[error("the node's identity is not usable: {0}")]
+    /// The certificate, key or CA certificate is invalid.
+    #[error("invalid peer certificate, key or CA: {0}")]
     Identity(String),
-    /// A setting that cannot work.
-    #[error("peer plane setting {field}: {reason}")]
+    /// A configuration value is invalid.
+    #[error("invalid peer transport setting {field}: {reason}")]
     Setting {
-        /// Which one.
+        /// The name of the setting.
         field: &'static str,
-        /// Why not.
+        /// Why the value is invalid.
         reason: &'static str,
     },
 }
 
-/// Why a link to a peer is not up. The last one is kept for each lane, see
-/// [`PeerStatus`](super::PeerStatus).
+/// Why a connection to a peer is down. [`PeerStatus`](super::PeerStatus) has the latest one for
+/// each lane.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LinkFailure {
-    /// Nobody listens there, or the name does not resolve.
+pub enum PeerConnectionError {
+    /// The TCP connection failed, or the host name does not resolve.
     #[error("cannot connect: {0}")]
     Connect(String),
-    /// The certificates do not fit: another authority, another cluster, another node.
+    /// TLS verification failed: the certificate belongs to another CA, cluster or node.
     #[error("certificate refused: {0}")]
     Certificate(String),
-    /// No answer in time.
-    #[error("no answer in time")]
-    Hung,
+    /// The connection attempt timed out.
+    #[error("connection attempt timed out")]
+    TimedOut,
     /// The connection ended.
     #[error("connection lost: {0}")]
     Broken(String),
-    /// Nothing was heard for too long.
-    #[error("silent for too long")]
-    Silent,
-    /// The peer says that this node may not take part.
+    /// Nothing was received for too long.
+    #[error("the peer stopped responding")]
+    Unresponsive,
+    /// The peer rejected this node.
     #[error(transparent)]
-    Dismissed(#[from] Dismissal),
-    /// Whoever answers there is not to be spoken with.
-    #[error("whoever answers there may not speak for that node: {0:?}")]
-    Doubted(Doubt),
+    Rejected(#[from] NodeRejection),
+    /// This node rejected the peer's incarnation.
+    #[error("rejected the peer's incarnation: {0:?}")]
+    InvalidIncarnation(IncarnationError),
 }
 
-/// Why this node may not take part in the cluster, as another node says.
+/// Why a peer refuses to let this node take part in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Dismissal {
-    /// It was removed while it was away.
+pub enum NodeRejection {
+    /// This node was removed while it was offline.
     #[error("this node was removed from the cluster")]
     Removed,
-    /// It said more before than its disk has now.
-    #[error("this node's disk is behind what this node said before")]
-    Behind,
-    /// It is there already, somewhere else.
-    #[error("another process speaks as this node, with a copy of its disk")]
-    Double,
+    /// This node's journal is behind the position it reported earlier.
+    #[error(
+        "this node's journal is behind the position it reported earlier; its disk was rolled \
+         back or lost data"
+    )]
+    JournalBehind,
+    /// Another process is running with this node's identity.
+    #[error("another process is running as this node, with a copy of its disk")]
+    Duplicate,
 }
 
-impl Dismissal {
-    pub(super) fn from_code(code: &str) -> Option<Dismissal> {
+impl NodeRejection {
+    pub(super) fn from_code(code: &str) -> Option<NodeRejection> {
         match code {
-            code::REMOVED => Some(Dismissal::Removed),
-            code::BEHIND => Some(Dismissal::Behind),
-            code::DOUBLE => Some(Dismissal::Double),
+            code::REMOVED => Some(NodeRejection::Removed),
+            code::JOURNAL_BEHIND => Some(NodeRejection::JournalBehind),
+            code::DUPLICATE => Some(NodeRejection::Duplicate),
             _ => None,
         }
     }
 }
 
-/// How many links this node has refused to serve, by reason, since it started.
+/// Counts of incoming peer connections refused since startup, by reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RefusedLinks {
-    /// The handshake failed: no certificate, or one of another authority.
+pub struct RefusedConnections {
+    /// The TLS handshake failed or timed out, for example without a certificate or with one from
+    /// another CA.
     pub handshake: u64,
-    /// The certificate is of this authority but names no known peer of this cluster.
+    /// The certificate is from the cluster's CA but names no known peer.
     pub not_a_peer: u64,
-    /// The peer, or its address before it said who it is, already has as many connections as it may.
+    /// The peer had reached its connection limit, or there were too many concurrent handshakes.
     pub too_many: u64,
 }

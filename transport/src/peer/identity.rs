@@ -1,8 +1,8 @@
-//! Who a node is: certificates of the cluster's authority, checked at both ends.
+//! Node identity for mutual TLS.
 //!
-//! A node's certificate carries the name `node-<id>.<cluster>.synod`. The dialling end asks TLS for
-//! exactly that name; the listening end asks which known peer the certificate names. Nothing that a
-//! message says about its sender is ever looked at, because no message says anything.
+//! A node's certificate is issued by the cluster's CA for the name `node-<id>.<cluster>.synod`. The
+//! dialing side verifies exactly that server name, and the listening side looks up which known peer
+//! the client certificate names. Messages carry no sender id.
 
 use std::sync::Arc;
 
@@ -14,22 +14,23 @@ use rustls::{
 
 use super::Error;
 
-/// This node's certificate and key, and the authority that vouches for all nodes of the cluster.
-pub struct Identity {
+/// This node's certificate chain and private key, and the cluster's CA certificates.
+pub struct PeerIdentity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    authority: Vec<CertificateDer<'static>>,
+    ca: Vec<CertificateDer<'static>>,
 }
 
-impl std::fmt::Debug for Identity {
+impl std::fmt::Debug for PeerIdentity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Identity").field("chain", &self.chain.len()).finish_non_exhaustive()
+        f.debug_struct("PeerIdentity").field("chain", &self.chain.len()).finish_non_exhaustive()
     }
 }
 
-impl Identity {
-    /// Reads PEM text: the node's chain (leaf first), its private key, the authority's certificate.
-    pub fn from_pem(chain: &[u8], key: &[u8], authority: &[u8]) -> Result<Identity, Error> {
+impl PeerIdentity {
+    /// Parses the node's certificate chain (leaf first), its private key and the CA certificates
+    /// from PEM.
+    pub fn from_pem(chain: &[u8], key: &[u8], ca: &[u8]) -> Result<PeerIdentity, Error> {
         let certificates = |pem: &[u8], what: &str| {
             let list: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(pem)
                 .collect::<Result<_, _>>()
@@ -39,56 +40,57 @@ impl Identity {
             }
             Ok(list)
         };
-        Ok(Identity {
+        Ok(PeerIdentity {
             chain: certificates(chain, "certificate")?,
             key: PrivateKeyDer::from_pem_slice(key)
                 .map_err(|e| Error::Identity(format!("key: {e}")))?,
-            authority: certificates(authority, "authority")?,
+            ca: certificates(ca, "CA certificate")?,
         })
     }
 
-    /// The TLS settings of the listening and of the dialling end.
-    pub(super) fn tls(&self) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
-        let unusable = |e: &dyn std::fmt::Display| Error::Identity(e.to_string());
+    /// Builds the TLS configurations for the listening and the dialing side.
+    pub(super) fn tls_configs(&self) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
+        let invalid = |e: &dyn std::fmt::Display| Error::Identity(e.to_string());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
-        for certificate in &self.authority {
-            roots.add(certificate.clone()).map_err(|e| unusable(&e))?;
+        for certificate in &self.ca {
+            roots.add(certificate.clone()).map_err(|e| invalid(&e))?;
         }
         let roots = Arc::new(roots);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
-            .map_err(|e| unusable(&e))?;
+            .map_err(|e| invalid(&e))?;
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|e| unusable(&e))?
+            .map_err(|e| invalid(&e))?
             .with_client_cert_verifier(verifier)
             .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(|e| unusable(&e))?;
+            .map_err(|e| invalid(&e))?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|e| unusable(&e))?
+            .map_err(|e| invalid(&e))?
             .with_root_certificates(roots)
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(|e| unusable(&e))?;
+            .map_err(|e| invalid(&e))?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         Ok((Arc::new(server), Arc::new(client)))
     }
 
-    /// Whether this certificate is the one of `node` in `cluster`.
-    pub(super) fn is_of(&self, node: u64, cluster: &str) -> bool {
-        names(&self.chain, node, cluster)
+    /// Whether the certificate names `node` in `cluster`.
+    pub(super) fn belongs_to(&self, node: u64, cluster: &str) -> bool {
+        chain_names_node(&self.chain, node, cluster)
     }
 }
 
-/// The name of a node in its certificate. `None` when the cluster's name is no host name label.
+/// Returns the DNS name in a node's certificate, or `None` if the cluster name is not valid in a
+/// host name.
 pub(super) fn server_name(node: u64, cluster: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(format!("node-{node}.{cluster}.synod")).ok()
 }
 
-/// Whether the leaf of a verified chain names this node of this cluster.
-pub(super) fn names(chain: &[CertificateDer<'_>], node: u64, cluster: &str) -> bool {
+/// Whether the leaf of `chain` names `node` in `cluster`. Does not verify the chain.
+pub(super) fn chain_names_node(chain: &[CertificateDer<'_>], node: u64, cluster: &str) -> bool {
     let Some(leaf) = chain.first() else {
         return false;
     };

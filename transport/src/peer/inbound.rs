@@ -1,9 +1,10 @@
-//! The listening end: accepts peers, and answers the calls of each of their streams.
+//! The server side of the peer transport: accepts connections and serves the calls on each lane's
+//! stream.
 //!
-//! A stream is served by the task that hyper runs for its response and by no other: polling the
-//! response reads requests, invokes the handler in their order, polls the calls under way, and yields
-//! whatever answers are ready as one batch. An answer that cannot be sent stops the reading, which
-//! is the backpressure. No task is spawned for a call.
+//! A stream is served entirely by the task that hyper runs for its response body. Each poll reads
+//! requests, invokes the handler in order, polls the calls in flight and yields the ready responses
+//! as one batch. When responses cannot be sent, reading stops, which provides backpressure. No task
+//! is spawned per call.
 
 use std::{
     io,
@@ -30,47 +31,48 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Status, Streaming, transport::server::Connected};
 
 use super::{
-    Condition, Incarnation, Lane, PeerHandler, RefusedLinks, code,
-    detector::Detector,
-    gate::Gated,
+    Incarnation, Lane, NodeHealth, PeerHandler, RefusedConnections,
+    address_gossip::{ADDRESS_BYTES_MAX, AddressGossip},
+    code,
+    detector::FailureDetector,
     identity,
-    incarnation::Presence,
+    idle_timer::IdleTimer,
+    incarnation::RaftStreamGuard,
     limits::{
-        BATCH_BYTES_MAX, CALLS_MAX, DIAL_PATIENCE, HANDSHAKE_PATIENCE, HANDSHAKES_MAX,
-        HANDSHAKES_OF_ADDRESS_MAX, PACKET_BYTES_MAX,
+        BATCH_BYTES_MAX, CALLS_MAX, DIAL_TIMEOUT, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX,
+        PACKET_BYTES_MAX,
     },
-    pace::Pace,
-    peers::{Peer, Peers},
-    whereabouts::{ADDRESS_BYTES_MAX, Whereabouts},
+    partition::GatedStream,
+    registry::{Peer, PeerRegistry},
 };
 use crate::admission::Admission;
 
-/// Batches read in one go before answers get their turn.
-const BATCHES_PER_TURN: usize = 16;
+/// Maximum request batches read before responses are collected.
+const BATCHES_PER_POLL: usize = 16;
 
-/// What every accepted connection shares.
-pub(super) struct Inbound {
+/// State shared by all incoming connections.
+pub(super) struct InboundState {
     pub(super) cluster: String,
-    pub(super) peers: Arc<Peers>,
-    pub(super) detector: Arc<Detector>,
+    pub(super) peers: Arc<PeerRegistry>,
+    pub(super) detector: Arc<FailureDetector>,
     pub(super) handler: Arc<dyn PeerHandler>,
-    pub(super) heartbeat: std::time::Duration,
-    pub(super) refused: Refused,
-    /// Which run of this node answers.
+    pub(super) heartbeat_interval: std::time::Duration,
+    pub(super) refused: RefusalCounters,
+    /// This node's incarnation.
     pub(super) incarnation: Option<Incarnation>,
-    /// What this node tells of where nodes are.
-    pub(super) whereabouts: Arc<Whereabouts>,
-    /// What the next handshake shows and trusts.
+    pub(super) gossip: Arc<AddressGossip>,
+    /// The TLS configuration for new handshakes.
     pub(super) tls: RwLock<Arc<ServerConfig>>,
 }
 
-impl Inbound {
-    /// A peer says where nodes are. What it says of itself is handed on.
-    fn locate(&self, from: &Peer, told: &[NodeAddress]) {
-        let legal = |told: &&NodeAddress| told.address.len() <= ADDRESS_BYTES_MAX;
-        for NodeAddress { node, address } in told.iter().filter(legal) {
+impl InboundState {
+    /// Records gossiped addresses as dial candidates. Only the sender's own address is gossiped
+    /// onwards.
+    fn learn_addresses(&self, from: &Peer, addresses: &[NodeAddress]) {
+        let is_valid = |addresses: &&NodeAddress| addresses.address.len() <= ADDRESS_BYTES_MAX;
+        for NodeAddress { node, address } in addresses.iter().filter(is_valid) {
             if *node == from.node {
-                self.whereabouts.note(*node, address);
+                self.gossip.record(*node, address);
             }
             if let Some(peer) = self.peers.find(*node) {
                 peer.addresses.add(address.clone());
@@ -79,17 +81,17 @@ impl Inbound {
     }
 }
 
-/// Counts of connections that got no answer.
+/// Counts refused connections by reason.
 #[derive(Default)]
-pub(super) struct Refused {
+pub(super) struct RefusalCounters {
     handshake: AtomicU64,
     not_a_peer: AtomicU64,
     too_many: AtomicU64,
 }
 
-impl Refused {
-    pub(super) fn read(&self) -> RefusedLinks {
-        RefusedLinks {
+impl RefusalCounters {
+    pub(super) fn snapshot(&self) -> RefusedConnections {
+        RefusedConnections {
             handshake: self.handshake.load(Ordering::Relaxed),
             not_a_peer: self.not_a_peer.load(Ordering::Relaxed),
             too_many: self.too_many.load(Ordering::Relaxed),
@@ -97,62 +99,69 @@ impl Refused {
     }
 }
 
-/// Accepts connections until `stop` and hands the admitted ones on.
+/// Accepts connections until `stop`, and sends the authenticated ones to `admitted`.
 pub(super) async fn accept(
-    inbound: Arc<Inbound>,
+    inbound: Arc<InboundState>,
     listener: TcpListener,
-    admitted: mpsc::Sender<io::Result<Wire>>,
+    admitted: mpsc::Sender<io::Result<AcceptedConnection>>,
     stop: CancellationToken,
 ) {
-    let handshakes = Admission::new(HANDSHAKES_MAX, HANDSHAKES_OF_ADDRESS_MAX);
+    let handshakes = Admission::new(HANDSHAKES_MAX, HANDSHAKES_MAX, || {});
     loop {
         let (stream, from) = tokio::select! {
             () = stop.cancelled() => return,
-            accepted = listener.accept() => match accepted {
+            accepted = async {
+                handshakes.ready().await;
+                listener.accept().await
+            } => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // Out of descriptors, or a connection that ended in the queue: not fatal.
+                    // Out of file descriptors, or a connection was aborted in the backlog. Neither
+                    // is fatal.
                     tracing::warn!(%error, "cannot accept a peer connection");
                     tokio::time::sleep(std::time::Duration::from_millis(20)).await;
                     continue;
                 }
             },
         };
-        // Nobody waits for a place: a stranger who says nothing would keep the nodes from each other.
-        let Ok(place) = handshakes.admit(from.ip()) else {
+        // Evict rather than wait for a permit: otherwise idle unauthenticated clients could lock
+        // peers out.
+        let Ok(permit) = handshakes.admit(from.ip()) else {
             inbound.refused.too_many.fetch_add(1, Ordering::Relaxed);
             continue;
         };
         let (inbound, admitted) = (inbound.clone(), admitted.clone());
         let stop = stop.clone();
         tokio::spawn(async move {
-            let _place = place;
-            let admission = tokio::time::timeout(
-                HANDSHAKE_PATIENCE + 2 * DIAL_PATIENCE,
-                admit(&inbound, stream),
+            let authentication = tokio::time::timeout(
+                HANDSHAKE_TIMEOUT + 2 * DIAL_TIMEOUT,
+                authenticate(&inbound, stream),
             );
             tokio::select! {
                 () = stop.cancelled() => {}
-                outcome = admission => if let Ok(Some(wire)) = outcome {
-                    // The receiver ends only when the plane stops.
-                    let _ = admitted.send(Ok(wire)).await;
+                () = permit.evicted() => {
+                    inbound.refused.too_many.fetch_add(1, Ordering::Relaxed);
+                }
+                outcome = authentication => if let Ok(Some(conn)) = outcome {
+                    // The send fails only when the transport is stopping.
+                    let _ = admitted.send(Ok(conn)).await;
                 },
             }
         });
     }
 }
 
-/// Finds out whose connection this is. `None`: nobody's, and it gets no answer.
-async fn admit(inbound: &Inbound, stream: TcpStream) -> Option<Wire> {
+/// Performs the TLS handshake and identifies the peer. Returns `None` if the connection is refused.
+async fn authenticate(inbound: &InboundState, stream: TcpStream) -> Option<AcceptedConnection> {
     let from = stream.peer_addr().ok();
     stream.set_nodelay(true).ok()?;
     let tls = inbound.tls.read().clone();
-    let handshake = TlsAcceptor::from(tls).accept(Gated::new(stream, None));
-    let tls = match tokio::time::timeout(HANDSHAKE_PATIENCE, handshake).await {
+    let handshake = TlsAcceptor::from(tls).accept(GatedStream::new(stream, None));
+    let tls = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) => {
             inbound.refused.handshake.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(?from, %error, "refused a peer connection in its handshake");
+            tracing::warn!(?from, %error, "refused a peer connection: TLS handshake failed");
             return None;
         }
         Err(_) => {
@@ -161,46 +170,51 @@ async fn admit(inbound: &Inbound, stream: TcpStream) -> Option<Wire> {
         }
     };
     let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
-    let named = inbound.peers.named(|node| identity::names(chain, node, &inbound.cluster));
-    let Some(peer) = named else {
+    let found = inbound
+        .peers
+        .find_by_certificate(|node| identity::chain_names_node(chain, node, &inbound.cluster));
+    let Some(peer) = found else {
         inbound.refused.not_a_peer.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(?from, "refused a connection whose certificate names no peer");
+        tracing::warn!(?from, "refused a peer connection: its certificate names no known peer");
         return None;
     };
-    let Ok(place) = peer.connections.clone().try_acquire_owned() else {
+    let Ok(permit) = peer.connections.clone().try_acquire_owned() else {
         inbound.refused.too_many.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(peer = peer.node, "refused one more connection of a peer");
+        tracing::warn!(
+            peer = peer.node,
+            "refused a peer connection: the peer has too many connections"
+        );
         return None;
     };
-    let mut wire = Wire { tls, peer: peer.clone(), _place: place };
-    wire.tls.get_mut().0.attach(peer.gate.clone());
-    // A cut peer's new connection hangs like everything else of it.
-    peer.gate.open().await;
-    Some(wire)
+    let mut conn = AcceptedConnection { tls, peer: peer.clone(), _permit: permit };
+    conn.tls.get_mut().0.attach(peer.gate.clone());
+    // During a simulated partition, new connections block too.
+    peer.gate.wait_open().await;
+    Some(conn)
 }
 
-/// One accepted connection whose caller is known.
-pub(super) struct Wire {
-    tls: TlsStream<Gated>,
+/// An incoming connection from an authenticated peer.
+pub(super) struct AcceptedConnection {
+    tls: TlsStream<GatedStream>,
     peer: Arc<Peer>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// Whose connection it is; tonic puts it beside every request.
+/// The authenticated peer, which tonic attaches to every request.
 #[derive(Clone)]
-pub(super) struct WireInfo {
+pub(super) struct CallerInfo {
     pub(super) peer: Arc<Peer>,
 }
 
-impl Connected for Wire {
-    type ConnectInfo = WireInfo;
+impl Connected for AcceptedConnection {
+    type ConnectInfo = CallerInfo;
 
-    fn connect_info(&self) -> WireInfo {
-        WireInfo { peer: self.peer.clone() }
+    fn connect_info(&self) -> CallerInfo {
+        CallerInfo { peer: self.peer.clone() }
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -210,7 +224,7 @@ impl AsyncRead for Wire {
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -240,106 +254,123 @@ impl AsyncWrite for Wire {
     }
 }
 
-/// One lane's stream of one caller: requests in, answers out.
-pub(super) struct Exchange {
-    inbound: Arc<Inbound>,
+/// Serves one lane for one peer: consumes request batches and yields response batches.
+pub(super) struct LaneStream {
+    inbound: Arc<InboundState>,
     peer: Arc<Peer>,
     lane: Lane,
-    /// Which run of the peer calls.
-    run: u64,
-    _presence: Option<Presence>,
+    /// The id of the calling peer's incarnation.
+    incarnation_id: u64,
+    _stream_guard: Option<RaftStreamGuard>,
     requests: Option<Streaming<Batch>>,
-    running: FuturesUnordered<Running>,
+    running: FuturesUnordered<RunningCall>,
     ready: Vec<Packet>,
     ready_bytes: usize,
-    pace: Option<Pace>,
+    idle_timer: Option<IdleTimer>,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl Exchange {
+impl LaneStream {
     pub(super) fn new(
-        inbound: Arc<Inbound>,
+        inbound: Arc<InboundState>,
         peer: Arc<Peer>,
         lane: Lane,
-        run: u64,
+        incarnation_id: u64,
         requests: Streaming<Batch>,
-    ) -> Exchange {
-        let presence = (lane == Lane::Raft).then(|| Presence::begin(peer.clone()));
-        let pace = (lane == Lane::Raft).then(|| Pace::new(inbound.heartbeat));
+    ) -> LaneStream {
+        let stream_guard = (lane == Lane::Raft).then(|| RaftStreamGuard::new(peer.clone()));
+        let idle_timer = (lane == Lane::Raft).then(|| IdleTimer::new(inbound.heartbeat_interval));
         let stop = Box::pin(peer.stop.clone().cancelled_owned());
-        Exchange {
+        LaneStream {
             inbound,
             peer,
             lane,
-            run,
-            _presence: presence,
+            incarnation_id,
+            _stream_guard: stream_guard,
             requests: Some(requests),
             running: FuturesUnordered::new(),
             ready: Vec::new(),
             ready_bytes: 0,
-            pace,
+            idle_timer,
             stop,
         }
     }
 
     /// Reads what has arrived and invokes the handler for each request, in order.
-    fn read(&mut self, cx: &mut Context<'_>) {
-        for _ in 0..BATCHES_PER_TURN {
+    fn read_requests(&mut self, cx: &mut Context<'_>) {
+        for _ in 0..BATCHES_PER_POLL {
             let Some(requests) = &mut self.requests else {
                 return;
             };
             match requests.poll_next_unpin(cx) {
                 Poll::Pending => return,
-                Poll::Ready(Some(Ok(_))) if !self.peer.witness.is_current(self.run) => {
+                Poll::Ready(Some(Ok(_)))
+                    if !self.peer.incarnations.is_current(self.incarnation_id) =>
+                {
                     self.requests = None;
                     self.running.clear();
                 }
                 Poll::Ready(Some(Ok(batch))) => {
-                    // First: whoever hears that the peer is there dials it at once.
-                    self.inbound.locate(&self.peer, &batch.addresses);
-                    self.inbound.detector.heard(&self.peer);
+                    // Record addresses first: marking the peer alive triggers an immediate redial.
+                    self.inbound.learn_addresses(&self.peer, &batch.addresses);
+                    self.inbound.detector.record_activity(&self.peer);
                     if self.lane == Lane::Raft {
-                        let Batch { slow, full, spent, leaving, reach, clock_ms, .. } = batch;
-                        let said = Condition { slow, full, spent, leaving, reach, clock_ms };
-                        self.peer.hear(self.run, said);
+                        let Batch {
+                            disk_slow,
+                            disk_low,
+                            disk_critical,
+                            leaving,
+                            journal_position,
+                            clock_ms,
+                            ..
+                        } = batch;
+                        let health = NodeHealth {
+                            disk_slow,
+                            disk_low,
+                            disk_critical,
+                            leaving,
+                            journal_position,
+                            clock_ms,
+                        };
+                        self.peer.record_health(self.incarnation_id, health);
                     }
-                    batch.packets.into_iter().for_each(|packet| self.begin(packet));
+                    batch.packets.into_iter().for_each(|packet| self.dispatch(packet));
                 }
                 Poll::Ready(Some(Err(status))) => {
-                    tracing::debug!(peer = self.peer.node, %status, "a peer's stream broke");
+                    tracing::debug!(peer = self.peer.node, %status, "incoming peer stream failed");
                     self.requests = None;
                     self.running.clear();
                 }
                 Poll::Ready(None) => self.requests = None,
             }
         }
-        // More may be there: come back after the answers had their turn.
+        // More may be available. Poll again after responses have been collected.
         cx.waker().wake_by_ref();
     }
 
-    fn begin(&mut self, packet: Packet) {
-        let call = packet.call;
+    fn dispatch(&mut self, packet: Packet) {
+        let call = packet.call_id;
         match packet.kind {
             Some(Kind::Heartbeat(_)) => {}
             Some(Kind::Request(_)) if self.running.len() >= CALLS_MAX => {
-                self.answer(call, Err(code::OVERLOADED.to_owned()));
+                self.push_response(call, Err(code::OVERLOADED.to_owned()));
             }
             Some(Kind::Request(request)) => {
-                let answer = self.inbound.handler.call(self.peer.node, self.lane, request);
-                self.running.push(Running { call, answer });
+                let response = self.inbound.handler.call(self.peer.node, self.lane, request);
+                self.running.push(RunningCall { call, response });
             }
             Some(Kind::Response(_) | Kind::Failure(_)) | None => {
-                self.answer(call, Err(code::MALFORMED.to_owned()));
+                self.push_response(call, Err(code::MALFORMED.to_owned()));
             }
         }
     }
 
-    fn answer(&mut self, call: u64, answer: Result<Bytes, String>) {
-        // The caller wants no answer.
+    fn push_response(&mut self, call: u64, response: Result<Bytes, String>) {
+        // Call id 0 means that no response is wanted.
         if call == 0 {
             return;
         }
-        let kind = match answer {
+        let kind = match response {
             Ok(body) if body.len() <= PACKET_BYTES_MAX => Kind::Response(body),
             Ok(_) => Kind::Failure(code::TOO_LARGE.to_owned()),
             Err(code) => Kind::Failure(code),
@@ -348,21 +379,21 @@ impl Exchange {
             Kind::Response(body) => body.len(),
             _ => 0,
         };
-        self.ready.push(Packet { call, kind: Some(kind) });
+        self.ready.push(Packet { call_id: call, kind: Some(kind) });
     }
 
-    /// Collects answers until the batch is full or no call is ready.
-    fn collect(&mut self, cx: &mut Context<'_>) {
+    /// Collects responses until the batch is full or no call is ready.
+    fn collect_responses(&mut self, cx: &mut Context<'_>) {
         while self.ready_bytes < BATCH_BYTES_MAX {
             match self.running.poll_next_unpin(cx) {
-                Poll::Ready(Some((call, answer))) => self.answer(call, answer),
+                Poll::Ready(Some((call, response))) => self.push_response(call, response),
                 Poll::Ready(None) | Poll::Pending => return,
             }
         }
     }
 }
 
-impl Stream for Exchange {
+impl Stream for LaneStream {
     type Item = Result<Batch, Status>;
 
     fn poll_next(
@@ -373,12 +404,12 @@ impl Stream for Exchange {
         if this.stop.as_mut().poll(cx).is_ready() {
             return Poll::Ready(None);
         }
-        this.read(cx);
-        this.collect(cx);
+        this.read_requests(cx);
+        this.collect_responses(cx);
         if !this.ready.is_empty() {
             this.ready_bytes = 0;
-            if let Some(pace) = &mut this.pace {
-                pace.touch();
+            if let Some(idle_timer) = &mut this.idle_timer {
+                idle_timer.record_activity();
             }
             let packets = std::mem::take(&mut this.ready);
             return Poll::Ready(Some(Ok(Batch { packets, ..Batch::default() })));
@@ -386,24 +417,24 @@ impl Stream for Exchange {
         if this.requests.is_none() && this.running.is_empty() {
             return Poll::Ready(None);
         }
-        match &mut this.pace {
-            Some(pace) => Poll::Ready(Some(Ok(ready!(pace.poll_heartbeat(cx))))),
+        match &mut this.idle_timer {
+            Some(idle_timer) => Poll::Ready(Some(Ok(ready!(idle_timer.poll_heartbeat(cx))))),
             None => Poll::Pending,
         }
     }
 }
 
-/// A call under way at the handler.
-struct Running {
+/// A handler future, tagged with its call id.
+struct RunningCall {
     call: u64,
-    answer: BoxFuture<'static, Result<Bytes, String>>,
+    response: BoxFuture<'static, Result<Bytes, String>>,
 }
 
-impl Future for Running {
+impl Future for RunningCall {
     type Output = (u64, Result<Bytes, String>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(self.answer.as_mut().poll(cx));
-        Poll::Ready((self.call, answer))
+        let response = ready!(self.response.as_mut().poll(cx));
+        Poll::Ready((self.call, response))
     }
 }

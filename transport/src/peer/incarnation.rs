@@ -1,132 +1,158 @@
-//! Which run of a node speaks, and whether it may speak for that node.
+//! Detects cloned nodes and rolled-back disks by tracking incarnations.
 //!
-//! Law: a node has one voice, and remembers what it said. Certificates cannot tell: whoever clones a virtual machine has two
-//! nodes with one key, and whoever puts its disk back to an earlier state has one that votes as if it had promised nothing since.
-//! So each run of a node draws a number, says with it how far its journal had got when it began, and goes on to say how far it is.
-//! Every other node that hears it is a witness for as long as it runs itself: it speaks with no second run while the first one is
-//! there, and with none whose journal is behind what was said before. It remembers nothing over a restart of its own.
+//! Raft requires that one process acts for a node and that it never loses acknowledged state.
+//! Certificates cannot ensure this: cloning a virtual machine gives two processes the same key, and
+//! restoring an old disk image makes a node forget its votes.
 //!
-//! A false alarm costs the cluster a voter. So what a run says counts only while it speaks for the node: when another one has been
-//! taken for it, what comes late is held against nobody.
+//! So each incarnation (one run of a node's process) picks a random id. It sends the id and its
+//! journal position at startup on every stream, and keeps reporting its current position. A peer
+//! rejects a second incarnation while the first is still connected, and any incarnation whose
+//! journal is behind the position reported earlier. Peers keep this state in memory only.
+//!
+//! A false positive costs the cluster a voter, so reports count only while their incarnation is the
+//! current one. Late reports from a superseded incarnation are ignored.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
-use super::{Condition, code, peers::Peer};
+use super::{NodeHealth, code, registry::Peer};
 
-/// Where streams of the peer plane say whose run they are of.
+/// The gRPC metadata key that carries the incarnation.
 const HEADER: &str = "synod-incarnation";
+/// Appended to the header value when [`Incarnation::is_suspect`] is set.
+const SUSPECT_SUFFIX: &str = "-suspect";
 
-/// One run of a node.
+/// One run of a node's process, from start to exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Incarnation {
-    /// Drawn when it began; never 0.
-    pub number: u64,
-    /// How far its journal was written when it began.
-    pub reach: u64,
+    /// A random id chosen at startup. Never 0.
+    pub id: u64,
+    /// The durable journal position at startup.
+    pub journal_position: u64,
+    /// The node knows that it truncated a damaged last batch from its journal (decision 0046).
+    /// `journal_position` may then be lower than it reported before, and Raft recovers the entries.
+    pub is_suspect: bool,
 }
 
 impl Incarnation {
-    /// Says on a stream that is being opened whose it is.
-    pub(super) fn show(self, on: &mut MetadataMap) {
-        let text = format!("{:x}-{:x}", self.number, self.reach);
-        let value: MetadataValue<Ascii> = text.parse().expect("hex digits and a hyphen");
-        on.insert(HEADER, value);
+    /// Adds this incarnation to the metadata of a new stream.
+    pub(super) fn write_header(self, metadata: &mut MetadataMap) {
+        let suffix = if self.is_suspect { SUSPECT_SUFFIX } else { "" };
+        let text = format!("{:x}-{:x}{suffix}", self.id, self.journal_position);
+        let value: MetadataValue<Ascii> = text.parse().expect("printable ASCII");
+        metadata.insert(HEADER, value);
     }
 
-    /// Whose a stream is. `None`: it does not say, as those of earlier releases.
-    pub(super) fn shown(on: &MetadataMap) -> Option<Incarnation> {
-        let (number, reach) = on.get(HEADER)?.to_str().ok()?.split_once('-')?;
-        let read = |digits| u64::from_str_radix(digits, 16).ok();
-        Some(Incarnation { number: read(number)?, reach: read(reach)? })
+    /// Parses the incarnation from stream metadata. Returns `None` if it is malformed or absent, as
+    /// with earlier releases.
+    pub(super) fn from_header(metadata: &MetadataMap) -> Option<Incarnation> {
+        let text = metadata.get(HEADER)?.to_str().ok()?;
+        let is_suspect = text.ends_with(SUSPECT_SUFFIX);
+        let (id, journal_position) = text.trim_end_matches(SUSPECT_SUFFIX).split_once('-')?;
+        let parse_hex = |digits| u64::from_str_radix(digits, 16).ok();
+        Some(Incarnation {
+            id: parse_hex(id)?,
+            journal_position: parse_hex(journal_position)?,
+            is_suspect,
+        })
     }
 }
 
-/// Why a run of a node may not speak for it.
+/// Why a peer's incarnation is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Doubt {
-    /// Its journal is behind what was said before: the disk was put back to an earlier state, or lost what it had confirmed.
-    Behind,
-    /// Another run of the same node is there: the disk was copied.
-    Double,
+pub enum IncarnationError {
+    /// Its journal is behind the position reported earlier: the disk was rolled back, or lost
+    /// acknowledged writes.
+    JournalBehind,
+    /// Another incarnation of the same node is running: the disk was copied.
+    Duplicate,
 }
 
-impl Doubt {
-    /// What whoever is doubted is told.
+impl IncarnationError {
+    /// Returns the error code sent to the rejected node.
     pub(super) fn code(self) -> &'static str {
         match self {
-            Doubt::Behind => code::BEHIND,
-            Doubt::Double => code::DOUBLE,
+            IncarnationError::JournalBehind => code::JOURNAL_BEHIND,
+            IncarnationError::Duplicate => code::DUPLICATE,
         }
     }
 }
 
-/// What this node has heard of a peer's runs.
+/// Tracks the current incarnation of one peer.
 #[derive(Default)]
-pub(super) struct Witness {
-    /// The run that speaks for the peer; 0: none was heard that says which it is.
+pub(super) struct IncarnationTracker {
+    /// The id of the current incarnation, or 0 if the peer has not reported one.
     current: AtomicU64,
-    judging: Mutex<()>,
-    /// Streams of the raft lane on which it calls this node.
+    update_lock: Mutex<()>,
+    /// The number of open incoming raft lane streams from the peer.
     streams: AtomicUsize,
 }
 
-impl Witness {
-    /// Whether the run of this number still speaks for the peer. Those that have none are of earlier releases, and do.
-    pub(super) fn is_current(&self, number: u64) -> bool {
-        number == 0 || self.current.load(Ordering::Acquire) == number
+impl IncarnationTracker {
+    /// Whether `id` is the current incarnation. Id 0, from earlier releases, always is.
+    pub(super) fn is_current(&self, id: u64) -> bool {
+        id == 0 || self.current.load(Ordering::Acquire) == id
     }
 }
 
 impl Peer {
-    /// Lets a run speak for this peer, and returns its number.
+    /// Accepts `incarnation` as the peer's current one and returns its id, or 0 for `None`.
     ///
     /// # Errors
-    /// Why it may not.
-    pub(super) fn admit(&self, shown: Option<Incarnation>) -> Result<u64, Doubt> {
-        let Some(Incarnation { number, reach }) = shown else { return Ok(0) };
-        let witness = &self.witness;
-        let _one_at_a_time = witness.judging.lock();
-        let current = witness.current.load(Ordering::Acquire);
-        if current != number {
-            let is_there = witness.streams.load(Ordering::Acquire) > 0 && self.pulse.is_alive();
-            if current != 0 && is_there {
-                return Err(Doubt::Double);
+    /// If another incarnation is still running, or this one's journal is behind.
+    pub(super) fn admit_incarnation(
+        &self,
+        incarnation: Option<Incarnation>,
+    ) -> Result<u64, IncarnationError> {
+        let Some(Incarnation { id, journal_position, is_suspect }) = incarnation else {
+            return Ok(0);
+        };
+        let tracker = &self.incarnations;
+        let _guard = tracker.update_lock.lock();
+        let current = tracker.current.load(Ordering::Acquire);
+        if current != id {
+            let is_running =
+                tracker.streams.load(Ordering::Acquire) > 0 && self.liveness.is_alive();
+            if current != 0 && is_running {
+                return Err(IncarnationError::Duplicate);
             }
-            if reach < self.said.get().reach {
-                return Err(Doubt::Behind);
+            if is_suspect {
+                self.health.rewind(journal_position);
+            } else if journal_position < self.health.load().journal_position {
+                return Err(IncarnationError::JournalBehind);
             }
-            witness.current.store(number, Ordering::Release);
+            tracker.current.store(id, Ordering::Release);
         }
-        Ok(number)
+        Ok(id)
     }
 
-    /// Takes note of what a run says of itself, if it speaks for this peer.
-    pub(super) fn hear(&self, run: u64, said: Condition) {
-        let _one_at_a_time = self.witness.judging.lock();
-        if self.witness.is_current(run) {
-            self.said.set(said);
+    /// Stores a health report, unless it comes from a superseded incarnation.
+    pub(super) fn record_health(&self, incarnation_id: u64, health: NodeHealth) {
+        let _guard = self.incarnations.update_lock.lock();
+        if self.incarnations.is_current(incarnation_id) {
+            self.health.store(health);
         }
     }
 }
 
-/// A stream on which a run calls this node. While there is one, no other run speaks for the peer.
-pub(super) struct Presence(std::sync::Arc<Peer>);
+/// Counts an open incoming raft lane stream. While a live peer has one, other incarnations are
+/// rejected.
+pub(super) struct RaftStreamGuard(std::sync::Arc<Peer>);
 
-impl Presence {
-    pub(super) fn begin(peer: std::sync::Arc<Peer>) -> Presence {
-        peer.witness.streams.fetch_add(1, Ordering::AcqRel);
-        Presence(peer)
+impl RaftStreamGuard {
+    pub(super) fn new(peer: std::sync::Arc<Peer>) -> RaftStreamGuard {
+        peer.incarnations.streams.fetch_add(1, Ordering::AcqRel);
+        RaftStreamGuard(peer)
     }
 }
 
-impl Drop for Presence {
+impl Drop for RaftStreamGuard {
     fn drop(&mut self) {
-        if self.0.witness.streams.fetch_sub(1, Ordering::AcqRel) == 1 {
-            // Nobody knows how it is there, nor how late, when the peer is heard again.
-            self.0.said.forget();
+        if self.0.incarnations.streams.fetch_sub(1, Ordering::AcqRel) == 1 {
+            // The health flags and clock will be stale when the peer reconnects.
+            self.0.health.reset();
         }
     }
 }
@@ -144,29 +170,53 @@ mod tests {
     }
 
     #[test]
-    fn words_that_come_late_are_not_held_against_the_run_that_said_them() {
+    fn reports_from_a_superseded_incarnation_are_ignored() {
         let peer = peer();
-        let run = |number| Some(Incarnation { number, reach: 10 });
-        let said = |reach| Condition { reach, ..Condition::default() };
-        assert_eq!(peer.admit(run(7)), Ok(7));
-        // Of the run before, which wrote nothing and is gone: its stream was on its way for long.
-        assert_eq!(peer.admit(run(6)), Ok(6));
-        peer.hear(7, said(50));
-        assert_eq!(peer.admit(run(7)), Ok(7));
-        peer.hear(7, said(60));
-        assert_eq!(peer.admit(run(7)), Ok(7), "it begins another stream");
-        assert_eq!(peer.admit(run(6)), Err(Doubt::Behind));
+        let incarnation = |id| Some(Incarnation { id, journal_position: 10, is_suspect: false });
+        let health = |journal_position| NodeHealth { journal_position, ..NodeHealth::default() };
+        assert_eq!(peer.admit_incarnation(incarnation(7)), Ok(7));
+        // A delayed stream from the previous incarnation, which wrote nothing and has exited.
+        assert_eq!(peer.admit_incarnation(incarnation(6)), Ok(6));
+        peer.record_health(7, health(50));
+        assert_eq!(peer.admit_incarnation(incarnation(7)), Ok(7));
+        peer.record_health(7, health(60));
+        assert_eq!(
+            peer.admit_incarnation(incarnation(7)),
+            Ok(7),
+            "the same incarnation opens another stream"
+        );
+        assert_eq!(peer.admit_incarnation(incarnation(6)), Err(IncarnationError::JournalBehind));
     }
 
     #[test]
-    fn of_whoever_went_only_how_far_it_had_written_is_remembered() {
+    fn suspect_incarnation_is_admitted_and_rewinds_the_journal_position() {
         let peer = peer();
-        let [first, second] = [(); 2].map(|()| Presence::begin(peer.clone()));
-        let said = Condition { spent: true, reach: 7, clock_ms: 5, ..Condition::default() };
-        peer.hear(0, said);
+        let admit = |id, journal_position, is_suspect| {
+            let mut headers = MetadataMap::new();
+            Incarnation { id, journal_position, is_suspect }.write_header(&mut headers);
+            peer.admit_incarnation(Incarnation::from_header(&headers))
+        };
+        peer.record_health(0, NodeHealth { journal_position: 50, ..NodeHealth::default() });
+        assert_eq!(admit(1, 40, false), Err(IncarnationError::JournalBehind));
+        assert_eq!(admit(2, 40, true), Ok(2));
+        assert_eq!(admit(3, 41, false), Ok(3), "a restart after the log was verified");
+        assert_eq!(admit(4, 39, false), Err(IncarnationError::JournalBehind));
+    }
+
+    #[test]
+    fn only_the_journal_position_survives_a_disconnect() {
+        let peer = peer();
+        let [first, second] = [(); 2].map(|()| RaftStreamGuard::new(peer.clone()));
+        let health = NodeHealth {
+            disk_critical: true,
+            journal_position: 7,
+            clock_ms: 5,
+            ..NodeHealth::default()
+        };
+        peer.record_health(0, health);
         drop(first);
-        assert_eq!(peer.said.get(), said, "it is there");
+        assert_eq!(peer.health.load(), health, "one stream is still open");
         drop(second);
-        assert_eq!(peer.said.get(), Condition { reach: 7, ..Condition::default() });
+        assert_eq!(peer.health.load(), NodeHealth { journal_position: 7, ..NodeHealth::default() });
     }
 }

@@ -1,57 +1,64 @@
-//! The bounds of the peer plane, each with its reason, and the relations between them.
+//! Limits and timeouts of the peer transport, with their rationale.
 
 use std::time::Duration;
 
-/// Calls of one lane that may wait for an answer, at either end. At 100,000 calls a second this is a
-/// sixth of a second of work: beyond it the peer is not slow but stuck.
+/// Calls in flight per lane, at either end. At 100,000 calls per second this is a sixth of a second
+/// of work, so a peer that reaches it is stuck rather than slow.
 pub(super) const CALLS_MAX: usize = 16 * 1024;
-/// Bytes of calls that may wait in line for the connection, per lane and peer.
+/// Bytes of queued calls per lane and peer.
 pub(super) const QUEUED_BYTES_MAX: usize = 32 << 20;
-/// One request or answer: a raft append of several entries of 64 KiB messages fits well.
+/// Size of one request or response. A Raft append with several entries of 64 KiB messages fits
+/// easily.
 pub(super) const PACKET_BYTES_MAX: usize = 8 << 20;
-/// A batch is closed when it has this many bytes, so that an urgent call never waits behind more
-/// than one such batch in the same stream.
+/// A batch is closed once it reaches this size, which limits how long an urgent call waits behind
+/// it on the same stream.
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
-/// What tonic may decode as one message: a full batch whose last packet is the largest, and framing.
+/// tonic's decoding limit for a batch: a full batch plus a maximum-size last packet and framing.
 pub(super) const BATCH_DECODE_MAX: usize = PACKET_BYTES_MAX + BATCH_BYTES_MAX + CALLS_MAX * 32;
-/// One chunk of a bulk transfer.
+/// Size of one chunk of a bulk transfer.
 pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// What tonic may decode as one chunk.
+/// tonic's decoding limit for a chunk.
 pub(super) const CHUNK_DECODE_MAX: usize = CHUNK_BYTES_MAX + 64;
-/// Transfers from one peer at a time: a node that restarts receives its groups a few at a time.
+/// Concurrent bulk transfers from one peer. A restarted node receives its snapshots a few at a
+/// time.
 pub(super) const TRANSFERS_MAX: usize = 8;
-/// Connections of one peer: three lanes, and those that a partition left hanging until their ends
-/// are noticed (three dials each 1.5 s, each kept for 4 s).
+/// Incoming connections per peer: three lanes, plus half-open connections left by a partition
+/// (three dials every 1.5 s, each lingering for 4 s).
 pub(super) const CONNECTIONS_MAX: usize = 32;
-/// Removed nodes that are still told so. Each is looked through when a certificate names no known peer, and needs a kilobyte.
-pub(super) const FORMER_MAX: usize = 256;
-/// Handshakes under way at once, from anybody: some ten kilobytes each.
-pub(super) const HANDSHAKES_MAX: usize = 4096;
-/// The same of one address: three lanes of twenty nodes behind it. Whoever has fewer than 64 addresses keeps no node out.
-pub(super) const HANDSHAKES_OF_ADDRESS_MAX: usize = 64;
-/// h2 windows: large enough that a lane never waits for a window update on a 10 Gbit/s, 1 ms path.
+/// Removed nodes that are remembered so that this node can notify them of their removal. Each takes
+/// about a kilobyte and is scanned when a connection is authenticated.
+pub(super) const REMOVED_PEERS_MAX: usize = 256;
+/// Concurrent handshakes: three lanes for twenty nodes. Each holds a file descriptor. A further one
+/// evicts the oldest from the address that has the most.
+pub(super) const HANDSHAKES_MAX: usize = 64;
+/// HTTP/2 flow control window, large enough that a lane never waits for a window update on a 10
+/// Gbit/s, 1 ms path.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
-/// h2 window of a bulk transfer: two chunks on the way, the rest is backpressure.
+/// HTTP/2 window for bulk transfers: two chunks in flight before backpressure applies.
 pub(super) const BULK_WINDOW_BYTES: u32 = 2 << 20;
-/// One h2 frame. Each costs a system call or more, so a batch should be one, and not one for each 16 KiB as is usual.
+/// HTTP/2 frame size. Each frame costs at least one system call, so a batch should fit in one
+/// rather than be split at the default 16 KiB.
 pub(super) const FRAME_BYTES_MAX: u32 = BATCH_BYTES_MAX as u32;
-/// From TCP connect to the peer's first answer on a lane.
-pub(super) const DIAL_PATIENCE: Duration = Duration::from_secs(1);
-/// From accept to the end of the TLS handshake.
-pub(super) const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(2);
-/// First and longest pause between two attempts to reach a peer.
+/// Time allowed from the TCP connect until the peer accepts the lane's stream.
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time allowed from accept to the end of the TLS handshake.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Initial delay between connection attempts.
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(25);
-/// The longest pause: a peer that comes back is found within half a second.
+/// Maximum delay between connection attempts, so a peer that comes back is found within half a
+/// second.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// A link that lived shorter than this is not redialled at once, lest two nodes spin.
-pub(super) const LINK_LIFE_MIN: Duration = Duration::from_millis(50);
-/// Pings on connections that carry no heartbeats, and how long they may stay unanswered.
+/// A connection that lasted less than this is redialed only after a backoff, to avoid a busy loop.
+pub(super) const CONNECTION_LIFETIME_MIN: Duration = Duration::from_millis(50);
+/// Interval of HTTP/2 pings, which detect dead connections on lanes without heartbeats.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(2);
-/// See [`PING_INTERVAL`].
-pub(super) const PING_PATIENCE: Duration = Duration::from_secs(2);
-/// Changes of liveness that a slow listener may fall behind; it then asks for the present state.
-pub(super) const EVENTS_MAX: usize = 1024;
+/// How long a ping may go unanswered.
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Capacity of the liveness event channel. A subscriber that lags further must query the current
+/// state.
+pub(super) const LIVENESS_EVENTS_MAX: usize = 1024;
 
-const _: () = assert!(PACKET_BYTES_MAX <= QUEUED_BYTES_MAX, "the largest call fits an empty line");
+const _: () =
+    assert!(PACKET_BYTES_MAX <= QUEUED_BYTES_MAX, "the largest call fits in an empty queue");
 const _: () = assert!(BATCH_BYTES_MAX <= WINDOW_BYTES as usize, "a batch fits the window");
 const _: () = assert!(CHUNK_DECODE_MAX <= BULK_WINDOW_BYTES as usize, "a chunk fits its window");

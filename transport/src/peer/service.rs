@@ -1,5 +1,5 @@
-//! The tonic service `synod.peer.v1.Peer`, written by hand: one method per lane and one for
-//! transfers. The path is all that says which lane a stream belongs to.
+//! The hand-written tonic service `synod.peer.v1.Peer`, with one streaming method per lane and one
+//! for bulk transfers. The request path identifies the lane.
 
 use std::{
     convert::Infallible,
@@ -10,7 +10,7 @@ use std::{
 use futures::{Stream, future::BoxFuture};
 use hyper::http;
 use hyper_util::rt::TokioIo;
-use proto::peer::{Batch, BulkAnswer, Chunk};
+use proto::peer::{Batch, BulkResponse, Chunk};
 use tokio_rustls::client::TlsStream;
 use tonic::{
     Request, Response, Status, Streaming,
@@ -23,17 +23,17 @@ use tonic_prost::ProstCodec;
 
 use super::{
     Incarnation, Lane, bulk, code,
-    gate::Gated,
-    inbound::{Exchange, Inbound, WireInfo},
+    inbound::{CallerInfo, InboundState, LaneStream},
     limits::{
         BATCH_DECODE_MAX, BULK_WINDOW_BYTES, CHUNK_DECODE_MAX, FRAME_BYTES_MAX, PING_INTERVAL,
-        PING_PATIENCE, WINDOW_BYTES,
+        PING_TIMEOUT, WINDOW_BYTES,
     },
+    partition::GatedStream,
 };
 
-const TRANSFER: &str = "/synod.peer.v1.Peer/Transfer";
+const TRANSFER_PATH: &str = "/synod.peer.v1.Peer/Transfer";
 
-fn path(lane: Lane) -> &'static str {
+fn lane_path(lane: Lane) -> &'static str {
     match lane {
         Lane::Raft => "/synod.peer.v1.Peer/Raft",
         Lane::Forward => "/synod.peer.v1.Peer/Forward",
@@ -41,17 +41,18 @@ fn path(lane: Lane) -> &'static str {
     }
 }
 
-// ---- dialling end ----
+// ---- client side ----
 
-/// Speaks h2 on a connection whose other end has shown its certificate.
-pub(super) async fn channel(
-    tls: TlsStream<Gated>,
+/// Starts HTTP/2 on an established TLS connection.
+pub(super) async fn open_channel(
+    tls: TlsStream<GatedStream>,
     lane: Lane,
 ) -> Result<Channel, tonic::transport::Error> {
     let window = if lane == Lane::Bulk { BULK_WINDOW_BYTES } else { WINDOW_BYTES };
     let mut once = Some(TokioIo::new(tls));
     let connector = tower::service_fn(move |_| {
-        let io = once.take().ok_or_else(|| std::io::Error::other("a link is dialled once"));
+        let io =
+            once.take().ok_or_else(|| std::io::Error::other("a peer channel cannot reconnect"));
         async move { io }
     });
     Endpoint::from_static("http://peer.synod")
@@ -59,57 +60,58 @@ pub(super) async fn channel(
         .initial_connection_window_size(window * 2)
         .max_frame_size(FRAME_BYTES_MAX)
         .http2_keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_PATIENCE)
+        .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .connect_with_connector(connector)
         .await
 }
 
-/// Opens the stream of a lane in the name of `own`; returns when the peer has accepted it, and which run of it that is.
-pub(super) async fn exchange(
+/// Opens a lane's stream, sending this node's incarnation. Once the peer accepts, returns the
+/// response stream and the peer's incarnation.
+pub(super) async fn open_lane(
     channel: Channel,
     lane: Lane,
-    own: Option<Incarnation>,
+    own_incarnation: Option<Incarnation>,
     requests: impl Stream<Item = Batch> + Send + 'static,
 ) -> Result<(Streaming<Batch>, Option<Incarnation>), Status> {
     let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(BATCH_DECODE_MAX);
     grpc.ready().await.map_err(|e| Status::from_error(Box::new(e)))?;
     let codec = ProstCodec::<Batch, Batch>::default();
-    let path = PathAndQuery::from_static(path(lane));
+    let path = PathAndQuery::from_static(lane_path(lane));
     let mut request = Request::new(requests);
-    if let Some(own) = own {
-        own.show(request.metadata_mut());
+    if let Some(own_incarnation) = own_incarnation {
+        own_incarnation.write_header(request.metadata_mut());
     }
-    let answers = grpc.streaming(request, path, codec).await?;
-    let shown = Incarnation::shown(answers.metadata());
-    Ok((answers.into_inner(), shown))
+    let response = grpc.streaming(request, path, codec).await?;
+    let peer_incarnation = Incarnation::from_header(response.metadata());
+    Ok((response.into_inner(), peer_incarnation))
 }
 
-/// Sends the chunks of a transfer and waits for the answer.
+/// Sends the chunks of a transfer and waits for the response.
 pub(super) async fn transfer(
     channel: Channel,
     chunks: impl Stream<Item = Chunk> + Send + 'static,
-) -> Result<BulkAnswer, Status> {
+) -> Result<BulkResponse, Status> {
     let mut grpc = tonic::client::Grpc::new(channel);
     grpc.ready().await.map_err(|e| Status::from_error(Box::new(e)))?;
-    let codec = ProstCodec::<Chunk, BulkAnswer>::default();
-    let path = PathAndQuery::from_static(TRANSFER);
+    let codec = ProstCodec::<Chunk, BulkResponse>::default();
+    let path = PathAndQuery::from_static(TRANSFER_PATH);
     Ok(grpc.client_streaming(Request::new(chunks), path, codec).await?.into_inner())
 }
 
-// ---- listening end ----
+// ---- server side ----
 
 /// The service that tonic serves on every accepted connection.
 #[derive(Clone)]
-pub(super) struct Service {
-    pub(super) inbound: Arc<Inbound>,
+pub(super) struct PeerService {
+    pub(super) inbound: Arc<InboundState>,
 }
 
-impl NamedService for Service {
+impl NamedService for PeerService {
     const NAME: &'static str = "synod.peer.v1.Peer";
 }
 
-impl tower::Service<http::Request<Body>> for Service {
+impl tower::Service<http::Request<Body>> for PeerService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -119,85 +121,90 @@ impl tower::Service<http::Request<Body>> for Service {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if request.extensions().get::<WireInfo>().is_some_and(|wire| wire.peer.former) {
+        if request.extensions().get::<CallerInfo>().is_some_and(|info| info.peer.is_removed) {
             return Box::pin(async { Ok(Status::permission_denied(code::REMOVED).into_http()) });
         }
         let inbound = self.inbound.clone();
-        let asked = request.uri().path();
-        if asked == TRANSFER {
+        let request_path = request.uri().path();
+        if request_path == TRANSFER_PATH {
             return Box::pin(async move {
-                let codec = ProstCodec::<BulkAnswer, Chunk>::default();
+                let codec = ProstCodec::<BulkResponse, Chunk>::default();
                 let mut grpc =
                     tonic::server::Grpc::new(codec).max_decoding_message_size(CHUNK_DECODE_MAX);
                 Ok(grpc.client_streaming(TransferMethod { inbound }, request).await)
             });
         }
-        let Some(lane) = Lane::ALL.into_iter().find(|lane| path(*lane) == asked) else {
+        let Some(lane) = Lane::ALL.into_iter().find(|lane| lane_path(*lane) == request_path) else {
             return Box::pin(async { Ok(Status::unimplemented("no such lane").into_http()) });
         };
         Box::pin(async move {
             let codec = ProstCodec::<Batch, Batch>::default();
             let mut grpc =
                 tonic::server::Grpc::new(codec).max_decoding_message_size(BATCH_DECODE_MAX);
-            Ok(grpc.streaming(ExchangeMethod { inbound, lane }, request).await)
+            Ok(grpc.streaming(LaneMethod { inbound, lane }, request).await)
         })
     }
 }
 
-/// Whose connection a request came on. Set when the connection was accepted.
-fn caller<T>(request: &Request<T>) -> WireInfo {
-    let info = request.extensions().get::<WireInfo>();
+/// Returns the peer that was authenticated when the request's connection was accepted.
+fn caller<T>(request: &Request<T>) -> CallerInfo {
+    let info = request.extensions().get::<CallerInfo>();
     info.expect("every connection handed to tonic carries its peer").clone()
 }
 
-struct ExchangeMethod {
-    inbound: Arc<Inbound>,
+struct LaneMethod {
+    inbound: Arc<InboundState>,
     lane: Lane,
 }
 
-impl StreamingService<Batch> for ExchangeMethod {
+impl StreamingService<Batch> for LaneMethod {
     type Response = Batch;
-    type ResponseStream = Exchange;
-    type Future = std::future::Ready<Result<Response<Exchange>, Status>>;
+    type ResponseStream = LaneStream;
+    type Future = std::future::Ready<Result<Response<LaneStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Batch>>) -> Self::Future {
-        std::future::ready(self.begin(request))
+        std::future::ready(self.open_stream(request))
     }
 }
 
-impl ExchangeMethod {
-    fn begin(&self, request: Request<Streaming<Batch>>) -> Result<Response<Exchange>, Status> {
+impl LaneMethod {
+    fn open_stream(
+        &self,
+        request: Request<Streaming<Batch>>,
+    ) -> Result<Response<LaneStream>, Status> {
         let (peer, lane) = (caller(&request).peer, self.lane);
-        let run = peer.admit(Incarnation::shown(request.metadata())).map_err(|doubt| {
+        let incarnation_id = peer
+            .admit_incarnation(Incarnation::from_header(request.metadata()))
+            .map_err(|error| {
             if lane == Lane::Raft {
-                tracing::warn!(peer = peer.node, ?doubt, "refused whoever speaks for a peer");
+                tracing::warn!(peer = peer.node, ?error, "rejected a peer's incarnation");
             }
-            Status::permission_denied(doubt.code())
+            Status::permission_denied(error.code())
         })?;
         let requests = request.into_inner();
-        let exchange = Exchange::new(self.inbound.clone(), peer, lane, run, requests);
-        let mut answers = Response::new(exchange);
-        if let Some(own) = self.inbound.incarnation {
-            own.show(answers.metadata_mut());
+        let stream = LaneStream::new(self.inbound.clone(), peer, lane, incarnation_id, requests);
+        let mut response = Response::new(stream);
+        if let Some(own_incarnation) = self.inbound.incarnation {
+            own_incarnation.write_header(response.metadata_mut());
         }
-        Ok(answers)
+        Ok(response)
     }
 }
 
 struct TransferMethod {
-    inbound: Arc<Inbound>,
+    inbound: Arc<InboundState>,
 }
 
 impl ClientStreamingService<Chunk> for TransferMethod {
-    type Response = BulkAnswer;
-    type Future = BoxFuture<'static, Result<Response<BulkAnswer>, Status>>;
+    type Response = BulkResponse;
+    type Future = BoxFuture<'static, Result<Response<BulkResponse>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Chunk>>) -> Self::Future {
         let peer = caller(&request).peer;
         let handler = self.inbound.handler.clone();
         Box::pin(async move {
-            let answer = bulk::receive(handler, peer, request.into_inner()).await;
-            Ok(Response::new(answer))
+            let response = bulk::receive(handler, peer, request.into_inner()).await;
+            Ok(Response::new(response))
         })
     }
 }

@@ -1,4 +1,7 @@
-<!-- The whole page: who is not signed in signs in; everybody else has a list and a conversation, beside each other where there is room. -->
+<!--
+  Root component: the sign-in form, or the conversation list and the open conversation, side by side
+  on wide screens.
+-->
 <script lang="ts">
   import type { Chat } from './chat.svelte'
   import Sidebar from './Sidebar.svelte'
@@ -14,14 +17,14 @@
 {#if chat.me}
   <main class="page" class:reading={chat.open}>
     <Sidebar {chat} />
-    <div class="said">
+    <div class="content">
       {#if chat.open}
         {#key chat.open.id}<Thread {chat} conversation={chat.open} />{/key}
       {:else}
         <div class="empty">
           <img src="/icon.svg" alt="" width="56" height="56" />
           <h1>Hello, {chat.me}</h1>
-          <p class="soft">Choose a conversation, or begin one.</p>
+          <p class="soft">Choose a conversation, or start one.</p>
         </div>
       {/if}
     </div>
@@ -29,16 +32,16 @@
 {:else}
   {#key chat.owner}<SignIn {chat} />{/key}
 {/if}
-<p class="heard" role="status">{chat.announcement}</p>
+<p class="sr-only" role="status">{chat.announcement}</p>
 
 <style>
   .page { display: grid; grid-template-columns: minmax(17rem, 23rem) 1fr; height: 100dvh; }
-  .said { min-width: 0; min-height: 0; display: grid; background: var(--paper); }
+  .content { min-width: 0; min-height: 0; display: grid; background: var(--paper); }
   .empty { place-self: center; text-align: center; display: grid; justify-items: center; gap: 0.4rem; padding: 2rem; }
   h1 { font-size: 1.4rem; margin-top: 0.6rem; }
   @media (max-width: 44rem) {
     .page { grid-template-columns: 1fr; }
-    .page:not(.reading) .said { display: none; }
+    .page:not(.reading) .content { display: none; }
     .page.reading :global(.sidebar) { display: none; }
   }
 </style>

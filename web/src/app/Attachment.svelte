@@ -1,35 +1,38 @@
-<!-- A file of a message. Its bytes need a token, so they are fetched and shown from memory; other addresses are links and load nothing. -->
+<!--
+  An attachment. Assets need a token, so they are fetched and shown from memory. Other URIs are
+  rendered as links and load nothing.
+-->
 <script lang="ts">
   import type { Chat } from './chat.svelte'
   import Icon from './Icon.svelte'
-  import { fileOf, sizeOf } from './words'
+  import { fileMetadata, formatSize } from './format'
 
   const { chat, uri }: { chat: Chat; uri: string } = $props()
-  /** Larger files are fetched only when somebody wants them. */
+  /** Larger files are fetched only on request. */
   const SHOWN_BYTES_MAX = 12 << 20
-  const own = $derived(/^(\/v1\.0)?\/asset\/[0-9a-f]{32}/.test(uri))
-  const file = $derived(fileOf(uri))
-  const shown = $derived(own && /^(image|video|audio)\//.test(file.type) && file.type !== 'image/svg+xml' && file.size <= SHOWN_BYTES_MAX)
-  const secure = $derived(/^https?:\/\//.test(uri) && URL.canParse(uri))
+  const isAsset = $derived(/^(\/v1\.0)?\/asset\/[0-9a-f]{32}($|[?#])/.test(uri))
+  const file = $derived(fileMetadata(uri))
+  const shown = $derived(isAsset && /^(image|video|audio)\//.test(file.type) && file.type !== 'image/svg+xml' && file.size <= SHOWN_BYTES_MAX)
+  const isHttpUrl = $derived(/^https?:\/\//.test(uri) && URL.canParse(uri))
   let url = $state('')
   let problem = $state('')
 
   $effect(() => {
     if (!shown) return
-    let made = ''
-    let over = false
+    let objectUrl = ''
+    let cancelled = false
     void chat.attempt(async () => {
       const blob = await chat.client.file(uri)
-      if (over) return
-      made = URL.createObjectURL(blob.slice(0, blob.size, file.type))
-      url = made
-    }).then((went) => { problem = went })
-    return () => { over = true; URL.revokeObjectURL(made) }
+      if (cancelled) return
+      objectUrl = URL.createObjectURL(blob.slice(0, blob.size, file.type))
+      url = objectUrl
+    }).then((failure) => { problem = failure })
+    return () => { cancelled = true; URL.revokeObjectURL(objectUrl) }
   })
 
   async function save() {
     problem = await chat.attempt(async () => {
-      // Only ever saved, never opened: what it claims to be does not matter.
+      // Always downloaded, never opened, so the claimed type does not matter.
       const saved = URL.createObjectURL((await chat.client.file(uri)).slice(0, undefined, 'application/octet-stream'))
       Object.assign(document.createElement('a'), { href: saved, download: file.name }).click()
       setTimeout(() => URL.revokeObjectURL(saved), 60_000)
@@ -44,10 +47,10 @@
     {:else if file.type.startsWith('video/')}<!-- svelte-ignore a11y_media_has_caption (people send what they have) --><video src={url} controls aria-label={file.name}></video>
     {:else}<audio src={url} controls aria-label={file.name}></audio>{/if}
   </div>
-{:else if own}
-  <button class="file" onclick={save}><Icon name="file" /> <span class="cut">{file.name}</span> {#if file.size > 0}<span class="small soft">{sizeOf(file.size)}</span>{/if}</button>
+{:else if isAsset}
+  <button class="file" onclick={save}><Icon name="file" /> <span class="cut">{file.name}</span> {#if file.size > 0}<span class="small soft">{formatSize(file.size)}</span>{/if}</button>
   {#if problem}<p class="small problem">{problem}</p>{/if}
-{:else if secure}
+{:else if isHttpUrl}
   <a href={uri} target="_blank" rel="noopener noreferrer">{uri}</a>
 {:else}
   <p class="soft">{uri}</p>

@@ -1,4 +1,4 @@
-<!-- Somebody's letter in a colour of their own, and whether they are there. -->
+<!-- An initial on a colour derived from the name, with an online indicator. -->
 <script lang="ts">
   const { name, group = false, online = false }: { name: string; group?: boolean; online?: boolean } = $props()
   const hue = $derived([...name].reduce((sum, char) => (sum * 31 + char.codePointAt(0)!) % 6, 7))

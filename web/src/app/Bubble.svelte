@@ -1,43 +1,43 @@
-<!-- One message: what it says, how far it has got, and what can be done with it. Everything that came from somebody is text. -->
+<!-- One message with its delivery state and actions. User content is always rendered as text. -->
 <script lang="ts">
   import { tick } from 'svelte'
   import type { Conversation, Message } from '../client'
   import Attachment from './Attachment.svelte'
   import type { Chat } from './chat.svelte'
   import Icon from './Icon.svelte'
-  import Said from './Said.svelte'
-  import type { Item } from './timeline'
-  import { exactly, piecesOf, sayProblem, sizeOf, timeOf, wordsOf } from './words'
+  import MessagePreview from './MessagePreview.svelte'
+  import type { TimelineItem } from './timeline'
+  import { formatDateTime, splitLinks, formatProblem, formatSize, formatTime, messageSummary } from './format'
 
   interface Props {
-    chat: Chat; conversation: Conversation; item: Extract<Item, { kind: 'message' | 'waiting' }>
+    chat: Chat; conversation: Conversation; item: Extract<TimelineItem, { kind: 'message' | 'waiting' }>
     reply: (message: Message) => void; edit: (message: Message) => void
   }
   const { chat, conversation, item, reply, edit }: Props = $props()
   const REACTIONS = ['👍', '❤️', '😂', '😮', '😢', '🙏']
-  const WORDS = { queued: 'Waiting for a connection', sending: 'Sending', sent: 'Sent', delivered: 'Delivered', read: 'Read', failed: 'Not sent' }
+  const STATE_LABELS = { queued: 'Waiting for a connection', sending: 'Sending', sent: 'Sent', delivered: 'Delivered', read: 'Read', failed: 'Not sent' }
 
-  /** Why an encrypted message is not here to be read. */
-  const CLOSED: Record<string, string> = {
+  /** Explanations for unreadable encrypted messages. */
+  const UNREADABLE_REASONS: Record<string, string> = {
     before: 'Encrypted before this browser had the keys. Your other devices may have it.',
-    gone: 'The keys for this message are gone.',
-    forged: 'This is not what its sender encrypted, and is not shown.',
-    clear: 'This was not encrypted as it should be, and is not shown.',
+    gone: 'The keys for this message are no longer available.',
+    forged: 'This message failed verification and is hidden.',
+    clear: 'This message should have been encrypted and is hidden.',
   }
 
   let open = $state(false)
   let more: HTMLButtonElement | undefined = $state()
   let tools: HTMLElement | undefined = $state()
-  const placed = $derived(item.kind === 'message' ? item.message : undefined)
+  const stored = $derived(item.kind === 'message' ? item.message : undefined)
   const outgoing = $derived(item.kind === 'waiting' ? item.message : undefined)
   const own = $derived(item.kind === 'waiting' || item.own)
-  const gone = $derived(placed?.deleted ?? false)
-  const closed = $derived(CLOSED[placed?.seal ?? ''])
+  const deleted = $derived(stored?.deleted ?? false)
+  const unreadable = $derived(UNREADABLE_REASONS[stored?.seal ?? ''])
   const follows = $derived(item.kind === 'message' && item.follows)
   const reactions = $derived.by(() => {
-    const sums = new Map<string, string[]>()
-    for (const { user, text } of placed?.reactions ?? []) sums.set(text, [...(sums.get(text) ?? []), user])
-    return [...sums]
+    const usersByReaction = new Map<string, string[]>()
+    for (const { user, text } of stored?.reactions ?? []) usersByReaction.set(text, [...(usersByReaction.get(text) ?? []), user])
+    return [...usersByReaction]
   })
 
   async function toggle() {
@@ -47,48 +47,48 @@
     else more?.focus()
   }
   function change(kind: 'delete' | 'react', text = '') {
-    if (placed) void chat.client.change(conversation.id, placed.seq, kind, text)
+    if (stored) void chat.client.changeMessage(conversation.id, stored.seq, kind, text)
     open = false
     more?.focus()
   }
   function react(text: string) {
-    const mine = placed?.reactions.find((reaction) => reaction.user === chat.me)?.text
+    const mine = stored?.reactions.find((reaction) => reaction.user === chat.me)?.text
     change('react', mine === text ? '' : text)
   }
 </script>
 
-<article class:own class:follows data-state={item.state} id={placed && `message-${placed.seq}`} tabindex="-1">
+<article class:own class:follows data-state={item.state} id={stored && `message-${stored.seq}`} tabindex="-1">
   <div class="bubble">
-    {#if !own && !follows && conversation.peer.kind === 'group'}<p class="sender small"><bdi>{placed?.sender}</bdi></p>{/if}
-    {#if item.message.replyTo > 0 && !gone}
+    {#if !own && !follows && conversation.peer.kind === 'group'}<p class="sender small"><bdi>{stored?.sender}</bdi></p>{/if}
+    {#if item.message.replyTo > 0 && !deleted}
       <button class="quote small" onclick={() => chat.seek({ conversation: conversation.id, seq: item.message.replyTo })}>
-        {#if item.answered}<Said who={item.answered.sender} what={wordsOf(item.answered)} />{:else}An earlier message{/if}
+        {#if item.repliedTo}<MessagePreview who={item.repliedTo.sender} what={messageSummary(item.repliedTo)} />{:else}An earlier message{/if}
       </button>
     {/if}
-    {#if gone}
+    {#if deleted}
       <p class="soft">Message deleted</p>
-    {:else if closed}
-      <p class="soft sealed"><Icon name="lock" size={16} /> {closed}</p>
+    {:else if unreadable}
+      <p class="soft sealed"><Icon name="lock" size={16} /> {unreadable}</p>
     {:else}
-      {#each placed?.uris ?? [] as uri (uri)}<Attachment {chat} {uri} />{/each}
+      {#each stored?.uris ?? [] as uri, at (`${at} ${uri}`)}<Attachment {chat} {uri} />{/each}
       {#each outgoing?.files ?? [] as file, at (at)}
-        <p class="file"><Icon name="file" /> <span class="cut">{file.name}</span> <span class="small soft">{sizeOf(file.size)}</span></p>
+        <p class="file"><Icon name="file" /> <span class="cut">{file.name}</span> <span class="small soft">{formatSize(file.size)}</span></p>
       {/each}
       {#if outgoing?.files.some((file) => !file.uri) && !outgoing.failed}
         <progress value={chat.progress.get(outgoing.id) ?? 0} aria-label="Upload"></progress>
       {/if}
       {#if item.message.text}
-        <p class="text" dir="auto">{#each piecesOf(item.message.text) as piece, at (at)}{#if piece.href}<a href={piece.href} target="_blank" rel="noopener noreferrer">{piece.text}</a>{:else}{piece.text}{/if}{/each}</p>
+        <p class="text" dir="auto">{#each splitLinks(item.message.text) as piece, at (at)}{#if piece.href}<a href={piece.href} target="_blank" rel="noopener noreferrer">{piece.text}</a>{:else}{piece.text}{/if}{/each}</p>
       {/if}
     {/if}
     <p class="foot small soft">
-      {#if placed && placed.edits > 0 && !gone}<span>edited</span>{/if}
-      <time datetime={new Date(item.message.at).toISOString()} title={exactly(item.message.at)}>{timeOf(item.message.at)}</time>
-      {#if item.state}<span class="state {item.state}" title={WORDS[item.state]}><Icon name={item.state} size={16} /><span class="heard">{WORDS[item.state]}</span></span>{/if}
+      {#if stored && stored.edits > 0 && !deleted}<span>edited</span>{/if}
+      <time datetime={new Date(item.message.at).toISOString()} title={formatDateTime(item.message.at)}>{formatTime(item.message.at)}</time>
+      {#if item.state}<span class="state {item.state}" title={STATE_LABELS[item.state]}><Icon name={item.state} size={16} /><span class="sr-only">{STATE_LABELS[item.state]}</span></span>{/if}
     </p>
   </div>
 
-  {#if placed && !gone && !conversation.left}
+  {#if stored && !deleted && !conversation.left}
     <button class="icon more" bind:this={more} onclick={toggle} aria-expanded={open} aria-label="Actions for this message"><Icon name="more" size={18} /></button>
   {/if}
   {#if reactions.length > 0}
@@ -98,19 +98,19 @@
       {/each}
     </div>
   {/if}
-  {#if open && placed}
+  {#if open && stored}
     <div class="tools" bind:this={tools} role="toolbar" tabindex="-1" aria-label="Actions" onkeydown={(event) => { if (event.key === 'Escape') void toggle() }}>
       {#if !conversation.encrypted}
         {#each REACTIONS as text (text)}<button onclick={() => react(text)} aria-label="React with {text}">{text}</button>{/each}
       {/if}
-      <button onclick={() => { open = false; reply(placed) }}>Reply</button>
-      {#if own && placed.text && !conversation.encrypted}<button onclick={() => { open = false; edit(placed) }}>Edit</button>{/if}
+      <button onclick={() => { open = false; reply(stored) }}>Reply</button>
+      {#if own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>Edit</button>{/if}
       {#if own}<button class="bad" onclick={() => change('delete')}>Delete for everybody</button>{/if}
     </div>
   {/if}
   {#if outgoing?.failed}
     <div class="tools" role="alert">
-      <span class="problem small">{sayProblem(outgoing.failed)}</span>
+      <span class="problem small">{formatProblem(outgoing.failed)}</span>
       <button onclick={() => chat.client.retry(outgoing.id)}>Try again</button>
       <button class="bad" onclick={() => chat.client.discard(outgoing.id)}>Discard</button>
     </div>
@@ -128,6 +128,8 @@
   .own .more { grid-column: 2; grid-row: 1; }
   .own .reactions, .own .tools { justify-self: end; }
   .sender { font-weight: 600; color: var(--accent); }
+  /* Stacked combining marks must not paint over other messages. */
+  .text, .reactions button { overflow: clip; overflow-clip-margin: 0.25rem; }
   .text { white-space: pre-wrap; }
   .sealed, .file { display: flex; align-items: center; gap: 0.4rem; }
   article:focus-visible { outline: none; }
@@ -146,7 +148,7 @@
   .reactions button[aria-pressed='true'] { border-color: var(--accent); background: var(--own); }
   .tools:has(button + button) { padding: 0.25rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); }
   .tools .problem { padding: 0 0.5rem; }
-  /* What is sent at once cannot be taken back: nothing moves for that moment. */
+  /* Delay the button, so that the layout does not shift for messages that are sent immediately. */
   .late { animation: late 0s 1.5s backwards; }
   @keyframes late { from { height: 0; margin: 0; overflow: hidden; visibility: hidden; } }
 </style>

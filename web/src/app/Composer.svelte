@@ -1,29 +1,31 @@
-<!-- Where one writes. What is written stays, through reloads and lost networks; Enter sends, Shift and Enter begin a line. -->
+<!--
+  The message input. Drafts survive reloads and outages. Enter sends; Shift+Enter adds a line.
+-->
 <script lang="ts">
   import { onMount, tick, untrack } from 'svelte'
   import type { Conversation, Message } from '../client'
   import type { Chat } from './chat.svelte'
   import Icon from './Icon.svelte'
-  import { pictureAlone } from './pictures'
-  import Said from './Said.svelte'
-  import { sizeOf, wordsOf } from './words'
+  import { stripPhotoMetadata } from './pictures'
+  import MessagePreview from './MessagePreview.svelte'
+  import { formatSize, messageSummary } from './format'
 
   interface Props { chat: Chat; conversation: Conversation; replying: Message | undefined; editing: Message | undefined; sent: () => void }
   let { chat, conversation, replying = $bindable(), editing = $bindable(), sent }: Props = $props()
-  /** Others are told that somebody writes at most this often; the word holds a little longer. */
+  /** Minimum interval between typing notifications, which stay valid somewhat longer. */
   const TYPING_MS = 3_000
   const TEXT_BYTES_MAX = 64 << 10
   const FILES_MAX = 32
 
   let text = $state(untrack(() => conversation.draft))
-  /** The draft, while a message is edited in its place. */
-  let aside: string | undefined
+  /** The draft, saved while a message is being edited. */
+  let savedDraft: string | undefined
   let files = $state.raw<File[]>([])
   let problem = $state('')
   let area: HTMLTextAreaElement
   let picker: HTMLInputElement
-  let toldAt = 0
-  let keeping: ReturnType<typeof setTimeout> | undefined
+  let typingSentAt = 0
+  let saveTimer: ReturnType<typeof setTimeout> | undefined
   const tooLong = $derived(text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX)
   const empty = $derived(!text.trim() && (files.length === 0 || editing !== undefined))
 
@@ -31,73 +33,73 @@
 
   $effect(() => {
     if (editing) {
-      aside ??= untrack(() => text)
+      savedDraft ??= untrack(() => text)
       text = editing.text
-    } else if (aside !== undefined) {
-      text = aside
-      aside = undefined
+    } else if (savedDraft !== undefined) {
+      text = savedDraft
+      savedDraft = undefined
     }
   })
   onMount(() => {
     if (matchMedia('(hover: hover)').matches) area.focus()
-    return () => { if (keeping) { clearTimeout(keeping); keep() } }
+    return () => { if (saveTimer) { clearTimeout(saveTimer); saveDraft() } }
   })
 
-  function keep() {
-    keeping = undefined
-    void chat.client.store.keepDraft(conversation.id, conversation.peer, aside ?? text)
+  function saveDraft() {
+    saveTimer = undefined
+    void chat.client.store.saveDraft(conversation.id, conversation.peer, savedDraft ?? text)
   }
-  function typed() {
-    clearTimeout(keeping)
-    keeping = setTimeout(keep, 400)
-    if (Date.now() - toldAt < TYPING_MS || editing) return
-    toldAt = Date.now()
-    chat.client.ask({ kind: 'typing', conversation: conversation.id, on: true })
+  function onInput() {
+    clearTimeout(saveTimer)
+    saveTimer = setTimeout(saveDraft, 400)
+    if (Date.now() - typingSentAt < TYPING_MS || editing) return
+    typingSentAt = Date.now()
+    chat.client.request({ kind: 'typing', conversation: conversation.id, on: true })
   }
-  function stop() {
-    if (toldAt > 0) chat.client.ask({ kind: 'typing', conversation: conversation.id, on: false })
-    toldAt = 0
+  function stopTyping() {
+    if (typingSentAt > 0) chat.client.request({ kind: 'typing', conversation: conversation.id, on: false })
+    typingSentAt = 0
   }
 
   async function send(event?: Event) {
     event?.preventDefault()
     if (empty || tooLong) return
-    clearTimeout(keeping)
-    keeping = undefined
-    const [said, answered, edited, attached] = [text.trim(), replying, editing, files]
+    clearTimeout(saveTimer)
+    saveTimer = undefined
+    const [body, repliedTo, edited, attached] = [text.trim(), replying, editing, files]
     text = ''
     problem = ''
     if (!edited) files = []
     cancel()
-    stop()
+    stopTyping()
     try {
-      if (edited) return await chat.client.change(conversation.id, edited.seq, 'edit', said)
-      await chat.client.send(conversation.peer, said, { replyTo: answered?.seq ?? 0, files: attached })
+      if (edited) return await chat.client.changeMessage(conversation.id, edited.seq, 'edit', body)
+      await chat.client.send(conversation.peer, body, { replyTo: repliedTo?.seq ?? 0, files: attached })
       sent()
     } catch (error) {
-      console.error('synod: the store refused', error)
-      problem = 'Not sent: this browser has no room to keep it.'
-      replying = answered
+      console.error('synod: the store write failed', error)
+      problem = 'Not sent: this browser has no storage space left.'
+      replying = repliedTo
       editing = edited
       if (!edited) files = [...attached, ...files]
       await tick()
-      text = edited || !text ? said : `${said}\n${text}`
+      text = edited || !text ? body : `${body}\n${text}`
     }
   }
   function cancel() {
     replying = undefined
     editing = undefined
   }
-  function pressed(event: KeyboardEvent) {
+  function onKeydown(event: KeyboardEvent) {
     if (event.key === 'Enter' && !event.shiftKey && !event.isComposing) void send(event)
     if (event.key === 'Escape') cancel()
   }
   async function add(more: FileList | null | undefined) {
     if (!more || editing) return
-    const added = await Promise.all([...more].map(pictureAlone))
+    const added = await Promise.all([...more].map(stripPhotoMetadata))
     files = [...files, ...added].slice(0, FILES_MAX)
   }
-  function pasted(event: ClipboardEvent) {
+  function onPaste(event: ClipboardEvent) {
     if (event.clipboardData?.files.length) { event.preventDefault(); void add(event.clipboardData.files) }
   }
 </script>
@@ -107,23 +109,23 @@
 <form onsubmit={send}>
   {#if replying || editing}
     <p class="about small">
-      <Said who={editing ? 'Editing' : `Answering ${replying?.sender}`} what={wordsOf((editing ?? replying)!)} />
+      <MessagePreview who={editing ? 'Editing' : `Replying to ${replying?.sender}`} what={messageSummary((editing ?? replying)!)} />
       <button type="button" class="icon" onclick={cancel} aria-label="Cancel"><Icon name="close" size={16} /></button>
     </p>
   {/if}
   {#if files.length > 0}
     <ul class="small">
       {#each files as file, at (file)}
-        <li><Icon name="file" size={16} /> <span class="cut">{file.name}</span> <span class="soft size">{sizeOf(file.size)}</span>
+        <li><Icon name="file" size={16} /> <span class="cut">{file.name}</span> <span class="soft size">{formatSize(file.size)}</span>
           <button type="button" class="icon" onclick={() => { files = files.filter((_, other) => other !== at) }} aria-label="Remove {file.name}"><Icon name="close" size={16} /></button></li>
       {/each}
     </ul>
   {/if}
-  {#if tooLong || problem}<p class="problem small" role="alert">{tooLong ? 'This is longer than one message can be.' : problem}</p>{/if}
+  {#if tooLong || problem}<p class="problem small" role="alert">{tooLong ? 'This message is too long.' : problem}</p>{/if}
   <div class="row">
     <input type="file" multiple hidden bind:this={picker} onchange={async () => { await add(picker.files); picker.value = '' }} />
     <button type="button" class="icon" onclick={() => picker.click()} aria-label="Add pictures or files" disabled={editing !== undefined}><Icon name="clip" /></button>
-    <textarea bind:this={area} bind:value={text} oninput={typed} onkeydown={pressed} onpaste={pasted} onblur={stop} rows="1" dir="auto" placeholder="Write a message" aria-label="Message to {conversation.title}"></textarea>
+    <textarea bind:this={area} bind:value={text} oninput={onInput} onkeydown={onKeydown} onpaste={onPaste} onblur={stopTyping} rows="1" dir="auto" placeholder="Write a message" aria-label="Message to {conversation.title}"></textarea>
     <button class="icon main" disabled={empty || tooLong} aria-label={editing ? 'Save' : 'Send'}><Icon name="send" /></button>
   </div>
 </form>

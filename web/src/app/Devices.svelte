@@ -1,9 +1,9 @@
-<!-- Where this user is signed in, and the way out of each. -->
+<!-- Dialog that lists the user's sessions and signs them out. -->
 <script lang="ts">
   import type { Device } from '../client'
   import type { Chat } from './chat.svelte'
   import Sheet from './Sheet.svelte'
-  import { briefly } from './words'
+  import { formatShortDate } from './format'
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()
   let devices = $state.raw<Device[]>([])
@@ -24,13 +24,13 @@
   <ul>
     {#each devices as device (device.deviceId)}
       <li>
-        <span class="cut"><bdi>{device.deviceName || 'A device'}</bdi><br /><span class="small soft">{device.current ? 'This browser' : `Last seen ${briefly(Date.parse(device.lastSeen))}`}</span></span>
+        <span class="cut"><bdi>{device.deviceName || 'A device'}</bdi><br /><span class="small soft">{device.current ? 'This browser' : `Last seen ${formatShortDate(Date.parse(device.lastSeen))}`}</span></span>
         {#if !device.current}<button class="bad" onclick={() => end(device)} aria-label="Sign out {device.deviceName}">Sign out</button>{/if}
       </li>
     {/each}
   </ul>
   {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-  <p class="small soft">Signing out here removes all messages from this browser{waiting > 0 ? `, also ${waiting} that ${waiting === 1 ? 'was' : 'were'} not sent yet` : ''}. The cluster keeps its own.</p>
+  <p class="small soft">Signing out here removes all messages from this browser{waiting > 0 ? `, also ${waiting} that ${waiting === 1 ? 'was' : 'were'} not sent yet` : ''}. The server keeps its copies.</p>
   <p class="small soft">{chat.online ? `Connected by ${chat.transport === 'webtransport' ? 'WebTransport' : 'WebSocket'}.` : 'Not connected.'}</p>
   <button class="bad" onclick={() => chat.client.signOut()}>Sign out of this browser</button>
 </Sheet>

@@ -1,4 +1,4 @@
-<!-- Who is in a group and what they may do; what the caller may not do is not offered. -->
+<!-- Dialog for a group's members and roles. Offers only the actions that the user may take. -->
 <script lang="ts">
   import type { Conversation, Group, Role } from '../client'
   import type { Chat } from './chat.svelte'
@@ -11,10 +11,10 @@
   let title = $state('')
   let newcomers = $state('')
   let problem = $state('')
-  const mine = $derived<Role>(group?.members.find((member) => member.userId === chat.me)?.role ?? 'member')
-  const leads = $derived(mine !== 'member')
+  const ownRole = $derived<Role>(group?.members.find((member) => member.userId === chat.me)?.role ?? 'member')
+  const canManage = $derived(ownRole !== 'member')
 
-  async function then(call: () => Promise<unknown>) {
+  async function runAndReload(call: () => Promise<unknown>) {
     problem = await chat.attempt(async () => {
       await call()
       group = await rest.group(name)
@@ -27,25 +27,25 @@
   }
   async function add(event: SubmitEvent) {
     event.preventDefault()
-    await then(() => rest.addMembers(name, newcomers.split(/[\s,;]+/).filter(Boolean)))
+    await runAndReload(() => rest.addMembers(name, newcomers.split(/[\s,;]+/).filter(Boolean)))
     if (!problem) newcomers = ''
   }
   async function rename(event: SubmitEvent) {
     event.preventDefault()
-    await then(() => rest.renameGroup(name, title.trim()))
+    await runAndReload(() => rest.renameGroup(name, title.trim()))
   }
-  void then(() => Promise.resolve())
+  void runAndReload(() => Promise.resolve())
 </script>
 
 <Sheet title={conversation.title} {close}>
-  {#if leads}
+  {#if canManage}
     <form onsubmit={rename}>
-      <label class="heard" for="group-name">Name of the group</label>
+      <label class="sr-only" for="group-name">Group name</label>
       <input id="group-name" bind:value={title} maxlength="100" required />
       <button disabled={title.trim() === group?.name}>Rename</button>
     </form>
     <form onsubmit={add}>
-      <label class="heard" for="newcomers">Who joins</label>
+      <label class="sr-only" for="newcomers">New members</label>
       <input id="newcomers" bind:value={newcomers} placeholder="Names" autocapitalize="none" spellcheck="false" required />
       <button>Add</button>
     </form>
@@ -55,13 +55,13 @@
     {#each group?.members ?? [] as { userId, role } (userId)}
       <li>
         <bdi class="cut">{userId === chat.me ? 'You' : userId}</bdi>
-        {#if mine === 'owner' && userId !== chat.me}
-          <select value={role} onchange={(event) => then(() => rest.setRole(name, userId, event.currentTarget.value as Role))} aria-label="Role of {userId}">
+        {#if ownRole === 'owner' && userId !== chat.me}
+          <select value={role} onchange={(event) => runAndReload(() => rest.setRole(name, userId, event.currentTarget.value as Role))} aria-label="Role of {userId}">
             <option value="member">Member</option><option value="admin">Admin</option><option value="owner">Owner</option>
           </select>
         {:else}<span class="small soft">{role}</span>{/if}
-        {#if userId !== chat.me && (mine === 'owner' || (leads && role === 'member'))}
-          <button class="bad" onclick={() => then(() => rest.removeMember(name, userId))} aria-label="Remove {userId}">Remove</button>
+        {#if userId !== chat.me && (ownRole === 'owner' || (canManage && role === 'member'))}
+          <button class="bad" onclick={() => runAndReload(() => rest.removeMember(name, userId))} aria-label="Remove {userId}">Remove</button>
         {/if}
       </li>
     {/each}

@@ -1,4 +1,4 @@
-<!-- The page's few icons, drawn as lines. Whoever uses one says its meaning in words beside it. -->
+<!-- Line icons. They are hidden from screen readers, so callers must supply a text label. -->
 <script lang="ts" module>
   const PATHS = {
     back: 'M15 5l-7 7 7 7',

@@ -1,4 +1,4 @@
-<!-- A dialog over the page: the browser keeps the focus inside and gives it back. -->
+<!-- A modal dialog. The browser traps and restores the focus. -->
 <script lang="ts">
   import type { Snippet } from 'svelte'
   import Icon from './Icon.svelte'

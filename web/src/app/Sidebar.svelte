@@ -1,33 +1,34 @@
-<!-- The list of conversations, what the search finds, and the ways to begin something. -->
+<!-- The conversation list, search results, and buttons for devices and new conversations. -->
 <script lang="ts">
   import type { Conversation, Message } from '../client'
   import Avatar from './Avatar.svelte'
-  import Begin from './Begin.svelte'
+  import NewConversation from './NewConversation.svelte'
+  import Boundary from './Boundary.svelte'
   import type { Chat } from './chat.svelte'
   import Devices from './Devices.svelte'
   import Icon from './Icon.svelte'
-  import Said from './Said.svelte'
-  import { briefly, exactly, wordsOf } from './words'
+  import MessagePreview from './MessagePreview.svelte'
+  import { formatShortDate, formatDateTime, messageSummary } from './format'
 
   const { chat }: { chat: Chat } = $props()
-  let sheet = $state<'begin' | 'devices' | undefined>()
-  let words = $state('')
+  let sheet = $state<'new' | 'devices' | undefined>()
+  let query = $state('')
   let found = $state.raw<Message[] | undefined>()
   let problem = $state('')
-  const names = $derived(chat.conversations.filter((row) => row.title.toLowerCase().includes(words.trim().toLowerCase())))
+  const names = $derived(chat.conversations.filter((row) => row.title.toLowerCase().includes(query.trim().toLowerCase())))
   const waiting = $derived(chat.waiting.filter((message) => !message.failed).length)
 
-  /** The cluster is asked when somebody pauses at typing. */
+  /** Debounced search. */
   $effect(() => {
-    const asked = words.trim()
+    const term = query.trim()
     found = undefined
     problem = ''
-    if (asked.length < 2) return
+    if (term.length < 2) return
     const timer = setTimeout(async () => {
       const result = { found: [] as Message[] }
-      const went = await chat.attempt(async () => { result.found = await chat.client.rest.search(asked) })
-      if (asked !== words.trim()) return
-      problem = went
+      const failure = await chat.attempt(async () => { result.found = await chat.client.rest.search(term) })
+      if (term !== query.trim()) return
+      problem = failure
       found = result.found
     }, 300)
     return () => clearTimeout(timer)
@@ -38,7 +39,7 @@
     if (next) return { who: 'You', what: next.text || next.files[0]?.name || '' }
     if (!newest) return { what: 'No messages yet' }
     const who = newest.sender === chat.me ? 'You' : peer.kind === 'group' ? newest.sender : ''
-    return { who, what: wordsOf(newest) }
+    return { who, what: messageSummary(newest) }
   }
 
   function titleOf(message: Message): string {
@@ -50,31 +51,33 @@
   <header>
     <h1 class="cut">{chat.me}</h1>
     <button class="icon" onclick={() => { sheet = 'devices' }} aria-label="Devices and sign out"><Icon name="gear" /></button>
-    <button class="icon" onclick={() => { sheet = 'begin' }} aria-label="New conversation"><Icon name="plus" /></button>
+    <button class="icon" onclick={() => { sheet = 'new' }} aria-label="New conversation"><Icon name="plus" /></button>
   </header>
-  {#if chat.away}
+  {#if chat.showOffline}
     <p class="away" role="status">
       Offline{waiting > 0 ? `, ${waiting} waiting` : ''}
-      <button onclick={() => chat.client.ask({ kind: 'hurry' })}>Try now</button>
+      <button onclick={() => chat.client.request({ kind: 'retryNow' })}>Try now</button>
     </p>
   {/if}
-  <input type="search" bind:value={words} placeholder="Search" aria-label="Search names and messages" />
+  <input type="search" bind:value={query} placeholder="Search" aria-label="Search names and messages" />
   <div class="scroll">
     <ul>
       {#each names as row (row.id)}
         <li>
-          <a href="#{row.peer.kind === 'group' ? '+' : '@'}{encodeURIComponent(row.peer.name)}" aria-current={chat.open?.id === row.id ? 'page' : undefined}>
-            <Avatar name={row.title} group={row.peer.kind === 'group'} online={chat.online && chat.presence.get(row.peer.name)?.online} />
-            <span class="cut title" class:unread={row.unread > 0}><bdi>{row.title}</bdi></span>
-            <time class="small soft" datetime={new Date(row.at).toISOString()}>{briefly(row.at)}</time>
-            <span class="small soft preview">
-              {#if chat.typing.get(row.id)}<em>writing…</em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft"><Said who="Draft" what={row.draft} /></span>{:else}<Said {...preview(row)} />{/if}
-            </span>
-            {#if row.unread > 0}<span class="count"><span aria-hidden="true">{row.unread > 99 ? '99+' : row.unread}</span><span class="heard">{row.unread} unread</span></span>{/if}
-          </a>
+          <Boundary what="conversation">
+            <a href="#{row.peer.kind === 'group' ? '+' : '@'}{encodeURIComponent(row.peer.name)}" aria-current={chat.open?.id === row.id ? 'page' : undefined}>
+              <Avatar name={row.title} group={row.peer.kind === 'group'} online={chat.online && chat.presence.get(row.peer.name)?.online} />
+              <span class="cut title" class:unread={row.unread > 0}><bdi>{row.title}</bdi></span>
+              <time class="small soft" datetime={new Date(row.at).toISOString()}>{formatShortDate(row.at)}</time>
+              <span class="small soft preview">
+                {#if chat.typing.get(row.id)}<em>typing…</em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft"><MessagePreview who="Draft" what={row.draft} /></span>{:else}<MessagePreview {...preview(row)} />{/if}
+              </span>
+              {#if row.unread > 0}<span class="count"><span aria-hidden="true">{row.unread > 99 ? '99+' : row.unread}</span><span class="sr-only">{row.unread} unread</span></span>{/if}
+            </a>
+          </Boundary>
         </li>
       {:else}
-        {#if !words}<li class="none soft">No conversations yet. <button class="main" onclick={() => { sheet = 'begin' }}>Begin one</button></li>{/if}
+        {#if !query}<li class="none soft">No conversations yet. <button class="main" onclick={() => { sheet = 'new' }}>Start one</button></li>{/if}
       {/each}
     </ul>
     {#if found}
@@ -82,18 +85,20 @@
       <ul>
         {#each found as message (`${message.conversation} ${message.seq}`)}
           <li>
-            <button class="found" onclick={() => chat.seek(message)} title={exactly(message.at)}>
-              <span class="cut"><bdi>{titleOf(message)}</bdi> <span class="small soft">{briefly(message.at)}</span></span>
-              <span class="small soft"><Said who={message.sender === chat.me ? 'You' : message.sender} what={message.text} /></span>
-            </button>
+            <Boundary what="message">
+              <button class="found" onclick={() => chat.seek(message)} title={formatDateTime(message.at)}>
+                <span class="cut"><bdi>{titleOf(message)}</bdi> <span class="small soft">{formatShortDate(message.at)}</span></span>
+                <span class="small soft"><MessagePreview who={message.sender === chat.me ? 'You' : message.sender} what={message.text} /></span>
+              </button>
+            </Boundary>
           </li>
-        {:else}<li class="none soft small">{problem || 'No message has these words.'}</li>{/each}
-        {#if chat.conversations.some((row) => row.encrypted)}<li class="none soft small">What is said encrypted is not searched.</li>{/if}
+        {:else}<li class="none soft small">{problem || 'No messages found.'}</li>{/each}
+        {#if chat.conversations.some((row) => row.encrypted)}<li class="none soft small">Encrypted messages are not searched.</li>{/if}
       </ul>
     {/if}
   </div>
 </nav>
-{#if sheet === 'begin'}<Begin {chat} close={() => { sheet = undefined }} />{/if}
+{#if sheet === 'new'}<NewConversation {chat} close={() => { sheet = undefined }} />{/if}
 {#if sheet === 'devices'}<Devices {chat} close={() => { sheet = undefined }} />{/if}
 
 <style>

@@ -1,24 +1,24 @@
-<!-- The way in: one form for those who have an account and those who want one. -->
+<!-- The form for signing in and registering. -->
 <script lang="ts">
   import { untrack } from 'svelte'
   import type { Chat } from './chat.svelte'
 
   const { chat }: { chat: Chat } = $props()
-  let making = $state(false)
+  let registering = $state(false)
   let user = $state(untrack(() => chat.owner))
   let password = $state('')
   let problem = $state('')
   let busy = $state(false)
 
-  async function enter(event: SubmitEvent) {
+  async function submit(event: SubmitEvent) {
     event.preventDefault()
     busy = true
     const { client } = chat
-    problem = await chat.attempt(() => (making ? client.register(user, password, device()) : client.signIn(user, password, device())))
+    problem = await chat.attempt(() => (registering ? client.register(user, password, device()) : client.signIn(user, password, device())))
     busy = false
   }
 
-  /** What the list of sessions calls this browser. */
+  /** Returns this browser's name for the session list. */
   function device(): string {
     const browser = /(Firefox|Edg|OPR|Chrome|Safari)\//.exec(navigator.userAgent)?.[1] ?? 'Browser'
     const system = /(Android|iPhone|iPad|Windows|Mac OS X|Linux)/.exec(navigator.userAgent)?.[1] ?? ''
@@ -27,21 +27,21 @@
 </script>
 
 <main>
-  <form onsubmit={enter}>
+  <form onsubmit={submit}>
     <img src="/icon.svg" alt="" width="56" height="56" />
-    <h1>{making ? 'Create an account' : 'Sign in to Synod'}</h1>
-    {#if chat.owner && !making}
-      <p class="soft" role="status">You were signed out. What {chat.owner} wrote here is kept until somebody else signs in.</p>
+    <h1>{registering ? 'Create an account' : 'Sign in to Synod'}</h1>
+    {#if chat.owner && !registering}
+      <p class="soft" role="status">You were signed out. The messages of {chat.owner} stay in this browser until another user signs in.</p>
     {/if}
     <label>Name
       <input bind:value={user} name="username" autocomplete="username" autocapitalize="none" spellcheck="false" required maxlength="64" pattern={'[A-Za-z0-9._=+\\/\\-]+'} title="Letters, digits and . _ - = + /" />
     </label>
     <label>Password
-      <input bind:value={password} name="password" type="password" autocomplete={making ? 'new-password' : 'current-password'} required minlength={making ? 8 : 1} />
+      <input bind:value={password} name="password" type="password" autocomplete={registering ? 'new-password' : 'current-password'} required minlength={registering ? 8 : 1} />
     </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-    <button class="main" disabled={busy}>{making ? 'Create account' : 'Sign in'}</button>
-    <button type="button" onclick={() => { making = !making; problem = '' }}>{making ? 'I have an account' : 'Create an account'}</button>
+    <button class="main" disabled={busy}>{registering ? 'Create account' : 'Sign in'}</button>
+    <button type="button" onclick={() => { registering = !registering; problem = '' }}>{registering ? 'I have an account' : 'Create an account'}</button>
   </form>
 </main>
 

@@ -1,93 +1,93 @@
-<!-- One conversation: who it is with, what was said, and the place to write. -->
+<!-- One conversation: header, message log and composer. -->
 <script lang="ts">
   import { untrack } from 'svelte'
   import type { Conversation, Message } from '../client'
   import Avatar from './Avatar.svelte'
+  import Boundary from './Boundary.svelte'
   import Bubble from './Bubble.svelte'
   import type { Chat } from './chat.svelte'
   import Composer from './Composer.svelte'
   import Group from './Group.svelte'
   import Icon from './Icon.svelte'
-  import Lock from './Lock.svelte'
-  import { dayOf, presenceOf } from './words'
+  import Encryption from './Encryption.svelte'
+  import { formatDay, formatPresence } from './format'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
   let log: HTMLElement
   let content: HTMLElement
   let composer = $state<Composer>()!
-  /** The newest message is in view, and stays there when others come. */
-  let below = $state(true)
-  /** On the way down to it, though it has yet to be read. */
-  let falling = false
-  /** Where the log stood when the page put it there, or was told of it. */
-  let stood = 0
+  /** The newest message is in view, and the log follows new ones. */
+  let atBottom = $state(true)
+  /** Scrolling to the newest message, which is not loaded yet. */
+  let scrollingToEnd = false
+  /** The last scroll position that was set or observed. */
+  let lastScrollTop = 0
   let members = $state(false)
   let lock = $state(false)
   let replying = $state.raw<Message | undefined>()
   let editing = $state.raw<Message | undefined>()
 
   const { peer } = $derived(conversation)
-  const writing = $derived(chat.typing.get(conversation.id))
-  const about = $derived(
-    chat.away ? 'No connection' : writing ? (peer.kind === 'group' ? `${writing} is writing…` : 'writing…')
-      : peer.kind === 'group' ? `${conversation.members} members` : chat.online ? presenceOf(chat.presence.get(peer.name)) : '',
+  const typist = $derived(chat.typing.get(conversation.id))
+  const subtitle = $derived(
+    chat.showOffline ? 'No connection' : typist ? (peer.kind === 'group' ? `${typist} is typing…` : 'typing…')
+      : peer.kind === 'group' ? `${conversation.members} members` : chat.online ? formatPresence(chat.presence.get(peer.name)) : '',
   )
 
-  function scrolled() {
-    stood = log.scrollTop
+  function onScroll() {
+    lastScrollTop = log.scrollTop
     const left = log.scrollHeight - log.scrollTop - log.clientHeight
-    falling &&= left < 60
-    below = left < 60 && (chat.atEnd || falling)
-    if (log.scrollTop < log.clientHeight) chat.older()
-    if (left < log.clientHeight) chat.newer()
-    look()
+    scrollingToEnd &&= left < 60
+    atBottom = left < 60 && (chat.atEnd || scrollingToEnd)
+    if (log.scrollTop < log.clientHeight) chat.loadOlder()
+    if (left < log.clientHeight) chat.loadNewer()
+    markReadIfVisible()
   }
-  function look() {
-    if (below && !document.hidden) chat.looked()
+  function markReadIfVisible() {
+    if (atBottom && !document.hidden) chat.markRead()
   }
   function toEnd() {
     log.scrollTop = log.scrollHeight
-    stood = log.scrollTop
+    lastScrollTop = log.scrollTop
   }
-  /** Down to the newest message, however far that is. */
   function down() {
-    below = falling = true
-    chat.latest()
+    atBottom = scrollingToEnd = true
+    chat.showLatest()
     toEnd()
   }
 
-  /** What comes and goes around it must not move what is being read: the first message in view stays where it is. */
-  let kept: { id: string; top: number } | undefined
+  /** Scroll anchor: the first visible message stays in place when items are added or removed. */
+  let anchor: { id: string; top: number } | undefined
   const topOf = (element: Element) => element.getBoundingClientRect().top
   $effect.pre(() => {
-    void [chat.items, chat.lacks]
+    void [chat.items, chat.hasGap]
     if (!log) return
-    // A browser tells of scrolling a little later than it scrolls: whoever has just gone up is not taken down again.
-    if (log.scrollTop < stood) untrack(scrolled)
-    const seen = [...log.querySelectorAll('article[id]')].find((one) => one.getBoundingClientRect().bottom > topOf(log))
-    kept = seen && { id: seen.id, top: topOf(seen) }
+    // Scroll events arrive late. Handle an upward scroll now, so that it is not undone.
+    if (log.scrollTop < lastScrollTop) untrack(onScroll)
+    const firstVisible = [...log.querySelectorAll('article[id]')].find((one) => one.getBoundingClientRect().bottom > topOf(log))
+    anchor = firstVisible && { id: firstVisible.id, top: topOf(firstVisible) }
   })
   $effect(() => {
-    void [chat.items, chat.lacks]
-    const found = chat.sought > 0 ? document.getElementById(`message-${chat.sought}`) : null
-    const stays = kept && document.getElementById(kept.id)
+    void [chat.items, chat.hasGap]
+    const found = chat.targetSeq > 0 ? document.getElementById(`message-${chat.targetSeq}`) : null
+    const anchorElement = anchor && document.getElementById(anchor.id)
     if (found) {
-      below = false
-      chat.sought = 0
+      atBottom = false
+      chat.targetSeq = 0
       found.scrollIntoView({ block: 'center' })
       found.focus({ preventScroll: true })
-    } else if (below && chat.sought === 0) {
+    } else if (atBottom && chat.targetSeq === 0) {
       toEnd()
-      falling &&= !chat.atEnd
-    } else if (kept && stays) {
-      log.scrollTop += topOf(stays) - kept.top
+      scrollingToEnd &&= !chat.atEnd
+    } else if (anchor && anchorElement) {
+      log.scrollTop += topOf(anchorElement) - anchor.top
     }
-    kept = undefined // Whoever scrolls on moves it.
+    anchor = undefined // Further scrolling invalidates it.
     if (log.scrollHeight <= log.clientHeight) chat.fill()
-    look()
+    markReadIfVisible()
   })
   $effect(() => {
-    const sizes = new ResizeObserver(() => { if (below) toEnd() })
+    const sizes = new ResizeObserver(() => { if (atBottom) toEnd() })
     sizes.observe(content)
     sizes.observe(log)
     return () => sizes.disconnect()
@@ -97,7 +97,7 @@
   function edit(message: Message) { replying = undefined; editing = message; composer?.focus() }
 </script>
 
-<svelte:document onvisibilitychange={look} />
+<svelte:document onvisibilitychange={markReadIfVisible} />
 
 <section aria-label="Conversation with {conversation.title}">
   <header>
@@ -105,7 +105,7 @@
     <Avatar name={conversation.title} group={peer.kind === 'group'} />
     <div class="who">
       <h1 class="cut"><bdi>{conversation.title}</bdi></h1>
-      <p class="cut small soft">{about}</p>
+      <p class="cut small soft">{subtitle}</p>
     </div>
     {#if !conversation.left && peer.name !== chat.me}
       <button class="icon" class:soft={!conversation.encrypted} onclick={() => { lock = true }} aria-label={conversation.encrypted ? 'Encrypted' : 'Encrypt this conversation'}>
@@ -118,20 +118,22 @@
   </header>
 
   <!-- svelte-ignore a11y_no_noninteractive_tabindex (what scrolls must be reached by keyboard) -->
-  <div class="log" bind:this={log} onscroll={scrolled} tabindex="0" role="log" aria-live="off" aria-label="Messages">
+  <div class="log" bind:this={log} onscroll={onScroll} tabindex="0" role="log" aria-live="off" aria-label="Messages">
     <div bind:this={content}>
-      {#if chat.lacks}<p class="note">{chat.away ? 'What was said before is not in this browser. It comes when there is a connection.' : 'Loading…'}</p>{/if}
+      {#if chat.hasGap}<p class="note">{chat.showOffline ? 'Earlier messages are not stored in this browser. They will load when you are back online.' : 'Loading…'}</p>{/if}
       {#each chat.items as item (item.key)}
-        {#if item.kind === 'day'}<h2>{dayOf(item.at)}</h2>
-        {:else if item.kind === 'unread'}<p class="new">New messages</p>
-        {:else if item.kind === 'note'}<p class="note">{item.text}</p>
-        {:else}<Bubble {chat} {conversation} {item} {reply} {edit} />{/if}
+        <Boundary what="message">
+          {#if item.kind === 'day'}<h2>{formatDay(item.at)}</h2>
+          {:else if item.kind === 'unread'}<p class="new">New messages</p>
+          {:else if item.kind === 'note'}<p class="note">{item.text}</p>
+          {:else}<Bubble {chat} {conversation} {item} {reply} {edit} />{/if}
+        </Boundary>
       {:else}
-        {#if !chat.lacks}<p class="note">This is the beginning.</p>{/if}
+        {#if !chat.hasGap}<p class="note">This is the beginning.</p>{/if}
       {/each}
     </div>
   </div>
-  {#if !below}
+  {#if !atBottom}
     <button class="icon down" onclick={down} aria-label="To the newest message"><Icon name="down" /></button>
   {/if}
 
@@ -142,12 +144,12 @@
     <Composer bind:this={composer} {chat} {conversation} bind:replying bind:editing sent={down} />
   {/if}
 </section>
-{#if lock}<Lock {chat} {conversation} close={() => { lock = false }} />{/if}
+{#if lock}<Encryption {chat} {conversation} close={() => { lock = false }} />{/if}
 {#if members}<Group {chat} {conversation} close={() => { members = false }} />{/if}
 
 <style>
   section { position: relative; display: flex; flex-direction: column; min-height: 0; min-width: 0; }
-  /* As high without the second line as with it: what is being read does not move when that comes. */
+  /* Fixed height, so that the log does not shift when the second line appears. */
   header { display: flex; align-items: center; gap: 0.8rem; min-height: 4.1rem; padding: 0.6rem 1.1rem; border-bottom: 1px solid var(--line); background: var(--panel); }
   .who { flex: 1; min-width: 0; }
   h1 { font-size: 1.05rem; }

@@ -1,61 +1,61 @@
-// What the page shows, read anew from the store whenever it has news. Components change nothing but through here.
+// The app's reactive view model, reloaded from the store whenever that changes.
 
 import { SvelteMap } from 'svelte/reactivity'
 import {
-  CallError, conversationWith, isHandshake, newConversation, type Change, type Client, type Conversation, type Happening,
-  type Message, type News, type Outgoing, type Peer, type Seen, type Wish,
+  RestError, deriveConversationId, isHandshake, newConversation, type Change, type Client, type Conversation, type ClientEvent,
+  type Message, type LiveEvent, type OutgoingMessage, type Peer, type UserPresence, type MessageOp,
 } from '../client'
-import { missing, timeline, type Item } from './timeline'
-import { sayProblem, wordsOf } from './words'
+import { nextPageToFetch, timeline, type TimelineItem } from './timeline'
+import { formatProblem, messageSummary } from './format'
 
-/** Messages that are shown at first, and how many more each time somebody comes near either end of them. */
+/** Messages shown initially, and added whenever the user scrolls near either end. */
 const WINDOW = 50
-/** Messages that are shown at a time: those far from where somebody looks come back when they are wanted. */
+/** The most messages rendered at a time. Distant ones are dropped and reloaded on demand. */
 const SHOWN_MAX = 300
-/** Somebody who said no more is writing no more. */
+/** A typing indicator expires after this long without an update. */
 const TYPING_MS = 6_000
-/** A link that is back sooner was never missed. */
-const CALM_MS = 2_500
-/** What was fetched should have come by then. */
-const LOOK_AGAIN_MS = 11_000
+/** Shorter disconnections are not shown. */
+const OFFLINE_DELAY_MS = 2_500
+/** Delay before retrying a history fetch or a failed store read. */
+const RELOAD_DELAY_MS = 11_000
 const NOTICE_MS = 10_000
 const WATCHED_MAX = 500
 
 export class Chat {
   me = $state('')
-  /** Whose account is kept here, while nobody is signed in. */
+  /** The user whose data is stored, while signed out. */
   owner = $state('')
   conversations = $state.raw<Conversation[]>([])
   open = $state.raw<Conversation | undefined>()
   messages = $state.raw<Message[]>([])
   changes = $state.raw<Change[]>([])
-  waiting = $state.raw<Outgoing[]>([])
-  wishes = $state.raw<Wish[]>([])
+  waiting = $state.raw<OutgoingMessage[]>([])
+  ops = $state.raw<MessageOp[]>([])
   online = $state(false)
-  /** Away for long enough to be told. */
-  away = $state(false)
+  /** Disconnected for long enough to show it. */
+  showOffline = $state(false)
   retryAt = $state(0)
   transport = $state('')
-  readonly presence = new SvelteMap<string, Seen>()
+  readonly presence = new SvelteMap<string, UserPresence>()
   /** By conversation. */
   readonly typing = new SvelteMap<string, string>()
   /** By message. */
   readonly progress = new SvelteMap<string, number>()
-  /** Said to whoever listens instead of looking. */
+  /** Text for screen readers. */
   announcement = $state('')
   readBefore = $state(0)
-  /** Why a change of a message did not happen. */
+  /** Why a message operation failed. */
   notice = $state('')
 
-  /** The sequence of a message that somebody wants to see; 0: none. */
-  sought = $state(0)
+  /** Sequence number of the message to scroll to; 0 for none. */
+  targetSeq = $state(0)
   /** The newest message is among those that are shown. */
   atEnd = $state(true)
-  /** The cluster has messages that belong among these and are not here yet. */
-  lacks = $state(false)
+  /** Messages in the visible range have yet to be fetched. */
+  hasGap = $state(false)
 
-  readonly items: Item[] = $derived(this.open ? timeline({
-    me: this.me, conversation: this.open, messages: this.messages, changes: this.changes, wishes: this.wishes,
+  readonly items: TimelineItem[] = $derived(this.open ? timeline({
+    me: this.me, conversation: this.open, messages: this.messages, changes: this.changes, ops: this.ops,
     waiting: this.atEnd ? this.waiting.filter((message) => message.conversation === this.open?.id) : [],
     online: this.online, readBefore: this.readBefore, atEnd: this.atEnd,
   }) : [])
@@ -63,46 +63,46 @@ export class Chat {
   #limit = WINDOW
   /** Only messages before this sequence are shown. */
   #until = Infinity
-  #fresh: Promise<void> | undefined
-  #again = false
-  #calm: ReturnType<typeof setTimeout> | undefined
-  #looking: ReturnType<typeof setTimeout> | undefined
-  #noticed: ReturnType<typeof setTimeout> | undefined
-  readonly #typingEnds = new Map<string, ReturnType<typeof setTimeout>>()
+  #refreshing: Promise<void> | undefined
+  #dirty = false
+  #offlineTimer: ReturnType<typeof setTimeout> | undefined
+  #reloadTimer: ReturnType<typeof setTimeout> | undefined
+  #noticeTimer: ReturnType<typeof setTimeout> | undefined
+  readonly #typingTimers = new Map<string, ReturnType<typeof setTimeout>>()
 
   constructor(readonly client: Client) {
-    client.listen((happening) => this.#happened(happening))
-    addEventListener('hashchange', () => void this.#follow())
-    this.#missed()
+    client.subscribe((event) => this.#onEvent(event))
+    addEventListener('hashchange', () => void this.#openFromUrl())
+    this.#onDisconnected()
   }
 
-  /** Reads the store; asked for again meanwhile, it reads once more. */
+  /** Reloads from the store. Calls during a reload cause one more reload. */
   refresh(): Promise<void> {
-    this.#again = true
-    this.#fresh ??= (async () => {
+    this.#dirty = true
+    this.#refreshing ??= (async () => {
       try {
-        while (this.#again) {
-          this.#again = false
+        while (this.#dirty) {
+          this.#dirty = false
           await this.#read()
         }
       } finally {
-        this.#fresh = undefined
+        this.#refreshing = undefined
       }
     })()
-    return this.#fresh
+    return this.#refreshing
   }
 
-  /** There is news. A browser that fails to read its store once is asked again. */
-  #reread(): void {
+  /** Reloads, and retries later if the store read fails. */
+  #reload(): void {
     this.refresh().catch((error: unknown) => {
       console.error('synod: the store cannot be read', error)
-      this.#lookAgain()
+      this.#scheduleReload()
     })
   }
 
-  #lookAgain(): void {
-    clearTimeout(this.#looking)
-    this.#looking = setTimeout(() => this.#reread(), LOOK_AGAIN_MS)
+  #scheduleReload(): void {
+    clearTimeout(this.#reloadTimer)
+    this.#reloadTimer = setTimeout(() => this.#reload(), RELOAD_DELAY_MS)
   }
 
   async #read(): Promise<void> {
@@ -114,69 +114,70 @@ export class Chat {
       this.open = undefined
       return
     }
-    const [all, waiting] = await Promise.all([store.conversations(), store.waiting()])
+    const [all, waiting] = await Promise.all([store.conversations(), store.outbox()])
     this.waiting = waiting.messages
-    this.wishes = waiting.wishes
+    this.ops = waiting.ops
     const written = new Set(waiting.messages.map((message) => message.conversation))
     const shown = all.filter((row) => !row.left && (row.peer.kind === 'group' || row.last > 0 || row.draft || written.has(row.id)))
     this.conversations = shown.sort((a, b) => b.at - a.at)
     const direct = shown.filter((row) => row.peer.kind === 'direct' && row.peer.name !== this.me).slice(0, WATCHED_MAX)
-    this.client.ask({ kind: 'watch', users: direct.map((row) => row.peer.name) })
-    if (!this.open) return this.#follow()
+    this.client.request({ kind: 'watch', users: direct.map((row) => row.peer.name) })
+    if (!this.open) return this.#openFromUrl()
     await this.#readOpen(this.open.id)
   }
 
   async #readOpen(id: string): Promise<void> {
     const { store } = this.client
     const [limit, until] = [this.#limit, this.#until]
-    const [row, messages, changes] = await Promise.all([store.conversation(id), store.newest(id, limit, until), store.changes(id)])
-    if (this.open?.id !== id || limit !== this.#limit || until !== this.#until) return // Others are wanted by now, and will be read.
+    const [row, messages, changes] = await Promise.all([store.conversation(id), store.latestMessages(id, limit, until), store.changes(id)])
+    // Superseded by a newer read.
+    if (this.open?.id !== id || limit !== this.#limit || until !== this.#until) return
     this.#announce(messages)
     this.open = row ?? this.open
     this.messages = messages
     this.changes = changes
     this.atEnd = until === Infinity
-    const before = missing(this.open, messages, limit, until)
-    this.lacks = before > 0
-    clearTimeout(this.#looking)
+    const before = nextPageToFetch(this.open, messages, limit, until)
+    this.hasGap = before > 0
+    clearTimeout(this.#reloadTimer)
     if (before > 0) {
-      this.client.ask({ kind: 'fetch', conversation: id, before })
-      this.#lookAgain() // The node may have been too busy for it.
-    } else if (this.sought > 0 && !messages.some((message) => message.seq === this.sought)) {
-      this.sought = 0
-      this.#tellNotice('That message is gone.')
-      this.latest()
+      this.client.request({ kind: 'fetch', conversation: id, before })
+      this.#scheduleReload() // The node may have been too busy to respond.
+    } else if (this.targetSeq > 0 && !messages.some((message) => message.seq === this.targetSeq)) {
+      this.targetSeq = 0
+      this.#showNotice('That message no longer exists.')
+      this.showLatest()
     }
   }
 
   #announce(messages: Message[]): void {
     const last = this.messages.at(-1)?.seq
-    // Whoever looks at older ones comes back to what is no news.
-    const isNews = last !== undefined && last === this.open?.last
-    const news = isNews ? messages.filter((message) => message.seq > last && message.sender !== this.me && !isHandshake(message)) : []
-    if (news.length > 0) this.announcement = news.map((message) => `${message.sender}: ${wordsOf(message)}`).join('. ')
+    // Paging through older messages announces nothing.
+    const wasAtEnd = last !== undefined && last === this.open?.last
+    const incoming = wasAtEnd ? messages.filter((message) => message.seq > last && message.sender !== this.me && !isHandshake(message)) : []
+    if (incoming.length > 0) this.announcement = incoming.map((message) => `${message.sender}: ${messageSummary(message)}`).join('. ')
   }
 
-  /** The address says which conversation is open, so that going back works as everywhere. */
+  /** Opens a conversation through the URL fragment, so that the back button works. */
   show(peer: Peer | undefined): void {
     location.hash = peer ? `${peer.kind === 'group' ? '+' : '@'}${encodeURIComponent(peer.name)}` : ''
   }
 
-  /** Opens the conversation at one message; what is missing around it is fetched. */
+  /** Opens a conversation at a message, fetching its surroundings if needed. */
   async seek({ conversation, seq }: { conversation: string; seq: number }): Promise<void> {
-    const find = () => this.conversations.find((one) => one.id === conversation)
+    const find = () => this.conversations.find((item) => item.id === conversation)
     if (!find()) {
-      // A browser that has just signed in can search before it has the list.
-      await this.attempt(() => this.client.list())
+      // Right after sign-in, search can work before the list is loaded.
+      await this.attempt(() => this.client.syncConversations())
       await this.refresh()
     }
     const row = find()
     if (!row) return
     if (this.open?.id !== conversation) {
       this.show(row.peer)
-      await this.#follow()
+      await this.#openFromUrl()
     }
-    this.sought = seq
+    this.targetSeq = seq
     if (!this.messages.some((message) => message.seq === seq)) {
       this.#limit = WINDOW
       this.#until = seq + WINDOW / 2 > row.last ? Infinity : seq + WINDOW / 2
@@ -184,20 +185,20 @@ export class Chat {
     await this.refresh()
   }
 
-  async #follow(): Promise<void> {
-    const peer = peerIn(location.hash)
+  async #openFromUrl(): Promise<void> {
+    const peer = parsePeer(location.hash)
     if (!peer || !this.me) {
       this.open = undefined
       return
     }
-    const id = await conversationWith(this.me, peer)
+    const id = await deriveConversationId(this.me, peer)
     if (this.open?.id === id) return
     const row = (await this.client.store.conversation(id)) ?? newConversation(id, peer)
     this.#limit = WINDOW
     this.#until = Infinity
     this.atEnd = true
-    this.lacks = false
-    this.sought = 0
+    this.hasGap = false
+    this.targetSeq = 0
     this.messages = []
     this.changes = []
     this.readBefore = row.unread > 0 ? row.read : 0
@@ -205,99 +206,99 @@ export class Chat {
     await this.#readOpen(id)
   }
 
-  /** Somebody looks at the top: more of what was said before, from the store or from the cluster. */
-  older(): void {
+  /** Extends the window backwards, from the store or the cluster. */
+  loadOlder(): void {
     const { open, messages } = this
     const wanted = messages.length + WINDOW
     if (!open || wanted <= this.#limit || (messages[0]?.seq ?? 0) <= open.first) return
     this.#limit = Math.min(wanted, SHOWN_MAX)
     this.#until = messages[SHOWN_MAX - WINDOW]?.seq ?? this.#until
-    this.#reread()
+    this.#reload()
   }
 
-  /** Somebody looks at the end of what is shown, and more was said after it. */
-  newer(): void {
+  /** Extends the window forwards. */
+  loadNewer(): void {
     const { open, messages } = this
     const next = (messages.at(-1)?.seq ?? 0) + 1
     if (!open || this.atEnd || next < this.#until) return
     this.#limit = Math.min(messages.length + WINDOW, SHOWN_MAX)
     this.#until = next + WINDOW > open.last ? Infinity : next + WINDOW
-    this.#reread()
+    this.#reload()
   }
 
-  /** There is room for more than what is shown. */
+  /** Loads more messages when the viewport is not full. */
   fill(): void {
-    if (!this.atEnd) this.newer()
-    else if (this.messages.length < SHOWN_MAX) this.older()
+    if (!this.atEnd) this.loadNewer()
+    else if (this.messages.length < SHOWN_MAX) this.loadOlder()
   }
 
-  /** Somebody wants to see the newest messages. */
-  latest(): void {
+  /** Moves the window to the newest messages. */
+  showLatest(): void {
     if (this.#until === Infinity) return
     this.#limit = WINDOW
     this.#until = Infinity
-    this.#reread()
+    this.#reload()
   }
 
-  /** Somebody looks at the newest message. */
-  looked(): void {
+  /** Marks the conversation as read if its newest message is shown. */
+  markRead(): void {
     const { open } = this
     const newest = this.messages.at(-1)?.seq ?? 0
-    if (open && newest > open.read && newest === open.last) this.client.ask({ kind: 'read', conversation: open.id, seq: newest })
+    if (open && newest > open.read && newest === open.last) this.client.request({ kind: 'read', conversation: open.id, seq: newest })
   }
 
-  /** Runs a call and answers what went wrong, to be shown where it was asked for. */
+  /** Runs a call. Returns an error message for display, or an empty string on success. */
   async attempt(call: () => Promise<unknown>): Promise<string> {
     try {
       await call()
       return ''
     } catch (error) {
-      return error instanceof CallError ? sayProblem(error.problem) : String(error)
+      return error instanceof RestError ? formatProblem(error.problem) : String(error)
     }
   }
 
-  /** There is no link: told when it lasts, however many dials come to nothing meanwhile. */
-  #missed(): void {
-    this.#calm ??= setTimeout(() => { this.away = true }, CALM_MS)
+  /** Starts the offline timer. Further failed attempts do not restart it. */
+  #onDisconnected(): void {
+    this.#offlineTimer ??= setTimeout(() => { this.showOffline = true }, OFFLINE_DELAY_MS)
   }
 
-  #happened(happening: Happening): void {
-    if (happening.kind === 'news') this.#told(happening.news)
-    else this.#reread()
+  #onEvent(event: ClientEvent): void {
+    if (event.kind === 'live') this.#onLiveEvent(event.update)
+    else this.#reload()
   }
 
-  #tellNotice(notice: string): void {
+  #showNotice(notice: string): void {
     this.notice = notice
-    clearTimeout(this.#noticed)
-    this.#noticed = setTimeout(() => { this.notice = '' }, NOTICE_MS)
+    clearTimeout(this.#noticeTimer)
+    this.#noticeTimer = setTimeout(() => { this.notice = '' }, NOTICE_MS)
   }
 
-  #told(news: News): void {
-    if (news.news === 'link') {
-      this.online = news.state === 'on'
-      this.retryAt = news.retryAt
-      this.transport = news.transport ?? ''
-      if (!this.online) return this.#missed()
-      clearTimeout(this.#calm)
-      this.#calm = undefined
-      this.away = false
-      this.#reread() // What was asked for without a link is asked for again.
-    } else if (news.news === 'presence') {
-      for (const seen of news.seen) this.presence.set(seen.user, seen)
-    } else if (news.news === 'refused') {
-      this.#tellNotice(sayProblem(news.problem))
-    } else if (news.news === 'progress') {
-      this.progress.set(news.id, news.part)
-    } else if (news.user !== this.me) {
-      clearTimeout(this.#typingEnds.get(news.conversation))
-      this.typing.set(news.conversation, news.on ? news.user : '')
-      this.#typingEnds.set(news.conversation, setTimeout(() => this.typing.delete(news.conversation), TYPING_MS))
+  #onLiveEvent(update: LiveEvent): void {
+    if (update.kind === 'connection') {
+      this.online = update.state === 'on'
+      this.retryAt = update.retryAt
+      this.transport = update.transport ?? ''
+      if (!this.online) return this.#onDisconnected()
+      clearTimeout(this.#offlineTimer)
+      this.#offlineTimer = undefined
+      this.showOffline = false
+      this.#reload() // Repeats requests made while offline.
+    } else if (update.kind === 'presence') {
+      for (const presence of update.users) this.presence.set(presence.user, presence)
+    } else if (update.kind === 'refused') {
+      this.#showNotice(formatProblem(update.problem))
+    } else if (update.kind === 'progress') {
+      this.progress.set(update.id, update.part)
+    } else if (update.user !== this.me) {
+      clearTimeout(this.#typingTimers.get(update.conversation))
+      this.typing.set(update.conversation, update.on ? update.user : '')
+      this.#typingTimers.set(update.conversation, setTimeout(() => this.typing.delete(update.conversation), TYPING_MS))
     }
   }
 }
 
-/** Whom the page's address names, if anybody: people write addresses, too. */
-function peerIn(hash: string): Peer | undefined {
+/** Parses the peer from the URL fragment, which may be hand-typed and invalid. */
+function parsePeer(hash: string): Peer | undefined {
   const [, sign, name] = /^#([@+])(.+)$/.exec(hash) ?? []
   if (!name) return undefined
   try {

@@ -1,4 +1,4 @@
-// Opens the store and shows the page; the network is asked afterwards.
+// Entry point: opens the store and renders the app without waiting for the network.
 
 import { mount } from 'svelte'
 import { Client } from '../client'
@@ -12,9 +12,9 @@ try {
   await chat.refresh()
   mount(App, { target, props: { chat } })
 } catch (error) {
-  console.error('synod: the page cannot begin', error)
-  target.textContent = 'Synod keeps your messages in this browser, and the browser does not let it. A private window or a full disk may be why.'
+  console.error('synod: cannot start the app', error)
+  target.textContent = 'Synod cannot store your messages in this browser. This can happen in a private window or when the disk is full.'
 }
 
-// Where it cannot be had just now, the next page asks for it again.
+// If registration fails, the next page load retries it.
 if (import.meta.env.PROD && 'serviceWorker' in navigator) navigator.serviceWorker.register('/sw.js').catch(() => {})

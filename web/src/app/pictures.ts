@@ -1,10 +1,12 @@
-// Photographs say where and when they were taken, and are larger than any screen: what is sent is the picture alone.
+// Downscales photos and strips their metadata, such as place and time, before sending.
 
 const SIDE_PX_MAX = 2560
 const QUALITY = 0.85
 
-/** The same picture without what the camera wrote about it; other files, and pictures that cannot be read, stay as they are. */
-export async function pictureAlone(file: File): Promise<File> {
+/**
+ * Re-encodes a JPEG without metadata. Other files and undecodable images are returned unchanged.
+ */
+export async function stripPhotoMetadata(file: File): Promise<File> {
   if (file.type !== 'image/jpeg') return file
   try {
     const bitmap = await createImageBitmap(file)

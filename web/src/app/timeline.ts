@@ -1,43 +1,47 @@
-// What stands in a conversation, from top to bottom: a pure function of what the store has.
+// Builds the list of items shown in a conversation, as a pure function of the stored data.
 
-import { gapIn, withWishes, type Change, type Conversation, type Message, type Outgoing, type Wish } from '../client'
+import { findGap, withPendingOps, type Change, type Conversation, type Message, type OutgoingMessage, type MessageOp } from '../client'
 
-/** How far an own message has got. */
-export type State = 'queued' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
+/** Delivery state of an own message. */
+export type DeliveryState = 'queued' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
 
-export type Item =
+export type TimelineItem =
   | { kind: 'day'; key: string; at: number }
   | { kind: 'unread'; key: string }
   | { kind: 'note'; key: string; text: string }
-  | { kind: 'message'; key: string; message: Message; own: boolean; state: State | undefined; follows: boolean; answered: Message | undefined }
-  | { kind: 'waiting'; key: string; message: Outgoing; state: State; answered: Message | undefined }
+  | { kind: 'message'; key: string; message: Message; own: boolean; state: DeliveryState | undefined; follows: boolean; repliedTo: Message | undefined }
+  | { kind: 'waiting'; key: string; message: OutgoingMessage; state: DeliveryState; repliedTo: Message | undefined }
 
-/** Messages of one sender within it stand together. */
-const TOGETHER_MS = 5 * 60_000
+/** Consecutive messages of one sender within this time are grouped. */
+const GROUPING_WINDOW_MS = 5 * 60_000
 
-export interface Here {
-  me: string; conversation: Conversation; messages: Message[]; changes: Change[]; waiting: Outgoing[]; wishes: Wish[]
-  /** The link is up: what waits is on its way. */
+export interface TimelineInput {
+  me: string; conversation: Conversation; messages: Message[]; changes: Change[]; waiting: OutgoingMessage[]; ops: MessageOp[]
+  /** Connected, so queued messages are being sent. */
   online: boolean
   /** How far this user had read when the conversation was opened. */
   readBefore: number
-  /** The newest messages are among these: what waits, and what changed since, comes after them. */
+  /** The newest messages are included, so queued messages and later changes follow them. */
   atEnd: boolean
 }
 
-export function timeline(here: Here): Item[] {
-  const { me, conversation, wishes, readBefore } = here
-  const messages = here.messages.map((message) => withWishes(message, wishes, me))
+export function timeline(input: TimelineInput): TimelineItem[] {
+  const { me, conversation, ops, readBefore } = input
+  const messages = input.messages.map((message) => withPendingOps(message, ops, me))
   const bySeq = new Map(messages.map((message) => [message.seq, message]))
-  const notes = here.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: noteOf(change, me) }))
-  const items: Item[] = []
+  const notes = input.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, me) }))
+  const items: TimelineItem[] = []
   const keys = new Set<string>()
   let before: Message | undefined
   let marked = false
   for (const message of messages) {
-    if (message.seal === 'keys') continue // Keys change with members and devices: nothing that anybody said.
+    if (message.seal === 'keys') continue // Routine key changes are not shown.
     if (message.seal === 'beginning') {
       items.push({ kind: 'note', key: `at ${message.seq}`, text: `${message.sender === me ? 'You' : message.sender} made this conversation end-to-end encrypted` })
+      continue
+    }
+    if (message.seal === 'invalid') {
+      items.push({ kind: 'note', key: `at ${message.seq}`, text: `${message.sender} broke the encryption with an invalid key change. The keys are replaced automatically.` })
       continue
     }
     const since = before?.seq ?? message.seq - 1
@@ -49,34 +53,37 @@ export function timeline(here: Here): Item[] {
       items.push({ kind: 'unread', key: 'unread' })
       marked = true
     }
-    const follows = sameDay && before?.sender === message.sender && message.at - before.at < TOGETHER_MS && items.at(-1)?.kind === 'message'
-    const state = own ? stateOf(message.seq, conversation) : undefined
-    // The sender's own id names it before and after it has its place, so that the page moves nothing.
-    const key = own && !keys.has(message.messageId) ? message.messageId : `at ${message.seq}`
+    const follows = sameDay && before?.sender === message.sender && message.at - before.at < GROUPING_WINDOW_MS && items.at(-1)?.kind === 'message'
+    const state = own ? deliveryState(message.seq, conversation) : undefined
+    // Keying own messages by id keeps the element stable when a queued message is stored.
+    const key = own && !keys.has(keyOf(message.messageId)) ? keyOf(message.messageId) : `at ${message.seq}`
     keys.add(key)
-    items.push({ kind: 'message', key, message, own, state, follows, answered: bySeq.get(message.replyTo) })
+    items.push({ kind: 'message', key, message, own, state, follows, repliedTo: bySeq.get(message.replyTo) })
     before = message
   }
-  if (!here.atEnd) return items
+  if (!input.atEnd) return items
   for (const note of notes) if (note.after >= (before?.seq ?? 0)) items.push({ kind: 'note', key: note.key, text: note.text })
-  for (const message of here.waiting) {
-    if (keys.has(message.id)) continue // It got its place between two looks at the store.
-    const state = message.failed ? 'failed' : here.online || message.tried ? 'sending' : 'queued'
-    items.push({ kind: 'waiting', key: message.id, message, state, answered: bySeq.get(message.replyTo) })
+  for (const message of input.waiting) {
+    if (keys.has(keyOf(message.id))) continue // It was stored between two reads of the store.
+    const state = message.failed ? 'failed' : input.online || message.tried ? 'sending' : 'queued'
+    items.push({ kind: 'waiting', key: keyOf(message.id), message, state, repliedTo: bySeq.get(message.replyTo) })
   }
   return items
 }
 
-export function stateOf(seq: number, { seen, reached }: Conversation): State {
+/** A sender chooses its ids freely: the prefix keeps them apart from all other keys. */
+function keyOf(messageId: string): string { return `id ${messageId}` }
+
+export function deliveryState(seq: number, { seen, reached }: Conversation): DeliveryState {
   return seq <= seen ? 'read' : seq <= reached ? 'delivered' : 'sent'
 }
 
 /**
- * Before which sequence messages are to be fetched: some are missing between those that are here, or there are fewer than wanted of those
- * `before` a sequence; 0: none.
+ * Returns the sequence number before which to fetch history, or 0. A fetch is needed if there is a
+ * gap, or fewer than `wanted` messages below `before`.
  */
-export function missing(conversation: Conversation, messages: Message[], wanted: number, before = Infinity): number {
-  const gap = gapIn(messages.map((message) => message.seq), Math.min(conversation.last, before - 1), conversation.first)
+export function nextPageToFetch(conversation: Conversation, messages: Message[], wanted: number, before = Infinity): number {
+  const gap = findGap(messages.map((message) => message.seq), Math.min(conversation.last, before - 1), conversation.first)
   const oldest = messages[0]?.seq ?? 0
   return gap || (messages.length < wanted && oldest > conversation.first ? oldest : 0)
 }
@@ -85,20 +92,20 @@ function dayOf(at: number): string { return new Date(at).toDateString() }
 
 const ROLES = ['', 'a member', 'an admin', 'an owner']
 
-function noteOf({ by, what }: Change, me: string): string {
+function describeChange({ by, what }: Change, me: string): string {
   const name = (user: string) => (user === me ? 'you' : user)
-  const who = by === me ? 'You' : by
+  const actor = by === me ? 'You' : by
   switch (what.kind) {
-    case 'renamed': return `${who} named the group “${what.name}”`
-    case 'added': return `${who} added ${what.members.map(name).join(', ')}`
-    case 'removed': return what.member === by ? `${who} left` : `${who} removed ${name(what.member)}`
-    case 'role': return `${who} made ${name(what.member)} ${ROLES[what.role] ?? 'something else'}`
-    case 'retention': return what.seconds === 0 ? `${who} keeps messages for ever` : `${who} keeps messages for ${spanOf(what.seconds)}`
+    case 'renamed': return `${actor} named the group “${what.name}”`
+    case 'added': return `${actor} added ${what.members.map(name).join(', ')}`
+    case 'removed': return what.member === by ? `${actor} left` : `${actor} removed ${name(what.member)}`
+    case 'role': return `${actor} made ${name(what.member)} ${ROLES[what.role] ?? 'something else'}`
+    case 'retention': return what.seconds === 0 ? `${actor} keeps messages forever` : `${actor} keeps messages for ${formatDuration(what.seconds)}`
     default: return ''
   }
 }
 
-function spanOf(seconds: number): string {
+function formatDuration(seconds: number): string {
   const [size, unit] = seconds >= 86_400 ? [86_400, 'day'] : seconds >= 3_600 ? [3_600, 'hour'] : seconds >= 60 ? [60, 'minute'] : [1, 'second']
   return new Intl.NumberFormat('en', { style: 'unit', unit: unit as string, unitDisplay: 'long', maximumFractionDigits: 1 }).format(seconds / (size as number))
 }

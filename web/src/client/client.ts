@@ -1,77 +1,77 @@
-// The door of the client library: one object for each tab. All tabs share one store and one link.
+// The client library's entry point: one `Client` per tab. All tabs share one store and one
+// connection.
 //
-// The browser gives a lock to one tab, which holds the link; when that tab ends, the lock and the link are another's. Whatever must
-// not be lost goes through the store, and what goes between tabs is only worth a moment. A tab that the browser has frozen keeps its lock
-// and does nothing: whoever is looked at and hears nothing from it takes the lock away.
+// The tab that holds a Web Lock is the leader and owns the connection; when it closes, another tab
+// takes over. Durable data goes through the store, and only transient messages pass between tabs. A
+// frozen tab keeps its lock, so a visible tab that gets no reply from the leader steals it.
 
-import type { Event, News } from './core'
+import type { CoreEvent, LiveEvent } from './core'
 import { Engine } from './engine'
-import { conversationWith, drawId, type ConversationId, type Peer } from './ids'
-import { numberBetween, openFile, type Row } from './keys'
-import { Rest } from './rest'
+import { deriveConversationId, generateId, type ConversationId, type Peer } from './ids'
+import { directSafetyNumber, decryptFile, type StoredGroup } from './keys'
+import { RestClient } from './rest'
 import { Store, type Session } from './store'
-import { newConversation, type WishKind } from './records'
+import { newConversation, type MessageOpKind } from './records'
 
-export type Happening =
+export type ClientEvent =
   | { kind: 'changed' }
-  | { kind: 'news'; news: News }
-  /** Somebody signed in or out, perhaps in another tab. */
+  | { kind: 'live'; update: LiveEvent }
+  /** A user signed in or out, possibly in another tab. */
   | { kind: 'session' }
 
-type Between = { ask: Event } | { look: true } | { state: true } | { leading: true } | { happened: Happening }
+type TabMessage = { request: CoreEvent } | { outboxChanged: true } | { probe: true } | { leading: true } | { event: ClientEvent }
 
-export interface Options {
-  /** Where the cluster is; the page's own origin when it is not said. */
+export interface ClientOptions {
+  /** The cluster's origin. Defaults to the page's. */
   origin?: string
-  /** Of the database in the browser; one for each account that is to be used at the same time. */
+  /** The IndexedDB database name. Use one per account that is signed in at the same time. */
   name?: string
 }
 
-/** Larger files are fetched again each time. */
-const KEPT_BYTES_MAX = 4 << 20
-/** A tab in the background may be slow to answer, since the browser lets it work once a second. */
-const ANSWER_MS = 3_000
+const CACHED_FILE_BYTES_MAX = 4 << 20
+/** How long to wait for the leader's reply. Browsers throttle background tabs to once a second. */
+const LEADER_TIMEOUT_MS = 3_000
 
 export class Client {
-  readonly rest: Rest
+  readonly rest: RestClient
   session: Session | undefined
   #engine: Engine | undefined
   #release: (() => void) | undefined
-  #seeking: ReturnType<typeof setTimeout> | undefined
-  readonly #listeners = new Set<(happening: Happening) => void>()
+  #leaderProbe: ReturnType<typeof setTimeout> | undefined
+  readonly #listeners = new Set<(event: ClientEvent) => void>()
   readonly #channel: BroadcastChannel
-  /** The last word on things that a tab which comes later wants to know. */
-  readonly #current = new Map<string, News>()
+  /** The latest connection and presence events, replayed to tabs that open later. */
+  readonly #latestEvents = new Map<string, LiveEvent>()
 
   private constructor(private readonly name: string, origin: string, readonly store: Store) {
-    this.rest = new Rest(origin, store, () => this.#sessionChanged())
+    this.rest = new RestClient(origin, store, () => this.#sessionChanged())
     this.#channel = new BroadcastChannel(name)
-    this.#channel.onmessage = (event: MessageEvent<Between>) => this.#overheard(event.data)
+    this.#channel.onmessage = (event: MessageEvent<TabMessage>) => this.#onTabMessage(event.data)
   }
 
-  static async open({ origin = location.origin, name = 'synod' }: Options = {}): Promise<Client> {
+  static async open({ origin = location.origin, name = 'synod' }: ClientOptions = {}): Promise<Client> {
     const client = new Client(name, origin, await Store.open(name))
     client.session = await client.store.session()
-    client.#lead()
-    const hurry = () => {
-      client.ask({ kind: 'hurry' })
-      client.#seekLeader()
+    client.#acquireLeadership()
+    const retryNow = () => {
+      client.request({ kind: 'retryNow' })
+      client.#probeLeader()
     }
-    addEventListener('online', hurry)
-    document.addEventListener('visibilitychange', () => { if (!document.hidden) hurry() })
-    if (!document.hidden) client.#seekLeader()
+    addEventListener('online', retryNow)
+    document.addEventListener('visibilitychange', () => { if (!document.hidden) retryNow() })
+    if (!document.hidden) client.#probeLeader()
     return client
   }
 
-  /** Tells of everything that happens; the answer ends it. */
-  listen(listener: (happening: Happening) => void): () => void {
+  /** Registers an event listener. Returns a function that unregisters it. */
+  subscribe(listener: (event: ClientEvent) => void): () => void {
     this.#listeners.add(listener)
-    this.#post({ state: true })
+    this.#post({ probe: true })
     return () => this.#listeners.delete(listener)
   }
 
-  /** Whether the link is this tab's. */
-  get leads(): boolean { return this.#engine !== undefined }
+  /** Whether this tab owns the connection. */
+  get isLeader(): boolean { return this.#engine !== undefined }
 
   async register(user: string, password: string, device: string): Promise<void> {
     await this.rest.register(user, password)
@@ -80,57 +80,63 @@ export class Client {
 
   async signIn(user: string, password: string, device: string): Promise<void> {
     await this.store.signIn(await this.rest.signIn(user, password, device))
-    void navigator.storage?.persist?.() // What waits here is nowhere else: the browser should not make room with it.
+    // The outbox exists only here: ask the browser not to evict it.
+    void navigator.storage?.persist?.()
     this.#sessionChanged()
   }
 
-  /** Ends the session and forgets everything that this browser kept of it. */
+  /** Ends the session and erases all of its local data. */
   async signOut(): Promise<void> {
-    await this.rest.signOut().catch(() => {}) // Without a network the session ends by remote sign-out only; the tokens are gone.
-    await this.store.forgetAll()
+    // If offline, the tokens are erased but the session lasts until a remote sign-out.
+    await this.rest.signOut().catch(() => {})
+    await this.store.clear()
     this.#sessionChanged()
   }
 
-  /** Writes a message; once this returns it is sent, by this tab or a later one. */
+  /** Queues a message durably. This tab or a later one sends it. */
   async send(peer: Peer, text: string, { replyTo = 0, files = [] as File[] } = {}): Promise<ConversationId> {
-    const conversation = await conversationWith(this.session?.user ?? '', peer)
+    const conversation = await deriveConversationId(this.session?.user ?? '', peer)
     const parts = files.map((file) => ({ name: file.name, type: file.type, size: file.size, blob: file as Blob }))
-    await this.store.enqueue({ id: drawId(), conversation, peer, text, replyTo, files: parts, at: Date.now() })
-    this.#look()
+    await this.store.enqueue({ id: generateId(), conversation, peer, text, replyTo, files: parts, at: Date.now() })
+    this.#outboxChanged()
     return conversation
   }
 
   /**
-   * Encrypts this conversation, for ever: what is written from now on waits until its members have keys. In a group an owner or an admin begins. While
-   * nobody else has a device that could read it is refused, and nothing changes.
+   * Enables end-to-end encryption permanently; later messages wait until the keys exist. In a group
+   * this needs an owner or admin. Throws, changing nothing, if no other member has a device that
+   * could decrypt.
    */
   async encrypt(conversation: ConversationId, peer: Peer): Promise<void> {
-    await this.rest.mayEncrypt(conversation, peer, this.session?.user ?? '')
-    await this.store.want(conversation, peer)
-    this.#look()
-    this.ask({ kind: 'encrypt', conversation })
+    await this.rest.checkCanEncrypt(conversation, peer, this.session?.user ?? '')
+    await this.store.requestEncryption(conversation, peer)
+    this.#outboxChanged()
+    this.request({ kind: 'encrypt', conversation })
   }
 
-  /** Sixty digits that both people of a direct conversation see alike as long as nobody reads along; nothing while there are no keys here. */
+  /**
+   * Returns the 60-digit safety number of a direct conversation, which is equal on both sides
+   * unless the conversation is intercepted. Undefined while this device has no keys.
+   */
   async safetyNumber(conversation: ConversationId): Promise<string | undefined> {
-    const row = (await this.store.keys()).find((one): one is Row => one.id === conversation)
+    const row = (await this.store.keys()).find((item): item is StoredGroup => item.id === conversation)
     const { session } = this
-    return row && session ? numberBetween(row, session) : undefined
+    return row && session ? directSafetyNumber(row, session) : undefined
   }
 
-  /** Takes the cluster's list in now. The link does so, too, and may have yet to begin. */
-  async list(): Promise<void> {
-    const { all, whole } = await this.rest.conversations(this.session?.user ?? '')
-    await this.store.listed(all, whole, Date.now())
+  /** Fetches the conversation list now, without waiting for a connection to do so. */
+  async syncConversations(): Promise<void> {
+    const { all, complete } = await this.rest.conversations(this.session?.user ?? '')
+    await this.store.mergeList(all, complete, Date.now())
   }
 
-  /** Makes a group that this user owns. */
-  async makeGroup(title: string, members: string[]): Promise<Peer> {
-    const { groupId, conversationId } = await this.rest.makeGroup(title, members)
+  /** Creates a group owned by this user. */
+  async createGroup(title: string, members: string[]): Promise<Peer> {
+    const { groupId, conversationId } = await this.rest.createGroup(title, members)
     const peer: Peer = { kind: 'group', name: groupId }
     const row = { ...newConversation(conversationId, peer), title, members: members.length + 1, at: Date.now() }
-    await this.store.listed([row], false, row.at)
-    this.#look()
+    await this.store.mergeList([row], false, row.at)
+    this.#outboxChanged()
     return peer
   }
 
@@ -138,131 +144,133 @@ export class Client {
   async leave(conversation: ConversationId, group: string): Promise<void> {
     await this.rest.removeMember(group, this.session?.user ?? '')
     await this.store.leave(conversation)
-    this.#look()
+    this.#outboxChanged()
   }
 
-  async change(conversation: ConversationId, seq: number, kind: WishKind, text = ''): Promise<void> {
-    await this.store.wish({ id: drawId(), conversation, seq, kind, text })
-    this.#look()
+  async changeMessage(conversation: ConversationId, seq: number, kind: MessageOpKind, text = ''): Promise<void> {
+    await this.store.enqueueOp({ id: generateId(), conversation, seq, kind, text })
+    this.#outboxChanged()
   }
 
-  async retry(id: string): Promise<void> { await this.store.retry(id); this.#look() }
+  async retry(id: string): Promise<void> { await this.store.retry(id); this.#outboxChanged() }
 
   async discard(id: string): Promise<boolean> {
-    const message = (await this.store.waiting()).messages.find((one) => one.id === id)
-    const did = await this.store.discard(id)
-    this.#look()
-    // What has come of a file would take up this user's space for a day.
-    const files = did && message ? message.files : []
-    for (const { upload } of files) if (upload) void this.rest.forget(upload.at).catch(() => {})
-    return did
+    const message = (await this.store.outbox()).messages.find((item) => item.id === id)
+    const discarded = await this.store.discard(id)
+    this.#outboxChanged()
+    // A partial upload would count against the user's quota for a day.
+    const files = discarded && message ? message.files : []
+    for (const { upload } of files) if (upload) void this.rest.cancelUpload(upload.at).catch(() => {})
+    return discarded
   }
 
-  /** Things worth a moment: what was read, what to fetch, who is typing. */
-  ask(event: Event): void {
-    if (this.#engine) this.#engine.take(event)
-    else this.#post({ ask: event })
+  /** Passes a transient request (read, fetch, typing, watch) to the leader tab. */
+  request(event: CoreEvent): void {
+    if (this.#engine) this.#engine.dispatch(event)
+    else this.#post({ request: event })
   }
 
-  /** The bytes of a file that a message names; kept to be seen without a network when they are small. */
+  /** Returns an attachment's decrypted contents. Small files are cached for offline use. */
   async file(uri: string): Promise<Blob> {
-    const kept = await this.store.file(uri)
-    if (kept) return kept
-    const blob = await openFile(await this.rest.download(uri.split('#')[0]!), uri)
-    if (blob.size <= KEPT_BYTES_MAX) await this.store.keepFile(uri, blob, Date.now())
+    const cached = await this.store.file(uri)
+    if (cached) return cached
+    const blob = await decryptFile(await this.rest.download(uri.split('#')[0]!), uri)
+    if (blob.size <= CACHED_FILE_BYTES_MAX) await this.store.cacheFile(uri, blob, Date.now())
     return blob
   }
 
-  #look(): void {
-    this.#happen({ kind: 'changed' })
-    this.#post({ happened: { kind: 'changed' } })
-    if (this.#engine) return this.#engine.look()
-    this.#post({ look: true })
-    this.#seekLeader()
+  #outboxChanged(): void {
+    this.#emit({ kind: 'changed' })
+    this.#post({ event: { kind: 'changed' } })
+    if (this.#engine) return this.#engine.reloadOutbox()
+    this.#post({ outboxChanged: true })
+    this.#probeLeader()
   }
 
-  /** Takes the lead when it is free; `steal` takes it from a tab that does not answer. */
-  #lead(steal = false): void {
+  /** Queues for the leader lock. `steal` takes it from an unresponsive tab. */
+  #acquireLeadership(steal = false): void {
     const { session } = this
     if (!session) return
     const stop = new AbortController()
     let release = () => {}
     this.#release?.()
     this.#release = () => { stop.abort(); release() }
+    // The lock name must not change: tabs of different releases share it.
     navigator.locks.request(`${this.name}-link`, steal ? { steal } : { signal: stop.signal }, async () => {
       const engine = new Engine(session, this.store, this.rest, {
-        changed: () => this.#tell({ kind: 'changed' }),
-        told: (news) => this.#tell({ kind: 'news', news }),
+        onStoreChanged: () => this.#broadcast({ kind: 'changed' }),
+        onLiveEvent: (update) => this.#broadcast({ kind: 'live', update }),
       })
       this.#engine = engine
       await new Promise<void>((resolve) => { release = resolve })
       engine.stop()
       if (this.#engine === engine) this.#engine = undefined
     }).catch(() => {
-      // Given up before it was this tab's turn; or taken away, and then this tab stands in line again.
+      // Either the request was aborted, or the lock was stolen and this tab queues again.
       if (stop.signal.aborted) return
       release()
-      this.#lead()
+      this.#acquireLeadership()
     })
   }
 
-  #seekLeader(): void {
-    if (this.#engine || !this.session || this.#seeking) return
-    this.#seeking = setTimeout(() => {
-      this.#seeking = undefined
-      if (!this.#engine && !document.hidden) this.#lead(true)
-    }, ANSWER_MS)
-    this.#post({ state: true })
+  #probeLeader(): void {
+    if (this.#engine || !this.session || this.#leaderProbe) return
+    this.#leaderProbe = setTimeout(() => {
+      this.#leaderProbe = undefined
+      if (!this.#engine && !document.hidden) this.#acquireLeadership(true)
+    }, LEADER_TIMEOUT_MS)
+    this.#post({ probe: true })
   }
 
   #sessionChanged(): void {
-    this.#post({ happened: { kind: 'session' } })
-    void this.#reopen()
+    this.#post({ event: { kind: 'session' } })
+    void this.#reloadSession()
   }
 
-  async #reopen(): Promise<void> {
+  async #reloadSession(): Promise<void> {
     const before = this.session?.device
     this.session = await this.store.session()
     if (this.session?.device !== before) {
       this.#release?.()
       this.#release = undefined
-      this.#current.clear()
-      this.#lead()
+      this.#latestEvents.clear()
+      this.#acquireLeadership()
     }
-    this.#happen({ kind: 'session' })
+    this.#emit({ kind: 'session' })
   }
 
-  #overheard(said: Between): void {
-    if ('happened' in said) {
-      if (said.happened.kind === 'session') void this.#reopen()
-      else this.#happen(said.happened)
-    } else if ('leading' in said) {
-      clearTimeout(this.#seeking)
-      this.#seeking = undefined
-    } else if (this.#engine && 'ask' in said) this.#engine.take(said.ask)
-    else if (this.#engine && 'look' in said) this.#engine.look()
-    else if (this.#engine && 'state' in said) {
+  #onTabMessage(message: TabMessage): void {
+    if ('event' in message) {
+      if (message.event.kind === 'session') void this.#reloadSession()
+      else this.#emit(message.event)
+    } else if ('leading' in message) {
+      clearTimeout(this.#leaderProbe)
+      this.#leaderProbe = undefined
+    } else if (this.#engine && 'request' in message) this.#engine.dispatch(message.request)
+    else if (this.#engine && 'outboxChanged' in message) this.#engine.reloadOutbox()
+    else if (this.#engine && 'probe' in message) {
       this.#post({ leading: true })
-      for (const news of this.#current.values()) this.#post({ happened: { kind: 'news', news } })
+      for (const update of this.#latestEvents.values()) this.#post({ event: { kind: 'live', update } })
     }
   }
 
-  #tell(happening: Happening): void {
-    if (happening.kind === 'news') {
-      const { news } = happening
-      if (news.news === 'link') this.#current.set('link', news)
-      if (news.news === 'presence') for (const seen of news.seen) this.#current.set(`of ${seen.user}`, { news: 'presence', seen: [seen] })
+  #broadcast(event: ClientEvent): void {
+    if (event.kind === 'live') {
+      const { update } = event
+      if (update.kind === 'connection') this.#latestEvents.set('connection', update)
+      if (update.kind === 'presence') for (const presence of update.users) this.#latestEvents.set(`presence ${presence.user}`, { kind: 'presence', users: [presence] })
     }
-    this.#post({ happened: happening })
-    this.#happen(happening)
+    this.#post({ event })
+    this.#emit(event)
   }
 
-  #post(said: Between): void { this.#channel.postMessage(said) }
+  #post(message: TabMessage): void { this.#channel.postMessage(message) }
 
-  #happen(happening: Happening): void {
-    // Calls go where the link goes, in all tabs: the node that gave this page may be gone.
-    if (happening.kind === 'news' && happening.news.news === 'link') this.rest.at = happening.news.origin ?? this.rest.origin
-    for (const listener of this.#listeners) listener(happening)
+  #emit(event: ClientEvent): void {
+    // REST calls of all tabs follow the connection, since the node that served the page may be
+    // gone.
+    if (event.kind === 'live' && event.update.kind === 'connection') this.rest.baseUrl = event.update.origin ?? this.rest.origin
+    for (const listener of this.#listeners) listener(event)
   }
 }
 

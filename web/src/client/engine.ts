@@ -1,326 +1,336 @@
-// The leading tab's hands: it does what the core says. All that a turn has to record is recorded before a word of it is said.
+// The IO driver in the leader tab: feeds events to the core and executes its actions. Each batch's
+// records are persisted before any of its frames is sent.
 
-import { Core, type Action, type Entry, type Event, type News } from './core'
-import { connect, type Link } from './link'
-import { drawFileKey, Keys, loadMls, lockFile, type Answer, type Ask } from './keys'
-import type { Conversation, Message, Outgoing } from './records'
-import { CallError, type Rest } from './rest'
+import { Core, type Action, type StoreRecord, type CoreEvent, type LiveEvent } from './core'
+import { connect, type Connection } from './connection'
+import { generateFileKey, Keys, loadMls, encryptFile, type KeyResponse, type KeyRequest } from './keys'
+import type { Conversation, Message, OutgoingMessage } from './records'
+import { RestError, type RestClient } from './rest'
 import type { Session, Store } from './store'
-import type { NodeWord } from './wire'
+import type { ServerFrame } from './wire'
 
-/** Events that are taken together: one transaction for a burst of frames. */
-const TURN_EVENTS_MAX = 64
-/** A full disk is not asked at once again. */
-const STORE_PAUSE_MS = 1_000
-/** Entries after which the outbox reads otherwise than the core knows. */
-const SETTLED = new Set<Entry['note']>(['stored', 'failed', 'renumber', 'uncounted', 'unsealed', 'wished', 'keys'])
-/** Questions about keys at once: who comes back to hundreds of conversations shall not flood the cluster. */
-const ASKS_MAX = 4
-/** Bytes of a URI that a message may name, less those of the asset's own name and size. */
+/** Events per batch, so that a burst of frames takes one transaction. */
+const BATCH_EVENTS_MAX = 64
+/** Delay after a store failure, such as a full disk. */
+const STORE_RETRY_DELAY_MS = 1_000
+/** Records that make the core's copy of the outbox stale. */
+const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>(['stored', 'failed', 'renumber', 'unnumbered', 'ciphertextRefused', 'opCompleted', 'keys'])
+/**
+ * Limit on concurrent key requests, so that a device with hundreds of conversations does not flood
+ * the cluster.
+ */
+const KEY_REQUESTS_MAX = 4
+/** Room for the file name in an attachment URI, after the asset path and size. */
 const NAME_BYTES_MAX = 800
 
-export interface Ear {
-  /** The store has something new. */
-  changed(): void
-  told(news: News): void
+export interface EngineListener {
+  onStoreChanged(): void
+  onLiveEvent(update: LiveEvent): void
 }
 
 export class Engine {
   readonly #core = new Core(Math.random)
-  readonly #events: Event[] = []
-  /** Links whose events are yet to be taken, in their order. */
-  readonly #opened: Link[] = []
-  #link: Link | undefined
-  /** The access token that the link was opened with. */
+  readonly #events: CoreEvent[] = []
+  /** Connections whose `opened` events are still queued, in order. */
+  readonly #opened: Connection[] = []
+  #conn: Connection | undefined
+  /** The access token that the connection was opened with. */
   #token = ''
-  #look = true
+  #outboxDirty = true
   #running = false
   #stopped = false
   #timer: ReturnType<typeof setTimeout> | undefined
-  /** As they are stored; read again after a turn that came to nothing. */
+  /** Reloaded from the store after a failed batch. */
   #keys: Keys | undefined
-  /** Everything that was there when the link began has come: what keys are missing now has to be asked for. */
+  /** The backlog has been delivered, so keys that are still missing must be requested. */
   #caughtUp = false
-  #asking = 0
-  readonly #answers: { ask: Ask; answer: Answer }[] = []
+  #keyRequestsInFlight = 0
+  readonly #keyResponses: { request: KeyRequest; response: KeyResponse }[] = []
   #encrypted: Conversation[] = []
   #isReady = false
 
-  constructor(private readonly session: Session, private readonly store: Store, private readonly rest: Rest, private readonly ear: Ear) {
-    this.take({ kind: 'tick' })
-    void this.#prepare()
+  constructor(private readonly session: Session, private readonly store: Store, private readonly rest: RestClient, private readonly listener: EngineListener) {
+    this.dispatch({ kind: 'tick' })
+    void this.#loadCrypto()
   }
 
   get me(): string { return this.session.user }
 
   /**
-   * Fetches what encrypts, beside everything else. Without a network it is fetched with the next link. A browser that does not know the ciphers
-   * offers no keys, and everything else goes on.
+   * Loads the MLS library in the background; retried on the next connection if it fails. A browser
+   * that lacks the ciphers publishes no key package and otherwise works normally.
    */
-  async #prepare(): Promise<void> {
+  async #loadCrypto(): Promise<void> {
     if (this.#isReady) return
     this.#isReady = await loadMls().then((mls) => mls.newSigner()).then(() => true, () => false)
-    this.take({ kind: 'tick' })
+    this.dispatch({ kind: 'tick' })
   }
 
-  take(event: Event): void {
+  dispatch(event: CoreEvent): void {
     this.#events.push(event)
     void this.#run()
   }
 
-  /** Something was put into the outbox, by whichever tab. */
-  look(): void {
-    this.#look = true
+  /** Signals that some tab changed the outbox. */
+  reloadOutbox(): void {
+    this.#outboxDirty = true
     void this.#run()
   }
 
   stop(): void {
     this.#stopped = true
     clearTimeout(this.#timer)
-    this.#link?.close()
+    this.#conn?.close()
   }
 
   async #run(): Promise<void> {
     if (this.#running) return
     this.#running = true
-    while (!this.#stopped && (this.#look || this.#events.length > 0 || this.#answers.length > 0)) {
+    while (!this.#stopped && (this.#outboxDirty || this.#events.length > 0 || this.#keyResponses.length > 0)) {
       try {
-        await this.#turn()
+        await this.#processBatch()
       } catch (error) {
-        // Nothing that could not be recorded was confirmed: another link brings it again.
-        console.error('synod: the store refused', error)
+        // Nothing unrecorded was confirmed, so a new connection delivers it again.
+        console.error('synod: the store write failed', error)
         this.#keys = undefined
-        this.#look = true
-        this.#drop()
+        this.#outboxDirty = true
+        this.#disconnect()
         this.#events.push({ kind: 'closed', code: 0 })
-        await new Promise((resolve) => setTimeout(resolve, STORE_PAUSE_MS))
+        await new Promise((resolve) => setTimeout(resolve, STORE_RETRY_DELAY_MS))
       }
     }
     this.#running = false
     clearTimeout(this.#timer)
     const now = Date.now()
     const wait = Math.min(this.#core.wakeAt, this.#caughtUp ? (this.#keys?.wakeAt(now) ?? Infinity) : Infinity) - now
-    if (!this.#stopped && wait !== Infinity) this.#timer = setTimeout(() => this.take({ kind: 'tick' }), Math.max(10, wait))
+    if (!this.#stopped && wait !== Infinity) this.#timer = setTimeout(() => this.dispatch({ kind: 'tick' }), Math.max(10, wait))
   }
 
-  async #turn(): Promise<void> {
-    const keys = (this.#keys ??= await this.#restored())
+  async #processBatch(): Promise<void> {
+    const keys = (this.#keys ??= await this.#loadKeys())
     keys.isReady = this.#isReady
-    for (const { ask, answer } of this.#answers.splice(0)) await keys.answered(ask, answer, Date.now())
-    await keys.listed(this.#encrypted.splice(0), Date.now())
-    const events: Event[] = []
-    if (this.#look) {
-      this.#look = false
-      const { messages, wishes } = await this.store.waiting()
-      for (const { id, peer } of await this.store.wanted()) await keys.want(id, peer)
-      events.push({ kind: 'waiting', messages: await keys.waiting(messages), wishes })
+    for (const { request, response } of this.#keyResponses.splice(0)) await keys.onResponse(request, response, Date.now())
+    await keys.joinListed(this.#encrypted.splice(0), Date.now())
+    const events: CoreEvent[] = []
+    if (this.#outboxDirty) {
+      this.#outboxDirty = false
+      const { messages, ops } = await this.store.outbox()
+      for (const { id, peer } of await this.store.encryptionRequests()) await keys.requestEncryption(id, peer)
+      events.push({ kind: 'outbox', messages: await keys.sendable(messages), ops })
     } else {
-      // What was decided for one link is said before another takes its place.
+      // End the batch before the next `opened`, so its frames go to the connection they are meant
+      // for.
       const next = this.#events.findIndex((event, at) => at > 0 && event.kind === 'opened')
-      events.push(...this.#events.splice(0, next > 0 ? Math.min(next, TURN_EVENTS_MAX) : TURN_EVENTS_MAX))
+      events.push(...this.#events.splice(0, next > 0 ? Math.min(next, BATCH_EVENTS_MAX) : BATCH_EVENTS_MAX))
     }
     if (events[0]?.kind === 'opened') {
-      const old = this.#link
-      this.#link = this.#opened.shift()
+      const old = this.#conn
+      this.#conn = this.#opened.shift()
       old?.close()
     }
     const actions: Action[] = []
     for (const event of events) {
       if (event.kind === 'opened' || event.kind === 'closed') this.#caughtUp = false
-      if (event.kind === 'encrypt') keys.hurry(event.conversation)
-      const read = event.kind === 'heard' ? { ...event, word: await this.#read(event.word, keys) } : event
-      actions.push(...this.#core.take(read, Date.now()))
+      if (event.kind === 'encrypt') keys.retryNow(event.conversation)
+      const read = event.kind === 'frame' ? { ...event, frame: await this.#decryptFrame(event.frame, keys) } : event
+      actions.push(...this.#core.handle(read, Date.now()))
     }
-    const entries = await this.#seal(actions, keys)
-    const asks = await this.#asks(keys)
-    const rows = keys.changes()
-    if (rows.length > 0) entries.push({ note: 'keys', rows }, ...keys.alone().map((conversation) => ({ note: 'alone' as const, conversation })))
+    const entries = await this.#encryptSends(actions, keys)
+    const requests = await this.#collectKeyRequests(keys)
+    const rows = keys.takeChanges()
+    if (rows.length > 0) entries.push({ type: 'keys', rows }, ...keys.stalledConversations().map((conversation) => ({ type: 'encryptionStalled' as const, conversation })))
     if (entries.length > 0) {
-      const { began, rewritten } = await this.store.record(entries, this.me)
+      const { created, rewritten } = await this.store.record(entries, this.me)
       if (rewritten) this.#keys = undefined
-      if (began) void this.#list()
+      if (created) void this.#syncList()
     }
-    for (const action of actions) this.#act(action)
-    for (const ask of asks) void this.#ask(ask)
-    if (entries.some((entry) => SETTLED.has(entry.note)) || events.some((event) => event.kind === 'uploaded')) this.#look = true
-    if (entries.some((entry) => entry.note !== 'resume')) this.ear.changed()
+    for (const action of actions) this.#execute(action)
+    for (const request of requests) void this.#runKeyRequest(request)
+    if (entries.some((entry) => OUTBOX_RECORD_TYPES.has(entry.type)) || events.some((event) => event.kind === 'uploaded')) this.#outboxDirty = true
+    if (entries.some((entry) => entry.type !== 'resume')) this.listener.onStoreChanged()
   }
 
-  /** A conversation that is known to be encrypted is so for every session of this browser, whatever a node says. */
-  async #restored(): Promise<Keys> {
+  /**
+   * Loads the keys. A conversation known to be encrypted stays so for every session of this
+   * browser, whatever a node claims.
+   */
+  async #loadKeys(): Promise<Keys> {
     const [rows, all] = await Promise.all([this.store.keys(), this.store.conversations()])
     this.#encrypted = all.filter((row) => row.encrypted)
     return new Keys(this.session, loadMls, rows)
   }
 
-  /** What a node says, with what was encrypted as it reads. */
-  async #read(word: NodeWord, keys: Keys): Promise<NodeWord> {
-    switch (word.say) {
-      case 'deliver': return { ...word, messages: await keys.judge(word.messages, Date.now()) }
-      case 'page': return { ...word, messages: keys.read(word.messages) }
-      case 'changes': return { ...word, changes: keys.changed(word.changes) }
-      case 'caughtUp': this.#caughtUp = true; return word
-      case 'welcome': void this.#prepare(); return word
-      default: return word
+  /** Passes an incoming frame through the encryption layer. */
+  async #decryptFrame(frame: ServerFrame, keys: Keys): Promise<ServerFrame> {
+    switch (frame.type) {
+      case 'deliver': return { ...frame, messages: await keys.decryptIncoming(frame.messages, Date.now()) }
+      case 'page': return { ...frame, messages: keys.sanitizeHistory(frame.messages) }
+      case 'changes': return { ...frame, changes: keys.processChanges(frame.changes) }
+      case 'caughtUp': this.#caughtUp = true; return frame
+      case 'welcome': void this.#loadCrypto(); return frame
+      default: return frame
     }
   }
 
-  /** What the core wants recorded, and what is said as it can be said: once sealed, a message stays as it is until it is answered. */
-  async #seal(actions: Action[], keys: Keys): Promise<Entry[]> {
-    const entries = actions.flatMap((action) => (action.do === 'record' ? [action.entry] : []))
+  /**
+   * Encrypts the batch's first-attempt sends and returns its records. A ciphertext is reused until
+   * the node responds.
+   */
+  async #encryptSends(actions: Action[], keys: Keys): Promise<StoreRecord[]> {
+    const entries = actions.flatMap((action) => (action.type === 'record' ? [action.entry] : []))
     const now = Date.now()
-    const steps: Message[] = []
+    const handshakes: Message[] = []
     for (const entry of entries) {
-      if (entry.note === 'stored') steps.push(...[keys.stored(entry.id, entry.seq, entry.at) ?? []].flat())
-      if (entry.note === 'failed') keys.refused(entry.id, undefined, entry.problem, now)
-      if (entry.note === 'unsealed') keys.refused(entry.id, entry.conversation, entry.problem, now)
+      if (entry.type === 'stored') handshakes.push(...[keys.onStored(entry.id, entry.seq, entry.at) ?? []].flat())
+      if (entry.type === 'failed') keys.onRefused(entry.id, undefined, entry.problem, now)
+      if (entry.type === 'ciphertextRefused') keys.onRefused(entry.id, entry.conversation, entry.problem, now)
     }
-    if (steps.length > 0) entries.push({ note: 'messages', messages: steps })
+    if (handshakes.length > 0) entries.push({ type: 'messages', messages: handshakes })
     for (const [at, action] of [...actions.entries()].reverse()) {
-      if (action.do !== 'say' || action.word.say !== 'send') continue
-      const { message, tag } = action.word
-      const first = entries.findIndex((entry) => entry.note === 'tried' && entry.id === message.id)
-      if (message.sealed || first < 0) continue // As it was said before.
-      if (keys.maySpeak(message.conversation)) {
-        const sealed = await keys.seal(message)
-        if (sealed) entries.push({ note: 'sealed', id: message.id, sealed })
+      if (action.type !== 'sendFrame' || action.frame.type !== 'send') continue
+      const { message, tag } = action.frame
+      const first = entries.findIndex((entry) => entry.type === 'tried' && entry.id === message.id)
+      if (message.sealed || first < 0) continue // A retry is sent unchanged.
+      if (keys.canSend(message.conversation)) {
+        const sealed = await keys.encrypt(message)
+        if (sealed) entries.push({ type: 'encrypted', id: message.id, sealed })
         if (sealed) message.sealed = sealed
       } else {
-        // Its keys have changed since it was put in line: it was not tried, and stands in line again.
+        // The keys changed since it was queued: undo the attempt and requeue it.
         entries.splice(first, 1)
         actions.splice(at, 1)
         message.tried = false
-        this.#events.push({ kind: 'heard', word: { say: 'sent', tag, problem: HELD } })
-        this.#look = true
+        this.#events.push({ kind: 'frame', frame: { type: 'sent', tag, problem: KEYS_PENDING } })
+        this.#outboxDirty = true
       }
     }
     return entries
   }
 
-  async #asks(keys: Keys): Promise<Ask[]> {
-    const asks: Ask[] = []
-    while (this.#caughtUp && this.#asking + asks.length < ASKS_MAX) {
-      const ask = await keys.nextAsk(Date.now())
-      if (!ask) break
-      asks.push(ask)
+  async #collectKeyRequests(keys: Keys): Promise<KeyRequest[]> {
+    const requests: KeyRequest[] = []
+    while (this.#caughtUp && this.#keyRequestsInFlight + requests.length < KEY_REQUESTS_MAX) {
+      const request = await keys.nextRequest(Date.now())
+      if (!request) break
+      requests.push(request)
     }
-    this.#asking += asks.length
-    return asks
+    this.#keyRequestsInFlight += requests.length
+    return requests
   }
 
-  async #ask(ask: Ask): Promise<void> {
-    const answer = await this.rest.askForKeys(ask, this.me)
-    this.#asking -= 1
-    this.#answers.push({ ask, answer })
+  async #runKeyRequest(request: KeyRequest): Promise<void> {
+    const response = await this.rest.executeKeyRequest(request, this.me)
+    this.#keyRequestsInFlight -= 1
+    this.#keyResponses.push({ request, response })
     void this.#run()
   }
 
-  #act(action: Action): void {
-    switch (action.do) {
+  #execute(action: Action): void {
+    switch (action.type) {
       case 'record': break
-      case 'say': this.#link?.say(action.word); break
-      case 'dial': void this.#dial(action.places); break
-      case 'hangUp': this.#drop(); break
-      case 'doubt': this.rest.doubt(this.#token); break
-      case 'renew': void this.#renew(); break
+      case 'sendFrame': this.#conn?.send(action.frame); break
+      case 'dial': void this.#dial(action.addresses); break
+      case 'disconnect': this.#disconnect(); break
+      case 'invalidateToken': this.rest.invalidateToken(this.#token); break
+      case 'refreshToken': void this.#refreshToken(); break
       case 'upload': void this.#upload(action.message); break
-      case 'list': void this.#list(); break
-      case 'tell': this.ear.told(action.news.news === 'link' ? { ...action.news, ...this.#where() } : action.news)
+      case 'syncList': void this.#syncList(); break
+      case 'emit': this.listener.onLiveEvent(action.update.kind === 'connection' ? { ...action.update, ...this.#connectionInfo() } : action.update)
     }
   }
 
-  #where(): { transport?: string; origin?: string } {
-    return this.#link ? { transport: this.#link.transport, origin: this.#link.origin } : {}
+  #connectionInfo(): { transport?: string; origin?: string } {
+    return this.#conn ? { transport: this.#conn.transport, origin: this.#conn.origin } : {}
   }
 
-  /** A dead link is not waited for: its end is no news any more. */
-  #drop(): void {
-    const link = this.#link
-    this.#link = undefined
-    link?.close()
+  /** Closes the connection without waiting; its close event is ignored. */
+  #disconnect(): void {
+    const conn = this.#conn
+    this.#conn = undefined
+    conn?.close()
   }
 
-  async #dial(places: string[]): Promise<void> {
-    let link: Link | undefined
+  async #dial(addresses: string[]): Promise<void> {
+    let conn: Connection | undefined
     try {
-      const origins = places.map((place) => (place ? `https://${place}` : this.rest.origin))
-      link = await connect(origins, (origin) => this.rest.webTransport(origin))
-      // Whoever has answered can renew the token, too, if it is due.
-      const session = await this.rest.session(link.origin)
-      const resume = await this.store.resume()
-      if (session && !this.#stopped) this.#greet(link, session, resume)
-      else link.close()
+      const origins = addresses.map((address) => (address ? `https://${address}` : this.rest.origin))
+      conn = await connect(origins, (origin) => this.rest.webTransport(origin))
+      // Refresh the token, if due, at the node that responded.
+      const session = await this.rest.session(conn.origin)
+      const resume = await this.store.resumeToken()
+      if (session && !this.#stopped) this.#attach(conn, session, resume)
+      else conn.close()
     } catch {
-      link?.close()
-      this.take({ kind: 'missed' })
+      conn?.close()
+      this.dispatch({ kind: 'dialFailed' })
     }
   }
 
-  #greet(link: Link, session: Session, resume: string): void {
+  #attach(conn: Connection, session: Session, resume: string): void {
     this.#token = session.access
-    this.#opened.push(link)
-    link.heard = (word) => { if (link === this.#link) this.take({ kind: 'heard', word }) }
-    link.closed = (code) => {
-      if (link !== this.#link) return
-      this.#link = undefined
-      this.take({ kind: 'closed', code })
+    this.#opened.push(conn)
+    conn.onFrame = (frame) => { if (conn === this.#conn) this.dispatch({ kind: 'frame', frame }) }
+    conn.onClose = (code) => {
+      if (conn !== this.#conn) return
+      this.#conn = undefined
+      this.dispatch({ kind: 'closed', code })
     }
-    this.take({ kind: 'opened', token: session.access, resume, renewAt: session.renewAt })
+    this.dispatch({ kind: 'opened', token: session.access, resume, renewAt: session.renewAt })
   }
 
-  /** For all tabs: whoever needs a token finds this one. */
-  async #renew(): Promise<void> {
+  /** Refreshes the access token for all tabs. */
+  async #refreshToken(): Promise<void> {
     const session = await this.rest.session().catch(() => undefined)
-    if (session) this.take({ kind: 'renewed', renewAt: session.renewAt })
+    if (session) this.dispatch({ kind: 'tokenRefreshed', renewAt: session.renewAt })
   }
 
-  async #list(): Promise<void> {
+  async #syncList(): Promise<void> {
     try {
-      const { all, whole } = await this.rest.conversations(this.me)
-      await this.store.listed(all, whole, Date.now())
+      const { all, complete } = await this.rest.conversations(this.me)
+      await this.store.mergeList(all, complete, Date.now())
       this.#encrypted = all.filter((row) => row.encrypted)
-      this.take({ kind: 'tick' })
-      this.ear.changed()
-      // What was read without a link, perhaps by a tab that is gone, is said now.
-      const here = new Map((await this.store.conversations()).map((row) => [row.id, row.read]))
+      this.dispatch({ kind: 'tick' })
+      this.listener.onStoreChanged()
+      // Confirm reads that happened offline, possibly in a tab that has since closed.
+      const local = new Map((await this.store.conversations()).map((row) => [row.id, row.read]))
       for (const { id, read } of all) {
-        const seq = here.get(id) ?? 0
-        if (seq > read) this.take({ kind: 'read', conversation: id, seq })
+        const seq = local.get(id) ?? 0
+        if (seq > read) this.dispatch({ kind: 'read', conversation: id, seq })
       }
     } catch {
-      // The next link asks again.
+      // Retried on the next connection.
     }
   }
 
-  async #upload(message: Outgoing): Promise<void> {
+  async #upload(message: OutgoingMessage): Promise<void> {
     try {
       for (const [at, file] of message.files.entries()) {
         if (file.uri || !file.blob) continue
-        // Nobody knows at this moment whether there are keys.
-        if (!this.#keys) throw new CallError(HELD)
-        // What was said in the clear before goes on so.
-        const key = this.#keys.hasKeys(message.conversation) ? file.upload?.key || drawFileKey() : ''
-        const uri = await this.rest.upload(key ? await lockFile(file.blob, key) : file.blob, key ? '' : file.type, {
-          earlier: file.upload?.key === key ? file.upload.at : undefined,
-          begun: (upload) => this.store.uploading(message.id, at, { at: upload, key }),
-          progress: (part) => this.ear.told({ news: 'progress', id: message.id, part: (at + part) / message.files.length }),
+        // Until the keys are loaded, it is unknown whether to encrypt.
+        if (!this.#keys) throw new RestError(KEYS_PENDING)
+        // An upload resumes only if its key, or lack of one, is unchanged.
+        const key = this.#keys.hasKeys(message.conversation) ? file.upload?.key || generateFileKey() : ''
+        const uri = await this.rest.upload(key ? await encryptFile(file.blob, key) : file.blob, key ? '' : file.type, {
+          resumeFrom: file.upload?.key === key ? file.upload.at : undefined,
+          onCreated: (upload) => this.store.saveUploadState(message.id, at, { at: upload, key }),
+          onProgress: (part) => this.listener.onLiveEvent({ kind: 'progress', id: message.id, part: (at + part) / message.files.length }),
         })
-        const about = new URLSearchParams({ name: shortened(file.name), type: file.type, size: String(file.size), ...(key ? { key } : {}) })
-        await this.store.uploaded(message.id, at, `${uri}#${about}`)
+        const metadata = new URLSearchParams({ name: truncateFileName(file.name), type: file.type, size: String(file.size), ...(key ? { key } : {}) })
+        await this.store.finishUpload(message.id, at, `${uri}#${metadata}`)
       }
-      this.take({ kind: 'uploaded', message })
+      this.dispatch({ kind: 'uploaded', message })
     } catch (error) {
-      const problem = error instanceof CallError ? error.problem
+      const problem = error instanceof RestError ? error.problem
         : { code: 'internal', detail: String(error), retryable: false, retryAfter: 0, unknown: false, expected: 0 }
-      this.take({ kind: 'uploaded', message, problem })
+      this.dispatch({ kind: 'uploaded', message, problem })
     }
   }
 }
 
-const HELD = { code: 'held', detail: 'Its keys are being changed.', retryable: true, retryAfter: 0, unknown: false, expected: 0 }
+const KEYS_PENDING = { code: 'keys_pending', detail: 'The conversation keys are being updated.', retryable: true, retryAfter: 0, unknown: false, expected: 0 }
 
-/** A file's name with its ending, short enough for a URI however it is written there. */
-function shortened(name: string): string {
+/** Drops the start of a file name until its URI encoding fits, which keeps the extension. */
+function truncateFileName(name: string): string {
   let short = name
   while (encodeURIComponent(short).length > NAME_BYTES_MAX) short = short.slice(Math.ceil(short.length / 10))
   return short

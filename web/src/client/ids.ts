@@ -1,9 +1,12 @@
-// Ids as they are written: conversations follow from names (docs/protocol.md, Ids), so both sides can compute them without asking.
+// Message and conversation ids. A conversation id is derived from names (docs/reference/protocol.md, Ids), so
+// client and server compute it independently.
+
+import { sha256 as sha256Sync } from '@noble/hashes/sha2.js'
 
 /** 32 lowercase hexadecimal digits. */
 export type ConversationId = string
 
-/** Whom a message is for: users and groups share one namespace. */
+/** The recipient of a message. Users and groups share one namespace. */
 export interface Peer { kind: 'direct' | 'group'; name: string }
 
 const SLOTS = 16384
@@ -18,10 +21,11 @@ export function fromHex(text: string): Uint8Array<ArrayBuffer> {
 }
 
 /**
- * Drawn once for each message and each change, and kept for all its attempts: a UUID of version 7 (RFC 9562), without dashes. It begins
- * with the time, so that the ids of a conversation come in order, which spares the nodes looking up whether one was used before.
+ * Generates the id of a message or operation, reused for all its attempts: a UUIDv7 (RFC 9562)
+ * without dashes. Its timestamp prefix makes ids arrive in order, which saves the nodes a duplicate
+ * lookup.
  */
-export function drawId(): string {
+export function generateId(): string {
   const id = crypto.getRandomValues(new Uint8Array(16))
   const time = Date.now()
   for (let byte = 0; byte < 6; byte++) id[byte] = Math.floor(time / 2 ** (8 * (5 - byte)))
@@ -30,26 +34,33 @@ export function drawId(): string {
   return toHex(id)
 }
 
-/** The conversation of `me` with a user, or of a group. */
-export async function conversationWith(me: string, peer: Peer): Promise<ConversationId> {
+/**
+ * The first 6 bytes of the SHA-256 of a message id, big-endian (docs/reference/protocol.md, Sender order).
+ */
+export function fingerprint(messageId: string): number {
+  return sha256Sync(utf8.encode(messageId)).subarray(0, 6).reduce((sum, byte) => sum * 256 + byte, 0)
+}
+
+/** Returns the id of the conversation between `me` and a user, or of a group. */
+export async function deriveConversationId(me: string, peer: Peer): Promise<ConversationId> {
   if (peer.kind === 'direct') {
     const names = me <= peer.name ? [me, peer.name] : [peer.name, me]
     const hash = await hashNames('synod/direct/1', names)
-    return cut(slot(hash), hash)
+    return composeId(slot(hash), hash)
   }
-  const place = await sha256(utf8.encode('synod/slot/1' + peer.name))
-  return cut(slot(place), await hashNames('synod/group/1', [peer.name]))
+  const slotHash = await sha256(utf8.encode('synod/slot/1' + peer.name))
+  return composeId(slot(slotHash), await hashNames('synod/group/1', [peer.name]))
 }
 
 function slot(hash: Uint8Array): number {
   return ((hash[0]! << 8) | hash[1]!) % SLOTS
 }
 
-function cut(slot: number, hash: Uint8Array): ConversationId {
+function composeId(slot: number, hash: Uint8Array): ConversationId {
   return toHex(Uint8Array.of(slot >> 8, slot & 255, ...hash.subarray(2, 16)))
 }
 
-/** Each name stands behind its length, so that no two lists of names read alike. */
+/** Hashes the names with length prefixes, so that different lists never encode alike. */
 function hashNames(domain: string, names: string[]): Promise<Uint8Array> {
   const parts = [...utf8.encode(domain)]
   for (const name of names) {

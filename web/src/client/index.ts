@@ -1,9 +1,10 @@
-// What an application uses: `Client.open()`, then read the store and listen. No user interface is in here.
+// Public API of the client library. Call `Client.open()`, read from its store and subscribe to its
+// events. The library has no user interface.
 
-export { Client, type Happening, type Options } from './client'
-export type { News } from './core'
-export { conversationWith, type ConversationId, type Peer } from './ids'
+export { Client, type ClientEvent, type ClientOptions } from './client'
+export type { LiveEvent } from './core'
+export { deriveConversationId, type ConversationId, type Peer } from './ids'
 export * from './records'
-export { CallError, type Device, type Group, type Role } from './rest'
-export { assetOf } from './store'
-export type { Seen } from './wire'
+export { RestError, type Device, type Group, type Role } from './rest'
+export { assetPath } from './store'
+export type { UserPresence } from './wire'

@@ -1,8 +1,8 @@
-// The rules by which a device remembers.
+// Tests of the pure record update functions.
 
 import { expect, test } from 'vitest'
-import { conversationWith } from './ids'
-import { contradicts, gapIn, newConversation, newer, renumber, withChange, withListed, withMessage, withRead, type Message, type Outgoing } from './records'
+import { deriveConversationId } from './ids'
+import { hasDiverged, findGap, newConversation, mergeCopies, renumber, withChange, withListed, withMessage, withRead, type Message, type OutgoingMessage } from './records'
 
 const row = newConversation('0a', { kind: 'direct', name: 'bob' })
 function message(seq: number, over: Partial<Message> = {}): Message {
@@ -12,9 +12,9 @@ function message(seq: number, over: Partial<Message> = {}): Message {
   }
 }
 
-test('ids of conversations are those of the cluster', async () => {
-  expect(await conversationWith('bob', { kind: 'direct', name: 'alice' })).toBe('0f5de558f20cf9d55647a44291422318')
-  expect(await conversationWith('alice', { kind: 'group', name: 'team' })).toBe('037ad0d79a2528a9bb27d0f8bd3ad5df')
+test('conversation ids match those of the cluster', async () => {
+  expect(await deriveConversationId('bob', { kind: 'direct', name: 'alice' })).toBe('0f5de558f20cf9d55647a44291422318')
+  expect(await deriveConversationId('alice', { kind: 'group', name: 'team' })).toBe('037ad0d79a2528a9bb27d0f8bd3ad5df')
 })
 
 test('a message that comes late or twice moves no cursor back and is not counted twice', () => {
@@ -26,38 +26,39 @@ test('a message that comes late or twice moves no cursor back and is not counted
   expect(withRead(read, 1)).toBe(read)
 })
 
-test('the list of the cluster takes nothing back that is known here', () => {
+test('merging the list never moves local cursors back', () => {
   const here = { ...row, last: 9, read: 9, reached: 7, seen: 6 }
   const listed = { ...row, last: 8, read: 5, unread: 3, reached: 8, seen: 2, title: 'Bob' }
   expect(withListed(here, listed)).toMatchObject({ last: 9, read: 9, unread: 0, reached: 8, seen: 6, title: 'Bob' })
   expect(withListed(here, { ...listed, reached: 3 }).reached).toBe(7)
-  expect(withListed({ ...row, last: 9, read: 5, unread: 4 }, listed).unread).toBe(4) // One came since the list was made.
+  // One arrived after the list was built.
+  expect(withListed({ ...row, last: 9, read: 5, unread: 4 }, listed).unread).toBe(4)
   expect(withListed({ ...row, last: 8, read: 5, unread: 1 }, listed).unread).toBe(3)
 })
 
-test('a hole between messages is found, from the newest down', () => {
-  expect(gapIn([5, 6, 7], 7, 1)).toBe(0)
-  expect(gapIn([5, 6, 7], 9, 1)).toBe(10)
-  expect(gapIn([2, 6, 7], 7, 1)).toBe(6)
-  expect(gapIn([], 7, 1)).toBe(8)
-  expect(gapIn([], 0, 1)).toBe(0)
-  expect(gapIn([], 7, 8)).toBe(0)
+test('finds the newest gap between messages', () => {
+  expect(findGap([5, 6, 7], 7, 1)).toBe(0)
+  expect(findGap([5, 6, 7], 9, 1)).toBe(10)
+  expect(findGap([2, 6, 7], 7, 1)).toBe(6)
+  expect(findGap([], 7, 1)).toBe(8)
+  expect(findGap([], 0, 1)).toBe(0)
+  expect(findGap([], 7, 8)).toBe(0)
 })
 
 test('an old page does not bring back what was deleted or edited meanwhile', () => {
   const deleted = withChange(message(3), { conversation: '0a', number: 1, after: 3, by: 'bob', at: 0, what: { kind: 'deleted', seq: 3 } })
   expect(deleted).toMatchObject({ text: '', deleted: true })
-  expect(newer(deleted, message(3))).toEqual(deleted)
-  expect(newer(message(3, { edits: 1, text: 'new' }), message(3)).text).toBe('new')
+  expect(mergeCopies(deleted, message(3))).toEqual(deleted)
+  expect(mergeCopies(message(3, { edits: 1, text: 'new' }), message(3)).text).toBe('new')
 })
 
-test('another message in the same place is another history, one that was not told its chain is not', () => {
-  expect(contradicts(message(3, { chain: 'a' }), message(3, { chain: 'b' }))).toBe(true)
-  expect(contradicts(message(3, { chain: '' }), message(3, { chain: 'b' }))).toBe(false)
-  expect(newer(message(3, { chain: 'a' }), message(3)).chain).toBe('a')
+test('different chains mean divergence, but a missing chain does not', () => {
+  expect(hasDiverged(message(3, { chain: 'a' }), message(3, { chain: 'b' }))).toBe(true)
+  expect(hasDiverged(message(3, { chain: '' }), message(3, { chain: 'b' }))).toBe(false)
+  expect(mergeCopies(message(3, { chain: 'a' }), message(3)).chain).toBe('a')
 })
 
-test('everybody has one reaction, and the empty one takes it back', () => {
+test('each user has one reaction, and an empty one removes it', () => {
   const react = (old: Message, text: string) =>
     withChange(old, { conversation: '0a', number: 1, after: 3, by: 'eve', at: 0, what: { kind: 'reacted', seq: 3, text } })
   const liked = react(react(message(3), '👍'), '🙏')
@@ -65,8 +66,8 @@ test('everybody has one reaction, and the empty one takes it back', () => {
   expect(react(liked, '').reactions).toEqual([])
 })
 
-test('what waits is numbered without a gap, in the order of writing, and a refused one has no number to keep', () => {
-  const waiting = (id: string, place: number, over = {}): Outgoing =>
+test('queued messages are renumbered consecutively, skipping refused ones', () => {
+  const waiting = (id: string, place: number, over = {}): OutgoingMessage =>
     ({ id, conversation: '0a', peer: row.peer, order: 9, place, text: '', replyTo: 0, files: [], at: 0, tried: false, ...over })
   const failed = { code: 'too_large', detail: '', retryable: false, retryAfter: 0, unknown: false, expected: 0 }
   const numbered = renumber([waiting('c', 3), waiting('x', 2, { failed }), waiting('a', 1)], 4)

@@ -1,102 +1,120 @@
-// What a device remembers, and how news changes it: pure rules, no storage. Cursors never go back, whatever comes late or twice.
+// The records that a device stores, and pure functions that update them. Cursors never move
+// backwards, even on late or duplicate input.
+//
+// Field names and string values of these records are persisted in IndexedDB: renaming one needs a
+// migration.
 
 import type { ConversationId, Peer } from './ids'
 
-/** Why something did not happen; `code` is one of docs/protocol.md, Problem codes. */
+/** Why a request failed. `code` is listed in docs/reference/protocol.md, Problem codes. */
 export interface Problem {
   code: string; detail: string; retryable: boolean; retryAfter: number; unknown: boolean; expected: number
 }
 
-/** Whether another token might do. */
-export function isAboutToken({ code }: Problem): boolean { return code === 'unauthenticated' || code === 'session_ended' }
+/** Whether the request might succeed with a new access token. */
+export function isAuthProblem({ code }: Problem): boolean { return code === 'unauthenticated' || code === 'session_ended' }
 
 export interface Reaction { user: string; text: string }
 
-/** One step of a conversation's keys. */
+/** An MLS handshake, which advances a conversation's keys by one epoch. */
 export interface Handshake { commit: Uint8Array; welcome: Uint8Array; groupInfo: Uint8Array; change: number }
 
-/** Bytes of MLS as they travel: what somebody said, or a change of the keys. */
-export interface Sealed { epoch: number; message?: Uint8Array; handshake?: Handshake }
+/** An MLS payload as sent on the wire: an application message or a handshake. */
+export interface EncryptedPayload { epoch: number; message?: Uint8Array; handshake?: Handshake }
 
 /**
- * How a message was encrypted; without it, it was not. `opened`: it was, and was read here. Nothing to be read in: the `beginning` of the
- * encryption, and later changes of the `keys`. Not to be read: `before` this device had keys, with keys that are `gone`, `forged`, or said in the `clear` where nothing is.
+ * Encryption status of a message; absent for plaintext.
+ *
+ * Readable: `opened` (decrypted on this device).
+ *
+ * Handshakes, without content: `beginning` (enabled encryption), `keys` (a later key change),
+ * `invalid` (broke the MLS group, which the client re-establishes automatically).
+ *
+ * Unreadable: `before` (sent before this device had keys), `gone` (keys no longer available),
+ * `forged` (failed authentication), `clear` (plaintext in an encrypted conversation).
  */
-export type Seal = 'opened' | 'beginning' | 'keys' | 'before' | 'gone' | 'forged' | 'clear'
+export type EncryptionStatus = 'opened' | 'beginning' | 'keys' | 'before' | 'gone' | 'forged' | 'clear' | 'invalid'
 
-/** Whether a message is a change of the keys, and nothing that anybody said. */
+/** Whether the message is a valid handshake rather than user content. */
 export function isHandshake({ seal }: Message): boolean { return seal === 'keys' || seal === 'beginning' }
 
-/** A message at its place for ever, as it reads now. */
+/** A message with its permanent sequence number, in its current state. */
 export interface Message {
   conversation: ConversationId; seq: number; sender: string; peer: Peer
   messageId: string; at: number; text: string; uris: string[]; replyTo: number
-  /** How often it was edited. */
+  /** Number of edits. */
   edits: number; deleted: boolean; reactions: Reaction[]
-  seal?: Seal
-  /** As it came, until it was looked at; never stored. */
-  sealed?: Sealed
-  /** The device that said it, where that was told. */
+  seal?: EncryptionStatus
+  /** The ciphertext, until it is processed. Never stored. */
+  sealed?: EncryptedPayload
+  /** The sending device, if the node reported it. */
   device?: string
-  /** What the conversation's chain was after it, which covers all before; empty where it was not told. */
+  /** The conversation's hash chain after this message; empty if the node did not report it. */
   chain: string
 }
 
-/** A line of the list, and all cursors of the conversation. */
+/** An entry of the conversation list, with all of the conversation's cursors. */
 export interface Conversation {
   id: ConversationId; peer: Peer; title: string; members: number
-  /** The newest sequence that is known of; 0 before the first message. */
+  /** The highest known sequence number; 0 before the first message. */
   last: number
   at: number
   /** The newest message, for the list. */
   newest?: Message
-  /** How far this user has read, and how many messages of others come after. */
+  /** This user's read cursor. `unread` counts the messages of others after it. */
   read: number
   unread: number
-  /** Own messages up to here have reached, or were read by, every other member. */
+  /**
+   * Own messages up to `reached` were delivered to, and up to `seen` read by, all other members.
+   */
   reached: number
   seen: number
-  /** Nothing before this sequence is to be seen: it is the first, has expired, or was said before one came. */
+  /** The first visible sequence number. Earlier messages expired or predate this user's joining. */
   first: number
-  /** The last change that was taken. */
+  /** Number of the last applied change. */
   changes: number
   /** The order number that the next message of this device gets. */
   nextOrder: number
   draft: string
-  /** The caller is a member no more. */
+  /** This user is no longer a member. */
   left: boolean
-  /** The user wants it encrypted: nothing is said in the clear any more. */
+  /** The user requested encryption: no more plaintext is sent. */
   wanted?: boolean
-  /** Only the members can read what is said now. */
+  /** The conversation is end-to-end encrypted. */
   encrypted?: boolean
-  /** Nobody else has a device that could read, or this user may not begin. */
+  /**
+   * Encryption is stalled: no other member has a capable device, or this user may not enable it.
+   */
   alone?: boolean
 }
 
-/** Where an upload goes on after a break, and the key that its bytes are under; the empty one: they are as they were chosen. */
+/** The URL path at which an upload resumes, and its file key (empty if not encrypted). */
 export interface Upload { at: string; key: string }
 
-/** A file that goes out with a message; `uri` once it is uploaded, `upload` while it is on its way. */
+/** An attachment of an outgoing message. `upload` is set during the upload, `uri` after it. */
 export interface OutgoingFile { name: string; type: string; size: number; blob?: Blob; uri?: string; upload?: Upload }
 
-/** A message that waits: it has its id and its number before anything of it is sent. */
-export interface Outgoing {
+/**
+ * A message in the outbox. Its id and order number are assigned before the first attempt; `place`
+ * is its position in the outbox.
+ */
+export interface OutgoingMessage {
   id: string; conversation: ConversationId; peer: Peer; order: number; place: number
   text: string; replyTo: number; files: OutgoingFile[]; at: number
-  /** It may have been stored: only the same id and number may be tried again. */
+  /** The cluster may have stored it, so retries must use the same id and order number. */
   tried: boolean
-  /** Refused for good. */
+  /** Set if it was refused permanently. */
   failed?: Problem
-  /** As it is sent: the same bytes until it is answered. */
-  sealed?: Sealed
+  /** The ciphertext, resent unchanged until the node responds. */
+  sealed?: EncryptedPayload
 }
 
-export type WishKind = 'edit' | 'delete' | 'react'
+export type MessageOpKind = 'edit' | 'delete' | 'react'
 
-/** A wish to change a message, which waits in the same way. */
-export interface Wish { id: string; conversation: ConversationId; seq: number; kind: WishKind; text: string; place: number }
+/** A queued edit, deletion or reaction. */
+export interface MessageOp { id: string; conversation: ConversationId; seq: number; kind: MessageOpKind; text: string; place: number }
 
-/** Something that became of a conversation, numbered by it. */
+/** A change to a conversation or one of its messages, numbered per conversation. */
 export interface Change {
   conversation: ConversationId; number: number; after: number; by: string; at: number
   what:
@@ -118,7 +136,7 @@ export function newConversation(id: ConversationId, peer: Peer): Conversation {
   }
 }
 
-/** A message came, from wherever and however often. */
+/** Applies a received message to its conversation. Idempotent. */
 export function withMessage(old: Conversation, message: Message, me: string): Conversation {
   const next = { ...old }
   if (message.seq > old.last) {
@@ -126,7 +144,7 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     next.at = message.at
     next.newest = message
     next.left = false
-    // There is nothing to read in a change of the keys.
+    // A handshake has no content and never counts as unread.
     if (isHandshake(message)) {
       next.newest = old.newest
       if (old.read === message.seq - 1) next.read = message.seq
@@ -137,15 +155,15 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
   return next
 }
 
-/** This user has read up to `seq`, here or elsewhere. */
+/** Advances the read cursor to `seq`, read on this or another device. */
 export function withRead(old: Conversation, seq: number): Conversation {
   if (seq <= old.read) return old
   return { ...old, read: seq, unread: Math.min(old.unread, Math.max(0, old.last - seq)) }
 }
 
-/** What the cluster's list says, beside what is known here already. */
+/** Merges an entry of the cluster's conversation list into the local one. */
 export function withListed(old: Conversation, listed: Conversation): Conversation {
-  // Read here and not yet confirmed there, or said since the list was made.
+  // The local state is ahead after an unconfirmed read, or a message newer than the list.
   const ahead = old.read > listed.read || old.last > listed.last
   const { newest } = listed
   const isBehind = listed.last < old.last || (newest !== undefined && isHandshake(newest))
@@ -153,7 +171,7 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     ...old,
     peer: listed.peer, title: listed.title, members: listed.members, left: false,
     last: Math.max(old.last, listed.last), at: Math.max(old.at, listed.at),
-    newest: isBehind ? old.newest : newest && newest.seq === old.newest?.seq ? newer(old.newest, newest) : newest,
+    newest: isBehind ? old.newest : newest && newest.seq === old.newest?.seq ? mergeCopies(old.newest, newest) : newest,
     encrypted: old.encrypted || listed.encrypted,
     read: Math.max(old.read, listed.read), unread: ahead ? old.unread : listed.unread,
     reached: Math.max(old.reached, listed.reached), seen: Math.max(old.seen, listed.seen),
@@ -161,35 +179,41 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   }
 }
 
-/** A message that came again: a page that was read before a change may arrive after it, and takes nothing back. */
-export function newer(old: Message | undefined, come: Message): Message {
-  if (!old) return come
-  // What was opened once stays, whatever a node says later.
-  if (old.seal === 'opened' && come.seal !== 'opened' && !come.deleted) return { ...old, reactions: come.reactions, chain: come.chain || old.chain }
-  const now = old.deleted || old.edits > come.edits ? old : come
-  return { ...now, chain: come.chain || old.chain }
+/**
+ * Merges two copies of a message. A history page read before a change may arrive after it and must
+ * not undo it.
+ */
+export function mergeCopies(old: Message | undefined, received: Message): Message {
+  if (!old) return received
+  // A decrypted or invalid message keeps that status, whatever a node sends later.
+  if ((old.seal === 'opened' || old.seal === 'invalid') && received.seal !== old.seal && !received.deleted) return { ...old, reactions: received.reactions, chain: received.chain || old.chain }
+  const latest = old.deleted || old.edits > received.edits ? old : received
+  return { ...latest, chain: received.chain || old.chain }
 }
 
-/** Another message stands where this one was: the cluster came back from a backup, and what is kept here never happened there. */
-export function contradicts(old: Message | undefined, come: Message): boolean {
-  return !!old?.chain && !!come.chain && old.chain !== come.chain
+/**
+ * Whether two copies have different chains: the cluster was restored from a backup, and the local
+ * history is no longer the cluster's.
+ */
+export function hasDiverged(old: Message | undefined, received: Message): boolean {
+  return !!old?.chain && !!received.chain && old.chain !== received.chain
 }
 
-/** All that was believed of a conversation whose history is another one now; what this user wrote and has not sent stays. */
-export function rewritten(old: Conversation): Conversation {
+/** Resets a conversation whose history was rewritten. Keeps the draft and the outbox numbering. */
+export function resetConversation(old: Conversation): Conversation {
   return { ...newConversation(old.id, old.peer), title: old.title, members: old.members, nextOrder: old.nextOrder, draft: old.draft, wanted: old.wanted }
 }
 
-/** A message as its reader wishes it to be, while the wishes are still on their way. */
-export function withWishes(old: Message, wishes: Wish[], me: string): Message {
-  return wishes.filter((wish) => wish.conversation === old.conversation && wish.seq === old.seq).reduce((message, wish) => {
-    const what: Change['what'] = wish.kind === 'edit' ? { kind: 'edited', seq: old.seq, text: wish.text }
-      : wish.kind === 'delete' ? { kind: 'deleted', seq: old.seq } : { kind: 'reacted', seq: old.seq, text: wish.text }
+/** Applies pending operations to a message optimistically. */
+export function withPendingOps(old: Message, ops: MessageOp[], me: string): Message {
+  return ops.filter((op) => op.conversation === old.conversation && op.seq === old.seq).reduce((message, op) => {
+    const what: Change['what'] = op.kind === 'edit' ? { kind: 'edited', seq: old.seq, text: op.text }
+      : op.kind === 'delete' ? { kind: 'deleted', seq: old.seq } : { kind: 'reacted', seq: old.seq, text: op.text }
     return withChange(message, { conversation: old.conversation, number: 0, after: 0, by: me, at: 0, what })
   }, old)
 }
 
-/** A message after a change; the same one when the change is about something else. */
+/** Applies a change to a message. Returns `old` if the change does not affect it. */
 export function withChange(old: Message, change: Change): Message {
   const { what } = change
   if (!('seq' in what) || what.seq !== old.seq || old.deleted) return old
@@ -199,8 +223,8 @@ export function withChange(old: Message, change: Change): Message {
   return { ...old, reactions: what.text ? [...others, { user: change.by, text: what.text }] : others }
 }
 
-/** The message that an accepted one became. */
-export function asStored(sent: Outgoing, me: string, seq: number, at: number): Message {
+/** Converts an outgoing message that the cluster accepted. */
+export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, at: number): Message {
   return {
     conversation: sent.conversation, seq, sender: me, peer: sent.peer, messageId: sent.id, at, text: sent.text,
     uris: sent.files.flatMap((file) => file.uri ?? []), replyTo: sent.replyTo,
@@ -208,13 +232,16 @@ export function asStored(sent: Outgoing, me: string, seq: number, at: number): M
   }
 }
 
-/** Gives the waiting messages of one conversation, in their order, numbers without a gap from `next` on. */
-export function renumber(waiting: Outgoing[], next: number): Outgoing[] {
-  return waiting.filter((one) => !one.failed).sort((a, b) => a.place - b.place).map((one, at) => ({ ...one, order: next + at }))
+/** Numbers one conversation's pending messages consecutively from `next`, in outbox order. */
+export function renumber(pending: OutgoingMessage[], next: number): OutgoingMessage[] {
+  return pending.filter((message) => !message.failed).sort((a, b) => a.place - b.place).map((message, at) => ({ ...message, order: next + at }))
 }
 
-/** Where the first messages are missing below `top`, seen from the newest; 0 when all down to `first` or the oldest row are there. */
-export function gapIn(seqs: number[], last: number, first: number): number {
+/**
+ * Returns the sequence number just above the newest gap in `seqs`, looking down from `last`.
+ * Returns 0 if there is no gap above the oldest of them, or nothing to fetch.
+ */
+export function findGap(seqs: number[], last: number, first: number): number {
   let expected = last
   for (const seq of [...seqs].sort((a, b) => b - a)) {
     if (seq < expected) return expected + 1

@@ -1,39 +1,38 @@
-// Calls over a network that breaks, by a browser whose clock may be wrong. The node is a function here.
+// Tests of the REST client with network failures and clock skew, against a stubbed `fetch`.
 
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
-import { CallError, Rest } from './rest'
+import { RestError, RestClient } from './rest'
 import type { Session, Store } from './store'
 
 const NOW = 1_700_000_000_000
 const ORIGIN = 'https://chat.example'
 const session = (renewAt: number): Session => ({ user: 'alice', device: '1', access: 'old', refresh: 'r', renewAt })
 
-type Answer = (call: { method: string; path: string; headers: Headers; body: unknown }) => Response | Promise<Response>
+type Handler = (call: { method: string; path: string; headers: Headers; body: unknown }) => Response | Promise<Response>
 
-/** Whatever is fetched is answered so. */
-function answering(answer: Answer): void {
+function stubFetch(answer: Handler): void {
   vi.stubGlobal('fetch', async (url: string, { method = 'GET', headers, body }: RequestInit) => {
     return answer({ method, path: url.slice(ORIGIN.length), headers: new Headers(headers), body })
   })
 }
 
-/** What all tabs of a browser share of a session. */
+/** A fake session store shared by all tabs. */
 function shared(first: Session): Store {
-  let kept: Session | undefined = first
+  let stored: Session | undefined = first
   const store = {
-    session: async () => kept,
-    renewed: async (next: Session) => { kept = next },
-    sessionEnded: async () => { kept = undefined },
+    session: async () => stored,
+    saveSession: async (next: Session) => { stored = next },
+    clearSession: async () => { stored = undefined },
   }
   return store as unknown as Store
 }
-const tab = (store: Store) => new Rest(ORIGIN, store, () => {})
+const tab = (store: Store) => new RestClient(ORIGIN, store, () => {})
 
 function problem(status: number, code: string): Response {
   return new Response(JSON.stringify({ code, detail: '', retryable: status >= 500 }), { status })
 }
 
-/** Gives tokens that are good for a minute, by a clock that is so far ahead of the browser's. */
+/** Issues one-minute tokens, with a clock that is `ahead` of the browser's. */
 class Tokens {
   given = 0
 
@@ -62,11 +61,11 @@ afterEach(() => {
   vi.unstubAllGlobals()
 })
 
-test('a token that is good for a minute is renewed in its last quarter and not with each call, whatever the time is here', async () => {
+test('a one-minute token is refreshed in its last quarter, regardless of clock skew', async () => {
   for (const ahead of [0, 7_200_000, -7_200_000]) {
     vi.setSystemTime(NOW)
     const tokens = new Tokens(ahead)
-    answering(() => tokens.next())
+    stubFetch(() => tokens.next())
     const rest = tab(shared(session(0)))
     expect((await rest.session())?.access).toBe('access 1')
     vi.setSystemTime(NOW + 44_000)
@@ -76,19 +75,19 @@ test('a token that is good for a minute is renewed in its last quarter and not w
   }
 })
 
-test('of all tabs one renews the token, and the others wait for it', async () => {
+test('only one tab refreshes the token, and the others wait', async () => {
   const tokens = new Tokens()
-  answering(() => tokens.next())
+  stubFetch(() => tokens.next())
   const store = shared(session(0))
   const all = await Promise.all([tab(store), tab(store), tab(store)].map((one) => one.session()))
   expect(all.map((one) => one?.access)).toEqual(['access 1', 'access 1', 'access 1'])
   expect(tokens.given).toBe(1)
 })
 
-test('a call that is refused for its token is made once more, with another one', async () => {
+test('a call with a rejected token is retried once with a new one', async () => {
   const tokens = new Tokens()
   const shown: (string | null)[] = []
-  answering(({ path, headers }) => {
+  stubFetch(({ path, headers }) => {
     if (path === '/v1/sessions/refresh') return tokens.next()
     shown.push(headers.get('authorization'))
     return headers.get('authorization') === 'Bearer access 1' ? new Response('{"sessions":[]}') : problem(401, 'unauthenticated')
@@ -98,26 +97,26 @@ test('a call that is refused for its token is made once more, with another one',
 })
 
 test('each key package comes with the device that published it', async () => {
-  answering(({ path }) => {
+  stubFetch(({ path }) => {
     const user = /^\/v1\/users\/(.*)\/key-packages$/.exec(path)?.[1]
     if (user) return Response.json({ keyPackages: [{ deviceId: `of ${user}`, keyPackage: btoa(user) }] })
     return Response.json({ members: ['alice', 'ben', 'cleo'].map((userId) => ({ userId, role: 'member' })) })
   })
-  const ask = { ask: 'roster' as const, id: '', peer: { kind: 'group' as const, name: 'crew' }, of: ['ben', 'cleo'] }
+  const request = { kind: 'roster' as const, id: '', peer: { kind: 'group' as const, name: 'crew' }, of: ['ben', 'cleo'] }
   const packages = ['ben', 'cleo'].map((user) => ({ user, device: `of ${user}`, bytes: new TextEncoder().encode(user) }))
-  expect(await tab(shared(session(Infinity))).askForKeys(ask, 'alice')).toEqual({ told: 'roster', members: ['alice', 'ben', 'cleo'], packages })
+  expect(await tab(shared(session(Infinity))).executeKeyRequest(request, 'alice')).toEqual({ kind: 'roster', members: ['alice', 'ben', 'cleo'], packages })
 })
 
-/** A node that takes files in steps, as tus 1.0 has it. */
+/** A fake tus 1.0 server. */
 class Uploads {
   readonly all: Uint8Array[] = []
   readonly calls: string[] = []
-  /** Of the next steps these break off, after so many bytes of theirs have come. */
+  /** For each upcoming chunk, the byte count after which it fails, if any. */
   breaks: (number | undefined)[] = []
-  /** The first so many uploads lie on a node that cannot be reached. */
+  /** Uploads below this index are on an unreachable node. */
   gone = 0
 
-  answer: Answer = async ({ method, path, headers, body }) => {
+  answer: Handler = async ({ method, path, headers, body }) => {
     this.calls.push(method)
     const at = method === 'POST' ? this.all.push(new Uint8Array()) - 1 : Number(path.split('-')[1])
     const here = this.all[at]!
@@ -125,8 +124,8 @@ class Uploads {
     if (method === 'HEAD') return new Response(null, { headers: { 'upload-offset': String(here.length) } })
     if (method === 'PATCH' && Number(headers.get('upload-offset')) !== here.length) return problem(409, 'offset_mismatch')
     const broken = this.breaks.shift()
-    const come = new Uint8Array(await (body as Blob).slice(0, broken).arrayBuffer())
-    this.all[at] = Uint8Array.from([...here, ...come])
+    const received = new Uint8Array(await (body as Blob).slice(0, broken).arrayBuffer())
+    this.all[at] = Uint8Array.from([...here, ...received])
     if (broken !== undefined) throw new TypeError('the network is gone')
     return new Response(null, { status: method === 'POST' ? 201 : 204, headers: { location: `/v1/uploads/2-${at}` } })
   }
@@ -134,47 +133,47 @@ class Uploads {
 
 const BYTES = Uint8Array.from({ length: 2_500_000 }, (_, at) => at % 251)
 
-/** One attempt to bring these bytes there; where it goes on is told to `places`. */
-function upload(places: string[], progress: (part: number) => void = () => {}): Promise<string> {
-  const begun = async (at: string) => { places.push(at) }
-  return tab(shared(session(Infinity))).upload(new Blob([BYTES]), 'image/png', { earlier: places.at(-1), begun, progress })
+/** Makes one upload attempt, and appends its resume path to `addresses`. */
+function upload(addresses: string[], progress: (part: number) => void = () => {}): Promise<string> {
+  const onCreated = async (at: string) => { addresses.push(at) }
+  return tab(shared(session(Infinity))).upload(new Blob([BYTES]), 'image/png', { resumeFrom: addresses.at(-1), onCreated, onProgress: progress })
 }
 
-test('an upload that breaks off goes on where it was, in another tab, too', async () => {
+test('an interrupted upload resumes, even in another tab', async () => {
   const node = new Uploads()
-  answering(node.answer)
+  stubFetch(node.answer)
   node.breaks = [undefined, 1_000]
-  const places: string[] = []
-  const failure = await upload(places).catch((error: unknown) => error)
-  expect(failure instanceof CallError && failure.problem.retryable).toBe(true)
+  const addresses: string[] = []
+  const failure = await upload(addresses).catch((error: unknown) => error)
+  expect(failure instanceof RestError && failure.problem.retryable).toBe(true)
   const parts: number[] = []
-  expect(await upload(places, (part) => parts.push(part))).toBe('/v1.0/asset/0')
+  expect(await upload(addresses, (part) => parts.push(part))).toBe('/v1.0/asset/0')
   expect(parts[0]).toBeCloseTo(((1 << 20) + 1_000) / BYTES.length)
   expect(node.calls).toEqual(['POST', 'PATCH', 'HEAD', 'PATCH', 'PATCH'])
   expect(node.all[0]).toHaveLength(BYTES.length)
   expect(BYTES.findIndex((byte, at) => byte !== node.all[0]![at])).toBe(-1)
 })
 
-test('an upload waits for the node that has its bytes, and begins anew when that stays away', async () => {
+test('an upload waits for its node, and restarts if the node stays down', async () => {
   const node = new Uploads()
-  answering(node.answer)
-  const places: string[] = []
+  stubFetch(node.answer)
+  const addresses: string[] = []
   const breakOff = async () => {
     node.breaks = [undefined, 0]
-    await upload(places).catch(() => {})
+    await upload(addresses).catch(() => {})
   }
   await breakOff()
   node.gone = 1
-  const later = upload(places)
+  const later = upload(addresses)
   await vi.advanceTimersByTimeAsync(7_000)
   node.gone = 0
   await vi.advanceTimersByTimeAsync(3_000)
   expect(await later).toBe('/v1.0/asset/0')
 
-  places.length = 0
+  addresses.length = 0
   await breakOff()
   node.gone = 2
-  const anew = upload(places)
+  const restarted = upload(addresses)
   await vi.advanceTimersByTimeAsync(60_000)
-  expect(await anew).toBe('/v1.0/asset/2')
+  expect(await restarted).toBe('/v1.0/asset/2')
 })

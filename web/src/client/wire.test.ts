@@ -1,9 +1,9 @@
-// Words to bytes and back, and the stream that carries them.
+// Tests of the frame codec and stream framing.
 
 import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/protobuf'
 import { expect, test } from 'vitest'
 import * as pb from './generated/frames_pb'
-import { framed, Splitter } from './link'
+import { withLengthPrefix, FrameSplitter } from './connection'
 import { decode, decodeBody, encode, encodeBody } from './wire'
 
 const outgoing = {
@@ -13,57 +13,57 @@ const outgoing = {
 
 test('a message goes out with its id, number and files', () => {
   const message = outgoing
-  const { frame } = fromBinary(pb.ClientFrameSchema, encode({ say: 'send', tag: 9, message }))
+  const { frame } = fromBinary(pb.ClientFrameSchema, encode({ type: 'send', tag: 9, message, predecessor: 0 }))
   expect(frame).toMatchObject({
     case: 'send', value: {
-      tag: 9n, order: 3n, messageId: 'm1', to: { case: 'group', value: 'team' },
+      tag: 9n, order: 3n, predecessor: 0n, messageId: 'm1', to: { case: 'group', value: 'team' },
       body: { text: 'grüße 🙂', replyTo: 2n, attachment: true, attachmentUris: ['/v1.0/asset/1'] },
     },
   })
 })
 
-test('beside a secret stands nothing that says what is in it, and inside it reads as it was written', () => {
+test('an encrypted message leaks no content, and its body round-trips', () => {
   const files = [{ name: 'plan.pdf', type: 'application/pdf', size: 9, uri: '/v1.0/asset/1f#name=plan.pdf' }]
-  const said = { ...outgoing, text: 'the secret', files }
-  const bytes = encode({ say: 'send', tag: 1, message: { ...said, sealed: { epoch: 3, message: Uint8Array.of(0, 1, 0, 2) } } })
+  const plaintext = { ...outgoing, text: 'the secret', files }
+  const bytes = encode({ type: 'send', tag: 1, predecessor: 0, message: { ...plaintext, sealed: { epoch: 3, message: Uint8Array.of(0, 1, 0, 2) } } })
   const { frame } = fromBinary(pb.ClientFrameSchema, bytes)
   const body = frame.case === 'send' ? frame.value.body : undefined
-  expect(body).toMatchObject({ text: '', replyTo: 0n, attachmentUris: ['/v1.0/asset/1f'], sealed: { epoch: 3n, what: { case: 'message' } } })
+  expect(body).toMatchObject({ text: '', replyTo: 0n, attachmentUris: ['/v1.0/asset/1f'], sealed: { epoch: 3n, content: { case: 'message' } } })
   expect(new TextDecoder().decode(bytes)).not.toMatch(/secret|plan/)
-  expect(decodeBody(encodeBody(said))).toEqual({ text: 'the secret', uris: [files[0]!.uri], replyTo: said.replyTo })
+  expect(decodeBody(encodeBody(plaintext))).toEqual({ text: 'the secret', uris: [files[0]!.uri], replyTo: plaintext.replyTo })
 })
 
-test('a secret comes in with its device, and its bytes', () => {
+test('an encrypted message decodes with its device and ciphertext', () => {
   const message = create(pb.MessageSchema, { conversation: new Uint8Array(16), seq: 1n, device: 255n })
-  message.body = create(pb.MessageBodySchema, { sealed: { epoch: 2n, what: { case: 'message', value: Uint8Array.of(7) } } })
-  const word = decode(toBinary(pb.ServerFrameSchema, create(pb.ServerFrameSchema, { frame: { case: 'deliver', value: { messages: [message] } } })))
-  expect(word.say === 'deliver' && word.messages[0]).toMatchObject({ device: '00000000000000ff', sealed: { epoch: 2, message: Uint8Array.of(7) } })
+  message.body = create(pb.MessageBodySchema, { sealed: { epoch: 2n, content: { case: 'message', value: Uint8Array.of(7) } } })
+  const frame = decode(toBinary(pb.ServerFrameSchema, create(pb.ServerFrameSchema, { frame: { case: 'deliver', value: { messages: [message] } } })))
+  expect(frame.type === 'deliver' && frame.messages[0]).toMatchObject({ device: '00000000000000ff', sealed: { epoch: 2, message: Uint8Array.of(7) } })
 })
 
-test('a link begins with the question where other nodes are, and hears that and who has left', () => {
-  const { frame } = fromBinary(pb.ClientFrameSchema, encode({ say: 'hello', token: 't', resume: '' }))
+test('hello asks for node addresses, and address and left frames decode', () => {
+  const { frame } = fromBinary(pb.ClientFrameSchema, encode({ type: 'hello', token: 't', resume: '' }))
   expect(frame).toMatchObject({ case: 'hello', value: { token: 't', version: 1, resume: '', nodes: true } })
-  const told = (word: MessageInitShape<typeof pb.ServerFrameSchema>['frame']) => {
-    return decode(toBinary(pb.ServerFrameSchema, create(pb.ServerFrameSchema, { frame: word })))
+  const roundTrip = (frame: MessageInitShape<typeof pb.ServerFrameSchema>['frame']) => {
+    return decode(toBinary(pb.ServerFrameSchema, create(pb.ServerFrameSchema, { frame })))
   }
-  expect(told({ case: 'welcome', value: { node: 2n, nodes: ['b:1'] } })).toMatchObject({ say: 'welcome', node: 2, nodes: ['b:1'] })
-  expect(told({ case: 'nodes', value: { addresses: ['b:2'] } })).toEqual({ say: 'nodes', nodes: ['b:2'] })
-  expect(told({ case: 'goAway', value: { addresses: ['c:1'], resume: 'r' } })).toEqual({ say: 'goAway', resume: 'r', nodes: ['c:1'] })
-  expect(told({ case: 'left', value: { conversation: new Uint8Array(16).fill(10) } })).toEqual({ say: 'left', conversation: '0a'.repeat(16) })
+  expect(roundTrip({ case: 'welcome', value: { node: 2n, nodes: ['b:1'] } })).toMatchObject({ type: 'welcome', node: 2, nodes: ['b:1'] })
+  expect(roundTrip({ case: 'nodes', value: { addresses: ['b:2'] } })).toEqual({ type: 'nodes', nodes: ['b:2'] })
+  expect(roundTrip({ case: 'goAway', value: { addresses: ['c:1'], resume: 'r' } })).toEqual({ type: 'goAway', resume: 'r', nodes: ['c:1'] })
+  expect(roundTrip({ case: 'left', value: { conversation: new Uint8Array(16).fill(10) } })).toEqual({ type: 'left', conversation: '0a'.repeat(16) })
 })
 
-test('a kind of a newer node is passed over', () => {
-  expect(decode(Uint8Array.of(0xfa, 0x07, 0))).toEqual({ say: 'other' })
+test('an unknown frame type is ignored', () => {
+  expect(decode(Uint8Array.of(0xfa, 0x07, 0))).toEqual({ type: 'other' })
 })
 
-test('frames come out of a stream whole, however it is cut', () => {
+test('frames are reassembled from any chunking', () => {
   const frames = [Uint8Array.of(1), new Uint8Array(0), new Uint8Array(300).fill(7)]
-  const stream = Uint8Array.from(frames.flatMap((frame) => [...framed(frame)]))
+  const stream = Uint8Array.from(frames.flatMap((frame) => [...withLengthPrefix(frame)]))
   for (const size of [1, 3, 7, stream.length]) {
-    const splitter = new Splitter()
+    const splitter = new FrameSplitter()
     const found: Uint8Array[] = []
-    for (let at = 0; at < stream.length; at += size) found.push(...splitter.take(stream.subarray(at, at + size)))
+    for (let at = 0; at < stream.length; at += size) found.push(...splitter.push(stream.subarray(at, at + size)))
     expect(found).toEqual(frames)
   }
-  expect(() => [...new Splitter().take(Uint8Array.of(255, 0, 0, 0))]).toThrow(RangeError)
+  expect(() => [...new FrameSplitter().push(Uint8Array.of(255, 0, 0, 0))]).toThrow(RangeError)
 })

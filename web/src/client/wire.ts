@@ -1,92 +1,95 @@
-// Bytes of `synod/1` to plain words and back. Numbers are sequences and milliseconds, far below 2^53; ids are text.
+// Codec between `synod/1` protobuf frames and plain objects. Integers are sequence numbers and
+// milliseconds, far below 2^53, so they become `number`s; ids become strings.
 
 import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/protobuf'
 import * as pb from './generated/frames_pb'
 import { fromHex, toHex, type ConversationId } from './ids'
-import type { Change, Message, Outgoing, Problem, Sealed, Wish } from './records'
+import type { Change, Message, OutgoingMessage, Problem, EncryptedPayload, MessageOp } from './records'
 
-/** What a client says. */
-export type ClientWord =
-  | { say: 'hello'; token: string; resume: string }
-  | { say: 'send'; tag: number; message: Outgoing }
-  | { say: 'change'; tag: number; wish: Wish }
-  | { say: 'confirm'; tag: number; conversation: ConversationId; seq: number; read: boolean }
-  | { say: 'confirmChanges'; tag: number; conversation: ConversationId; change: number }
-  | { say: 'history'; tag: number; conversation: ConversationId; before: number }
-  | { say: 'typing'; conversation: ConversationId; on: boolean }
-  | { say: 'watch'; tag: number; users: string[] }
-  | { say: 'ping'; tag: number }
+/** A frame from the client to a node. */
+export type ClientFrame =
+  | { type: 'hello'; token: string; resume: string }
+  /** `predecessor`: the fingerprint of this device's last stored message there, 0 for none. */
+  | { type: 'send'; tag: number; message: OutgoingMessage; predecessor: number }
+  | { type: 'change'; tag: number; op: MessageOp }
+  | { type: 'confirm'; tag: number; conversation: ConversationId; seq: number; read: boolean }
+  | { type: 'confirmChanges'; tag: number; conversation: ConversationId; change: number }
+  | { type: 'history'; tag: number; conversation: ConversationId; before: number }
+  | { type: 'typing'; conversation: ConversationId; on: boolean }
+  | { type: 'watch'; tag: number; users: string[] }
+  | { type: 'ping'; tag: number }
 
-export interface Seen { user: string; online: boolean; lastSeen: number; allowed: boolean }
+export interface UserPresence { user: string; online: boolean; lastSeen: number; allowed: boolean }
 
-/** What a node says. */
-export type NodeWord =
-  /** `nodes`: where the others are, `host:port`. */
-  | { say: 'welcome'; user: string; device: string; node: number; resume: string; nodes: string[] }
-  | { say: 'sent'; tag: number; stored?: { seq: number; at: number; order: number }; problem?: Problem }
-  | { say: 'deliver'; messages: Message[] }
-  /** Everything that was there when the link began has come. */
-  | { say: 'caughtUp' }
-  | { say: 'status'; conversation: ConversationId; delivered: number; read: number }
-  | { say: 'confirmed'; tag: number; conversation: ConversationId; read: number; problem?: Problem }
-  | { say: 'page'; tag: number; messages: Message[]; expired: number; last: number; problem?: Problem }
-  | { say: 'changed'; tag: number; problem?: Problem }
-  | { say: 'changes'; changes: Change[] }
-  | { say: 'typing'; conversation: ConversationId; user: string; on: boolean }
-  | { say: 'presence'; seen: Seen[] }
-  /** This user is no member there any more. */
-  | { say: 'left'; conversation: ConversationId }
-  | { say: 'resume'; token: string }
-  | { say: 'goAway'; resume: string; nodes: string[] }
-  /** Some of the others came or went, or are in another place. */
-  | { say: 'nodes'; nodes: string[] }
-  | { say: 'pong'; tag: number }
-  /** The link waits for its user's turn, and is not read for so many milliseconds. */
-  | { say: 'held'; for: number }
-  | { say: 'problem'; problem: Problem }
-  /** Something that needs no answer, or a kind of a newer node. */
-  | { say: 'other' }
+/** A frame from a node to the client. */
+export type ServerFrame =
+  /** `nodes`: addresses of the other nodes, as `host:port`. */
+  | { type: 'welcome'; user: string; device: string; node: number; resume: string; nodes: string[] }
+  | { type: 'sent'; tag: number; stored?: { seq: number; at: number; order: number }; problem?: Problem }
+  | { type: 'deliver'; messages: Message[] }
+  /** The backlog from before this connection has been delivered. */
+  | { type: 'caughtUp' }
+  | { type: 'status'; conversation: ConversationId; delivered: number; read: number }
+  | { type: 'confirmed'; tag: number; conversation: ConversationId; read: number; problem?: Problem }
+  | { type: 'page'; tag: number; messages: Message[]; expired: number; last: number; problem?: Problem }
+  | { type: 'changed'; tag: number; problem?: Problem }
+  | { type: 'changes'; changes: Change[] }
+  | { type: 'typing'; conversation: ConversationId; user: string; on: boolean }
+  | { type: 'presence'; users: UserPresence[] }
+  /** This user is no longer a member of the conversation. */
+  | { type: 'left'; conversation: ConversationId }
+  | { type: 'resume'; token: string }
+  | { type: 'goAway'; resume: string; nodes: string[] }
+  /** The addresses of the other nodes changed. */
+  | { type: 'nodes'; nodes: string[] }
+  | { type: 'pong'; tag: number }
+  /** The user is throttled: the node will not read this connection for `for` milliseconds. */
+  | { type: 'throttled'; for: number }
+  | { type: 'problem'; problem: Problem }
+  /** A frame that needs no handling, or an unknown one from a newer node. */
+  | { type: 'other' }
 
-/** Messages of one page of history. */
-export const PAGE = 50
+export const HISTORY_PAGE_SIZE = 50
+/** The cluster's limit, which it cannot enforce inside an encrypted message. */
+const ATTACHMENTS_MAX = 32
 
-type Frame = MessageInitShape<typeof pb.ClientFrameSchema>['frame']
+type ProtoFrame = MessageInitShape<typeof pb.ClientFrameSchema>['frame']
 
-export function encode(word: ClientWord): Uint8Array<ArrayBuffer> {
-  const bytes = toBinary(pb.ClientFrameSchema, create(pb.ClientFrameSchema, { frame: frameOf(word) }))
+export function encode(frame: ClientFrame): Uint8Array<ArrayBuffer> {
+  const bytes = toBinary(pb.ClientFrameSchema, create(pb.ClientFrameSchema, { frame: toProtoFrame(frame) }))
   return bytes as Uint8Array<ArrayBuffer>
 }
 
-function frameOf(word: ClientWord): Frame {
-  const tag = 'tag' in word ? BigInt(word.tag) : 0n
-  switch (word.say) {
-    case 'hello': return { case: 'hello', value: { token: word.token, version: 1, resume: word.resume, nodes: true } }
-    case 'send': return { case: 'send', value: sendOf(tag, word.message) }
-    case 'change': return { case: 'changeMessage', value: changeOf(tag, word.wish) }
+function toProtoFrame(frame: ClientFrame): ProtoFrame {
+  const tag = 'tag' in frame ? BigInt(frame.tag) : 0n
+  switch (frame.type) {
+    case 'hello': return { case: 'hello', value: { token: frame.token, version: 1, resume: frame.resume, nodes: true } }
+    case 'send': return { case: 'send', value: toProtoSend(tag, frame.message, frame.predecessor) }
+    case 'change': return { case: 'changeMessage', value: toProtoChange(tag, frame.op) }
     case 'confirm':
-      return { case: 'confirm', value: { tag, conversation: fromHex(word.conversation), seq: BigInt(word.seq), read: word.read } }
+      return { case: 'confirm', value: { tag, conversation: fromHex(frame.conversation), seq: BigInt(frame.seq), read: frame.read } }
     case 'confirmChanges':
-      return { case: 'confirmChanges', value: { tag, conversation: fromHex(word.conversation), change: BigInt(word.change) } }
+      return { case: 'confirmChanges', value: { tag, conversation: fromHex(frame.conversation), change: BigInt(frame.change) } }
     case 'history': {
-      const of = { case: 'conversation' as const, value: fromHex(word.conversation) }
-      return { case: 'readHistory', value: { tag, of, before: BigInt(word.before), limit: PAGE } }
+      const of = { case: 'conversation' as const, value: fromHex(frame.conversation) }
+      return { case: 'readHistory', value: { tag, of, before: BigInt(frame.before), limit: HISTORY_PAGE_SIZE } }
     }
-    case 'typing': return { case: 'typing', value: { conversation: fromHex(word.conversation), on: word.on } }
-    case 'watch': return { case: 'watchPresence', value: { tag, users: word.users } }
+    case 'typing': return { case: 'typing', value: { conversation: fromHex(frame.conversation), on: frame.on } }
+    case 'watch': return { case: 'watchPresence', value: { tag, users: frame.users } }
     case 'ping': return { case: 'ping', value: { tag } }
   }
 }
 
-function sendOf(tag: bigint, message: Outgoing): MessageInitShape<typeof pb.SendSchema> {
+function toProtoSend(tag: bigint, message: OutgoingMessage, predecessor: number): MessageInitShape<typeof pb.SendSchema> {
   const { kind, name } = message.peer
   return {
-    tag, order: BigInt(message.order), messageId: message.id,
+    tag, order: BigInt(message.order), predecessor: BigInt(predecessor), messageId: message.id,
     to: kind === 'direct' ? { case: 'receiver', value: name } : { case: 'group', value: name },
-    body: message.sealed ? sealedBody(message, message.sealed) : bodyOf(message),
+    body: message.sealed ? toEncryptedBody(message, message.sealed) : toProtoBody(message),
   }
 }
 
-function bodyOf(message: Outgoing): MessageInitShape<typeof pb.MessageBodySchema> {
+function toProtoBody(message: OutgoingMessage): MessageInitShape<typeof pb.MessageBodySchema> {
   const uris = message.files.flatMap((file) => file.uri ?? [])
   return {
     text: message.text, clientTimestamp: new Date(message.at).toISOString(),
@@ -94,92 +97,95 @@ function bodyOf(message: Outgoing): MessageInitShape<typeof pb.MessageBodySchema
   }
 }
 
-/** Beside a secret stand only the files it names, so that the members may fetch them: what they are called is inside. */
-function sealedBody({ files, at }: Outgoing, { epoch, message, handshake }: Sealed): MessageInitShape<typeof pb.MessageBodySchema> {
+/**
+ * Only the asset paths are sent in plaintext, so that members may fetch them. File names stay
+ * inside the ciphertext.
+ */
+function toEncryptedBody({ files, at }: OutgoingMessage, { epoch, message, handshake }: EncryptedPayload): MessageInitShape<typeof pb.MessageBodySchema> {
   if (handshake) {
     const value = { ...handshake, change: BigInt(handshake.change) }
-    return { sealed: { epoch: BigInt(epoch), what: { case: 'handshake', value } } }
+    return { sealed: { epoch: BigInt(epoch), content: { case: 'handshake', value } } }
   }
   const uris = files.flatMap((file) => file.uri?.split('#')[0] ?? [])
   return {
     clientTimestamp: new Date(at).toISOString(), attachment: uris.length > 0, attachmentUris: uris,
-    sealed: { epoch: BigInt(epoch), what: { case: 'message', value: message ?? new Uint8Array() } },
+    sealed: { epoch: BigInt(epoch), content: { case: 'message', value: message ?? new Uint8Array() } },
   }
 }
 
-/** What is inside a sealed message. */
-export function encodeBody(message: Outgoing): Uint8Array {
-  return toBinary(pb.MessageBodySchema, create(pb.MessageBodySchema, bodyOf(message)))
+/** Encodes the plaintext of an encrypted message. */
+export function encodeBody(message: OutgoingMessage): Uint8Array {
+  return toBinary(pb.MessageBodySchema, create(pb.MessageBodySchema, toProtoBody(message)))
 }
 
 export function decodeBody(bytes: Uint8Array): { text: string; uris: string[]; replyTo: number } {
   const { text, attachmentUris, replyTo } = fromBinary(pb.MessageBodySchema, bytes)
-  return { text, uris: attachmentUris, replyTo: Number(replyTo) }
+  return { text, uris: attachmentUris.slice(0, ATTACHMENTS_MAX), replyTo: Number(replyTo) }
 }
 
-function changeOf(tag: bigint, wish: Wish): MessageInitShape<typeof pb.ChangeMessageSchema> {
-  const { kind, text } = wish
+function toProtoChange(tag: bigint, op: MessageOp): MessageInitShape<typeof pb.ChangeMessageSchema> {
+  const { kind, text } = op
   return {
-    tag, conversation: fromHex(wish.conversation), seq: BigInt(wish.seq), changeId: wish.id,
-    wish: kind === 'delete' ? { case: 'delete', value: {} } : { case: kind, value: text },
+    tag, conversation: fromHex(op.conversation), seq: BigInt(op.seq), changeId: op.id,
+    op: kind === 'delete' ? { case: 'delete', value: {} } : { case: kind, value: text },
   }
 }
 
-export function decode(bytes: Uint8Array): NodeWord {
+export function decode(bytes: Uint8Array): ServerFrame {
   const { frame } = fromBinary(pb.ServerFrameSchema, bytes)
   switch (frame.case) {
     case 'welcome': {
       const { user, device, node, resume, nodes } = frame.value
-      return { say: 'welcome', user, device: deviceOf(device), node: Number(node), resume, nodes }
+      return { type: 'welcome', user, device: formatDeviceId(device), node: Number(node), resume, nodes }
     }
-    case 'sent': return sent(frame.value)
-    case 'deliver': return { say: 'deliver', messages: frame.value.messages.map(message) }
-    case 'caughtUp': return { say: 'caughtUp' }
+    case 'sent': return decodeSent(frame.value)
+    case 'deliver': return { type: 'deliver', messages: frame.value.messages.map(message) }
+    case 'caughtUp': return { type: 'caughtUp' }
     case 'status': {
       const { conversation, delivered, read } = frame.value
-      return { say: 'status', conversation: toHex(conversation), delivered: Number(delivered), read: Number(read) }
+      return { type: 'status', conversation: toHex(conversation), delivered: Number(delivered), read: Number(read) }
     }
     case 'confirmed': {
       const { tag, conversation, read, problem } = frame.value
-      return { say: 'confirmed', tag: Number(tag), conversation: toHex(conversation), read: Number(read), ...failed(problem) }
+      return { type: 'confirmed', tag: Number(tag), conversation: toHex(conversation), read: Number(read), ...optionalProblem(problem) }
     }
     case 'historyPage': {
       const { tag, messages, expired, lastSeq, problem } = frame.value
       const page = { messages: messages.map(message), expired: Number(expired), last: Number(lastSeq) }
-      return { say: 'page', tag: Number(tag), ...page, ...failed(problem) }
+      return { type: 'page', tag: Number(tag), ...page, ...optionalProblem(problem) }
     }
-    case 'changed': return { say: 'changed', tag: Number(frame.value.tag), ...failed(frame.value.problem) }
-    case 'changes': return { say: 'changes', changes: frame.value.changes.map(change) }
-    case 'typing': return { say: 'typing', conversation: toHex(frame.value.conversation), user: frame.value.user, on: frame.value.on }
-    case 'presence': return { say: 'presence', seen: frame.value.seen.map(seen) }
-    case 'left': return { say: 'left', conversation: toHex(frame.value.conversation) }
-    case 'resume': return { say: 'resume', token: frame.value.token }
-    case 'goAway': return { say: 'goAway', resume: frame.value.resume, nodes: frame.value.addresses }
-    case 'nodes': return { say: 'nodes', nodes: frame.value.addresses }
-    case 'pong': return { say: 'pong', tag: Number(frame.value.tag) }
-    case 'held': return { say: 'held', for: Number(frame.value.forMs) }
-    case 'problem': return { say: 'problem', problem: problem(frame.value) }
-    default: return { say: 'other' }
+    case 'changed': return { type: 'changed', tag: Number(frame.value.tag), ...optionalProblem(frame.value.problem) }
+    case 'changes': return { type: 'changes', changes: frame.value.changes.map(change) }
+    case 'typing': return { type: 'typing', conversation: toHex(frame.value.conversation), user: frame.value.user, on: frame.value.on }
+    case 'presence': return { type: 'presence', users: frame.value.users.map(decodePresence) }
+    case 'left': return { type: 'left', conversation: toHex(frame.value.conversation) }
+    case 'resume': return { type: 'resume', token: frame.value.token }
+    case 'goAway': return { type: 'goAway', resume: frame.value.resume, nodes: frame.value.addresses }
+    case 'nodes': return { type: 'nodes', nodes: frame.value.addresses }
+    case 'pong': return { type: 'pong', tag: Number(frame.value.tag) }
+    case 'throttled': return { type: 'throttled', for: Number(frame.value.forMs) }
+    case 'problem': return { type: 'problem', problem: problem(frame.value) }
+    default: return { type: 'other' }
   }
 }
 
-function sent({ tag, result }: pb.Sent): NodeWord {
+function decodeSent({ tag, result }: pb.Sent): ServerFrame {
   if (result.case === 'stored') {
     const { seq, atMs, order } = result.value
-    return { say: 'sent', tag: Number(tag), stored: { seq: Number(seq), at: Number(atMs), order: Number(order) } }
+    return { type: 'sent', tag: Number(tag), stored: { seq: Number(seq), at: Number(atMs), order: Number(order) } }
   }
-  return { say: 'sent', tag: Number(tag), ...failed(result.value) }
+  return { type: 'sent', tag: Number(tag), ...optionalProblem(result.value) }
 }
 
-function failed(found: pb.Problem | undefined): { problem?: Problem } {
-  return found ? { problem: problem(found) } : {}
+function optionalProblem(error: pb.Problem | undefined): { problem?: Problem } {
+  return error ? { problem: problem(error) } : {}
 }
 
 function problem({ code, detail, retryable, retryAfterMs, unknown, expected }: pb.Problem): Problem {
   return { code, detail, retryable, retryAfter: Number(retryAfterMs), unknown, expected: Number(expected) }
 }
 
-function seen({ user, online, lastSeenMs, problem }: pb.Seen): Seen {
+function decodePresence({ user, online, lastSeenMs, problem }: pb.UserPresence): UserPresence {
   return { user, online, lastSeen: Number(lastSeenMs), allowed: problem === '' }
 }
 
@@ -191,26 +197,26 @@ function message(from: pb.Message): Message {
     messageId: from.messageId, at: Number(from.atMs), text: body?.text ?? '', uris: body?.attachmentUris ?? [],
     replyTo: Number(body?.replyTo ?? 0), edits: state?.edits ?? 0, deleted: state?.deleted ?? false,
     reactions: (state?.reactions ?? []).map(({ user, text }) => ({ user, text })),
-    chain: toHex(from.chain), device: deviceOf(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
+    chain: toHex(from.chain), device: formatDeviceId(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
   }
 }
 
-function deviceOf(device: bigint): string { return device.toString(16).padStart(16, '0') }
+function formatDeviceId(device: bigint): string { return device.toString(16).padStart(16, '0') }
 
-function sealed({ epoch, what }: pb.Sealed): Sealed {
-  if (what.case !== 'handshake') return { epoch: Number(epoch), message: what.value ?? new Uint8Array() }
-  const { commit, welcome, groupInfo, change } = what.value
+function sealed({ epoch, content }: pb.Sealed): EncryptedPayload {
+  if (content.case !== 'handshake') return { epoch: Number(epoch), message: content.value ?? new Uint8Array() }
+  const { commit, welcome, groupInfo, change } = content.value
   return { epoch: Number(epoch), handshake: { commit, welcome, groupInfo, change: Number(change) } }
 }
 
 function change(from: pb.Change): Change {
   return {
     conversation: toHex(from.conversation), number: Number(from.number), after: Number(from.after),
-    by: from.by, at: Number(from.atMs), what: whatOf(from.what?.what),
+    by: from.by, at: Number(from.atMs), what: decodeChangeKind(from.kind?.kind),
   }
 }
 
-function whatOf(what: pb.What['what'] | undefined): Change['what'] {
+function decodeChangeKind(what: pb.ChangeKind['kind'] | undefined): Change['what'] {
   switch (what?.case) {
     case 'edited': {
       const { seq, text } = what.value

@@ -1,5 +1,5 @@
-// A real cluster of three node processes, and in front of it what stands before one in production: one name that leads to
-// a node that is alive. The front also serves the page, as it was built.
+// Test fixtures: a real three-node cluster, and a reverse proxy that routes one address to a live
+// node, as in production. The proxy also serves the built app.
 
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -14,23 +14,23 @@ import tls from 'node:tls'
 const DIST = fileURLToPath(new URL('../../dist/', import.meta.url))
 const TYPES = { '.html': 'text/html; charset=utf-8', '.js': 'text/javascript', '.css': 'text/css', '.svg': 'image/svg+xml', '.webmanifest': 'application/manifest+json' }
 const NODES = [1, 2, 3]
-/** A founding on a busy machine. */
-const READY_MS = 90_000
-/** The same for a handshake: a node that is dead refuses at once. */
-const REACH_MS = 5_000
+/** Allows for bootstrapping on a busy machine. */
+const STARTUP_TIMEOUT_MS = 90_000
+/** Allows for a TLS handshake on a busy machine. A dead node refuses immediately. */
+const CONNECT_TIMEOUT_MS = 5_000
 
 /** Starts a cluster that ends with this process. */
 export async function startCluster(binary, portBase) {
   const data = await mkdtemp(join(tmpdir(), 'synod-web-'))
   const arguments_ = ['demo', '--no-chaos', '--data', data, '--port-base', String(portBase)]
   const demo = spawn(binary, arguments_, { stdio: ['ignore', 'pipe', 'pipe'] })
-  let said = ''
-  for (const stream of [demo.stdout, demo.stderr]) stream.on('data', (piece) => { said = (said + piece).slice(-10_000) })
+  let output = ''
+  for (const stream of [demo.stdout, demo.stderr]) stream.on('data', (chunk) => { output = (output + chunk).slice(-10_000) })
   const ports = NODES.map((node) => portBase + 10 * (node - 1))
-  const until = Date.now() + READY_MS
-  // Alice is the demo's own: when she can sign in, everything is there.
-  while (!(await signsIn(data, ports))) {
-    if (demo.exitCode !== null || Date.now() > until) throw new Error(`the cluster did not start:\n${said}`)
+  const until = Date.now() + STARTUP_TIMEOUT_MS
+  // The cluster is ready once the demo's first user can sign in on every node.
+  while (!(await canSignIn(data, ports))) {
+    if (demo.exitCode !== null || Date.now() > until) throw new Error(`the cluster did not start:\n${output}`)
     await new Promise((resolve) => setTimeout(resolve, 250))
   }
   return {
@@ -44,7 +44,7 @@ export async function startCluster(binary, portBase) {
   }
 }
 
-async function signsIn(data, ports) {
+async function canSignIn(data, ports) {
   try {
     const { people } = JSON.parse(await readFile(join(data, 'demo.json'), 'utf8'))
     const [userId, password] = people[0]
@@ -57,7 +57,7 @@ async function signsIn(data, ports) {
 function status(port, body) {
   return new Promise((resolve, reject) => {
     const options = { host: '127.0.0.1', port, path: '/v1/sessions', method: 'POST', rejectUnauthorized: false, headers: { 'content-type': 'application/json' } }
-    const request = https.request(options, (answer) => { answer.resume(); resolve(answer.statusCode) })
+    const request = https.request(options, (reply) => { reply.resume(); resolve(reply.statusCode) })
     request.on('error', reject)
     request.end(JSON.stringify(body))
   })
@@ -72,21 +72,22 @@ async function pidOf(config) {
 }
 
 /**
- * One address for the page and all nodes. `cut()` takes it from the network, `mend()` brings it back, `breakLinks()` does both at once. Without
- * `takesLinks` only calls pass.
+ * Starts one address for the app and all nodes. `cut()` takes it offline, `restore()` brings it
+ * back, and `dropConnections()` closes open sockets. With `acceptsConnections` off, only HTTP
+ * requests pass.
  */
-export async function startFront(ports) {
+export async function startProxy(ports) {
   const sockets = new Set()
   let up = true
   let first = 0
-  const front = { links: 0, takesLinks: true }
+  const proxy = { connections: 0, acceptsConnections: true }
 
   /** Tries the nodes in turn, from the last one that served. */
-  const reach = async () => {
+  const connectToNode = async () => {
     for (let turn = 0; turn < ports.length; turn += 1) {
       const at = (first + turn) % ports.length
       const socket = tls.connect({ host: '127.0.0.1', port: ports[at], rejectUnauthorized: false, ALPNProtocols: ['http/1.1'] })
-      const open = await Promise.race([once(socket, 'secureConnect').then(() => true, () => false), new Promise((resolve) => setTimeout(resolve, REACH_MS, false))])
+      const open = await Promise.race([once(socket, 'secureConnect').then(() => true, () => false), new Promise((resolve) => setTimeout(resolve, CONNECT_TIMEOUT_MS, false))])
       if (open) { first = at; return socket }
       socket.destroy()
     }
@@ -100,9 +101,9 @@ export async function startFront(ports) {
         const bytes = await readFile(join(DIST, name))
         return response.writeHead(200, { 'content-type': TYPES[extname(name)] }).end(bytes)
       }
-      const socket = await reach()
+      const socket = await connectToNode()
       const passed = http.request({ createConnection: () => socket, path: request.url, method: request.method, headers: { ...request.headers, connection: 'close' } })
-      passed.on('response', (answer) => { response.writeHead(answer.statusCode, answer.headers); answer.pipe(response) })
+      passed.on('response', (reply) => { response.writeHead(reply.statusCode, reply.headers); reply.pipe(response) })
       passed.on('error', () => response.destroy())
       request.pipe(passed)
     } catch {
@@ -116,17 +117,18 @@ export async function startFront(ports) {
   })
   server.on('upgrade', async (request, client, head) => {
     client.on('error', () => {})
-    if (!front.takesLinks) return client.destroy()
+    if (!proxy.acceptsConnections) return client.destroy()
     try {
-      const node = await reach()
-      if (client.destroyed) return node.destroy() // It went meanwhile, and its end is not told again.
-      const headers = request.rawHeaders.flatMap((word, at, all) => (at % 2 === 0 ? [`${word}: ${all[at + 1]}`] : []))
+      const node = await connectToNode()
+      // The client left, and `close` will not fire again.
+      if (client.destroyed) return node.destroy()
+      const headers = request.rawHeaders.flatMap((name, at, all) => (at % 2 === 0 ? [`${name}: ${all[at + 1]}`] : []))
       node.write(`${request.method} ${request.url} HTTP/1.1\r\n${headers.join('\r\n')}\r\n\r\n`)
       node.write(head)
       node.on('error', () => client.destroy())
       node.on('close', () => { if (!node.readableEnded) client.destroy() })
-      client.on('close', () => { front.links -= 1; node.destroy() })
-      front.links += 1
+      client.on('close', () => { proxy.connections -= 1; node.destroy() })
+      proxy.connections += 1
       node.pipe(client).pipe(node)
     } catch {
       client.destroy()
@@ -134,13 +136,13 @@ export async function startFront(ports) {
   })
   server.listen(0, '127.0.0.1')
   await once(server, 'listening')
-  return Object.assign(front, {
+  return Object.assign(proxy, {
     url: `http://localhost:${server.address().port}/`,
-    /** The node that serves what comes next. */
+    /** The node that gets the next request. */
     node: () => NODES[first],
     cut() { up = false; for (const socket of sockets) socket.destroy() },
-    mend() { up = true },
-    breakLinks() { for (const socket of sockets) socket.destroy() },
+    restore() { up = true },
+    dropConnections() { for (const socket of sockets) socket.destroy() },
     stop() { for (const socket of sockets) socket.destroy(); server.close() },
   })
 }

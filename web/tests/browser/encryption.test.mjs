@@ -2,33 +2,34 @@
 
 import assert from 'node:assert/strict'
 import { after, before, describe, test } from 'node:test'
-import { startCluster, startFront } from './cluster.mjs'
+import { startCluster, startProxy } from './cluster.mjs'
+import { corruptNextHandshake } from './handshake.mjs'
 import { openBrowser, person, until } from './people.mjs'
-import { talker } from './talker.mjs'
+import { startRustPeer } from './e2ee_peer.mjs'
 
 const PORT_BASE = Number(process.env.SYNOD_PORT_BASE ?? 17_700) + 40
 const TEST_MS = 90_000
 
-let cluster, front, browser
-let leaving = []
+let cluster, proxy, browser
+let cleanups = []
 const join = async (name) => {
-  const someone = await person(browser, front.url, name)
-  leaving.push(() => someone.context.close())
-  return someone
+  const user = await person(browser, proxy.url, name)
+  cleanups.push(() => user.context.close())
+  return user
 }
-const canBegin = (one, other) => until('both have keys to offer', async () => (await one.packagesOf(other)) > 0 && (await one.packagesOf(one.name)) > 0)
-const elsewhere = async (someone) => {
-  const same = await someone.elsewhere(browser)
-  leaving.push(() => same.context.close())
+const waitForKeyPackages = (one, other) => until('both have published key packages', async () => (await one.keyPackageCount(other)) > 0 && (await one.keyPackageCount(one.name)) > 0)
+const newDevice = async (user) => {
+  const same = await user.newDevice(browser)
+  cleanups.push(() => same.context.close())
   return same
 }
 const device = async (name, peer, options) => {
-  const someone = await talker(cluster, front.url, name, peer, options)
-  leaving.push(() => someone.stop())
-  return someone
+  const user = await startRustPeer(cluster, proxy.url, name, peer, options)
+  cleanups.push(() => user.stop())
+  return user
 }
-/** What the cluster has of a conversation, as it gives it to whoever asks for the specification's JSON. */
-const stored = (someone, peer) => someone.page.evaluate(async (peer) => {
+/** Fetches the conversation's history from the cluster, as JSON. */
+const stored = (user, peer) => user.page.evaluate(async (peer) => {
   const session = await new Promise((resolve) => {
     indexedDB.open('synod').onsuccess = (event) => {
       event.target.result.transaction('meta').objectStore('meta').get('session').onsuccess = (found) => resolve(found.target.result)
@@ -41,135 +42,162 @@ describe('encrypted conversations', { timeout: 8 * TEST_MS }, () => {
   before(async () => {
     browser = await openBrowser()
     cluster = await startCluster(process.env.SYNOD_BINARY ?? 'synod', PORT_BASE)
-    front = await startFront(cluster.ports)
+    proxy = await startProxy(cluster.ports)
   })
   after(async () => {
     await browser?.close()
-    front?.stop()
+    proxy?.stop()
     await cluster?.stop()
   })
-  const claim = (name, run) => test(name, { timeout: TEST_MS }, async () => {
-    leaving = []
+  const scenario = (name, run) => test(name, { timeout: TEST_MS }, async () => {
+    cleanups = []
     try {
       await run()
     } finally {
-      for (const leave of leaving.reverse()) await leave()
+      for (const cleanup of cleanups.reverse()) await cleanup()
     }
   })
 
-  claim('two people at browsers encrypt, compare their number, and a new device reads what comes after it', async () => {
+  scenario('two browsers encrypt and compare safety numbers; a new device reads later messages', async () => {
     const [nia, oda] = [await join('nia'), await join('oda')]
-    await nia.talkTo('oda')
-    await nia.say('can be read by the servers')
-    await oda.talkTo('nia')
+    await nia.openDirect('oda')
+    await nia.send('can be read by the servers')
+    await oda.openDirect('nia')
     await oda.sees('can be read by the servers')
-    await canBegin(nia, 'oda')
-    await nia.encrypts()
-    await nia.say('for Oda alone')
+    await waitForKeyPackages(nia, 'oda')
+    await nia.enableEncryption()
+    await nia.send('for Oda alone')
     await oda.sees('for Oda alone')
-    await oda.say('for Nia alone')
+    await oda.send('for Nia alone')
     await nia.sees('for Nia alone')
     assert.equal(await nia.safetyNumber(), await oda.safetyNumber())
-    const tablet = await elsewhere(nia)
-    await tablet.talkTo('oda')
+    const tablet = await newDevice(nia)
+    await tablet.openDirect('oda')
     await tablet.page.getByText('Encrypted before this browser had the keys').first().waitFor()
-    await tablet.say('from my tablet')
+    await tablet.send('from my tablet')
     for (const one of [nia, oda]) await one.sees('from my tablet')
-    await oda.say('to both of you')
+    await oda.send('to both of you')
     for (const one of [nia, tablet]) await one.sees('to both of you')
-    const kept = await stored(oda, 'nia')
-    assert.match(kept, /can be read by the servers/)
-    assert.doesNotMatch(kept, / alone|my tablet|both of you/)
+    const history = await stored(oda, 'nia')
+    assert.match(history, /can be read by the servers/)
+    assert.doesNotMatch(history, / alone|my tablet|both of you/)
   })
 
-  claim('a Rust device begins, and a browser reads and answers', async () => {
+  scenario('a Rust device enables encryption, and a browser reads and replies', async () => {
     const pam = await join('pam')
     const quin = await device('quin', 'pam')
-    await canBegin(pam, 'quin')
-    await quin.encrypts()
-    quin.say('from Rust, sealed')
-    await pam.talkTo('quin')
+    await waitForKeyPackages(pam, 'quin')
+    await quin.enableEncryption()
+    quin.send('from Rust, sealed')
+    await pam.openDirect('quin')
     await pam.sees('from Rust, sealed')
-    await pam.say('from a browser, sealed')
-    assert.equal((await quin.hears('from a browser, sealed')).seal, 'Opened')
+    await pam.send('from a browser, sealed')
+    assert.equal((await quin.receives('from a browser, sealed')).encryption, 'Decrypted')
     assert.equal(await quin.number(), await pam.safetyNumber())
   })
 
-  claim('a browser begins with a Rust device, a third device lets itself in, and all go on', async () => {
+  for (const first of ['browser', 'Rust device']) {
+    scenario(`a ${first} re-establishes a group that a member broke, and both clients name that member`, async () => {
+      const [name, victimName] = first === 'browser' ? ['mal1', 'vic1'] : ['mal2', 'vic2']
+      const [mal, vic] = [await join(name), await join(victimName)]
+      const rust = await device(victimName, name, { isNew: false })
+      await until('all devices have key packages', async () => (await mal.keyPackageCount(victimName)) === 2)
+      await Promise.all([mal.openDirect(victimName), vic.openDirect(name)])
+      // The other device is paused, so that this one has to reset the group.
+      const pause = (paused) => (first === 'browser' ? rust.signal(paused ? 'SIGSTOP' : 'SIGCONT') : vic.page.goto(paused ? 'about:blank' : `${proxy.url}#@${name}`))
+      await pause(true)
+      await corruptNextHandshake(mal.page)
+      await mal.enableEncryption()
+      const blamedByBrowser = () => vic.page.getByText(`${name} broke the encryption`).waitFor()
+      const blamedByRust = () => rust.waitForOutput((one) => one.encryption === 'Unreadable(InvalidHandshake)' && one.sender === name)
+      await (first === 'browser' ? blamedByBrowser().then(() => vic.send('recovered')) : blamedByRust().then(() => rust.send('recovered')))
+      await mal.sees('recovered')
+      await pause(false)
+      await Promise.all([blamedByBrowser(), blamedByRust()])
+      await mal.send('to both')
+      await Promise.all([vic.sees('recovered'), vic.sees('to both'), rust.receives('to both')])
+      await vic.page.reload()
+      await blamedByBrowser()
+      assert.equal(await vic.page.getByText('broke the encryption').count(), 1)
+      assert.equal(rust.output.filter((one) => one.encryption === 'Unreadable(InvalidHandshake)').length, 1)
+    })
+  }
+
+  scenario('a browser enables encryption with a Rust device, and new devices join externally', async () => {
     const rae = await join('rae')
     const sol = await device('sol', 'rae')
-    await rae.talkTo('sol')
-    await canBegin(rae, 'sol')
-    await rae.encrypts()
-    for (const text of ['one', 'two', 'three']) await rae.say(text)
-    assert.equal((await sol.hears('three')).seal, 'Opened')
+    await rae.openDirect('sol')
+    await waitForKeyPackages(rae, 'sol')
+    await rae.enableEncryption()
+    for (const text of ['one', 'two', 'three']) await rae.send(text)
+    assert.equal((await sol.receives('three')).encryption, 'Decrypted')
     const other = await device('sol', 'rae', { isNew: false })
-    other.say('a new Rust device')
+    other.send('a new Rust device')
     await rae.sees('a new Rust device')
-    await sol.hears('a new Rust device')
-    const tablet = await elsewhere(rae)
-    await tablet.talkTo('sol')
-    await tablet.say('a new browser')
-    for (const one of [sol, other]) assert.equal((await one.hears('a new browser')).seal, 'Opened')
-    sol.say('everybody hears')
+    await sol.receives('a new Rust device')
+    const tablet = await newDevice(rae)
+    await tablet.openDirect('sol')
+    await tablet.send('a new browser')
+    for (const one of [sol, other]) assert.equal((await one.receives('a new browser')).encryption, 'Decrypted')
+    sol.send('everybody hears')
     for (const one of [rae, tablet]) await one.sees('everybody hears')
-    assert.equal((await other.hears('everybody hears')).seal, 'Opened')
+    assert.equal((await other.receives('everybody hears')).encryption, 'Decrypted')
     const numbers = [await sol.number(), await other.number(), await rae.safetyNumber(), await tablet.safetyNumber()]
     assert.equal(new Set(numbers).size, 1, numbers.join('\n'))
   })
 
-  claim('both begin at once: one wins, and both are read', async () => {
+  scenario('both sides enable encryption at once: one wins and both messages are readable', async () => {
     const tea = await join('tea')
     const uli = await device('uli', 'tea')
-    await tea.talkTo('uli')
-    await canBegin(tea, 'uli')
-    await Promise.all([tea.encrypts(), uli.encrypts()])
-    await tea.say('by Tea')
-    uli.say('by Uli')
-    assert.equal((await uli.hears('by Tea')).seal, 'Opened')
+    await tea.openDirect('uli')
+    await waitForKeyPackages(tea, 'uli')
+    await Promise.all([tea.enableEncryption(), uli.enableEncryption()])
+    await tea.send('by Tea')
+    uli.send('by Uli')
+    assert.equal((await uli.receives('by Tea')).encryption, 'Decrypted')
     await tea.sees('by Uli')
   })
 
-  claim('tabs share the keys: one is closed in the middle, and another goes on', async () => {
+  scenario('tabs share the keys, and another tab continues when one closes', async () => {
     const [val, wim] = [await join('val'), await join('wim')]
-    await val.talkTo('wim')
-    await wim.talkTo('val')
-    await canBegin(val, 'wim')
-    await val.encrypts()
-    const said = []
+    await val.openDirect('wim')
+    await wim.openDirect('val')
+    await waitForKeyPackages(val, 'wim')
+    await val.enableEncryption()
+    const sent = []
     for (let round = 0; round < 5; round += 1) {
       const next = await val.tab()
-      await val.talkTo('wim', next)
+      await val.openDirect('wim', next)
       for (const page of [val.page, next]) {
-        said.push(`round ${round} of ${page === next ? 'the new tab' : 'the old tab'}`)
-        await val.say(said.at(-1), page)
-        await val.sees(said.at(-1), page)
+        sent.push(`round ${round} of ${page === next ? 'the new tab' : 'the old tab'}`)
+        await val.send(sent.at(-1), page)
+        await val.sees(sent.at(-1), page)
       }
       await val.page.close()
       val.page = next
     }
-    await wim.sees(said.at(-1))
-    await val.seesState(said.at(-1), 'delivered')
-    assert.deepEqual(await wim.texts(), said)
-    assert.deepEqual(await val.texts(), said)
+    await wim.sees(sent.at(-1))
+    await val.seesState(sent.at(-1), 'delivered')
+    assert.deepEqual(await wim.texts(), sent)
+    assert.deepEqual(await val.texts(), sent)
   })
 
-  claim('of a group nobody reads who was removed, and everybody who was added from then on', async () => {
+  scenario('removed members cannot read later messages, and added members can', async () => {
     const [zed, abe, bix, cyd] = [await join('zed'), await join('abe'), await join('bix'), await join('cyd')]
-    for (const other of ['abe', 'bix', 'cyd']) await canBegin(zed, other)
+    for (const other of ['abe', 'bix', 'cyd']) await waitForKeyPackages(zed, other)
     await zed.page.getByRole('button', { name: 'New conversation' }).click()
-    await zed.page.getByLabel('With whom').fill('abe, bix')
-    await zed.page.getByLabel('Name of the group').fill('Quiet')
-    await zed.page.getByRole('button', { name: 'Make the group' }).click()
+    await zed.page.getByLabel('Participants').fill('abe, bix')
+    await zed.page.getByLabel('Group name').fill('Quiet')
+    await zed.page.getByRole('button', { name: 'Create group' }).click()
     await zed.page.getByRole('heading', { name: 'Quiet' }).waitFor()
-    await zed.say('before')
+    await zed.send('before')
     await abe.openGroup('Quiet')
     await abe.page.locator('section > header').getByRole('button', { name: 'Encrypt this conversation' }).click()
     await abe.page.getByRole('button', { name: 'Encrypt it' }).click()
     await abe.page.getByText('You may not do this here').waitFor()
     await abe.page.keyboard.press('Escape')
-    await zed.encrypts()
-    await zed.say('for three')
+    await zed.enableEncryption()
+    await zed.send('for three')
     await abe.sees('for three')
     await bix.openGroup('Quiet')
     await bix.sees('for three')
@@ -182,34 +210,34 @@ describe('encrypted conversations', { timeout: 8 * TEST_MS }, () => {
       await zed.page.getByRole('button', { name: 'Remove bix' }).click()
       await zed.page.getByLabel('Role of bix').waitFor({ state: 'detached' })
     })
-    await abe.say('for two')
+    await abe.send('for two')
     await zed.sees('for two')
     await members(async () => {
-      await zed.page.getByLabel('Who joins').fill('cyd')
+      await zed.page.getByLabel('New members').fill('cyd')
       await zed.page.getByRole('button', { name: 'Add', exact: true }).click()
       await zed.page.getByLabel('Role of cyd').waitFor()
     })
-    await zed.say('for three again')
+    await zed.send('for three again')
     await cyd.openGroup('Quiet')
     await cyd.sees('for three again')
-    await cyd.say('here I am')
+    await cyd.send('here I am')
     for (const one of [zed, abe]) await one.sees('here I am')
     assert.deepEqual((await bix.texts()).slice(-1), ['for three'])
   })
 
-  claim('a file of an encrypted conversation is no file to the cluster', async () => {
+  scenario('the cluster cannot read attachments of an encrypted conversation', async () => {
     const [xia, yan] = [await join('xia'), await join('yan')]
-    await xia.talkTo('yan')
-    await yan.talkTo('xia')
-    await canBegin(xia, 'yan')
-    await xia.encrypts()
-    await xia.say('keys first')
+    await xia.openDirect('yan')
+    await yan.openDirect('xia')
+    await waitForKeyPackages(xia, 'yan')
+    await xia.enableEncryption()
+    await xia.send('keys first')
     await yan.sees('keys first')
     await xia.page.locator('input[type="file"]').setInputFiles({ name: 'plan.txt', mimeType: 'text/plain', buffer: Buffer.from('the whole plan') })
-    await xia.say('see the plan')
+    await xia.send('see the plan')
     await yan.sees('plan.txt')
     // With a space or a dot: base64 may spell any short word.
     assert.doesNotMatch(await stored(yan, 'xia'), /plan\.txt|the plan|whole plan/)
-    assert.equal(await yan.opens('plan.txt'), 'the whole plan')
+    assert.equal(await yan.download('plan.txt'), 'the whole plan')
   })
 })

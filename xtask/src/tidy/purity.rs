@@ -1,20 +1,20 @@
-//! The pure rooms decide and do nothing else: no waiting, clock, randomness, hashing order, floating
-//! point or files. Replicas then reach the same state from the same log.
+//! Checks that the state machine crates are deterministic: no async, clocks, randomness, hash
+//! iteration order, floating point or IO. Replicas must reach the same state from the same log.
 
 use crate::finding::Finding;
-use crate::tree::Source;
+use crate::tree::SourceFile;
 
-const PURE_ROOMS: [&str; 2] = ["chat/src/", "cluster-config/src/"];
+const PURE_CRATE_DIRS: [&str; 2] = ["chat/src/", "cluster-config/src/"];
 
-/// What a replica must not depend on, and why.
-const IMPURE: [(&str, &str); 14] = [
-    ("async fn", "deciding does not wait"),
-    (".await", "deciding does not wait"),
-    ("HashMap", "its order differs from process to process: BTreeMap"),
-    ("HashSet", "its order differs from process to process: BTreeSet"),
-    ("tokio::", "deciding does not wait"),
-    ("Instant::", "time is stamped by the proposer and comes in as a value"),
-    ("SystemTime", "time is stamped by the proposer and comes in as a value"),
+/// Forbidden constructs, each with the reason.
+const FORBIDDEN: [(&str, &str); 14] = [
+    ("async fn", "state machines must be synchronous"),
+    (".await", "state machines must be synchronous"),
+    ("HashMap", "its iteration order differs between processes; use BTreeMap"),
+    ("HashSet", "its iteration order differs between processes; use BTreeSet"),
+    ("tokio::", "state machines must be synchronous"),
+    ("Instant::", "use the timestamp that the proposer put in the command"),
+    ("SystemTime", "use the timestamp that the proposer put in the command"),
     ("std::fs", "no files"),
     ("TcpStream", "no network"),
     ("std::env", "no environment"),
@@ -24,27 +24,28 @@ const IMPURE: [(&str, &str); 14] = [
     ("f32", "no floating point"),
 ];
 
-/// Checks the code of a pure room, its tests apart.
-pub(super) fn check(source: &Source) -> Vec<Finding> {
-    if source.is_test() || !PURE_ROOMS.iter().any(|room| source.path.starts_with(room)) {
+/// Checks the non-test code of a pure crate.
+pub(super) fn check(source: &SourceFile) -> Vec<Finding> {
+    if source.is_test() || !PURE_CRATE_DIRS.iter().any(|dir| source.path.starts_with(dir)) {
         return Vec::new();
     }
     let lines = source.code_before_tests().lines().enumerate();
     let found = lines.flat_map(|(at, line)| {
-        let impure = IMPURE.iter().filter(|(word, _)| holds(line, word));
-        impure.map(move |(word, why)| (at + 1, format!("{word} in a pure room: {why}")))
+        let impure = FORBIDDEN.iter().filter(|(word, _)| contains_word(line, word));
+        impure.map(move |(word, reason)| (at + 1, format!("{word} in a pure crate: {reason}")))
     });
-    found.map(|(line, what)| Finding::new(&source.path, line, what)).collect()
+    found.map(|(line, message)| Finding::new(&source.path, line, message)).collect()
 }
 
-/// Whether the line holds the word, not as a part of a longer one.
-fn holds(line: &str, word: &str) -> bool {
+/// Returns whether the line contains `word`, other than as part of a longer identifier.
+fn contains_word(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(at, _)| {
         let before = line[..at].chars().next_back();
         let after = line[at + word.len()..].chars().next();
-        let part = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
-        let starts = !part(before) || word.starts_with('.');
-        let ends = !part(after) || word.ends_with(':');
+        let is_identifier_char =
+            |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
+        let starts = !is_identifier_char(before) || word.starts_with('.');
+        let ends = !is_identifier_char(after) || word.ends_with(':');
         starts && ends
     })
 }
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     fn found(path: &str, text: &str) -> usize {
-        check(&Source::new(path, text)).len()
+        check(&SourceFile::new(path, text)).len()
     }
 
     const SAMPLES: [&str; 14] = [
@@ -75,8 +76,8 @@ mod tests {
     ];
 
     #[test]
-    fn every_impurity_is_caught_in_the_pure_rooms() {
-        for (sample, (word, _)) in SAMPLES.into_iter().zip(IMPURE) {
+    fn every_forbidden_construct_is_reported_in_pure_crates() {
+        for (sample, (word, _)) in SAMPLES.into_iter().zip(FORBIDDEN) {
             assert!(sample.contains(word), "{sample}: a sample for {word}");
             assert_eq!(found("chat/src/a.rs", sample), 1, "{sample}");
             assert_eq!(found("cluster-config/src/a.rs", sample), 1, "{sample}");
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn longer_words_and_tests_are_left_alone() {
+    fn longer_identifiers_and_tests_are_exempt() {
         assert_eq!(found("chat/src/a.rs", "struct MyHashMapLike; // HashMap\n"), 0);
         let text = "#[cfg(test)]\nmod tests {\n    use std::collections::HashMap;\n}\n";
         assert_eq!(found("chat/src/a.rs", text), 0);

@@ -1,45 +1,48 @@
-//! What keys need of the outbox: to say something before all others, and to go on where nothing could be said for want of them.
+//! Outbox operations for end-to-end encryption: sending a handshake ahead of other messages, and
+//! resuming queues that were waiting for keys.
 
 use std::collections::BTreeSet;
 
 use chat::ConversationId;
-use proto::frame::{SendRequest, SendTo};
+use proto::frame::{SendRequest, SendTarget};
 
-use super::lane::{Item, Lane};
+use super::queue::{PendingSend, SendQueue};
 use super::{Outbox, Ticket};
 
 impl Outbox {
-    /// Puts something before all that the application said there.
-    pub(in crate::core) fn push_first(
+    /// Queues a handshake ahead of all application messages of the conversation.
+    pub(in crate::core) fn push_front(
         &mut self,
         ticket: Ticket,
         conversation: ConversationId,
         request: SendRequest,
     ) {
-        let home = self.homes.insert(ticket, (conversation, None));
-        assert!(home.is_none(), "a ticket is used once");
-        let lane = self.lanes.entry(conversation).or_default();
-        lane.queue.push_front(Item::new(ticket, request));
-        // Whatever follows it was numbered without it.
-        lane.lose_count();
-        self.touch(conversation);
+        let previous = self.tickets.insert(ticket, (conversation, None));
+        assert!(previous.is_none(), "tickets are unique");
+        let queue = self.queues.entry(conversation).or_default();
+        queue.sends.push_front(PendingSend::new(ticket, request));
+        // The messages behind it were numbered without it.
+        queue.invalidate_numbering();
+        self.mark_dirty(conversation);
     }
 
-    /// Conversations where something waits, and what they were called when it was sent.
-    pub(in crate::core) fn addressees(&self) -> Vec<(ConversationId, SendTo)> {
-        let first = |lane: &Lane| lane.queue.front().map(|item| item.request.to.clone());
-        self.lanes.iter().filter_map(|(id, lane)| Some((*id, first(lane)?))).collect()
+    /// Returns each conversation with queued messages, and the recipient that the first one names.
+    pub(in crate::core) fn recipients(&self) -> Vec<(ConversationId, SendTarget)> {
+        let first = |queue: &SendQueue| queue.sends.front().map(|send| send.request.to.clone());
+        self.queues.iter().filter_map(|(id, queue)| Some((*id, first(queue)?))).collect()
     }
 
-    /// Where something waits because nothing could be said there.
-    pub(in crate::core) fn held(&self) -> &BTreeSet<ConversationId> {
-        &self.held
+    /// Returns the conversations whose messages are waiting for keys.
+    pub(in crate::core) fn awaiting_keys(&self) -> &BTreeSet<ConversationId> {
+        &self.awaiting_keys
     }
 
-    /// Goes on where something can be said again.
-    pub(in crate::core) fn release(&mut self, may_speak: impl Fn(ConversationId) -> bool) {
-        for conversation in self.held.extract_if(.., |id| may_speak(*id)).collect::<Vec<_>>() {
-            self.touch(conversation);
+    /// Resumes the queues that can send again.
+    pub(in crate::core) fn resume_ready(&mut self, can_send: impl Fn(ConversationId) -> bool) {
+        for conversation in
+            self.awaiting_keys.extract_if(.., |id| can_send(*id)).collect::<Vec<_>>()
+        {
+            self.mark_dirty(conversation);
         }
     }
 }

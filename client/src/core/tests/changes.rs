@@ -1,14 +1,14 @@
-//! Changes in, each once and after its messages; what the next link begins with; whom a link is told to watch.
+//! Tests of change delivery and confirmation, resume tokens, and the presence watch list.
 
 use super::*;
 
 fn change(number: u64) -> frames::Change {
-    let what = frames::what::What::Deleted(1);
+    let what = frames::change_kind::Kind::Deleted(1);
     frames::Change {
         conversation: Bytes::copy_from_slice(with_bob().as_bytes()),
         number,
         by: "bob".to_owned(),
-        what: Some(frames::What { what: Some(what) }),
+        kind: Some(frames::ChangeKind { kind: Some(what) }),
         ..Default::default()
     }
 }
@@ -18,19 +18,19 @@ fn changes(numbers: &[u64]) -> ServerFrame {
     ServerFrame::Changes(frames::Changes { changes })
 }
 
-/// What came in: messages by sequence, changes below zero.
-fn came(script: &mut Script) -> Vec<i64> {
+/// Returns the delivered items: messages as their seq, changes as their negated number.
+fn delivered_items(harness: &mut Harness) -> Vec<i64> {
     let number = |number: u64| i64::try_from(number).expect("small");
-    let came = script.incoming().into_iter().filter_map(|item| match item {
-        Incoming::Message(message) => Some(number(message.seq)),
-        Incoming::Change(change) => Some(-number(change.number)),
+    let items = harness.incoming().into_iter().filter_map(|item| match item {
+        ClientEvent::Message(message) => Some(number(message.seq)),
+        ClientEvent::Change(change) => Some(-number(change.number)),
         _ => None,
     });
-    came.collect()
+    items.collect()
 }
 
-fn confirms(script: &mut Script, link: LinkId) -> Vec<frames::ConfirmChanges> {
-    let queue = script.written.remove(&link).unwrap_or_default();
+fn take_confirmations(harness: &mut Harness, conn: ConnectionId) -> Vec<frames::ConfirmChanges> {
+    let queue = harness.written.remove(&conn).unwrap_or_default();
     let confirms = queue.into_iter().filter_map(|frame| match frame {
         ClientFrame::ConfirmChanges(confirm) => Some(confirm),
         _ => None,
@@ -39,85 +39,98 @@ fn confirms(script: &mut Script, link: LinkId) -> Vec<frames::ConfirmChanges> {
 }
 
 #[test]
-fn a_change_comes_once_however_often_links_repeat_it() {
-    let (mut script, link) = Script::connected(2);
-    script.say(link, deliver(&[1]));
-    script.say(link, changes(&[1, 2]));
-    script.say(link, changes(&[2, 4]));
-    assert_eq!(came(&mut script), [1, -1, -2, -4], "some may not be this user's to see");
-    script.lose(link);
-    let link = script.welcome();
-    script.say(link, changes(&[1, 2, 4, 5]));
-    assert_eq!(came(&mut script), [-5]);
+fn repeated_changes_are_delivered_once() {
+    let (mut harness, conn) = Harness::connected(2);
+    harness.receive(conn, deliver(&[1]));
+    harness.receive(conn, changes(&[1, 2]));
+    harness.receive(conn, changes(&[2, 4]));
+    assert_eq!(
+        delivered_items(&mut harness),
+        [1, -1, -2, -4],
+        "a user may not see every change, so numbers can be skipped"
+    );
+    harness.disconnect(conn);
+    let conn = harness.welcome();
+    harness.receive(conn, changes(&[1, 2, 4, 5]));
+    assert_eq!(delivered_items(&mut harness), [-5]);
 }
 
 #[test]
-fn a_change_waits_until_the_messages_before_it_have_come() {
-    let (mut script, link) = Script::connected(2);
-    script.say(link, deliver(&[1]));
-    script.say(link, deliver(&[3]));
-    script.say(link, changes(&[1, 2]));
-    assert_eq!(came(&mut script), [1]);
-    script.say(link, deliver(&[2]));
-    assert_eq!(came(&mut script), [2, 3, -1, -2]);
+fn change_waits_for_preceding_messages() {
+    let (mut harness, conn) = Harness::connected(2);
+    harness.receive(conn, deliver(&[1]));
+    harness.receive(conn, deliver(&[3]));
+    harness.receive(conn, changes(&[1, 2]));
+    assert_eq!(delivered_items(&mut harness), [1]);
+    harness.receive(conn, deliver(&[2]));
+    assert_eq!(delivered_items(&mut harness), [2, 3, -1, -2]);
 }
 
 #[test]
-fn only_the_furthest_change_is_confirmed_and_again_on_the_next_link() {
-    let (mut script, link) = Script::connected(2);
-    script.say(link, changes(&[1, 2, 3]));
+fn highest_change_is_confirmed_and_retried_after_reconnect() {
+    let (mut harness, conn) = Harness::connected(2);
+    harness.receive(conn, changes(&[1, 2, 3]));
     for number in 1..=3 {
-        script.core.confirm_changes(script.now, with_bob(), number);
+        harness.core.confirm_changes(harness.now, with_bob(), number);
     }
-    script.act();
-    let asked = confirms(&mut script, link);
-    assert_eq!(asked.iter().map(|ask| ask.change).collect::<Vec<_>>(), [1], "one at a time");
-    let answer = frames::ChangesConfirmed { tag: asked[0].tag, change: 1, ..Default::default() };
-    script.say(link, ServerFrame::ChangesConfirmed(answer));
-    let asked = confirms(&mut script, link);
-    assert_eq!(asked.iter().map(|ask| ask.change).collect::<Vec<_>>(), [3]);
-    script.lose(link);
-    let link = script.welcome();
-    let asked = confirms(&mut script, link);
-    assert_eq!(asked.iter().map(|ask| ask.change).collect::<Vec<_>>(), [3]);
+    harness.drain_actions();
+    let requests = take_confirmations(&mut harness, conn);
+    assert_eq!(
+        requests.iter().map(|request| request.change).collect::<Vec<_>>(),
+        [1],
+        "one at a time"
+    );
+    let response =
+        frames::ChangesConfirmed { tag: requests[0].tag, change: 1, ..Default::default() };
+    harness.receive(conn, ServerFrame::ChangesConfirmed(response));
+    let requests = take_confirmations(&mut harness, conn);
+    assert_eq!(requests.iter().map(|request| request.change).collect::<Vec<_>>(), [3]);
+    harness.disconnect(conn);
+    let conn = harness.welcome();
+    let requests = take_confirmations(&mut harness, conn);
+    assert_eq!(requests.iter().map(|request| request.change).collect::<Vec<_>>(), [3]);
 }
 
 #[test]
-fn a_link_begins_with_the_newest_that_the_ones_before_were_given() {
-    let (mut script, link) = Script::connected(2);
+fn hello_carries_the_latest_resume_token() {
+    let (mut harness, conn) = Harness::connected(2);
     let resume = |token: &str| frames::Resume { token: token.to_owned(), reset: false };
-    assert_eq!(script.said_hello(link), Some(String::new()), "it wants to be given some");
-    script.say(link, ServerFrame::Resume(resume("one")));
-    script.say(link, ServerFrame::Resume(resume("two")));
-    script.lose(link);
-    let link = script.welcome();
-    assert_eq!(script.said_hello(link), Some("two".to_owned()));
+    assert_eq!(
+        harness.hello_resume_token(conn),
+        Some(String::new()),
+        "an empty token requests one"
+    );
+    harness.receive(conn, ServerFrame::Resume(resume("one")));
+    harness.receive(conn, ServerFrame::Resume(resume("two")));
+    harness.disconnect(conn);
+    let conn = harness.welcome();
+    assert_eq!(harness.hello_resume_token(conn), Some("two".to_owned()));
     let away = frames::GoAway { resume: "three".to_owned(), ..Default::default() };
-    script.say(link, ServerFrame::GoAway(away));
-    let next = script.welcome();
-    assert_eq!(script.said_hello(next), Some("three".to_owned()));
+    harness.receive(conn, ServerFrame::GoAway(away));
+    let next = harness.welcome();
+    assert_eq!(harness.hello_resume_token(next), Some("three".to_owned()));
 }
 
 #[test]
-fn whom_to_watch_is_said_on_every_link() {
-    let (mut script, link) = Script::connected(2);
-    script.core.watch(vec![bob()]);
-    script.act();
-    let watched = |script: &mut Script, link| {
-        let queue = script.written.remove(&link).unwrap_or_default();
+fn watch_list_is_sent_on_every_connection() {
+    let (mut harness, conn) = Harness::connected(2);
+    harness.core.watch_presence(vec![bob()]);
+    harness.drain_actions();
+    let watched = |harness: &mut Harness, conn| {
+        let queue = harness.written.remove(&conn).unwrap_or_default();
         let watched = queue.into_iter().filter_map(|frame| match frame {
             ClientFrame::WatchPresence(watch) => Some(watch.users),
             _ => None,
         });
         watched.collect::<Vec<_>>()
     };
-    assert_eq!(watched(&mut script, link), [["bob"]]);
-    let seen = frames::Seen { user: "bob".to_owned(), online: true, ..Default::default() };
-    let presence = frames::Presence { seen: vec![seen], ..Default::default() };
-    script.say(link, ServerFrame::Presence(presence));
+    assert_eq!(watched(&mut harness, conn), [["bob"]]);
+    let seen = frames::UserPresence { user: "bob".to_owned(), online: true, ..Default::default() };
+    let presence = frames::Presence { users: vec![seen], ..Default::default() };
+    harness.receive(conn, ServerFrame::Presence(presence));
     let (user, online, last_seen, allowed) = (bob(), true, None, true);
-    assert_eq!(script.incoming(), [Incoming::Presence { user, online, last_seen, allowed }]);
-    script.lose(link);
-    let link = script.welcome();
-    assert_eq!(watched(&mut script, link), [["bob"]]);
+    assert_eq!(harness.incoming(), [ClientEvent::Presence { user, online, last_seen, allowed }]);
+    harness.disconnect(conn);
+    let conn = harness.welcome();
+    assert_eq!(watched(&mut harness, conn), [["bob"]]);
 }

@@ -1,89 +1,92 @@
-//! Devices that come online in any order, speak, are killed and lose answers, while members leave: in the end everybody who is
-//! still a member has read each message once and in order, or knows why not.
+//! Property test: devices appear, send, crash and lose responses in random order while members are
+//! removed. In the end, every remaining device has decrypted each message once and in order, except
+//! those from before it joined.
 
 use proptest::prelude::*;
 
 use super::*;
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
-    Say(usize),
-    Hear(usize),
-    Speak(usize),
-    Ask(usize),
+enum Op {
+    Enqueue(usize),
+    Receive(usize),
+    Send(usize),
+    Request(usize),
     Crash(usize),
-    /// Its next words are taken, and it does not hear of it.
-    SpeakUnheard(usize),
-    Arrive(usize),
-    Remove,
-    Pass,
+    /// The device sends its next entry, loses the response and crashes.
+    SendAndCrash(usize),
+    AddDevice(usize),
+    RemoveMember,
+    AdvanceTime,
 }
 
-fn step() -> impl Strategy<Value = Step> {
-    let who = || 0..8_usize;
+fn any_op() -> impl Strategy<Value = Op> {
+    let device = || 0..8_usize;
     prop_oneof![
-        4 => who().prop_map(Step::Say),
-        8 => who().prop_map(Step::Hear),
-        8 => who().prop_map(Step::Speak),
-        8 => who().prop_map(Step::Ask),
-        3 => who().prop_map(Step::Crash),
-        3 => who().prop_map(Step::SpeakUnheard),
-        1 => who().prop_map(Step::Arrive),
-        1 => Just(Step::Remove),
-        4 => Just(Step::Pass),
+        4 => device().prop_map(Op::Enqueue),
+        8 => device().prop_map(Op::Receive),
+        8 => device().prop_map(Op::Send),
+        8 => device().prop_map(Op::Request),
+        3 => device().prop_map(Op::Crash),
+        3 => device().prop_map(Op::SendAndCrash),
+        1 => device().prop_map(Op::AddDevice),
+        1 => Just(Op::RemoveMember),
+        4 => Just(Op::AdvanceTime),
     ]
 }
 
 const NAMES: [&str; 4] = ["anna", "ben", "carl", "dora"];
 
-fn play(steps: &[Step]) {
-    let mut world = World::group(&NAMES);
+fn run_ops(ops: &[Op]) {
+    let mut world = Simulation::group(&NAMES);
     for name in NAMES {
-        world.device(name);
+        world.add_device(name);
     }
-    world.publish();
-    world.begin(0);
-    world.begin(1);
-    let mut said = 0;
+    world.publish_packages();
+    world.enable_encryption(0);
+    world.enable_encryption(1);
+    let mut message_count = 0;
     let mut leaving = vec!["dora", "carl"];
-    for step in steps {
-        let devices = world.devices();
-        let at = |who: usize| who % devices;
-        match *step {
-            Step::Say(who) => {
-                said += 1;
-                world.say(at(who), &format!("{said}"));
+    for op in ops {
+        let devices = world.device_count();
+        let index = |device: usize| device % devices;
+        match *op {
+            Op::Enqueue(device) => {
+                message_count += 1;
+                world.enqueue(index(device), &format!("{message_count}"));
             }
-            Step::Hear(who) => drop(world.hear(at(who))),
-            Step::Speak(who) => drop(world.speak_as_member(at(who))),
-            Step::Ask(who) => drop(world.ask(at(who))),
-            Step::Crash(who) => world.crash(at(who)),
-            Step::SpeakUnheard(who) => {
-                world.lose_answers(true);
-                world.speak_as_member(at(who));
-                world.lose_answers(false);
-                world.crash(at(who));
+            Op::Receive(device) => drop(world.deliver_next(index(device))),
+            Op::Send(device) => drop(world.send_next_if_member(index(device))),
+            Op::Request(device) => drop(world.serve_request(index(device))),
+            Op::Crash(device) => world.crash(index(device)),
+            Op::SendAndCrash(device) => {
+                world.set_drop_responses(true);
+                world.send_next_if_member(index(device));
+                world.set_drop_responses(false);
+                world.crash(index(device));
             }
-            Step::Arrive(who) if world.devices() < 8 => drop(world.device(NAMES[who % 2])),
-            Step::Arrive(_) => {}
-            Step::Remove => drop(leaving.pop().map(|name| world.remove(name))),
-            Step::Pass => world.pass(Duration::from_millis(300)),
+            Op::AddDevice(device) if world.device_count() < 8 => {
+                world.add_device(NAMES[device % 2]);
+            }
+            Op::AddDevice(_) => {}
+            Op::RemoveMember => drop(leaving.pop().map(|name| world.remove_member(name))),
+            Op::AdvanceTime => world.advance_time(Duration::from_millis(300)),
         }
     }
-    world.settle();
-    world.say(0, "the end");
-    world.settle();
-    assert_eq!(world.conflicts, 0, "the same bytes under the same name");
-    world.judge();
+    world.run_until_idle();
+    world.enqueue(0, "the end");
+    world.run_until_idle();
+    assert_eq!(world.conflicts, 0, "a message id is always resent with the same bytes");
+    world.check_invariants();
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whoever_comes_when_reads_everything_that_it_may(
-        steps in proptest::collection::vec(step(), 0..160),
+    fn devices_decrypt_everything_after_joining_in_any_interleaving(
+        steps in proptest::collection::vec(any_op(), 0..160),
     ) {
-        play(&steps);
+        run_ops(&steps);
     }
 }

@@ -1,4 +1,5 @@
--- What version 3 adds: where the cluster said last that it is, `address:port`, the newest first.
+-- Added in version 3: the node addresses (`address:port`) last reported by the cluster, newest
+-- first.
 CREATE TABLE node (
     place INTEGER PRIMARY KEY,
     address TEXT NOT NULL

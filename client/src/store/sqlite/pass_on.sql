@@ -1,4 +1,5 @@
--- Another device begins: what follows was of the earlier one alone. Its messages were looked through before.
+-- Deletes the previous device's state when the store is transferred to another device. The caller
+-- has already filtered `message` down to the decrypted messages.
 DELETE FROM secret;
 DELETE FROM outbox;
 DELETE FROM refused;

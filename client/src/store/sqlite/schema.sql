@@ -1,20 +1,20 @@
--- The store of one device, version 1. `user_version` is this schema's; tables of other libraries may stand beside these.
--- Ids of conversations are 16 bytes; sequences, orders and times are integers of the wire; `send` and `message` are frames
--- of the wire (`Send`, and `Deliver` of one message).
+-- Version 1 of a device's store. This schema owns `user_version`; other libraries may add tables.
+-- Conversation ids are 16 bytes. Seqs, order numbers and times are the wire protocol's integers.
+-- `send` and `message` are encoded frames: a `Send`, and a `Deliver` with one message.
 CREATE TABLE device (
     one INTEGER PRIMARY KEY CHECK (one = 1),
     user TEXT NOT NULL,
     device BLOB NOT NULL,
     resume TEXT NOT NULL,
     last_ticket INTEGER NOT NULL,
-    -- Counted up when there is nothing else to write and the disk must be asked.
+    -- Incremented to force an fsync when a durable commit has nothing else to write.
     syncs INTEGER NOT NULL
 ) STRICT;
 CREATE TABLE outbox (
     ticket INTEGER PRIMARY KEY,
     conversation BLOB NOT NULL,
     send BLOB NOT NULL,
-    -- NULL: never sent under a number that still counts.
+    -- NULL: the message has no valid order number.
     send_order INTEGER
 ) STRICT;
 CREATE UNIQUE INDEX outbox_orders ON outbox (conversation, send_order) WHERE send_order IS NOT NULL;
@@ -26,7 +26,7 @@ CREATE TABLE refused (
 ) STRICT;
 CREATE TABLE lane (
     conversation BLOB PRIMARY KEY,
-    -- NULL: only the cluster knows.
+    -- NULL: unknown; must be learned from the cluster.
     next_order INTEGER,
     highest_order INTEGER NOT NULL DEFAULT 0,
     delivered INTEGER NOT NULL DEFAULT 0,
@@ -44,7 +44,7 @@ CREATE TABLE message (
     conversation BLOB NOT NULL,
     seq INTEGER NOT NULL,
     at_ms INTEGER NOT NULL,
-    -- NULL: an own message that no node has told yet.
+    -- NULL: a message sent by this device that no node has delivered back yet.
     chain BLOB,
     message BLOB NOT NULL,
     PRIMARY KEY (conversation, seq)

@@ -1,5 +1,5 @@
--- What version 2 adds: the secrets of the device's keys, those of the device itself under an empty conversation. Their names and
--- values are those of the MLS library, and this client's own beside them.
+-- Added in version 2: the device's MLS secrets. Device-wide secrets have an empty `conversation`.
+-- Names and values are defined by the MLS library, except for the entries that this client adds.
 CREATE TABLE secret (
     conversation BLOB NOT NULL,
     name BLOB NOT NULL,

@@ -1,228 +1,246 @@
-//! One record as statements.
+//! Translates records into SQL statements for the SQLite store.
 
 use chat::ConversationId;
 use proto::frame::{ClientFrame, ServerFrame, encode_client_frame, encode_server_frame};
 use proto::frames;
 use rusqlite::{Connection, OptionalExtension as _, Result, params};
 
-use super::{failed, read};
-use crate::Seal;
-use crate::store::{KEPT_OF_CONVERSATION_MAX, Owner, REFUSED_MAX, Record, StoreError, fold};
+use super::{read, store_error};
+use crate::EncryptionStatus;
+use crate::store::{
+    MESSAGES_PER_CONVERSATION_MAX, REFUSED_MESSAGES_MAX, Record, StoreError, StoreOwner, merge,
+};
 
-pub(super) fn owner(connection: &Connection, who: &Owner) -> Result<()> {
-    let device = who.device.0.to_be_bytes();
+pub(super) fn insert_owner(connection: &Connection, owner: &StoreOwner) -> Result<()> {
+    let device = owner.device.0.to_be_bytes();
     let sql = "INSERT INTO device VALUES (1, ?1, ?2, '', 0, 0)";
-    connection.execute(sql, params![who.user.as_str(), device]).map(drop)
+    connection.execute(sql, params![owner.user.as_str(), device]).map(drop)
 }
 
-pub(super) fn count_sync(connection: &Connection) -> Result<()> {
-    run(connection, "UPDATE device SET syncs = syncs + 1", [])
+pub(super) fn increment_sync_counter(connection: &Connection) -> Result<()> {
+    execute(connection, "UPDATE device SET syncs = syncs + 1", [])
 }
 
-/// Drops all messages but those that were opened here. True: there are some.
-pub(super) fn keep_opened(connection: &Connection) -> Result<bool, StoreError> {
-    let mut has_read = false;
-    for lane in read::lanes(connection)? {
-        let id = lane.conversation;
+/// Deletes all messages except decrypted ones. Returns whether any remain.
+pub(super) fn retain_decrypted(connection: &Connection) -> Result<bool, StoreError> {
+    let mut has_decrypted = false;
+    for progress in read::progress(connection)? {
+        let id = progress.conversation;
         for message in read::history(connection, id, None, usize::MAX)? {
-            if Seal::of(&message) == Seal::Opened {
-                has_read = true;
+            if EncryptionStatus::of(&message) == EncryptionStatus::Decrypted {
+                has_decrypted = true;
                 continue;
             }
             let sql = "DELETE FROM message WHERE conversation = ?1 AND seq = ?2";
-            run(connection, sql, params![id.as_bytes(), message.seq]).map_err(failed)?;
+            execute(connection, sql, params![id.as_bytes(), message.seq]).map_err(store_error)?;
         }
     }
-    Ok(has_read)
+    Ok(has_decrypted)
 }
 
-/// Drops the oldest when there are too many.
-pub(super) fn shrink(connection: &Connection, messages_max: u64) -> Result<()> {
+/// If there are more than `messages_max` messages, evicts the oldest until 90 % of the limit
+/// remain.
+pub(super) fn evict_oldest(connection: &Connection, messages_max: u64) -> Result<()> {
     let count: u64 = connection.query_row("SELECT COUNT(*) FROM message", [], |row| row.get(0))?;
-    let Some(beyond) = count.checked_sub(messages_max).filter(|beyond| *beyond > 0) else {
+    let Some(excess) = count.checked_sub(messages_max).filter(|excess| *excess > 0) else {
         return Ok(());
     };
-    let old = "DELETE FROM message WHERE (conversation, seq) IN
+    let sql = "DELETE FROM message WHERE (conversation, seq) IN
                (SELECT conversation, seq FROM message ORDER BY at_ms, seq LIMIT ?1)";
-    run(connection, old, [beyond + messages_max / 10])
+    execute(connection, sql, [excess + messages_max / 10])
 }
 
-/// Remembers one thing. A conversation is returned when it contradicts what is kept.
-pub(super) fn note(
+/// Applies one record. Returns its conversation if it conflicts with a stored message.
+pub(super) fn apply_record(
     connection: &Connection,
-    who: &Owner,
+    owner: &StoreOwner,
     record: &Record,
 ) -> Result<Option<ConversationId>, StoreError> {
     match record {
         Record::Sent { ticket, receipt, epoch } => {
-            let Some(send) = read::send(connection, *ticket)? else { return Ok(None) };
-            run(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket]).map_err(failed)?;
-            message(connection, &fold::own(who, send, receipt, *epoch))
+            let Some(send) = read::outbox_message(connection, *ticket)? else { return Ok(None) };
+            execute(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket])
+                .map_err(store_error)?;
+            store_message(connection, &merge::sent_message(owner, send, receipt, *epoch))
         }
-        Record::Message(told) => message(connection, told),
-        Record::Change(told) => change(connection, told).map(|()| None),
-        other => simple(connection, other).map(|()| None).map_err(failed),
+        Record::Message(received) => store_message(connection, received),
+        Record::Change(received) => apply_change(connection, received).map(|()| None),
+        other => apply_simple_record(connection, other).map(|()| None).map_err(store_error),
     }
 }
 
-/// The records that are one or two statements.
-fn simple(connection: &Connection, record: &Record) -> Result<()> {
+/// Applies a record that needs no merging with stored messages.
+fn apply_simple_record(connection: &Connection, record: &Record) -> Result<()> {
     match record {
         Record::Queued { ticket, conversation, request } => {
             let send = encode_client_frame(ClientFrame::Send((**request).clone().into()));
             let sql = "INSERT INTO outbox (ticket, conversation, send) VALUES (?1, ?2, ?3)";
             let id = conversation.as_bytes();
             connection.prepare_cached(sql)?.execute(params![ticket, id, &send[..]])?;
-            run(connection, "UPDATE device SET last_ticket = max(last_ticket, ?1)", [ticket])?;
-            lane(connection, *conversation)
+            execute(connection, "UPDATE device SET last_ticket = max(last_ticket, ?1)", [ticket])?;
+            ensure_progress_row(connection, *conversation)
         }
-        Record::Numbered { ticket, order } => {
+        Record::OrderAssigned { ticket, order } => {
             let sql = "UPDATE outbox SET send_order = ?2 WHERE ticket = ?1";
-            run(connection, sql, params![ticket, order.map(|order| order.0)])
+            execute(connection, sql, params![ticket, order.map(|order| order.0)])
         }
-        Record::Refused { ticket, problem } => refused(connection, *ticket, problem),
+        Record::Refused { ticket, problem } => move_to_refused(connection, *ticket, problem),
         Record::Expired { conversation, up_to } => {
             let sql = "DELETE FROM message WHERE conversation = ?1 AND seq <= ?2";
-            run(connection, sql, params![conversation.as_bytes(), up_to.0])
+            execute(connection, sql, params![conversation.as_bytes(), up_to.0])
         }
-        Record::Resume(token) => run(connection, "UPDATE device SET resume = ?1", [token]),
+        Record::ResumeToken(token) => execute(connection, "UPDATE device SET resume = ?1", [token]),
         Record::Nodes(nodes) => {
-            run(connection, "DELETE FROM node", [])?;
+            execute(connection, "DELETE FROM node", [])?;
             let sql = "INSERT INTO node VALUES (?1, ?2)";
-            let mut places = (0_u32..).zip(nodes);
-            places.try_for_each(|(place, at)| run(connection, sql, params![place, at.to_string()]))
+            let mut numbered = (0_u32..).zip(nodes);
+            numbered.try_for_each(|(position, address)| {
+                execute(connection, sql, params![position, address.to_string()])
+            })
         }
-        Record::Secret { of, name, value } => {
-            // The device's own are under no conversation.
-            let of = of.as_ref().map_or(&[][..], |of| &of.as_bytes()[..]);
+        Record::Secret { conversation: scope, name, value } => {
+            // Secrets of the device are stored under an empty conversation id.
+            let scope = scope.as_ref().map_or(&[][..], |scope| &scope.as_bytes()[..]);
             match value {
                 Some(value) => {
                     let sql = "INSERT OR REPLACE INTO secret VALUES (?1, ?2, ?3)";
-                    run(connection, sql, params![of, name, value])
+                    execute(connection, sql, params![scope, name, value])
                 }
                 None => {
                     let sql = "DELETE FROM secret WHERE conversation = ?1 AND name = ?2";
-                    run(connection, sql, params![of, name])
+                    execute(connection, sql, params![scope, name])
                 }
             }
         }
-        Record::Forget(conversation) => {
+        Record::ResetConversation(conversation) => {
             let id = conversation.as_bytes();
-            run(connection, "DELETE FROM message WHERE conversation = ?1", [id])?;
-            run(connection, "DELETE FROM lane WHERE conversation = ?1", [id])?;
-            lane(connection, *conversation)
+            execute(connection, "DELETE FROM message WHERE conversation = ?1", [id])?;
+            execute(connection, "DELETE FROM lane WHERE conversation = ?1", [id])?;
+            ensure_progress_row(connection, *conversation)
         }
-        other => standing(connection, other),
+        other => apply_progress_record(connection, other),
     }
 }
 
-/// The records that are about nothing but a lane.
-fn standing(connection: &Connection, record: &Record) -> Result<()> {
+/// Applies a record that only updates counters or cursors.
+fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()> {
     match record {
-        Record::Counting { conversation, next, highest } => {
-            lane(connection, *conversation)?;
+        Record::OrderCounter { conversation, next, highest } => {
+            ensure_progress_row(connection, *conversation)?;
             let sql = "UPDATE lane SET next_order = ?2, highest_order = ?3 WHERE conversation = ?1";
-            run(connection, sql, params![conversation.as_bytes(), next, highest])
+            execute(connection, sql, params![conversation.as_bytes(), next, highest])
         }
-        Record::Standing { conversation, wanted, confirmed } => {
-            lane(connection, *conversation)?;
+        Record::Cursors { conversation, local, confirmed } => {
+            ensure_progress_row(connection, *conversation)?;
             let sql = "UPDATE lane SET delivered = ?2, read = ?3, delivered_confirmed = ?4,
                        read_confirmed = ?5 WHERE conversation = ?1";
             let id = conversation.as_bytes();
-            let (to, from) = (wanted, confirmed);
+            let (to, from) = (local, confirmed);
             let row = params![id, to.delivered.0, to.read.0, from.delivered.0, from.read.0];
-            run(connection, sql, row)
+            execute(connection, sql, row)
         }
-        Record::ChangesTaken { conversation, wanted, confirmed } => {
-            lane(connection, *conversation)?;
+        Record::ChangeCursor { conversation, local, confirmed } => {
+            ensure_progress_row(connection, *conversation)?;
             let sql =
                 "UPDATE lane SET changes = ?2, changes_confirmed = ?3 WHERE conversation = ?1";
-            run(connection, sql, params![conversation.as_bytes(), wanted, confirmed])
+            execute(connection, sql, params![conversation.as_bytes(), local, confirmed])
         }
-        Record::Status { conversation, delivered, read } => {
-            lane(connection, *conversation)?;
+        Record::DeliveryStatus { conversation, delivered, read } => {
+            ensure_progress_row(connection, *conversation)?;
             let sql = "UPDATE lane SET status_delivered = ?2, status_read = ?3
                        WHERE conversation = ?1";
-            run(connection, sql, params![conversation.as_bytes(), delivered.0, read.0])
+            execute(connection, sql, params![conversation.as_bytes(), delivered.0, read.0])
         }
-        _ => unreachable!("every other record is dealt with above"),
+        _ => unreachable!("the callers handle all other records"),
     }
 }
 
-fn refused(connection: &Connection, ticket: u64, problem: &frames::Problem) -> Result<()> {
+fn move_to_refused(connection: &Connection, ticket: u64, problem: &frames::Problem) -> Result<()> {
     let problem = encode_server_frame(ServerFrame::Problem(problem.clone()));
     let sql = "INSERT INTO refused SELECT ticket, conversation, send, ?2 FROM outbox
                WHERE ticket = ?1";
-    run(connection, sql, params![ticket, &problem[..]])?;
-    run(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket])?;
+    execute(connection, sql, params![ticket, &problem[..]])?;
+    execute(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket])?;
     let sql = "DELETE FROM refused WHERE ticket NOT IN
                (SELECT ticket FROM refused ORDER BY ticket DESC LIMIT ?1)";
-    run(connection, sql, [REFUSED_MAX])
+    execute(connection, sql, [REFUSED_MESSAGES_MAX])
 }
 
-fn message(
+fn store_message(
     connection: &Connection,
-    told: &frames::Message,
+    received: &frames::Message,
 ) -> Result<Option<ConversationId>, StoreError> {
-    let Ok(conversation) = ConversationId::from_bytes(&told.conversation) else { return Ok(None) };
-    // No cluster counts so far; the column could not hold it.
-    if i64::try_from(told.seq).is_err() || i64::try_from(told.at_ms).is_err() {
+    let Ok(conversation) = ConversationId::from_bytes(&received.conversation) else {
+        return Ok(None);
+    };
+    // SQLite integers are signed. No real cluster produces values this large.
+    if i64::try_from(received.seq).is_err() || i64::try_from(received.at_ms).is_err() {
         return Ok(None);
     }
-    let merged = match read::message(connection, conversation, told.seq)? {
-        None => told.clone(),
-        Some(kept) if kept == *told => return Ok(None),
-        Some(kept) => match fold::merge(kept, told) {
+    let merged = match read::message(connection, conversation, received.seq)? {
+        None => received.clone(),
+        Some(stored) if stored == *received => return Ok(None),
+        Some(stored) => match merge::merge_copies(stored, received) {
             Some(merged) => merged,
             None => return Ok(Some(conversation)),
         },
     };
-    put(connection, conversation, merged).map_err(failed)?;
+    write_message(connection, conversation, merged).map_err(store_error)?;
     Ok(None)
 }
 
-fn put(connection: &Connection, conversation: ConversationId, kept: frames::Message) -> Result<()> {
-    let (id, seq, at_ms) = (conversation.as_bytes(), kept.seq, kept.at_ms);
-    let chain = (!kept.chain.is_empty()).then(|| kept.chain.to_vec());
-    let deliver = frames::Deliver { messages: vec![kept], catching_up: false };
+fn write_message(
+    connection: &Connection,
+    conversation: ConversationId,
+    stored: frames::Message,
+) -> Result<()> {
+    let (id, seq, at_ms) = (conversation.as_bytes(), stored.seq, stored.at_ms);
+    let chain = (!stored.chain.is_empty()).then(|| stored.chain.to_vec());
+    let deliver = frames::Deliver { messages: vec![stored], catching_up: false };
     let bytes = encode_server_frame(ServerFrame::Deliver(deliver));
-    lane(connection, conversation)?;
+    ensure_progress_row(connection, conversation)?;
     let sql = "INSERT OR REPLACE INTO message VALUES (?1, ?2, ?3, ?4, ?5)";
-    run(connection, sql, params![id, seq, at_ms, chain, &bytes[..]])?;
-    let Some(old) = seq.checked_sub(KEPT_OF_CONVERSATION_MAX) else { return Ok(()) };
-    run(connection, "DELETE FROM message WHERE conversation = ?1 AND seq <= ?2", params![id, old])
+    execute(connection, sql, params![id, seq, at_ms, chain, &bytes[..]])?;
+    let Some(old) = seq.checked_sub(MESSAGES_PER_CONVERSATION_MAX) else { return Ok(()) };
+    execute(
+        connection,
+        "DELETE FROM message WHERE conversation = ?1 AND seq <= ?2",
+        params![id, old],
+    )
 }
 
-fn change(connection: &Connection, told: &frames::Change) -> Result<(), StoreError> {
-    let Ok(conversation) = ConversationId::from_bytes(&told.conversation) else { return Ok(()) };
-    if i64::try_from(told.number).is_err() {
+fn apply_change(connection: &Connection, received: &frames::Change) -> Result<(), StoreError> {
+    let Ok(conversation) = ConversationId::from_bytes(&received.conversation) else {
+        return Ok(());
+    };
+    if i64::try_from(received.number).is_err() {
         return Ok(());
     }
     let id = conversation.as_bytes();
     let sql = "SELECT changes_applied FROM lane WHERE conversation = ?1";
     let applied: Option<u64> =
-        connection.query_row(sql, [id], |row| row.get(0)).optional().map_err(failed)?;
-    if applied.is_some_and(|applied| told.number <= applied) {
+        connection.query_row(sql, [id], |row| row.get(0)).optional().map_err(store_error)?;
+    if applied.is_some_and(|applied| received.number <= applied) {
         return Ok(());
     }
-    lane(connection, conversation).map_err(failed)?;
+    ensure_progress_row(connection, conversation).map_err(store_error)?;
     let sql = "UPDATE lane SET changes_applied = ?2 WHERE conversation = ?1";
-    run(connection, sql, params![id, told.number]).map_err(failed)?;
-    let Some(seq) = fold::place(told).filter(|seq| i64::try_from(*seq).is_ok()) else {
+    execute(connection, sql, params![id, received.number]).map_err(store_error)?;
+    let Some(seq) = merge::target_seq(received).filter(|seq| i64::try_from(*seq).is_ok()) else {
         return Ok(());
     };
-    if let Some(mut kept) = read::message(connection, conversation, seq)? {
-        fold::apply(&mut kept, told);
-        put(connection, conversation, kept).map_err(failed)?;
+    if let Some(mut stored) = read::message(connection, conversation, seq)? {
+        merge::apply_change(&mut stored, received);
+        write_message(connection, conversation, stored).map_err(store_error)?;
     }
     Ok(())
 }
 
-fn lane(connection: &Connection, conversation: ConversationId) -> Result<()> {
+fn ensure_progress_row(connection: &Connection, conversation: ConversationId) -> Result<()> {
     let sql = "INSERT OR IGNORE INTO lane (conversation) VALUES (?1)";
-    run(connection, sql, [conversation.as_bytes()])
+    execute(connection, sql, [conversation.as_bytes()])
 }
 
-fn run(connection: &Connection, sql: &str, row: impl rusqlite::Params) -> Result<()> {
+fn execute(connection: &Connection, sql: &str, row: impl rusqlite::Params) -> Result<()> {
     connection.prepare_cached(sql)?.execute(row).map(drop)
 }

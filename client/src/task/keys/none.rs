@@ -1,31 +1,31 @@
-//! The task of a client that was built without encryption: nothing is asked for keys.
+//! No-op replacement for the MLS part of the client task, used without the `mls` feature.
 
 use std::future::pending;
 
 use proto::frames;
 
-use super::Task;
+use super::ClientTask;
 
-/// Nobody answers what nobody asked.
-pub(super) enum Told {}
+/// Uninhabited, because no key request is ever sent.
+pub(super) enum KeyReply {}
 
 #[derive(Default)]
-pub(super) struct Asks {}
+pub(super) struct KeyRequestSet {}
 
-impl Asks {
-    pub(super) async fn next(&mut self) -> Told {
+impl KeyRequestSet {
+    pub(super) async fn next(&mut self) -> KeyReply {
         pending().await
     }
 }
 
-impl Task {
-    pub(super) fn told_for_keys(&mut self, told: Told) {
-        match told {}
+impl ClientTask {
+    pub(super) fn handle_key_reply(&mut self, reply: KeyReply) {
+        match reply {}
     }
 
-    #[expect(clippy::unused_async, reason = "with keys it reads the store")]
-    pub(super) async fn recall_incoming(&mut self) {}
+    #[expect(clippy::unused_async, reason = "reads the store with the `mls` feature")]
+    pub(super) async fn restore_decrypted_events(&mut self) {}
 
-    #[expect(clippy::unused_async, reason = "with keys it reads the store")]
-    pub(super) async fn recall(&mut self, _: &mut [frames::Message]) {}
+    #[expect(clippy::unused_async, reason = "reads the store with the `mls` feature")]
+    pub(super) async fn restore_decrypted_page(&mut self, _: &mut [frames::Message]) {}
 }

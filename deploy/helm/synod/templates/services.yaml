@@ -1,4 +1,4 @@
-# How nodes find each other: also while they are not ready, or a cluster could never form.
+# Peer discovery. Includes nodes that are not ready, or the cluster could never form.
 apiVersion: v1
 kind: Service
 metadata:
@@ -19,7 +19,7 @@ spec:
     - { name: peer, port: 7401, protocol: TCP }
     - { name: operations, port: 7402, protocol: TCP }
 ---
-# How clients find a node: any that is ready.
+# The client service. Routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,7 +30,7 @@ metadata:
 spec:
   type: {{ .Values.client.type }}
   {{- if eq .Values.client.type "LoadBalancer" }}
-  # Or all clients would come from one address, and share what one may do.
+  # Preserves client addresses. Otherwise all clients would share the rate limits of one address.
   externalTrafficPolicy: Local
   {{- end }}
   selector:
@@ -39,6 +39,6 @@ spec:
   ports:
     - { name: client, port: 7400, protocol: TCP }
     - { name: client-udp, port: 7400, protocol: UDP }
-    # Where browsers look, and public authorities.
+    # The default HTTPS port, which browsers and ACME validation use.
     - { name: https, port: 443, targetPort: client, protocol: TCP }
     - { name: https-udp, port: 443, targetPort: client-udp, protocol: UDP }

@@ -8,7 +8,7 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.replicas }}
-  # A node is ready only with a quorum: in order, the first would wait for ever.
+  # A node needs a quorum to become ready, so with ordered startup the first pod would wait forever.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -48,11 +48,11 @@ spec:
         - name: node
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          # The first pod founds, once; which one it is, is in its name.
+          # The pod with ordinal 0 bootstraps the cluster, once.
           command: ["/bin/sh", "-c"]
           args:
             - |
-              case $POD in *-0) export SYNOD_FOUND=yes ;; esac
+              case $POD in *-0) export SYNOD_BOOTSTRAP=yes ;; esac
               export SYNOD_HOST="$POD.$SERVICE" SYNOD_JOIN_FILE=/run/join/token
               exec /usr/local/bin/synod-node start
           env:
@@ -67,7 +67,7 @@ spec:
             - { name: client-udp, containerPort: 7400, protocol: UDP }
             - { name: peer, containerPort: 7401, protocol: TCP }
             - { name: operations, containerPort: 7402, protocol: TCP }
-          # Ten minutes to be founded, let in, or caught up.
+          # Allow ten minutes to bootstrap, join or catch up.
           startupProbe:
             httpGet: { path: /livez, port: operations }
             periodSeconds: 5
@@ -97,6 +97,7 @@ spec:
             - { name: config, mountPath: /etc/synod, readOnly: true }
             - { name: run, mountPath: /run/synod }
             - { name: join, mountPath: /run/join, readOnly: true }
+            - { name: keys, mountPath: /run/keys, readOnly: true }
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -111,6 +112,10 @@ spec:
           secret:
             secretName: {{ .Values.join.secret }}
             optional: true
+        - name: keys
+          secret:
+            secretName: {{ .Values.keys.secret }}
+            defaultMode: 0440
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

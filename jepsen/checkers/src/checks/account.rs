@@ -1,49 +1,66 @@
-//! P2, P3, P4 and P14: every acknowledged message is where it was acknowledged, on every replica, once; nothing is
-//! stored that nobody sent or that was certainly refused.
+//! Accounts for every message: none is lost, duplicated or invented.
+//!
+//! Each acknowledged message must be stored exactly once, at its acknowledged seq, on every
+//! replica. A message that was never sent, or whose sends all definitely failed, must not be
+//! stored.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::{C, Code, D, Entry, F, History, Kind, Op};
-use crate::ledger::{Attempts, observations, same};
+use super::{Checker, IndexedHistory};
+use crate::history::{
+    ConversationRef, DeviceRef, ErrorCodeRef, History, MessageEntry, Op, OpKind, OpValue,
+};
+use crate::indexes::{SendAttempts, is_same_message, observations};
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 use std::borrow::Cow;
 
-/// The books balance.
-pub(super) struct Account;
+pub(super) struct AccountChecker;
 
-impl Check for Account {
+impl Checker for AccountChecker {
     fn name(&self) -> &'static str {
         "account"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
-        let broken = Refusals::of(history);
-        let attempts = &facts.attempts;
-        for op in history.ops.iter().filter(|op| op.kind != Kind::Invoke) {
-            answer(&mut findings, &broken, attempts, op);
+        let conflict_codes = ConflictCodes::new(history);
+        let attempts = &indexed.attempts;
+        for op in history.ops.iter().filter(|op| op.kind != OpKind::Invoke) {
+            check_retry_response(&mut findings, &conflict_codes, attempts, op);
         }
-        let ledger = &facts.ledger;
-        let mut found = Found::new(attempts);
-        for c in ledger.conversations() {
-            for slot in ledger.slots(c) {
-                found.entry(&mut findings, attempts, c, (&slot.entry, slot.op));
+        let logs = &indexed.logs;
+        let mut occurrences = FirstOccurrences::new(attempts);
+        for conv in logs.conversations() {
+            for observed in logs.entries(conv) {
+                occurrences.check_entry(
+                    &mut findings,
+                    attempts,
+                    conv,
+                    (&observed.entry, observed.op),
+                );
             }
         }
         for op in &history.ops {
-            for (c, entry) in observations(op) {
-                let known = ledger.at(c, entry.seq).is_some_and(|slot| same(&slot.entry, &entry));
+            for (conv, entry) in observations(op) {
+                let known = logs
+                    .get(conv, entry.seq)
+                    .is_some_and(|observed| is_same_message(&observed.entry, &entry));
                 if !known {
-                    found.entry(&mut findings, attempts, c, (&entry, op.index as u32));
+                    occurrences.check_entry(
+                        &mut findings,
+                        attempts,
+                        conv,
+                        (&entry, op.index as u32),
+                    );
                 }
             }
         }
-        let unread = kept(&mut findings, history);
-        match findings.verdict() {
-            Verdict::Valid { .. } if unread > 0 => Verdict::Unknown {
-                why: format!(
-                    "{unread} conversations with acknowledged messages were not read back"
+        let without_final_read = check_durability(&mut findings, history);
+        match findings.into_verdict() {
+            Verdict::Valid { .. } if without_final_read > 0 => Verdict::Unknown {
+                reason: format!(
+                    "{without_final_read} conversations with acknowledged messages have no \
+                     final read"
                 ),
             },
             verdict => verdict,
@@ -51,126 +68,142 @@ impl Check for Account {
     }
 }
 
-/// Codes with which a retry of something stored may never be answered.
-struct Refusals {
-    codes: Vec<Code>,
+/// Error codes that a retry of an already stored message must never get.
+struct ConflictCodes {
+    codes: Vec<ErrorCodeRef>,
 }
 
-impl Refusals {
-    fn of(history: &History) -> Refusals {
+impl ConflictCodes {
+    fn new(history: &History) -> ConflictCodes {
         let mut names = history.names.clone();
-        Refusals {
+        ConflictCodes {
             codes: ["conflict", "out_of_order"].iter().map(|name| names.code(name)).collect(),
         }
     }
 }
 
-/// An answer that contradicts an earlier one.
-fn answer(findings: &mut Findings, refusals: &Refusals, attempts: &Attempts, op: &Op) {
-    let F::Send { c, d, k, h, seq, error, .. } = op.f else { return };
-    let entry = Entry { seq, from: d, k, h, chain: 0, at: 0 };
-    let Some((_, attempt)) = attempts.behind(c, &entry) else { return };
-    let (acked, by) = attempt.acked;
-    let ops = [u64::from(by), op.index];
+/// Checks that the response to a retry does not contradict an earlier acknowledgement.
+fn check_retry_response(
+    findings: &mut Findings,
+    conflict_codes: &ConflictCodes,
+    attempts: &SendAttempts,
+    op: &Op,
+) {
+    let OpValue::Send { conv, device, order, hash, seq, error, .. } = op.value else { return };
+    let entry = MessageEntry { seq, from: device, order, hash, chain: 0, time_ms: 0 };
+    let Some((_, attempt)) = attempts.for_entry(conv, &entry) else { return };
+    let (acked, ack_op) = attempt.acked;
+    let ops = [u64::from(ack_op), op.index];
     if acked == 0 || ops[0] >= op.index {
         return;
     }
-    if op.kind == Kind::Ok {
-        findings.hold(acked == seq, || {
-            Violation::new("moved-ack: a retry was told another place", ops).at(c, [acked, seq])
+    if op.kind == OpKind::Ok {
+        findings.check(acked == seq, || {
+            Violation::new("moved-ack: a retry was acknowledged with a different seq", ops)
+                .in_conversation(conv, [acked, seq])
         });
     }
-    if op.kind == Kind::Fail && error.is_some_and(|code| refusals.codes.contains(&code)) {
-        findings.violate(|| {
-            Violation::new("refused-retry: a retry of a stored message was refused", ops)
-                .at(c, [acked])
+    if op.kind == OpKind::Fail && error.is_some_and(|code| conflict_codes.codes.contains(&code)) {
+        findings.report(|| {
+            Violation::new("refused-retry: a retry of an already stored message was refused", ops)
+                .in_conversation(conv, [acked])
         });
     }
 }
 
-/// Where each message and each order was first found.
-struct Found {
-    /// By number of the attempt; the sequence is 0 while it was not found.
+/// The seq and op at which each message, and each order of a device, was first observed.
+struct FirstOccurrences {
+    /// Indexed by attempt. The seq is 0 until the message is observed.
     messages: Vec<(u64, u32)>,
-    orders: Map<(u32, u32, u64), (u64, u32)>,
+    orders: IntMap<(u32, u32, u64), (u64, u32)>,
 }
 
-impl Found {
-    fn new(attempts: &Attempts) -> Found {
-        Found { messages: vec![(0, 0); attempts.len()], orders: Map::default() }
+impl FirstOccurrences {
+    fn new(attempts: &SendAttempts) -> FirstOccurrences {
+        FirstOccurrences { messages: vec![(0, 0); attempts.len()], orders: IntMap::default() }
     }
 
-    fn entry(
+    fn check_entry(
         &mut self,
         findings: &mut Findings,
-        attempts: &Attempts,
-        c: C,
-        (entry, op): (&Entry, u32),
+        attempts: &SendAttempts,
+        conv: ConversationRef,
+        (entry, op): (&MessageEntry, u32),
     ) {
-        match attempts.behind(c, entry) {
-            None => findings.hold(false, || phantom(attempts, c, (entry, op))),
-            Some((at, attempt)) => {
-                findings.hold(attempt.open > 0, || {
-                    let what = "resurrected: a message that was certainly refused is stored";
-                    Violation::new(what, [u64::from(attempt.op), u64::from(op)]).at(c, [entry.seq])
+        match attempts.for_entry(conv, entry) {
+            None => findings.check(false, || phantom_or_altered(attempts, conv, (entry, op))),
+            Some((index, attempt)) => {
+                findings.check(attempt.tries_not_failed > 0, || {
+                    let description = "resurrected: a message is stored although every send of it \
+                         definitely failed";
+                    Violation::new(description, [u64::from(attempt.op), u64::from(op)])
+                        .in_conversation(conv, [entry.seq])
                 });
-                let found = &mut self.messages[at as usize];
-                if found.0 == 0 {
-                    *found = (entry.seq, op);
+                let occurrence = &mut self.messages[index as usize];
+                if occurrence.0 == 0 {
+                    *occurrence = (entry.seq, op);
                 }
-                let (seq, first) = *found;
-                findings.hold(seq == entry.seq, || {
-                    let what = "duplicate: one message has two places";
-                    Violation::new(what, [u64::from(first), u64::from(op)]).at(c, [seq, entry.seq])
+                let (seq, first) = *occurrence;
+                findings.check(seq == entry.seq, || {
+                    let description = "duplicate: one message is stored at two seqs";
+                    Violation::new(description, [u64::from(first), u64::from(op)])
+                        .in_conversation(conv, [seq, entry.seq])
                 });
             }
         }
-        if entry.k != 0 {
+        if entry.order != 0 {
             let (seq, first) =
-                *self.orders.entry((c.0, entry.from.0, entry.k)).or_insert((entry.seq, op));
-            findings.hold(seq == entry.seq, || {
-                let what = "duplicate-order: one order of a device has two places";
-                Violation::new(what, [u64::from(first), u64::from(op)]).at(c, [seq, entry.seq])
+                *self.orders.entry((conv.0, entry.from.0, entry.order)).or_insert((entry.seq, op));
+            findings.check(seq == entry.seq, || {
+                let description =
+                    "duplicate-order: one order number of a device is stored at two seqs";
+                Violation::new(description, [u64::from(first), u64::from(op)])
+                    .in_conversation(conv, [seq, entry.seq])
             });
         }
     }
 }
 
-fn phantom(attempts: &Attempts, c: C, (entry, op): (&Entry, u32)) -> Violation {
-    match attempts.other_under(c, entry.from, entry.k) {
+fn phantom_or_altered(
+    attempts: &SendAttempts,
+    conv: ConversationRef,
+    (entry, op): (&MessageEntry, u32),
+) -> Violation {
+    match attempts.with_order(conv, entry.from, entry.order) {
         Some(other) => {
-            let what = "altered: a stored message is not what its device sent";
-            Violation::new(what, [u64::from(other.op), u64::from(op)]).at(c, [entry.seq])
+            let description = "altered: a stored message differs from what its device sent";
+            Violation::new(description, [u64::from(other.op), u64::from(op)])
+                .in_conversation(conv, [entry.seq])
         }
-        None => Violation::new("phantom: nobody sent what is stored", [u64::from(op)])
-            .at(c, [entry.seq]),
+        None => Violation::new("phantom: a stored message was never sent", [u64::from(op)])
+            .in_conversation(conv, [entry.seq]),
     }
 }
 
-/// A replica's read-back.
-struct Replica<'h> {
+/// The final read of one conversation from one replica.
+struct ReplicaLog<'h> {
     op: u64,
     replica: u8,
-    /// Ascending.
-    entries: Cow<'h, [Entry]>,
+    /// Sorted by seq.
+    entries: Cow<'h, [MessageEntry]>,
 }
 
-impl<'h> Replica<'h> {
-    fn new(op: u64, replica: u8, entries: &'h [Entry]) -> Replica<'h> {
+impl<'h> ReplicaLog<'h> {
+    fn new(op: u64, replica: u8, entries: &'h [MessageEntry]) -> ReplicaLog<'h> {
         let mut entries = Cow::Borrowed(entries);
         if !entries.is_sorted_by_key(|entry| entry.seq) {
             entries.to_mut().sort_by_key(|entry| entry.seq);
         }
-        Replica { op, replica, entries }
+        ReplicaLog { op, replica, entries }
     }
 
-    fn at(&self, seq: u64) -> Option<&Entry> {
-        let at = self.entries.binary_search_by_key(&seq, |entry| entry.seq).ok()?;
-        self.entries.get(at)
+    fn get(&self, seq: u64) -> Option<&MessageEntry> {
+        let index = self.entries.binary_search_by_key(&seq, |entry| entry.seq).ok()?;
+        self.entries.get(index)
     }
 
-    fn kind_of_loss(&self, seq: u64) -> &'static str {
-        match (self.at(seq), self.entries.first(), self.entries.last()) {
+    fn loss_anomaly(&self, seq: u64) -> &'static str {
+        match (self.get(seq), self.entries.first(), self.entries.last()) {
             (Some(_), ..) => "lost-replaced",
             (None, Some(first), _) if seq < first.seq => "lost-prefix",
             (None, _, Some(last)) if seq < last.seq => "lost-middle",
@@ -179,75 +212,89 @@ impl<'h> Replica<'h> {
     }
 }
 
-/// A run of losses of one replica in one conversation.
-struct Loss {
-    kind: &'static str,
+/// Consecutive acknowledged messages of one conversation that a replica lost in the same way.
+struct LossRun {
+    anomaly: &'static str,
     acks: Vec<u64>,
     seqs: Vec<u64>,
 }
 
-/// Compares every acknowledgement with every replica; gives the number of conversations not read back.
-fn kept(findings: &mut Findings, history: &History) -> u64 {
-    let mut finals: Vec<Vec<Replica<'_>>> = Vec::new();
+/// Checks every acknowledged message against every replica's final read. Returns the number of
+/// conversations that have acknowledged messages but no final read.
+fn check_durability(findings: &mut Findings, history: &History) -> u64 {
+    let mut finals: Vec<Vec<ReplicaLog<'_>>> = Vec::new();
     finals.resize_with(history.names.conversations_len(), Vec::new);
     for op in &history.ops {
-        if let F::Final { c, replica, entries, .. } = &op.f {
-            finals[c.0 as usize].push(Replica::new(op.index, *replica, entries));
+        if let OpValue::FinalRead { conv, replica, entries, .. } = &op.value {
+            finals[conv.0 as usize].push(ReplicaLog::new(op.index, *replica, entries));
         }
     }
-    let mut acks: Vec<Vec<(u64, u32, D, u64)>> = vec![Vec::new(); finals.len()];
+    let mut acks: Vec<Vec<(u64, u32, DeviceRef, u64)>> = vec![Vec::new(); finals.len()];
     for op in &history.ops {
-        if let F::Send { c, d, h, seq, .. } = op.f
-            && op.kind == Kind::Ok
+        if let OpValue::Send { conv, device, hash, seq, .. } = op.value
+            && op.kind == OpKind::Ok
         {
-            acks[c.0 as usize].push((seq, op.index as u32, d, h));
+            acks[conv.0 as usize].push((seq, op.index as u32, device, hash));
         }
     }
-    let mut unread = 0;
-    for (c, (acks, replicas)) in acks.iter_mut().zip(&finals).enumerate() {
+    let mut without_final_read = 0;
+    for (conv, (acks, replicas)) in acks.iter_mut().zip(&finals).enumerate() {
         acks.sort_unstable();
-        unread += u64::from(replicas.is_empty() && !acks.is_empty());
+        without_final_read += u64::from(replicas.is_empty() && !acks.is_empty());
         for replica in replicas {
-            kept_by(findings, C(c as u32), acks, replica);
+            check_replica(findings, ConversationRef(conv as u32), acks, replica);
         }
     }
-    unread
+    without_final_read
 }
 
-fn kept_by(findings: &mut Findings, c: C, acks: &[(u64, u32, D, u64)], replica: &Replica<'_>) {
-    let mut run: Option<Loss> = None;
-    for (seq, op, from, h) in acks {
-        let holds = replica.at(*seq).is_some_and(|entry| entry.from == *from && entry.h == *h);
-        findings.judge();
-        if holds {
-            report(findings, c, replica, run.take());
+fn check_replica(
+    findings: &mut Findings,
+    conv: ConversationRef,
+    acks: &[(u64, u32, DeviceRef, u64)],
+    replica: &ReplicaLog<'_>,
+) {
+    let mut run: Option<LossRun> = None;
+    for (seq, op, from, hash) in acks {
+        let is_stored =
+            replica.get(*seq).is_some_and(|entry| entry.from == *from && entry.hash == *hash);
+        findings.count_check();
+        if is_stored {
+            report_loss(findings, conv, replica, run.take());
             continue;
         }
-        let kind = replica.kind_of_loss(*seq);
-        if run.as_ref().is_some_and(|loss| loss.kind != kind) {
-            report(findings, c, replica, run.take());
+        let anomaly = replica.loss_anomaly(*seq);
+        if run.as_ref().is_some_and(|loss| loss.anomaly != anomaly) {
+            report_loss(findings, conv, replica, run.take());
         }
-        let loss = run.get_or_insert(Loss { kind, acks: Vec::new(), seqs: Vec::new() });
+        let loss = run.get_or_insert(LossRun { anomaly, acks: Vec::new(), seqs: Vec::new() });
         loss.acks.push(u64::from(*op));
         loss.seqs.push(*seq);
     }
-    report(findings, c, replica, run);
+    report_loss(findings, conv, replica, run);
 }
 
-/// Operations that a violation names, of a long run of losses.
-const NAMED_MAX: usize = 20;
+/// Maximum number of lost messages that one violation lists.
+const REPORTED_OPS_MAX: usize = 20;
 
-fn report(findings: &mut Findings, c: C, replica: &Replica<'_>, loss: Option<Loss>) {
+fn report_loss(
+    findings: &mut Findings,
+    conv: ConversationRef,
+    replica: &ReplicaLog<'_>,
+    loss: Option<LossRun>,
+) {
     let Some(loss) = loss else { return };
     let (first, last) = (loss.seqs[0], loss.seqs[loss.seqs.len() - 1]);
-    findings.violate(|| {
-        let what = format!(
-            "{}: {} acknowledged messages from {first} to {last} are not where they were acknowledged on n{}",
-            loss.kind,
+    findings.report(|| {
+        let description = format!(
+            "{}: {} acknowledged messages (seq {first} to {last}) are missing from their seqs \
+             on n{}",
+            loss.anomaly,
             loss.seqs.len(),
             replica.replica,
         );
-        let ops = loss.acks.iter().take(NAMED_MAX).copied().chain([replica.op]);
-        Violation::new(what, ops).at(c, loss.seqs.iter().take(NAMED_MAX).copied())
+        let ops = loss.acks.iter().take(REPORTED_OPS_MAX).copied().chain([replica.op]);
+        Violation::new(description, ops)
+            .in_conversation(conv, loss.seqs.iter().take(REPORTED_OPS_MAX).copied())
     });
 }

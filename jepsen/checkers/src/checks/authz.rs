@@ -1,129 +1,149 @@
-//! P10, membership at commit order: who was surely no member where a message was decided neither wrote nor got it,
-//! who surely was one is not turned away, and nobody sees what was before them where that is not agreed.
+//! Checks that membership is enforced in commit order.
+//!
+//! A user who was definitely not a member when a message committed must neither have sent nor have
+//! received it. A definite member must not be refused as a non-member. A user who joins later must
+//! not see earlier messages, unless the conversation makes its history visible to new members.
 
-use super::{Check, Facts};
-use crate::history::{C, Code, D, F, History, Kind, Level, Op, U};
-use crate::ledger::Rosters;
+use super::{Checker, IndexedHistory};
+use crate::history::{
+    ConversationRef, DeviceRef, ErrorCodeRef, History, Op, OpKind, OpValue, ReadLevel, UserRef,
+};
+use crate::indexes::Memberships;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Only members read and write.
-pub(super) struct Authz;
+pub(super) struct AuthzChecker;
 
-impl Check for Authz {
+impl Checker for AuthzChecker {
     fn name(&self) -> &'static str {
         "authz"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
-        let ledger = &facts.ledger;
-        let rosters = &facts.rosters;
-        let mut guard = Guard {
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
+        let logs = &indexed.logs;
+        let memberships = &indexed.memberships;
+        let mut state = AuthzState {
             history,
-            rosters,
+            memberships,
             not_a_member: history.names.clone().code("not_a_member"),
             findings: Findings::default(),
         };
-        for c in ledger.conversations() {
-            for slot in ledger.slots(c) {
-                guard.wrote(c, slot.entry.from, slot.entry.seq, slot.op);
+        for conv in logs.conversations() {
+            for observed in logs.entries(conv) {
+                state.check_write(conv, observed.entry.from, observed.entry.seq, observed.op);
             }
         }
-        history.ops.iter().for_each(|op| guard.step(op));
-        guard.findings.verdict()
+        history.ops.iter().for_each(|op| state.observe(op));
+        state.findings.into_verdict()
     }
 }
 
-struct Guard<'h> {
+struct AuthzState<'h> {
     history: &'h History,
-    rosters: &'h Rosters,
-    not_a_member: Code,
+    memberships: &'h Memberships,
+    not_a_member: ErrorCodeRef,
     findings: Findings,
 }
 
-/// The witness of an exclusion, unless there is none since the user never was a member.
+/// Returns the op that proves that a user was not a member, or `None` if the user never was one.
 fn witness(op: u32) -> Option<u64> {
     (op != u32::MAX).then_some(u64::from(op))
 }
 
-impl Guard<'_> {
-    fn wrote(&mut self, c: C, d: D, seq: u64, op: u32) {
-        let user = self.history.names.user_of(d);
-        let out = self.rosters.roster(c).surely_out(user, seq);
-        self.findings.hold(out.is_none(), || {
-            let ops = out.and_then(witness).into_iter().chain([u64::from(op)]);
-            Violation::new("write-after-removal: a message of one who was no member is stored", ops)
-                .at(c, [seq])
+impl AuthzState<'_> {
+    fn check_write(&mut self, conv: ConversationRef, device: DeviceRef, seq: u64, op: u32) {
+        let user = self.history.names.user_of(device);
+        let exclusion = self.memberships.get(conv).non_member_witness(user, seq);
+        self.findings.check(exclusion.is_none(), || {
+            let ops = exclusion.and_then(witness).into_iter().chain([u64::from(op)]);
+            Violation::new("write-after-removal: a message from a non-member is stored", ops)
+                .in_conversation(conv, [seq])
         });
     }
 
-    fn step(&mut self, op: &Op) {
-        match &op.f {
-            F::Deliver { c, d, seq, .. } => self.got(op, *c, *d, *seq),
-            F::Read { c, d, level, entries, .. } if op.kind == Kind::Ok => {
-                entries.iter().for_each(|entry| self.got(op, *c, *d, entry.seq));
-                if *level == Level::Linearizable {
-                    self.may_read(op, *c, *d);
+    fn observe(&mut self, op: &Op) {
+        match &op.value {
+            OpValue::Deliver { conv, device, seq, .. } => {
+                self.check_received(op, *conv, *device, *seq)
+            }
+            OpValue::Read { conv, device, level, entries, .. } if op.kind == OpKind::Ok => {
+                entries.iter().for_each(|entry| self.check_received(op, *conv, *device, entry.seq));
+                if *level == ReadLevel::Linearizable {
+                    self.check_linearizable_read(op, *conv, *device);
                 }
             }
-            F::Send { c, d, error, .. } | F::Read { c, d, error, .. }
-                if op.kind == Kind::Fail && *error == Some(self.not_a_member) =>
+            OpValue::Send { conv, device, error, .. }
+            | OpValue::Read { conv, device, error, .. }
+                if op.kind == OpKind::Fail && *error == Some(self.not_a_member) =>
             {
-                self.turned_away(op, *c, *d);
+                self.check_refusal(op, *conv, *device);
             }
             _ => {}
         }
     }
 
-    fn got(&mut self, op: &Op, c: C, d: D, seq: u64) {
-        let user = self.history.names.user_of(d);
-        let roster = self.rosters.roster(c);
-        let out = roster.surely_out(user, seq);
-        let early = self.before_joining(c, user, seq);
-        // Where later members may read everything, what they missed before they came is not hidden from them.
-        let came_later = roster.all && roster.changes_of(user).iter().any(|change| change.joins);
-        self.findings.hold(out.is_none() || came_later || early.is_some(), || {
-            let ops = out.and_then(witness).into_iter().chain([op.index]);
-            let what = "read-after-removal: one who was no member got a message";
-            Violation::new(what, ops).at(c, [seq])
-        });
-        self.findings.hold(early.is_none(), || {
-            let what = "read-before-join: a member got a message from before they joined";
-            Violation::new(what, early.map(u64::from).into_iter().chain([op.index])).at(c, [seq])
+    fn check_received(&mut self, op: &Op, conv: ConversationRef, device: DeviceRef, seq: u64) {
+        let user = self.history.names.user_of(device);
+        let membership = self.memberships.get(conv);
+        let exclusion = membership.non_member_witness(user, seq);
+        let later_join = self.join_after(conv, user, seq);
+        // If history is visible to new members, a user who joined may read what was sent while they
+        // were not a member.
+        let may_read_history = membership.history_visible
+            && membership.changes_of(user).iter().any(|change| change.is_join);
+        self.findings.check(
+            exclusion.is_none() || may_read_history || later_join.is_some(),
+            || {
+                let ops = exclusion.and_then(witness).into_iter().chain([op.index]);
+                let description = "read-after-removal: a non-member received a message";
+                Violation::new(description, ops).in_conversation(conv, [seq])
+            },
+        );
+        self.findings.check(later_join.is_none(), || {
+            let description =
+                "read-before-join: a member received a message sent before they joined";
+            Violation::new(description, later_join.map(u64::from).into_iter().chain([op.index]))
+                .in_conversation(conv, [seq])
         });
     }
 
-    /// The change by which a user joined who was never a member before, if this message surely was before it.
-    fn before_joining(&self, c: C, user: U, seq: u64) -> Option<u32> {
-        let roster = self.rosters.roster(c);
-        let first = roster.first.as_ref()?;
-        let changes = roster.changes_of(user);
-        let joined = changes.iter().filter(|change| change.joins).map(|change| change.low).min();
-        let before = !roster.all && !first.contains(&user) && joined.is_some_and(|low| seq <= low);
-        before.then(|| changes[0].op)
+    /// Returns the op that added the user, if message `seq` definitely precedes the user's first
+    /// join and must be hidden from them.
+    fn join_after(&self, conv: ConversationRef, user: UserRef, seq: u64) -> Option<u32> {
+        let membership = self.memberships.get(conv);
+        let first = membership.initial_members.as_ref()?;
+        let changes = membership.changes_of(user);
+        let joined =
+            changes.iter().filter(|change| change.is_join).map(|change| change.seq_min).min();
+        let is_before_join = !membership.history_visible
+            && !first.contains(&user)
+            && joined.is_some_and(|low| seq <= low);
+        is_before_join.then(|| changes[0].op)
     }
 
-    /// A strong read that was asked for after the reader was surely removed.
-    fn may_read(&mut self, op: &Op, c: C, d: D) {
-        let user = self.history.names.user_of(d);
-        let invoked = self.history.invoked_at(op);
-        let out = self.rosters.roster(c).surely_out_during(user, invoked, op.time);
-        self.findings.hold(out.is_none(), || {
-            let ops = out.and_then(witness).into_iter().chain([op.index]);
+    /// Checks that a linearizable read did not succeed after the reader was definitely removed.
+    fn check_linearizable_read(&mut self, op: &Op, conv: ConversationRef, device: DeviceRef) {
+        let user = self.history.names.user_of(device);
+        let invoked_at = self.history.invoked_at(op);
+        let exclusion =
+            self.memberships.get(conv).removal_witness_during(user, invoked_at, op.time);
+        self.findings.check(exclusion.is_none(), || {
+            let ops = exclusion.and_then(witness).into_iter().chain([op.index]);
             Violation::new(
-                "read-after-removal: a strong read of a removed member was answered",
+                "read-after-removal: a linearizable read by a removed member succeeded",
                 ops,
             )
-            .at(c, [])
+            .in_conversation(conv, [])
         });
     }
 
-    fn turned_away(&mut self, op: &Op, c: C, d: D) {
-        let user = self.history.names.user_of(d);
-        let invoked = self.history.invoked_at(op);
-        let member = self.rosters.roster(c).surely_in_during(user, invoked, op.time);
-        self.findings.hold(!member, || {
-            Violation::new("refused-member: a member was turned away as none", [op.index]).at(c, [])
+    fn check_refusal(&mut self, op: &Op, conv: ConversationRef, device: DeviceRef) {
+        let user = self.history.names.user_of(device);
+        let invoked_at = self.history.invoked_at(op);
+        let is_member = self.memberships.get(conv).is_member_during(user, invoked_at, op.time);
+        self.findings.check(!is_member, || {
+            Violation::new("refused-member: a member was refused with not_a_member", [op.index])
+                .in_conversation(conv, [])
         });
     }
 }

@@ -1,210 +1,234 @@
-//! Changes of messages: one that was acknowledged, or that a device was told of, is at its number on every replica; none is made
-//! more often than it was wished, and none that was certainly refused. A message says what its last edit says, a deleted one says
-//! nothing, and whoever waited for everything was told of each change.
+//! Checks changes to messages (edits, deletions and reactions).
+//!
+//! - A change that was acknowledged or delivered is stored at its number on every replica.
+//! - No change is applied more often than it was requested, or after it definitely failed.
+//! - A message has the content of its last edit, and a deleted message has none.
+//! - A device that caught up at the end has received every change.
 
-use super::{Check, Facts};
-use crate::fast::{Map, Set};
-use crate::history::{C, D, F, History, Kind, What};
+use super::{Checker, IndexedHistory};
+use crate::history::{ChangeKind, ConversationRef, DeviceRef, History, OpKind, OpValue};
+use crate::int_map::{IntMap, IntSet};
 use crate::verdict::{Findings, Verdict, Violation};
 use std::collections::BTreeMap;
 
-/// Acknowledged changes stay, happen once, and are what messages say.
-pub(super) struct Changes;
+pub(super) struct ChangesChecker;
 
-impl Check for Changes {
+impl Checker for ChangesChecker {
     fn name(&self) -> &'static str {
         "changes"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
-        let (wishes, replicas) = (wishes(history), replicas(history));
-        for ((c, _), replica) in &replicas {
-            replica.was_wished(&mut findings, C(*c), &wishes);
-            replica.says_so(&mut findings, C(*c));
+        let (requests, replicas) = (collect_requests(history), collect_replicas(history));
+        for ((conv, _), replica) in &replicas {
+            replica.check_requested(&mut findings, ConversationRef(*conv), &requests);
+            replica.check_contents(&mut findings, ConversationRef(*conv));
         }
-        for op in history.ops.iter().filter(|op| op.kind == Kind::Ok) {
-            let (F::Change { c, h, number, .. } | F::Told { c, h, number, .. }) = op.f else {
+        for op in history.ops.iter().filter(|op| op.kind == OpKind::Ok) {
+            let (OpValue::Change { conv, hash, number, .. }
+            | OpValue::DeliverChange { conv, hash, number, .. }) = op.value
+            else {
                 continue;
             };
-            for ((_, name), replica) in replicas.range((c.0, 0)..=(c.0, u8::MAX)) {
-                let Some(by) = replica.read_by else { continue };
-                findings.hold(replica.has(number, h), || {
-                    let what = format!("lost-change: n{name} lacks what somebody was told of");
-                    Violation::new(what, [op.index, by]).at(c, [])
+            for ((_, node), replica) in replicas.range((conv.0, 0)..=(conv.0, u8::MAX)) {
+                let Some(final_read_op) = replica.final_read_op else { continue };
+                findings.check(replica.contains(number, hash), || {
+                    let description = format!(
+                        "lost-change: n{node} lacks a change that was acknowledged or delivered"
+                    );
+                    Violation::new(description, [op.index, final_read_op]).in_conversation(conv, [])
                 });
             }
         }
-        told(&mut findings, facts, &replicas);
-        findings.verdict()
+        check_delivered(&mut findings, indexed, &replicas);
+        findings.into_verdict()
     }
 }
 
-/// Wishes of one hash.
+/// The requests for changes that have the same hash.
 #[derive(Default)]
-struct Wishes {
-    /// How many of them were not certainly refused.
-    open: u32,
-    /// The last operation about them.
+struct ChangeRequests {
+    /// Number of requests that did not definitely fail.
+    not_failed: u32,
+    /// Index of the last op of these requests.
     op: u64,
 }
 
-/// By conversation and hash.
-fn wishes(history: &History) -> Map<(u32, u64), Wishes> {
-    let mut all = Map::<(u32, u64), Wishes>::default();
+/// Groups change requests by conversation and hash.
+fn collect_requests(history: &History) -> IntMap<(u32, u64), ChangeRequests> {
+    let mut by_key = IntMap::<(u32, u64), ChangeRequests>::default();
     for op in &history.ops {
-        let F::Change { c, h, .. } = op.f else { continue };
-        let wishes = all.entry((c.0, h)).or_default();
-        wishes.op = op.index;
+        let OpValue::Change { conv, hash, .. } = op.value else { continue };
+        let requests = by_key.entry((conv.0, hash)).or_default();
+        requests.op = op.index;
         match op.kind {
-            Kind::Invoke => wishes.open += 1,
-            Kind::Fail => wishes.open = wishes.open.saturating_sub(1),
-            Kind::Ok | Kind::Info => {}
+            OpKind::Invoke => requests.not_failed += 1,
+            OpKind::Fail => requests.not_failed = requests.not_failed.saturating_sub(1),
+            OpKind::Ok | OpKind::Info => {}
         }
     }
-    all
+    by_key
 }
 
-/// A change as a replica holds it.
+/// A change as stored on a replica.
 #[derive(Clone, Copy)]
-struct Row {
+struct StoredChange {
     seq: u64,
-    what: What,
-    h: u64,
+    kind: ChangeKind,
+    hash: u64,
     op: u64,
 }
 
-/// What one replica held of one conversation after everything was over.
+/// One replica's final state of one conversation.
 #[derive(Default)]
-struct Replica {
-    /// The operation that read it back.
-    read_by: Option<u64>,
-    /// By number.
-    changes: BTreeMap<u64, Row>,
-    /// What messages say: sequence, hash, and the operation that tells it.
-    says: Vec<(u64, u64, u64)>,
+struct ReplicaChanges {
+    /// Index of the final read, if there was one.
+    final_read_op: Option<u64>,
+    /// Keyed by change number.
+    changes: BTreeMap<u64, StoredChange>,
+    /// Final contents of changed messages, as `(seq, hash, op index)`.
+    contents: Vec<(u64, u64, u64)>,
 }
 
-/// By conversation and replica.
-fn replicas(history: &History) -> BTreeMap<(u32, u8), Replica> {
-    let mut all = BTreeMap::<(u32, u8), Replica>::new();
+/// Groups the final reads by conversation and replica.
+fn collect_replicas(history: &History) -> BTreeMap<(u32, u8), ReplicaChanges> {
+    let mut by_key = BTreeMap::<(u32, u8), ReplicaChanges>::new();
     for op in &history.ops {
-        match op.f {
-            F::Final { c, replica, .. } => {
-                all.entry((c.0, replica)).or_default().read_by = Some(op.index);
+        match op.value {
+            OpValue::FinalRead { conv, replica, .. } => {
+                by_key.entry((conv.0, replica)).or_default().final_read_op = Some(op.index);
             }
-            F::Changed { c, replica, number, seq, what, h } => {
-                let row = Row { seq, what, h, op: op.index };
-                all.entry((c.0, replica)).or_default().changes.insert(number, row);
+            OpValue::FinalChange { conv, replica, number, seq, kind, hash } => {
+                let change = StoredChange { seq, kind, hash, op: op.index };
+                by_key.entry((conv.0, replica)).or_default().changes.insert(number, change);
             }
-            F::Says { c, replica, seq, h } => {
-                all.entry((c.0, replica)).or_default().says.push((seq, h, op.index));
+            OpValue::FinalContent { conv, replica, seq, hash } => {
+                by_key.entry((conv.0, replica)).or_default().contents.push((seq, hash, op.index));
             }
             _ => {}
         }
     }
-    all
+    by_key
 }
 
-impl Replica {
-    /// Of an edit whose message was deleted since, only the place is left.
-    fn has(&self, number: u64, h: u64) -> bool {
-        self.changes.get(&number).is_some_and(|row| row.h == h || row.h == 0)
+impl ReplicaChanges {
+    /// Returns whether the change is stored at `number`. An edit of a deleted message has hash 0
+    /// and matches any hash.
+    fn contains(&self, number: u64, hash: u64) -> bool {
+        self.changes.get(&number).is_some_and(|change| change.hash == hash || change.hash == 0)
     }
 
-    /// What was made was wished, and as often.
-    fn was_wished(&self, findings: &mut Findings, c: C, all: &Map<(u32, u64), Wishes>) {
-        let mut made = Map::<u64, u32>::default();
-        for row in self.changes.values().filter(|row| row.h != 0) {
-            let count = made.entry(row.h).or_default();
+    /// Checks that no change was applied more often than it was requested.
+    fn check_requested(
+        &self,
+        findings: &mut Findings,
+        conv: ConversationRef,
+        by_key: &IntMap<(u32, u64), ChangeRequests>,
+    ) {
+        let mut applied = IntMap::<u64, u32>::default();
+        for change in self.changes.values().filter(|change| change.hash != 0) {
+            let count = applied.entry(change.hash).or_default();
             *count += 1;
-            let wishes = all.get(&(c.0, row.h));
-            let open = wishes.map_or(0, |wishes| wishes.open);
-            findings.hold(*count <= open, || {
-                let what = match (wishes, open) {
-                    (None, _) => "phantom-change: nobody wished what was made",
-                    (Some(_), 0) => "resurrected-change: what was certainly refused was made",
-                    (Some(_), _) => "doubled-change: one wish was carried out twice",
+            let requests = by_key.get(&(conv.0, change.hash));
+            let not_failed = requests.map_or(0, |requests| requests.not_failed);
+            findings.check(*count <= not_failed, || {
+                let description = match (requests, not_failed) {
+                    (None, _) => "phantom-change: a stored change was never requested",
+                    (Some(_), 0) => {
+                        "resurrected-change: a change is stored although it definitely failed"
+                    }
+                    (Some(_), _) => "doubled-change: one requested change was applied twice",
                 };
-                let ops = wishes.map(|wishes| wishes.op).into_iter().chain([row.op]);
-                Violation::new(what, ops).at(c, [row.seq])
+                let ops = requests.map(|requests| requests.op).into_iter().chain([change.op]);
+                Violation::new(description, ops).in_conversation(conv, [change.seq])
             });
         }
     }
 
-    /// The changes of a message, one after the other, come to what it says.
-    fn says_so(&self, findings: &mut Findings, c: C) {
+    /// Checks that replaying a message's changes in order yields its final content.
+    fn check_contents(&self, findings: &mut Findings, conv: ConversationRef) {
         // The last edit of each message, or its deletion.
-        let mut last = Map::<u64, Row>::default();
-        for row in self.changes.values() {
-            let gone = last.get(&row.seq).filter(|last| last.what == What::Deleted);
-            findings.hold(gone.is_none(), || {
-                let ops = gone.map(|gone| gone.op).into_iter().chain([row.op]);
-                Violation::new("undeleted: a deleted message was changed", ops).at(c, [row.seq])
+        let mut last = IntMap::<u64, StoredChange>::default();
+        for change in self.changes.values() {
+            let deleted = last.get(&change.seq).filter(|last| last.kind == ChangeKind::Deleted);
+            findings.check(deleted.is_none(), || {
+                let ops = deleted.map(|deleted| deleted.op).into_iter().chain([change.op]);
+                Violation::new("undeleted: a message was changed after its deletion", ops)
+                    .in_conversation(conv, [change.seq])
             });
-            if row.what != What::Reacted {
-                last.insert(row.seq, *row);
+            if change.kind != ChangeKind::Reacted {
+                last.insert(change.seq, *change);
             }
         }
-        for row in self.changes.values().filter(|row| row.what == What::Edited) {
-            let gone = last.get(&row.seq).is_some_and(|last| last.what == What::Deleted);
-            findings.hold(gone == (row.h == 0), || {
-                let what = match gone {
-                    true => "unerased: an edit of a deleted message still says something",
-                    false => "lost-text: an edit says nothing, and its message was not deleted",
+        for change in self.changes.values().filter(|change| change.kind == ChangeKind::Edited) {
+            let deleted =
+                last.get(&change.seq).is_some_and(|last| last.kind == ChangeKind::Deleted);
+            findings.check(deleted == (change.hash == 0), || {
+                let description = match deleted {
+                    true => "unerased: an edit of a deleted message still has its text",
+                    false => "lost-text: an edit has no text although its message was not deleted",
                 };
-                Violation::new(what, [row.op]).at(c, [row.seq])
+                Violation::new(description, [change.op]).in_conversation(conv, [change.seq])
             });
         }
-        for (seq, h, op) in &self.says {
+        for (seq, hash, op) in &self.contents {
             let Some(last) = last.get(seq) else { continue };
-            let gone = last.what == What::Deleted;
-            let due = if gone { 0 } else { last.h };
-            findings.hold(*h == due, || {
-                let what = match gone {
-                    true => "unerased: a deleted message still says something",
-                    false => "undone-edit: a message does not say what its last edit says",
+            let deleted = last.kind == ChangeKind::Deleted;
+            let expected = if deleted { 0 } else { last.hash };
+            findings.check(*hash == expected, || {
+                let description = match deleted {
+                    true => "unerased: a deleted message still has content",
+                    false => "undone-edit: a message does not have the text of its last edit",
                 };
-                Violation::new(what, [last.op, *op]).at(c, [*seq])
+                Violation::new(description, [last.op, *op]).in_conversation(conv, [*seq])
             });
         }
     }
 }
 
-/// A device that waited for everything, and whose user took part all the time, was told of each change. Nothing is judged where
-/// no device writes down what it is told.
-fn told(findings: &mut Findings, facts: &Facts<'_>, replicas: &BTreeMap<(u32, u8), Replica>) {
-    let mut told = Set::<(u32, u32, u64)>::default();
-    let mut done = BTreeMap::<u32, u64>::new();
-    for op in &facts.history.ops {
-        match op.f {
-            F::Told { c, d, number, .. } => {
-                told.insert((c.0, d.0, number));
+/// Checks that each change reached every device that caught up at the end and whose user was a
+/// member throughout. Skipped if the history records no change deliveries.
+fn check_delivered(
+    findings: &mut Findings,
+    indexed: &IndexedHistory<'_>,
+    replicas: &BTreeMap<(u32, u8), ReplicaChanges>,
+) {
+    let mut delivered = IntSet::<(u32, u32, u64)>::default();
+    let mut caught_up = BTreeMap::<u32, u64>::new();
+    for op in &indexed.history.ops {
+        match op.value {
+            OpValue::DeliverChange { conv, device, number, .. } => {
+                delivered.insert((conv.0, device.0, number));
             }
-            F::Connect { d, .. } => {
-                done.remove(&d.0);
+            OpValue::Connect { device, .. } => {
+                caught_up.remove(&device.0);
             }
-            F::CaughtUp { d, last: true, .. } => {
-                done.insert(d.0, op.index);
+            OpValue::CaughtUp { device, is_final: true, .. } => {
+                caught_up.insert(device.0, op.index);
             }
             _ => {}
         }
     }
-    if told.is_empty() {
+    if delivered.is_empty() {
         return;
     }
-    for ((c, _), replica) in replicas {
-        let roster = facts.rosters.roster(C(*c));
-        for (d, by) in &done {
-            let user = facts.history.names.user_of(D(*d));
-            if !(facts.rosters.was_there(*d, C(*c)) && roster.is_steady(user)) {
+    for ((conv, _), replica) in replicas {
+        let membership = indexed.memberships.get(ConversationRef(*conv));
+        for (device, caught_up_op) in &caught_up {
+            let user = indexed.history.names.user_of(DeviceRef(*device));
+            if !(indexed.memberships.connected_before_creation(*device, ConversationRef(*conv))
+                && membership.is_permanent_member(user))
+            {
                 continue;
             }
-            for (number, row) in &replica.changes {
-                findings.hold(told.contains(&(*c, *d, *number)), || {
-                    let what = "untold-change: a device that waited for all was not told of it";
-                    Violation::new(what, [row.op, *by]).at(C(*c), [row.seq])
+            for (number, change) in &replica.changes {
+                findings.check(delivered.contains(&(*conv, *device, *number)), || {
+                    let description =
+                        "undelivered-change: a device that caught up never received a change";
+                    Violation::new(description, [change.op, *caught_up_op])
+                        .in_conversation(ConversationRef(*conv), [change.seq])
                 });
             }
         }

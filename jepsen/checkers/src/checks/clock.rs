@@ -1,40 +1,41 @@
-//! P20, time is not order: the server's times of a conversation never fall as its sequence rises, and a message has
-//! one time for ever.
+//! Checks server timestamps: within a conversation they never decrease as the seq increases, and a
+//! message's timestamp never changes.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::ledger::observations;
+use super::{Checker, IndexedHistory};
+use crate::indexes::observations;
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Time never runs backwards in a conversation.
-pub(super) struct Clock;
+pub(super) struct ClockChecker;
 
-impl Check for Clock {
+impl Checker for ClockChecker {
     fn name(&self) -> &'static str {
         "clock"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
-        let mut times = Map::<(u32, u64), (u64, u32)>::default();
+        let mut times = IntMap::<(u32, u64), (u64, u32)>::default();
         for op in &history.ops {
             let mut last: Option<(u64, u64)> = None;
-            for (c, entry) in observations(op).filter(|(_, entry)| entry.at != 0) {
-                let (at, first) =
-                    *times.entry((c.0, entry.seq)).or_insert((entry.at, op.index as u32));
-                findings.hold(at == entry.at, || {
-                    let what = "time-changed: a message has two times";
-                    Violation::new(what, [u64::from(first), op.index]).at(c, [entry.seq])
+            for (conv, entry) in observations(op).filter(|(_, entry)| entry.time_ms != 0) {
+                let (first_time, first_op) =
+                    *times.entry((conv.0, entry.seq)).or_insert((entry.time_ms, op.index as u32));
+                findings.check(first_time == entry.time_ms, || {
+                    let description =
+                        "time-changed: a message was observed with two different timestamps";
+                    Violation::new(description, [u64::from(first_op), op.index])
+                        .in_conversation(conv, [entry.seq])
                 });
-                let (before, seq) = last.unwrap_or_default();
-                findings.hold(entry.at >= before || entry.seq < seq, || {
-                    let what = "time-back: a later message has an earlier time";
-                    Violation::new(what, [op.index]).at(c, [seq, entry.seq])
+                let (previous_time, seq) = last.unwrap_or_default();
+                findings.check(entry.time_ms >= previous_time || entry.seq < seq, || {
+                    let description = "time-back: a later message has an earlier timestamp";
+                    Violation::new(description, [op.index]).in_conversation(conv, [seq, entry.seq])
                 });
-                last = Some((entry.at, entry.seq));
+                last = Some((entry.time_ms, entry.seq));
             }
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }

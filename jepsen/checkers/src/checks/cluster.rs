@@ -1,111 +1,116 @@
-//! What nodes say of themselves: leaderships that only rise, one owner of each conversation, equal states at equal
-//! indices. P16 and P17.
+//! Checks what the nodes report about the cluster: leadership never regresses, each conversation
+//! has one owning shard, and replicas have the same state at the same applied index.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::F;
+use super::{Checker, IndexedHistory};
+use crate::history::OpValue;
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
 
-/// The leaderships of a shard that a majority of nodes named, in the order of their naming, only rise.
+/// Checks that the successive leaderships of a shard, as reported by a majority of nodes, never
+/// decrease.
 ///
-/// A leadership is a term and a node, in this order: a second node may be granted a term that another one leads already, if its
-/// number is higher, and the first then leads nobody any more. What a majority has granted, a majority cannot take back: some node
-/// would have forgotten what it had promised.
-pub(super) struct Leaders;
+/// Leaderships are ordered by `(term, node)`: a node with a higher id may be granted a term that
+/// already has a leader, which deposes that leader. A regression means that some node forgot a vote
+/// that it had granted.
+pub(super) struct LeadersChecker;
 
-/// One shard owns a conversation in each epoch of the map, and epochs only rise.
-pub(super) struct Placement;
+/// Checks that a conversation has one owning shard in each epoch of the cluster config.
+pub(super) struct PlacementChecker;
 
-/// Replicas that applied equally much are equal.
-pub(super) struct Digests;
+/// Checks that replicas of a shard have the same state digest at the same applied index.
+pub(super) struct DigestChecker;
 
-/// The first value told under a key, and by which operation; later ones must be the same.
-struct Once<K, V> {
-    first: Map<K, (V, u64)>,
+/// The first value reported for each key, with the index of its op. Later values must be equal.
+struct FirstValues<K, V> {
+    first: IntMap<K, (V, u64)>,
 }
 
-impl<K: Hash + Eq, V: PartialEq + Copy> Once<K, V> {
-    fn new() -> Once<K, V> {
-        Once { first: Map::default() }
+impl<K: Hash + Eq, V: PartialEq + Copy> FirstValues<K, V> {
+    fn new() -> FirstValues<K, V> {
+        FirstValues { first: IntMap::default() }
     }
 
-    /// The operation that told something else, if one did.
-    fn other(&mut self, key: K, value: V, op: u64) -> Option<u64> {
+    /// Records a value. Returns the index of the first op for this key if that op reported a
+    /// different value.
+    fn conflicting_op(&mut self, key: K, value: V, op: u64) -> Option<u64> {
         match self.first.entry(key) {
             Entry::Occupied(first) => (first.get().0 != value).then_some(first.get().1),
-            Entry::Vacant(empty) => {
-                empty.insert((value, op));
+            Entry::Vacant(vacant) => {
+                vacant.insert((value, op));
                 None
             }
         }
     }
 }
 
-impl Check for Leaders {
+impl Checker for LeadersChecker {
     fn name(&self) -> &'static str {
         "leaders"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
-        let mut highest: Map<u32, ((u64, u8), u64)> = Map::default();
+        let mut highest: IntMap<u32, ((u64, u8), u64)> = IntMap::default();
         for op in &history.ops {
-            let F::Leader { shard, node, term } = op.f else { continue };
-            let named = ((term, node), op.index);
-            let before = *highest.entry(shard).or_insert(named);
-            findings.hold(before.0 <= named.0, || {
-                let ((then, whom), _) = before;
-                let what = format!(
-                    "leader-back: shard {shard} is led by n{node} in term {term} after n{whom} in term {then}"
+            let OpValue::Leader { shard, node, term } = op.value else { continue };
+            let reported = ((term, node), op.index);
+            let previous = *highest.entry(shard).or_insert(reported);
+            findings.check(previous.0 <= reported.0, || {
+                let ((previous_term, previous_node), _) = previous;
+                let description = format!(
+                    "leader-back: shard {shard} is led by n{node} in term {term} after being \
+                     led by n{previous_node} in term {previous_term}"
                 );
-                Violation::new(what, [before.1, op.index])
+                Violation::new(description, [previous.1, op.index])
             });
-            highest.insert(shard, before.max(named));
+            highest.insert(shard, previous.max(reported));
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }
 
-impl Check for Placement {
+impl Checker for PlacementChecker {
     fn name(&self) -> &'static str {
         "placement"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
-        let (mut findings, mut owners) = (Findings::default(), Once::new());
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
+        let (mut findings, mut owners) = (Findings::default(), FirstValues::new());
         for op in &history.ops {
-            let F::Owner { c, shard, epoch } = op.f else { continue };
-            let other = owners.other((c, epoch), shard, op.index);
-            findings.hold(other.is_none(), || {
-                let what = format!("two-owners: two shards own a conversation in epoch {epoch}");
-                Violation::new(what, other.into_iter().chain([op.index])).at(c, [])
+            let OpValue::Owner { conv, shard, epoch } = op.value else { continue };
+            let conflicting_op = owners.conflicting_op((conv, epoch), shard, op.index);
+            findings.check(conflicting_op.is_none(), || {
+                let description =
+                    format!("two-owners: two shards own the same conversation in epoch {epoch}");
+                Violation::new(description, conflicting_op.into_iter().chain([op.index]))
+                    .in_conversation(conv, [])
             });
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }
 
-impl Check for Digests {
+impl Checker for DigestChecker {
     fn name(&self) -> &'static str {
         "digest"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
-        let (mut findings, mut digests) = (Findings::default(), Once::new());
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
+        let (mut findings, mut digests) = (Findings::default(), FirstValues::new());
         for op in &history.ops {
-            let F::Digest { shard, index, digest, .. } = op.f else { continue };
-            let other = digests.other((shard, index), digest, op.index);
-            findings.hold(other.is_none(), || {
-                let what =
+            let OpValue::Digest { shard, index, digest, .. } = op.value else { continue };
+            let conflicting_op = digests.conflicting_op((shard, index), digest, op.index);
+            findings.check(conflicting_op.is_none(), || {
+                let description =
                     format!("states-differ: two replicas of shard {shard} differ at index {index}");
-                Violation::new(what, other.into_iter().chain([op.index]))
+                Violation::new(description, conflicting_op.into_iter().chain([op.index]))
             });
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }

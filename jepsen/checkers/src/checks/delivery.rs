@@ -1,244 +1,295 @@
-//! P7 and P8: what a device receives, over all its connections, is the conversation: nothing left out, nothing
-//! twice on one link, nothing out of order, and in the end all of it. Where it is encrypted, the device can read it.
+//! Checks message delivery to devices.
+//!
+//! On one connection, messages arrive in order, without gaps or duplicates. Across all its
+//! connections, a device eventually receives every message that it is entitled to. In an encrypted
+//! conversation, it can also decrypt them.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::{C, D, F, History, Kind, Op};
-use crate::ledger::{Change, Ledger, Rosters, Streams};
+use super::{Checker, IndexedHistory};
+use crate::history::{ConversationRef, DeviceRef, History, Op, OpKind, OpValue};
+use crate::indexes::{MembershipChange, Memberships, ObservedLogs, StreamIndex};
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Every device gets everything once.
-pub(super) struct Delivery;
+pub(super) struct DeliveryChecker;
 
-impl Check for Delivery {
+impl Checker for DeliveryChecker {
     fn name(&self) -> &'static str {
         "delivery"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
-        let ledger = &facts.ledger;
-        let rosters = &facts.rosters;
-        let mut tracks = Tracks::new(history, ledger, rosters);
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
+        let logs = &indexed.logs;
+        let memberships = &indexed.memberships;
+        let mut state = DeliveryState::new(history, logs, memberships);
         for op in &history.ops {
-            tracks.step(op);
+            state.observe(op);
         }
-        tracks.finish();
-        tracks.findings.verdict()
+        state.finish();
+        state.findings.into_verdict()
     }
 }
 
-/// What one device got of one conversation.
+/// What one device has received of one conversation.
 #[derive(Clone, Debug, Default)]
-struct Track {
-    /// Sequences that it was sent, one bit each, from 1. What it read in pages of history was not sent to it.
-    got: Vec<u64>,
-    /// Highest sequence that it asked to confirm.
+struct DeliveryProgress {
+    /// Bitset of the delivered seqs. Messages fetched by history reads do not count.
+    delivered: Vec<u64>,
+    /// Highest seq for which the device invoked a confirmation.
     confirmed: u64,
-    /// Its last delivery, and on which link.
-    link: u32,
+    /// The connection of the latest delivery. `last` and `last_op` refer to it.
+    connection: u32,
     last: u64,
     last_op: u32,
-    /// Last deliveries of other live links.
-    others: Vec<(u32, u64, u32)>,
-    /// First delivery ever; 0 while none.
+    /// `(connection, last seq, op index)` for each of the device's other connections.
+    other_connections: Vec<(u32, u64, u32)>,
+    /// Seq of the first delivery, or 0 if there was none.
     first: u64,
-    /// The last message that it could read, and by which operation.
-    read: (u64, u32),
+    /// Seq and op index of the last message that the device could decrypt.
+    last_readable: (u64, u32),
 }
 
-impl Track {
-    fn mark(&mut self, seq: u64) {
+impl DeliveryProgress {
+    fn mark_delivered(&mut self, seq: u64) {
         let (word, bit) = ((seq / 64) as usize, seq % 64);
-        if self.got.len() <= word {
-            self.got.resize(word + 1, 0);
+        if self.delivered.len() <= word {
+            self.delivered.resize(word + 1, 0);
         }
-        self.got[word] |= 1 << bit;
+        self.delivered[word] |= 1 << bit;
     }
 
-    fn has(&self, seq: u64) -> bool {
-        self.got.get((seq / 64) as usize).is_some_and(|word| word & (1 << (seq % 64)) != 0)
+    fn was_delivered(&self, seq: u64) -> bool {
+        self.delivered.get((seq / 64) as usize).is_some_and(|word| word & (1 << (seq % 64)) != 0)
     }
 
-    /// The last delivery on a link, making that link the present one.
-    fn turn_to(&mut self, link: u32) -> (u64, u32) {
-        if self.link != link {
-            if self.link != 0 {
-                self.others.push((self.link, self.last, self.last_op));
+    /// Makes `connection` the current one and returns the seq and op index of its last delivery.
+    fn switch_connection(&mut self, connection: u32) -> (u64, u32) {
+        if self.connection != connection {
+            if self.connection != 0 {
+                self.other_connections.push((self.connection, self.last, self.last_op));
             }
-            let known = self.others.iter().position(|(of, ..)| *of == link);
-            let (_, last, op) = known.map_or((link, 0, 0), |at| self.others.swap_remove(at));
-            (self.link, self.last, self.last_op) = (link, last, op);
+            let position =
+                self.other_connections.iter().position(|(other, ..)| *other == connection);
+            let (_, last, op) = position
+                .map_or((connection, 0, 0), |index| self.other_connections.swap_remove(index));
+            (self.connection, self.last, self.last_op) = (connection, last, op);
         }
         (self.last, self.last_op)
     }
 }
 
-struct Tracks<'h> {
+struct DeliveryState<'h> {
     history: &'h History,
-    ledger: &'h Ledger,
-    rosters: &'h Rosters,
-    streams: Streams,
-    tracks: Vec<Track>,
-    /// Devices that were told at the end that nothing is missing, and by which operation.
-    done: Map<u32, u64>,
+    logs: &'h ObservedLogs,
+    memberships: &'h Memberships,
+    streams: StreamIndex,
+    progress: Vec<DeliveryProgress>,
+    /// Devices that finally caught up, with the index of the op that recorded it.
+    caught_up: IntMap<u32, u64>,
     findings: Findings,
 }
 
-impl<'h> Tracks<'h> {
-    fn new(history: &'h History, ledger: &'h Ledger, rosters: &'h Rosters) -> Tracks<'h> {
-        Tracks {
+impl<'h> DeliveryState<'h> {
+    fn new(
+        history: &'h History,
+        logs: &'h ObservedLogs,
+        memberships: &'h Memberships,
+    ) -> DeliveryState<'h> {
+        DeliveryState {
             history,
-            ledger,
-            rosters,
-            streams: Streams::default(),
-            tracks: Vec::new(),
-            done: Map::default(),
+            logs,
+            memberships,
+            streams: StreamIndex::default(),
+            progress: Vec::new(),
+            caught_up: IntMap::default(),
             findings: Findings::default(),
         }
     }
 
-    fn track(&mut self, c: C, d: D) -> &mut Track {
-        let number = self.streams.number(c, d);
-        if self.tracks.len() <= number {
-            self.tracks.resize(number + 1, Track::default());
+    fn progress_mut(&mut self, conv: ConversationRef, device: DeviceRef) -> &mut DeliveryProgress {
+        let stream = self.streams.intern(conv, device);
+        if self.progress.len() <= stream {
+            self.progress.resize(stream + 1, DeliveryProgress::default());
         }
-        &mut self.tracks[number]
+        &mut self.progress[stream]
     }
 
-    fn step(&mut self, op: &Op) {
-        match &op.f {
-            F::Deliver { c, d, link, seq, k, h, .. }
-                if *seq != 0 && *seq <= self.ledger.last(*c) =>
+    fn observe(&mut self, op: &Op) {
+        match &op.value {
+            OpValue::Deliver { conv, device, connection, seq, order, hash, .. }
+                if *seq != 0 && *seq <= self.logs.last_seq(*conv) =>
             {
-                self.deliver(op, (*c, *d), *link, *seq);
-                // Everybody can read a change of keys.
-                if *k != 0 {
-                    self.read(op, (*c, *d), *seq, *h != 0);
+                self.check_delivery(op, (*conv, *device), *connection, *seq);
+                // Order 0 marks messages such as key commits, which need no keys to be read.
+                if *order != 0 {
+                    self.check_readable(op, (*conv, *device), *seq, *hash != 0);
                 }
             }
-            F::Confirm { c, d, seq, .. } if op.kind == Kind::Invoke => {
-                let track = self.track(*c, *d);
-                track.confirmed = track.confirmed.max(*seq);
+            OpValue::Confirm { conv, device, seq, .. } if op.kind == OpKind::Invoke => {
+                let progress = self.progress_mut(*conv, *device);
+                progress.confirmed = progress.confirmed.max(*seq);
             }
-            F::Connect { d, .. } => {
-                self.done.remove(&d.0);
+            OpValue::Connect { device, .. } => {
+                self.caught_up.remove(&device.0);
             }
-            F::CaughtUp { d, last: true, .. } => {
-                self.done.insert(d.0, op.index);
+            OpValue::CaughtUp { device, is_final: true, .. } => {
+                self.caught_up.insert(device.0, op.index);
             }
             _ => {}
         }
     }
 
-    fn deliver(&mut self, op: &Op, (c, d): (C, D), link: u32, seq: u64) {
-        let begins_at_one = self.rosters.was_there(d.0, c);
-        let track = self.track(c, d);
-        let (last, last_op) = track.turn_to(link);
-        let repeated = track.has(seq);
-        let known = begins_at_one || track.first != 0 || track.confirmed != 0;
-        let from = if last != 0 { last } else { track.confirmed };
-        (track.last, track.last_op) = (seq.max(last), op.index as u32);
-        track.first = if track.first == 0 { seq } else { track.first };
-        track.mark(seq);
+    fn check_delivery(
+        &mut self,
+        op: &Op,
+        (conv, device): (ConversationRef, DeviceRef),
+        connection: u32,
+        seq: u64,
+    ) {
+        let starts_at_one = self.memberships.connected_before_creation(device.0, conv);
+        let progress = self.progress_mut(conv, device);
+        let (last, last_op) = progress.switch_connection(connection);
+        let repeated = progress.was_delivered(seq);
+        let start_is_known = starts_at_one || progress.first != 0 || progress.confirmed != 0;
+        let from = if last != 0 { last } else { progress.confirmed };
+        (progress.last, progress.last_op) = (seq.max(last), op.index as u32);
+        progress.first = if progress.first == 0 { seq } else { progress.first };
+        progress.mark_delivered(seq);
         if last != 0 && seq <= last {
-            self.findings.hold(false, || {
-                let what = if repeated {
-                    "duplicate: a link was sent one message twice"
+            self.findings.check(false, || {
+                let description = if repeated {
+                    "duplicate: a message was delivered twice on one connection"
                 } else {
-                    "nonmonotonic: a link was sent an earlier message after a later one"
+                    "nonmonotonic: an earlier message was delivered after a later one on one \
+                     connection"
                 };
-                Violation::new(what, [u64::from(last_op), op.index]).at(c, [last, seq])
+                Violation::new(description, [u64::from(last_op), op.index])
+                    .in_conversation(conv, [last, seq])
             });
-        } else if last != 0 || known {
-            self.no_skip((c, d), (from, u64::from(last_op)), (seq, op.index));
+        } else if last != 0 || start_is_known {
+            self.check_no_gap((conv, device), (from, u64::from(last_op)), (seq, op.index));
         }
     }
 
-    /// Whoever could read a message can read the next one, unless its user was removed in between; members since the
-    /// conversation began can read all of it.
-    fn read(&mut self, op: &Op, (c, d): (C, D), seq: u64, readable: bool) {
-        let (before, by) = self.track(c, d).read;
-        if seq <= before {
+    /// Checks that a device that could decrypt one message can decrypt the next, unless its user
+    /// was removed in between. A member since the conversation's creation must be able to decrypt
+    /// every message.
+    fn check_readable(
+        &mut self,
+        op: &Op,
+        (conv, device): (ConversationRef, DeviceRef),
+        seq: u64,
+        readable: bool,
+    ) {
+        let (last_readable, last_readable_op) = self.progress_mut(conv, device).last_readable;
+        if seq <= last_readable {
             return;
         }
         if readable {
-            self.track(c, d).read = (seq, op.index as u32);
+            self.progress_mut(conv, device).last_readable = (seq, op.index as u32);
         }
-        let (user, roster) = (self.history.names.user_of(d), self.rosters.roster(c));
-        let removed = |change: &Change| !change.joins && change.low < seq && change.high >= before;
-        let has_keys = match before {
-            0 => self.rosters.was_there(d.0, c) && roster.is_steady(user),
-            _ => !roster.changes_of(user).iter().any(removed),
+        let (user, membership) = (self.history.names.user_of(device), self.memberships.get(conv));
+        let is_removal_between = |change: &MembershipChange| {
+            !change.is_join && change.seq_min < seq && change.seq_max >= last_readable
         };
-        self.findings.hold(readable || !has_keys, || {
-            let what = "unreadable: a device has no keys for a message that was said to it";
-            Violation::new(what, [u64::from(by), op.index]).at(c, [before, seq])
+        let has_keys = match last_readable {
+            0 => {
+                self.memberships.connected_before_creation(device.0, conv)
+                    && membership.is_permanent_member(user)
+            }
+            _ => !membership.changes_of(user).iter().any(is_removal_between),
+        };
+        self.findings.check(readable || !has_keys, || {
+            let description =
+                "unreadable: a device cannot decrypt a message that it is entitled to";
+            Violation::new(description, [u64::from(last_readable_op), op.index])
+                .in_conversation(conv, [last_readable, seq])
         });
     }
 
-    /// Everything between two deliveries is the device's own, or not for its eyes.
-    fn no_skip(&mut self, (c, d): (C, D), (from, before): (u64, u64), (to, op): (u64, u64)) {
-        let user = self.history.names.user_of(d);
-        let roster = self.rosters.roster(c);
+    /// Checks that each message between two deliveries is either the device's own or one that it is
+    /// not entitled to.
+    fn check_no_gap(
+        &mut self,
+        (conv, device): (ConversationRef, DeviceRef),
+        (from, previous_op): (u64, u64),
+        (to, op): (u64, u64),
+    ) {
+        let user = self.history.names.user_of(device);
+        let membership = self.memberships.get(conv);
         let missing = (from + 1..to).find(|seq| {
-            let slot = self.ledger.at(c, *seq);
-            slot.is_some_and(|slot| slot.entry.from != d) && roster.is_due(user, *seq)
+            let observed = self.logs.get(conv, *seq);
+            observed.is_some_and(|observed| observed.entry.from != device)
+                && membership.must_receive(user, *seq)
         });
-        self.findings.hold(missing.is_none(), || {
+        self.findings.check(missing.is_none(), || {
             Violation::new(
-                "skip: a link was sent a message and not the one before it",
-                [before, op],
+                "skip: a message was delivered but an earlier one was skipped",
+                [previous_op, op],
             )
-            .at(c, [from, missing.unwrap_or(to), to])
+            .in_conversation(conv, [from, missing.unwrap_or(to), to])
         });
     }
 
-    /// Devices that waited for everything have everything.
+    /// Checks that every device that finally caught up has received all of its messages.
     fn finish(&mut self) {
-        for number in 0..self.streams.len() {
-            let (c, d) = self.streams.pair(number);
-            let (Some(done), Some(track)) = (self.done.get(&d.0), self.tracks.get(number)) else {
+        for stream in 0..self.streams.len() {
+            let (conv, device) = self.streams.pair(stream);
+            let (Some(caught_up_op), Some(progress)) =
+                (self.caught_up.get(&device.0), self.progress.get(stream))
+            else {
                 continue;
             };
-            let begin = match (self.rosters.was_there(d.0, c), track.first) {
+            let first_seq = match (
+                self.memberships.connected_before_creation(device.0, conv),
+                progress.first,
+            ) {
                 (true, _) => 1,
                 (false, 0) => continue,
                 (false, first) => first,
             };
-            self.complete((c, d), begin, *done, number);
+            self.check_complete((conv, device), first_seq, *caught_up_op, stream);
         }
-        self.untouched();
+        self.check_empty_streams();
     }
 
-    fn complete(&mut self, (c, d): (C, D), begin: u64, done: u64, number: usize) {
-        let user = self.history.names.user_of(d);
-        for seq in begin..=self.ledger.last(c) {
-            let Some(slot) = self.ledger.at(c, seq) else { continue };
-            let roster = self.rosters.roster(c);
-            let due = slot.entry.from != d && roster.is_due(user, seq);
-            let has = self.tracks[number].has(seq);
-            self.findings.hold(!due || has, || {
-                let what = "unseen: a device that waited for everything never got a message";
-                Violation::new(what, [u64::from(slot.op), done]).at(c, [seq])
+    fn check_complete(
+        &mut self,
+        (conv, device): (ConversationRef, DeviceRef),
+        first_seq: u64,
+        caught_up_op: u64,
+        stream: usize,
+    ) {
+        let user = self.history.names.user_of(device);
+        for seq in first_seq..=self.logs.last_seq(conv) {
+            let Some(observed) = self.logs.get(conv, seq) else { continue };
+            let membership = self.memberships.get(conv);
+            let is_due = observed.entry.from != device && membership.must_receive(user, seq);
+            let was_delivered = self.progress[stream].was_delivered(seq);
+            self.findings.check(!is_due || was_delivered, || {
+                let description = "unseen: a device that caught up never received a message";
+                Violation::new(description, [u64::from(observed.op), caught_up_op])
+                    .in_conversation(conv, [seq])
             });
         }
     }
 
-    /// Conversations of which a device that waited for everything got nothing at all.
-    fn untouched(&mut self) {
-        let mut devices = Map::<u32, Vec<(D, u64)>>::default();
-        for (d, op) in &self.done {
-            let user = self.history.names.user_of(D(*d));
-            devices.entry(user.0).or_default().push((D(*d), *op));
+    /// Checks the conversations in which a caught-up device received nothing at all.
+    fn check_empty_streams(&mut self) {
+        let mut devices = IntMap::<u32, Vec<(DeviceRef, u64)>>::default();
+        for (device, op) in &self.caught_up {
+            let user = self.history.names.user_of(DeviceRef(*device));
+            devices.entry(user.0).or_default().push((DeviceRef(*device), *op));
         }
-        for c in self.ledger.conversations() {
-            let members = self.rosters.roster(c).first.iter().flatten();
-            for (d, op) in members.filter_map(|u| devices.get(&u.0)).flatten() {
-                if self.streams.find(c, *d).is_none() && self.rosters.was_there(d.0, c) {
-                    let number = self.streams.number(c, *d);
-                    self.tracks.resize(number + 1, Track::default());
-                    self.complete((c, *d), 1, *op, number);
+        for conv in self.logs.conversations() {
+            let members = self.memberships.get(conv).initial_members.iter().flatten();
+            for (device, op) in members.filter_map(|user| devices.get(&user.0)).flatten() {
+                if self.streams.find(conv, *device).is_none()
+                    && self.memberships.connected_before_creation(device.0, conv)
+                {
+                    let stream = self.streams.intern(conv, *device);
+                    self.progress.resize(stream + 1, DeliveryProgress::default());
+                    self.check_complete((conv, *device), 1, *op, stream);
                 }
             }
         }

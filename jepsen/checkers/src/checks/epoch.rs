@@ -1,183 +1,226 @@
-//! P11, the epochs of an encrypted conversation's keys are a compare-and-set: one commit each, none left out, a
-//! refusal as stale only where another was first, and messages of the current epoch or the few before it. Behind a removal
-//! nothing is said with keys that whoever was removed has.
+//! Checks that the key epoch of an encrypted conversation behaves as a compare-and-set register.
+//!
+//! - Each epoch has one accepted commit, and no epoch is skipped.
+//! - A commit is refused as stale only if another commit to that epoch could have preceded it.
+//! - A message uses the current epoch or one of the few before it.
+//! - After a removal, no message is encrypted with keys that the removed member has.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::{C, F, History, Kind, Op};
+use super::{Checker, IndexedHistory};
+use crate::history::{ConversationRef, History, Op, OpKind, OpValue};
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// One commit for each epoch.
-pub(super) struct Epoch;
+pub(super) struct EpochChecker;
 
-/// Epochs before the current one that a message may still name: `docs/protocol.md` says the last four are taken.
-const WINDOW: u64 = 3;
+/// Number of epochs before the current one that a message may still use.
+/// `docs/reference/protocol.md` says that the last four are accepted.
+const PAST_EPOCHS_MAX: u64 = 3;
 
-/// What is known of one epoch of one conversation.
+/// The commits that build on one epoch of one conversation.
 #[derive(Clone, Copy, Debug, Default)]
-struct Taken {
-    /// Hash and operation of the accepted commit.
+struct EpochCommits {
+    /// Hash and op index of the accepted commit.
     accepted: Option<(u64, u64)>,
-    /// Commits of which nobody knows whether they were.
-    unknown: bool,
-    /// When the first commit to it was asked for that did not certainly fail.
-    invoked: Option<u64>,
+    /// Whether some commit has an unknown outcome.
+    has_indeterminate: bool,
+    /// Invocation time of the first commit that did not definitely fail.
+    invoked_at: Option<u64>,
 }
 
-impl Check for Epoch {
+impl Checker for EpochChecker {
     fn name(&self) -> &'static str {
         "epoch"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
-        let mut epochs = Map::<(u32, u64), Taken>::default();
+        let mut epochs = IntMap::<(u32, u64), EpochCommits>::default();
         for op in &history.ops {
-            if let F::Commit { c, epoch, h, .. } = op.f {
-                commit(&mut findings, history, &mut epochs, op, (c, epoch, h));
+            if let OpValue::KeyCommit { conv, epoch, hash, .. } = op.value {
+                record_commit(&mut findings, history, &mut epochs, op, (conv, epoch, hash));
             }
         }
         for op in &history.ops {
-            if let F::Commit { c, epoch, stale, .. } = op.f {
-                dense(&mut findings, &epochs, op, (c, epoch));
-                if stale && op.kind == Kind::Fail {
-                    honest(&mut findings, &epochs, op, (c, epoch));
+            if let OpValue::KeyCommit { conv, epoch, stale, .. } = op.value {
+                check_no_gap(&mut findings, &epochs, op, (conv, epoch));
+                if stale && op.kind == OpKind::Fail {
+                    check_stale_refusal(&mut findings, &epochs, op, (conv, epoch));
                 }
             }
         }
-        let (judged, skipped) = sealed(&mut findings, facts, &epochs);
-        match findings.verdict() {
-            Verdict::Valid { .. } if judged == 0 && skipped > 0 => Verdict::Unknown {
-                why: format!("of {skipped} sealed messages none could be compared with its epoch"),
+        let (checked, skipped) = check_message_epochs(&mut findings, indexed, &epochs);
+        match findings.into_verdict() {
+            Verdict::Valid { .. } if checked == 0 && skipped > 0 => Verdict::Unknown {
+                reason: format!(
+                    "none of {skipped} encrypted messages could be checked against its epoch"
+                ),
             },
             verdict => verdict,
         }
     }
 }
 
-fn commit(
+fn record_commit(
     findings: &mut Findings,
     history: &History,
-    epochs: &mut Map<(u32, u64), Taken>,
+    epochs: &mut IntMap<(u32, u64), EpochCommits>,
     op: &Op,
-    (c, epoch, h): (C, u64, u64),
+    (conv, epoch, hash): (ConversationRef, u64, u64),
 ) {
-    let taken = epochs.entry((c.0, epoch)).or_default();
-    let failed = |end: &Op| end.kind == Kind::Fail;
+    let commits = epochs.entry((conv.0, epoch)).or_default();
+    let failed = |completion: &Op| completion.kind == OpKind::Fail;
     match op.kind {
-        Kind::Invoke if !history.mate(op).is_some_and(failed) => {
-            taken.unknown |= history.mate(op).is_none_or(|end| end.kind == Kind::Info);
-            taken.invoked = taken.invoked.or(Some(op.time));
+        OpKind::Invoke if !history.paired_op(op).is_some_and(failed) => {
+            commits.has_indeterminate |=
+                history.paired_op(op).is_none_or(|completion| completion.kind == OpKind::Info);
+            commits.invoked_at = commits.invoked_at.or(Some(op.time));
         }
-        Kind::Ok => {
-            let first = *taken.accepted.get_or_insert((h, op.index));
-            findings.hold(first.0 == h, || {
-                let what = format!("two-commits: epoch {epoch} has two commits");
-                Violation::new(what, [first.1, op.index]).at(c, [])
+        OpKind::Ok => {
+            let first = *commits.accepted.get_or_insert((hash, op.index));
+            findings.check(first.0 == hash, || {
+                let description =
+                    format!("two-commits: two different commits were accepted for epoch {epoch}");
+                Violation::new(description, [first.1, op.index]).in_conversation(conv, [])
             });
         }
         _ => {}
     }
 }
 
-fn dense(findings: &mut Findings, epochs: &Map<(u32, u64), Taken>, op: &Op, (c, epoch): (C, u64)) {
-    if op.kind != Kind::Ok || epoch == 0 {
+fn check_no_gap(
+    findings: &mut Findings,
+    epochs: &IntMap<(u32, u64), EpochCommits>,
+    op: &Op,
+    (conv, epoch): (ConversationRef, u64),
+) {
+    if op.kind != OpKind::Ok || epoch == 0 {
         return;
     }
-    let before = epochs.get(&(c.0, epoch - 1));
-    findings.hold(before.is_some_and(|taken| taken.accepted.is_some() || taken.unknown), || {
-        let what = format!("epoch-gap: epoch {epoch} has a commit and the one before it has none");
-        Violation::new(what, [op.index]).at(c, [])
-    });
+    let previous = epochs.get(&(conv.0, epoch - 1));
+    findings.check(
+        previous.is_some_and(|commits| commits.accepted.is_some() || commits.has_indeterminate),
+        || {
+            let description =
+                format!("epoch-gap: epoch {epoch} has a commit but the previous epoch has none");
+            Violation::new(description, [op.index]).in_conversation(conv, [])
+        },
+    );
 }
 
-fn honest(findings: &mut Findings, epochs: &Map<(u32, u64), Taken>, op: &Op, (c, epoch): (C, u64)) {
-    let winner = epochs.get(&(c.0, epoch)).and_then(|taken| taken.invoked);
-    findings.hold(winner.is_some_and(|invoked| invoked < op.time), || {
-        let what =
-            format!("false-stale: a commit to epoch {epoch} was refused though none was before it");
-        Violation::new(what, [op.index]).at(c, [])
-    });
-}
-
-/// Messages against the epochs that were current where they lie. Judged where every commit's place is known; tells how many
-/// were, and how many not.
-fn sealed(
+fn check_stale_refusal(
     findings: &mut Findings,
-    facts: &Facts<'_>,
-    epochs: &Map<(u32, u64), Taken>,
+    epochs: &IntMap<(u32, u64), EpochCommits>,
+    op: &Op,
+    (conv, epoch): (ConversationRef, u64),
+) {
+    let rival = epochs.get(&(conv.0, epoch)).and_then(|commits| commits.invoked_at);
+    findings.check(rival.is_some_and(|invoked_at| invoked_at < op.time), || {
+        let description = format!(
+            "false-stale: a commit to epoch {epoch} was refused as stale although no \
+                 other commit preceded it"
+        );
+        Violation::new(description, [op.index]).in_conversation(conv, [])
+    });
+}
+
+/// Checks each message's epoch against the epoch that was current at its seq. Skips conversations
+/// in which the seq of some commit is unknown. Returns the numbers of checked and skipped messages.
+fn check_message_epochs(
+    findings: &mut Findings,
+    indexed: &IndexedHistory<'_>,
+    epochs: &IntMap<(u32, u64), EpochCommits>,
 ) -> (u64, u64) {
-    let places = places(facts, epochs);
-    let mut known = Map::<u32, Vec<(u64, u64)>>::default();
-    let (mut judged, mut skipped) = (0, 0);
-    for op in &facts.history.ops {
-        let F::Sealed { c, seq, epoch } = op.f else { continue };
-        let Some(Some(places)) = places.get(&c.0) else {
+    let commit_seqs = locate_commits(indexed, epochs);
+    let mut removed_epochs = IntMap::<u32, Vec<(u64, u64)>>::default();
+    let (mut checked, mut skipped) = (0, 0);
+    for op in &indexed.history.ops {
+        let OpValue::MessageEpoch { conv, seq, epoch } = op.value else { continue };
+        let Some(Some(commit_seqs)) = commit_seqs.get(&conv.0) else {
             skipped += 1;
             continue;
         };
-        judged += 1;
-        let current = places.partition_point(|at| *at < seq) as u64;
-        findings.hold(epoch <= current && epoch + WINDOW >= current, || {
-            let what =
-                format!("wrong-epoch: a message names epoch {epoch} where {current} is current");
-            Violation::new(what, [op.index]).at(c, [seq])
-        });
-        let known = known.entry(c.0).or_insert_with(|| known_to_removed(facts, c, places));
-        let removals = known.partition_point(|(high, _)| *high < seq);
-        let theirs = removals.checked_sub(1).map(|last| known[last].1);
-        // Who changes the keys still has those of before.
-        let is_commit = places.binary_search(&seq).is_ok();
-        findings.hold(is_commit || theirs.is_none_or(|theirs| epoch > theirs), || {
-            let what = format!(
-                "removed-reads: a message names epoch {epoch} behind a removal that was not before it"
+        checked += 1;
+        let current = commit_seqs.partition_point(|commit_seq| *commit_seq < seq) as u64;
+        findings.check(epoch <= current && epoch + PAST_EPOCHS_MAX >= current, || {
+            let description = format!(
+                "wrong-epoch: a message uses epoch {epoch} while epoch {current} is current"
             );
-            Violation::new(what, [op.index]).at(c, [seq])
+            Violation::new(description, [op.index]).in_conversation(conv, [seq])
         });
+        let removed_epochs = removed_epochs
+            .entry(conv.0)
+            .or_insert_with(|| epochs_known_to_removed(indexed, conv, commit_seqs));
+        let removals = removed_epochs.partition_point(|(high, _)| *high < seq);
+        let removed_epoch = removals.checked_sub(1).map(|last| removed_epochs[last].1);
+        // The commit that rotates the keys still belongs to the old epoch.
+        let is_commit = commit_seqs.binary_search(&seq).is_ok();
+        findings.check(
+            is_commit || removed_epoch.is_none_or(|removed_epoch| epoch > removed_epoch),
+            || {
+                let description = format!(
+                    "removed-reads: a message sent after a removal uses epoch {epoch}, whose keys \
+                 the removed member has"
+                );
+                Violation::new(description, [op.index]).in_conversation(conv, [seq])
+            },
+        );
     }
-    (judged, skipped)
+    (checked, skipped)
 }
 
-/// Where the keys of each conversation were changed. `None`: of some commit nobody knows whether it was, or where.
-fn places(facts: &Facts<'_>, epochs: &Map<(u32, u64), Taken>) -> Map<u32, Option<Vec<u64>>> {
-    let history = facts.history;
-    let mut found = Map::<u32, Map<u64, u64>>::default();
-    let mut places = Map::<u32, Option<Vec<u64>>>::default();
+/// Returns the sorted seqs of each conversation's key commits, or `None` for a conversation in
+/// which the outcome or seq of some commit is unknown.
+fn locate_commits(
+    indexed: &IndexedHistory<'_>,
+    epochs: &IntMap<(u32, u64), EpochCommits>,
+) -> IntMap<u32, Option<Vec<u64>>> {
+    let history = indexed.history;
+    let mut seqs_by_hash = IntMap::<u32, IntMap<u64, u64>>::default();
+    let mut commit_seqs = IntMap::<u32, Option<Vec<u64>>>::default();
     for op in &history.ops {
-        let F::Commit { c, epoch, h, at, .. } = op.f else { continue };
-        let places = places.entry(c.0).or_insert_with(|| Some(Vec::new()));
-        if op.kind == Kind::Fail || (op.kind == Kind::Invoke && history.mate(op).is_some()) {
+        let OpValue::KeyCommit { conv, epoch, hash, at_seq, .. } = op.value else { continue };
+        let commit_seqs = commit_seqs.entry(conv.0).or_insert_with(|| Some(Vec::new()));
+        if op.kind == OpKind::Fail || (op.kind == OpKind::Invoke && history.paired_op(op).is_some())
+        {
             continue;
         }
-        // A commit that lies in the log was taken, whatever its device was told.
-        let stored = found.entry(c.0).or_insert_with(|| {
-            facts.ledger.slots(c).map(|slot| (slot.entry.h, slot.entry.seq)).collect()
+        // A commit that is in the log took effect, whatever response its device got.
+        let stored = seqs_by_hash.entry(conv.0).or_insert_with(|| {
+            indexed
+                .logs
+                .entries(conv)
+                .map(|observed| (observed.entry.hash, observed.entry.seq))
+                .collect()
         });
-        let winner = epochs.get(&(c.0, epoch)).and_then(|taken| taken.accepted);
-        match at.or_else(|| stored.get(&h).copied()) {
-            Some(at) => places.iter_mut().for_each(|places| places.push(at)),
-            None if winner.is_some_and(|(other, _)| other != h) => {}
-            None => *places = None,
+        let winner = epochs.get(&(conv.0, epoch)).and_then(|commits| commits.accepted);
+        match at_seq.or_else(|| stored.get(&hash).copied()) {
+            Some(at_seq) => commit_seqs.iter_mut().for_each(|commit_seqs| commit_seqs.push(at_seq)),
+            None if winner.is_some_and(|(other, _)| other != hash) => {}
+            None => *commit_seqs = None,
         }
     }
-    for places in places.values_mut().flatten() {
-        places.sort_unstable();
-        places.dedup();
+    for commit_seqs in commit_seqs.values_mut().flatten() {
+        commit_seqs.sort_unstable();
+        commit_seqs.dedup();
     }
-    places
+    commit_seqs
 }
 
-/// For each removal, in their order, the last sequence that may lie before it, and the last epoch of which somebody who was
-/// removed by then surely has the keys.
-fn known_to_removed(facts: &Facts<'_>, c: C, places: &[u64]) -> Vec<(u64, u64)> {
-    let removals = facts.rosters.roster(c).removals();
-    let epoch = |low: u64| places.partition_point(|at| *at <= low) as u64;
-    let mut known: Vec<(u64, u64)> =
-        removals.map(|removal| (removal.high, epoch(removal.low))).collect();
-    known.sort_unstable();
-    for at in 1..known.len() {
-        known[at].1 = known[at].1.max(known[at - 1].1);
+/// Returns, for each removal in seq order, the last seq that may precede it and the latest epoch
+/// whose keys a member removed by then definitely has.
+fn epochs_known_to_removed(
+    indexed: &IndexedHistory<'_>,
+    conv: ConversationRef,
+    commit_seqs: &[u64],
+) -> Vec<(u64, u64)> {
+    let removals = indexed.memberships.get(conv).removals();
+    let epoch = |low: u64| commit_seqs.partition_point(|index| *index <= low) as u64;
+    let mut removed_epochs: Vec<(u64, u64)> =
+        removals.map(|removal| (removal.seq_max, epoch(removal.seq_min))).collect();
+    removed_epochs.sort_unstable();
+    for index in 1..removed_epochs.len() {
+        removed_epochs[index].1 = removed_epochs[index].1.max(removed_epochs[index - 1].1);
     }
-    known
+    removed_epochs
 }

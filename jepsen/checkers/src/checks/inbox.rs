@@ -1,136 +1,147 @@
-//! P18, the inbox: read back at the end, a user's list holds the conversations that the logs imply, each with its
-//! last sequence and with as many unread messages as the user has not read.
+//! Checks each user's final conversation list (inbox) against the conversation logs: it has the
+//! right conversations, each with the right last seq and unread count.
 
-use super::{Check, Facts};
-use crate::fast::{Map, Set};
-use crate::history::{C, F, History, InboxLine, Kind, Op, U};
-use crate::ledger::{Ledger, Rosters};
+use super::{Checker, IndexedHistory};
+use crate::history::{ConversationRef, History, InboxEntry, Op, OpKind, OpValue, UserRef};
+use crate::indexes::{Memberships, ObservedLogs};
+use crate::int_map::{IntMap, IntSet};
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Inboxes agree with the conversations.
-pub(super) struct Inbox;
+pub(super) struct InboxChecker;
 
-impl Check for Inbox {
+impl Checker for InboxChecker {
     fn name(&self) -> &'static str {
         "inbox"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
-        let ledger = &facts.ledger;
-        let mut lists = Lists {
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
+        let logs = &indexed.logs;
+        let mut state = InboxState {
             history,
-            rosters: &facts.rosters,
-            due: Map::default(),
-            reads: reads(history),
-            complete: complete(history),
-            ledger,
+            memberships: &indexed.memberships,
+            expected: IntMap::default(),
+            read_marks: collect_read_marks(history),
+            final_seqs: collect_final_seqs(history),
+            logs,
             findings: Findings::default(),
         };
-        lists.owe();
+        state.collect_expected();
         for op in &history.ops {
-            if let F::Inbox { u, entries } = &op.f {
-                lists.list(op, *u, entries);
+            if let OpValue::Inbox { user, entries } = &op.value {
+                state.check_inbox(op, *user, entries);
             }
         }
-        lists.findings.verdict()
+        state.findings.into_verdict()
     }
 }
 
-/// Highest read mark of each user in each conversation: answered, and asked for.
-fn reads(history: &History) -> Map<(u32, u32), (u64, u64)> {
-    let mut reads = Map::<(u32, u32), (u64, u64)>::default();
+/// Returns the highest `(acknowledged, requested)` read marks by conversation and user.
+fn collect_read_marks(history: &History) -> IntMap<(u32, u32), (u64, u64)> {
+    let mut read_marks = IntMap::<(u32, u32), (u64, u64)>::default();
     for op in &history.ops {
-        if let F::Confirm { c, d, seq, read: true, .. } = op.f {
-            let marks = reads.entry((c.0, history.names.user_of(d).0)).or_default();
+        if let OpValue::Confirm { conv, device, seq, read: true, .. } = op.value {
+            let marks = read_marks.entry((conv.0, history.names.user_of(device).0)).or_default();
             match op.kind {
-                Kind::Invoke => marks.1 = marks.1.max(seq),
-                Kind::Ok => marks.0 = marks.0.max(seq),
+                OpKind::Invoke => marks.1 = marks.1.max(seq),
+                OpKind::Ok => marks.0 = marks.0.max(seq),
                 _ => {}
             }
         }
     }
-    reads
+    read_marks
 }
 
-/// The length of every conversation that was read back.
-fn complete(history: &History) -> Map<u32, u64> {
-    let mut complete = Map::default();
+/// Returns the last seq of every conversation that has a final read.
+fn collect_final_seqs(history: &History) -> IntMap<u32, u64> {
+    let mut final_seqs = IntMap::default();
     for op in &history.ops {
-        if let F::Final { c, entries, .. } = &op.f {
-            complete.insert(c.0, entries.last().map_or(0, |entry| entry.seq));
+        if let OpValue::FinalRead { conv, entries, .. } = &op.value {
+            final_seqs.insert(conv.0, entries.last().map_or(0, |entry| entry.seq));
         }
     }
-    complete
+    final_seqs
 }
 
-struct Lists<'h> {
+struct InboxState<'h> {
     history: &'h History,
-    rosters: &'h Rosters,
-    ledger: &'h Ledger,
-    /// Conversations that a user surely is a member of.
-    due: Map<u32, Vec<C>>,
-    reads: Map<(u32, u32), (u64, u64)>,
-    complete: Map<u32, u64>,
+    memberships: &'h Memberships,
+    logs: &'h ObservedLogs,
+    /// For each user, the conversations that must be in their inbox.
+    expected: IntMap<u32, Vec<ConversationRef>>,
+    read_marks: IntMap<(u32, u32), (u64, u64)>,
+    final_seqs: IntMap<u32, u64>,
     findings: Findings,
 }
 
-impl Lists<'_> {
-    fn owe(&mut self) {
-        for c in self.ledger.conversations() {
-            let roster = self.rosters.roster(c);
-            let begun = !roster.direct || self.ledger.last(c) > 0;
-            for u in roster.first.iter().flatten() {
-                if begun && roster.is_steady(*u) {
-                    self.due.entry(u.0).or_default().push(c);
+impl InboxState<'_> {
+    fn collect_expected(&mut self) {
+        for conv in self.logs.conversations() {
+            let membership = self.memberships.get(conv);
+            let has_started = !membership.direct || self.logs.last_seq(conv) > 0;
+            for user in membership.initial_members.iter().flatten() {
+                if has_started && membership.is_permanent_member(*user) {
+                    self.expected.entry(user.0).or_default().push(conv);
                 }
             }
         }
     }
 
-    fn list(&mut self, op: &Op, u: U, lines: &[InboxLine]) {
-        let listed: Set<u32> = lines.iter().map(|line| line.c.0).collect();
-        for c in self.due.get(&u.0).into_iter().flatten() {
-            self.findings.hold(listed.contains(&c.0), || {
-                Violation::new("inbox-missing: a list lacks a conversation of its user", [op.index])
-                    .at(*c, [])
+    fn check_inbox(&mut self, op: &Op, user: UserRef, entries: &[InboxEntry]) {
+        let listed: IntSet<u32> = entries.iter().map(|entry| entry.conv.0).collect();
+        for conv in self.expected.get(&user.0).into_iter().flatten() {
+            self.findings.check(listed.contains(&conv.0), || {
+                Violation::new(
+                    "inbox-missing: an inbox lacks a conversation that its user is a member of",
+                    [op.index],
+                )
+                .in_conversation(*conv, [])
             });
         }
-        for line in lines {
-            self.line(op, u, line);
+        for entry in entries {
+            self.check_entry(op, user, entry);
         }
     }
 
-    fn line(&mut self, op: &Op, u: U, line: &InboxLine) {
-        let invoked = self.history.invoked_at(op);
-        let gone = self.rosters.roster(line.c).surely_out_during(u, invoked, op.time);
-        self.findings.hold(gone.is_none(), || {
-            let what = "inbox-stranger: a list has a conversation that its user was removed from";
-            Violation::new(what, gone.map(u64::from).into_iter().chain([op.index])).at(line.c, [])
+    fn check_entry(&mut self, op: &Op, user: UserRef, entry: &InboxEntry) {
+        let invoked_at = self.history.invoked_at(op);
+        let removal =
+            self.memberships.get(entry.conv).removal_witness_during(user, invoked_at, op.time);
+        self.findings.check(removal.is_none(), || {
+            let description =
+                "inbox-non-member: an inbox lists a conversation that its user was removed from";
+            Violation::new(description, removal.map(u64::from).into_iter().chain([op.index]))
+                .in_conversation(entry.conv, [])
         });
-        let Some(&last) = self.complete.get(&line.c.0) else { return };
-        self.findings.hold(line.last == last, || {
-            let what = "inbox-last: a list has another end of a conversation than its replicas";
-            Violation::new(what, [op.index]).at(line.c, [line.last, last])
+        let Some(&last) = self.final_seqs.get(&entry.conv.0) else { return };
+        self.findings.check(entry.last_seq == last, || {
+            let description =
+                "inbox-last: an inbox and the replicas disagree on a conversation's last seq";
+            Violation::new(description, [op.index])
+                .in_conversation(entry.conv, [entry.last_seq, last])
         });
-        if self.rosters.roster(line.c).is_steady(u) {
-            self.unread(op, u, line);
+        if self.memberships.get(entry.conv).is_permanent_member(user) {
+            self.check_unread(op, user, entry);
         }
     }
 
-    fn unread(&mut self, op: &Op, u: U, line: &InboxLine) {
-        let (answered, asked) = self.reads.get(&(line.c.0, u.0)).copied().unwrap_or_default();
-        let foreign = |mark: u64| {
-            let others = self.ledger.slots(line.c).filter(|slot| slot.entry.seq > mark);
-            others.filter(|slot| self.history.names.user_of(slot.entry.from) != u).count() as u64
+    fn check_unread(&mut self, op: &Op, user: UserRef, entry: &InboxEntry) {
+        let (acknowledged, requested) =
+            self.read_marks.get(&(entry.conv.0, user.0)).copied().unwrap_or_default();
+        let count_unread = |mark: u64| {
+            let others = self.logs.entries(entry.conv).filter(|observed| observed.entry.seq > mark);
+            others
+                .filter(|observed| self.history.names.user_of(observed.entry.from) != user)
+                .count() as u64
         };
-        let (least, most) = (foreign(asked), foreign(answered));
-        self.findings.hold((least..=most).contains(&line.unread), || {
-            let what = format!(
-                "inbox-unread: {} unread are told where {least} to {most} are",
-                line.unread
+        let (min_unread, max_unread) = (count_unread(requested), count_unread(acknowledged));
+        self.findings.check((min_unread..=max_unread).contains(&entry.unread), || {
+            let description = format!(
+                "inbox-unread: the inbox reports {} unread messages, expected {min_unread} to \
+                 {max_unread}",
+                entry.unread
             );
-            Violation::new(what, [op.index]).at(line.c, [line.last])
+            Violation::new(description, [op.index]).in_conversation(entry.conv, [entry.last_seq])
         });
     }
 }

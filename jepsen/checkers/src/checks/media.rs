@@ -1,57 +1,58 @@
-//! P13, assets are durable at their acknowledgement: later the same bytes come or it is said that they are gone,
-//! never others, never a part; and no message refers to what was never stored.
+//! Checks that acknowledged assets are durable: a later fetch returns exactly the uploaded bytes or
+//! reports the asset as gone. Also checks that no message references an asset that was never
+//! acknowledged.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::{F, Kind};
+use super::{Checker, IndexedHistory};
+use crate::history::{OpKind, OpValue};
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Stored bytes stay.
-pub(super) struct Media;
+pub(super) struct MediaChecker;
 
-impl Check for Media {
+impl Checker for MediaChecker {
     fn name(&self) -> &'static str {
         "media"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
-        let mut stored = Map::<u32, (u64, u64)>::default();
+        let mut stored = IntMap::<u32, (u64, u64)>::default();
         for op in &history.ops {
-            if let F::Upload { asset, h } = op.f
-                && op.kind == Kind::Ok
+            if let OpValue::Upload { asset, hash } = op.value
+                && op.kind == OpKind::Ok
             {
-                stored.insert(asset, (h, op.index));
+                stored.insert(asset, (hash, op.index));
             }
         }
         for op in &history.ops {
-            match op.f {
-                F::Fetch { asset, h, gone, last } => {
-                    let Some(&(hash, by)) = stored.get(&asset) else { continue };
-                    let other = op.kind == Kind::Ok && !gone && h != hash;
-                    findings.hold(!other, || {
+            match op.value {
+                OpValue::Fetch { asset, hash, gone, is_final } => {
+                    let Some(&(uploaded_hash, upload_op)) = stored.get(&asset) else { continue };
+                    let differs = op.kind == OpKind::Ok && !gone && hash != uploaded_hash;
+                    findings.check(!differs, || {
                         Violation::new(
-                            "other-bytes: an asset is not what was stored",
-                            [by, op.index],
+                            "other-bytes: a fetched asset differs from what was uploaded",
+                            [upload_op, op.index],
                         )
                     });
-                    let lost = last && op.kind == Kind::Fail && !gone && by < op.index;
-                    findings.hold(!lost, || {
+                    let lost = is_final && op.kind == OpKind::Fail && !gone && upload_op < op.index;
+                    findings.check(!lost, || {
                         Violation::new(
-                            "lost-asset: an acknowledged asset cannot be read",
-                            [by, op.index],
+                            "lost-asset: an acknowledged asset cannot be fetched",
+                            [upload_op, op.index],
                         )
                     });
                 }
-                F::Mention { c, seq, asset } => findings.hold(stored.contains_key(&asset), || {
-                    let what =
-                        "dangling: a stored message refers to an asset that was never acknowledged";
-                    Violation::new(what, [op.index]).at(c, [seq])
+                OpValue::AssetReference { conv, seq, asset } => findings.check(stored.contains_key(&asset), || {
+                    let description =
+                        "dangling: a stored message references an asset that was never \
+                         acknowledged";
+                    Violation::new(description, [op.index]).in_conversation(conv, [seq])
                 }),
                 _ => {}
             }
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }

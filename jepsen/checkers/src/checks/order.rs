@@ -1,94 +1,106 @@
-//! P1, appends and strong reads are linearizable. The sequence is the witness of the order, so nothing is searched:
-//! whatever began after a sequence was known to anybody lies behind it, and a strong read that began then shows it.
+//! Checks that sends and linearizable reads are linearizable.
+//!
+//! Seqs give the linearization order, so no search is needed. A send invoked after any client has
+//! observed a seq must get a higher seq, and a linearizable read invoked then must include that
+//! seq.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::{C, Entry, F, Kind, Level, Op};
-use crate::ledger::{Attempts, Seen};
+use super::{Checker, IndexedHistory};
+use crate::history::{ConversationRef, MessageEntry, Op, OpKind, OpValue, ReadLevel};
+use crate::indexes::{KnownSeqs, SendAttempts};
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Real time and the order of sequences agree.
-pub(super) struct Order;
+pub(super) struct OrderChecker;
 
-impl Check for Order {
+impl Checker for OrderChecker {
     fn name(&self) -> &'static str {
         "order"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
         let mut findings = Findings::default();
-        let attempts = &facts.attempts;
-        let ledger = &facts.ledger;
-        for c in ledger.conversations() {
-            for slot in ledger.slots(c) {
-                placed_after_what_was_known(&mut findings, attempts, c, (&slot.entry, slot.op));
+        let attempts = &indexed.attempts;
+        let logs = &indexed.logs;
+        for conv in logs.conversations() {
+            for observed in logs.entries(conv) {
+                check_send_order(&mut findings, attempts, conv, (&observed.entry, observed.op));
             }
         }
-        reads(&mut findings, facts);
-        findings.verdict()
+        check_reads(&mut findings, indexed);
+        findings.into_verdict()
     }
 }
 
-fn placed_after_what_was_known(
+fn check_send_order(
     findings: &mut Findings,
-    attempts: &Attempts,
-    c: C,
-    (entry, op): (&Entry, u32),
+    attempts: &SendAttempts,
+    conv: ConversationRef,
+    (entry, op): (&MessageEntry, u32),
 ) {
-    let Some((_, attempt)) = attempts.behind(c, entry) else { return };
-    let (floor, witness) = attempt.floor;
-    findings.hold(entry.seq > floor, || {
-        let what = "reorder: a message asked for after a place was known lies before it";
-        Violation::new(what, [u64::from(witness), u64::from(attempt.op), u64::from(op)])
-            .at(c, [floor, entry.seq])
+    let Some((_, attempt)) = attempts.for_entry(conv, entry) else { return };
+    let (floor, witness) = attempt.known_before;
+    findings.check(entry.seq > floor, || {
+        let description =
+            "reorder: a message precedes a seq that was observed before the message was sent";
+        Violation::new(description, [u64::from(witness), u64::from(attempt.op), u64::from(op)])
+            .in_conversation(conv, [floor, entry.seq])
     });
 }
 
-fn reads(findings: &mut Findings, facts: &Facts<'_>) {
-    let history = facts.history;
-    let mut seen = Seen::new(history);
-    let mut open = Map::<u32, (u64, u32)>::default();
+fn check_reads(findings: &mut Findings, indexed: &IndexedHistory<'_>) {
+    let history = indexed.history;
+    let mut known_seqs = KnownSeqs::new(history);
+    let mut pending_reads = IntMap::<u32, (u64, u32)>::default();
     for op in &history.ops {
-        if let F::Read { c, level: Level::Linearizable, .. } = &op.f {
+        if let OpValue::Read { conv, level: ReadLevel::Linearizable, .. } = &op.value {
             match op.kind {
-                Kind::Invoke => {
-                    open.insert(op.process, seen.before(*c, op.time));
+                OpKind::Invoke => {
+                    pending_reads.insert(op.process, known_seqs.before(*conv, op.time));
                 }
                 _ => {
-                    let floor = open.remove(&op.process);
-                    read(findings, facts, op, floor.filter(|_| op.kind == Kind::Ok));
+                    let floor = pending_reads.remove(&op.process);
+                    check_read(findings, indexed, op, floor.filter(|_| op.kind == OpKind::Ok));
                 }
             }
         }
-        seen.learn(op);
+        known_seqs.observe(op);
     }
 }
 
-fn read(findings: &mut Findings, facts: &Facts<'_>, op: &Op, floor: Option<(u64, u32)>) {
-    let F::Read { c, d, after, entries, head, .. } = &op.f else { return };
-    if op.kind != Kind::Ok {
+fn check_read(
+    findings: &mut Findings,
+    indexed: &IndexedHistory<'_>,
+    op: &Op,
+    floor: Option<(u64, u32)>,
+) {
+    let OpValue::Read { conv, device, after, entries, head, .. } = &op.value else { return };
+    if op.kind != OpKind::Ok {
         return;
     }
     if let (Some((floor, witness)), Some(head)) = (floor, head) {
-        findings.hold(*head >= floor, || {
-            let what = "stale-read: a strong read does not know what was known before it began";
-            Violation::new(what, [u64::from(witness), op.index]).at(*c, [floor, *head])
+        findings.check(*head >= floor, || {
+            let description = "stale-read: a linearizable read misses a seq that was observed before it was \
+                 invoked";
+            Violation::new(description, [u64::from(witness), op.index]).in_conversation(*conv, [floor, *head])
         });
     }
-    // Whoever came later, or came back, is shown nothing of what was before.
-    let user = facts.history.names.user_of(*d);
-    let is_shown_all = facts.rosters.roster(*c).changes_of(user).is_empty();
-    if let (Some((floor, witness)), true) = (floor, entries.is_empty() && is_shown_all) {
-        findings.hold(*after >= floor, || {
-            let what = "stale-read: a strong read finds nothing where something was known";
-            Violation::new(what, [u64::from(witness), op.index]).at(*c, [*after, floor])
+    // A user who joined late or rejoined does not see earlier messages.
+    let user = indexed.history.names.user_of(*device);
+    let sees_full_history = indexed.memberships.get(*conv).changes_of(user).is_empty();
+    if let (Some((floor, witness)), true) = (floor, entries.is_empty() && sees_full_history) {
+        findings.check(*after >= floor, || {
+            let description = "stale-read: a linearizable read is empty although later messages had been \
+                 observed";
+            Violation::new(description, [u64::from(witness), op.index]).in_conversation(*conv, [*after, floor])
         });
     }
     for entry in entries {
-        let Some((_, attempt)) = facts.attempts.behind(*c, entry) else { continue };
-        findings.hold(attempt.invoked <= op.time, || {
-            let what = "future-read: a read shows what was asked for after it ended";
-            Violation::new(what, [op.index, u64::from(attempt.op)]).at(*c, [entry.seq])
+        let Some((_, attempt)) = indexed.attempts.for_entry(*conv, entry) else { continue };
+        findings.check(attempt.invoked_at <= op.time, || {
+            let description =
+                "future-read: a read returned a message that was sent after the read completed";
+            Violation::new(description, [op.index, u64::from(attempt.op)])
+                .in_conversation(*conv, [entry.seq])
         });
     }
 }

@@ -1,134 +1,169 @@
-//! P5, one history: sequences are dense, and any two observers agree on every place, on its chain and on the end.
+//! Checks that all observers see prefixes of one log per conversation: seqs have no gaps, any two
+//! observations of a seq agree on the message and the hash chain, and all replicas end at the same
+//! seq.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::{C, Entry, F, History, Kind, Op};
-use crate::ledger::{Ledger, observations, same};
+use super::{Checker, IndexedHistory};
+use crate::history::{ConversationRef, History, MessageEntry, Op, OpKind, OpValue};
+use crate::indexes::{ObservedLogs, is_same_message, observations};
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// All observers saw the same conversation.
-pub(super) struct Prefix;
+pub(super) struct PrefixChecker;
 
-impl Check for Prefix {
+impl Checker for PrefixChecker {
     fn name(&self) -> &'static str {
         "prefix"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
-        let ledger = &facts.ledger;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
+        let logs = &indexed.logs;
         let mut findings = Findings::default();
-        for (c, seq, op) in &ledger.beyond {
-            findings.hold(false, || {
-                Violation::new("hole: a sequence far beyond everything stored", [u64::from(*op)])
-                    .at(*c, [*seq])
+        for (conv, seq, op) in &logs.out_of_range {
+            findings.check(false, || {
+                Violation::new(
+                    "hole: an observed seq is 0 or far beyond all stored messages",
+                    [u64::from(*op)],
+                )
+                .in_conversation(*conv, [*seq])
             });
         }
-        let late = late_readers(history);
-        let mut ends = Map::<u32, (u64, u64, u32)>::default();
+        let late = late_joiners(history);
+        let mut ends = IntMap::<u32, (u64, u64, u32)>::default();
         for op in &history.ops {
-            for (c, entry) in observations(op) {
-                agree(&mut findings, ledger, op, c, &entry);
+            for (conv, entry) in observations(op) {
+                check_agreement(&mut findings, logs, op, conv, &entry);
             }
-            match &op.f {
-                F::Read { c, d, after, entries, .. } if op.kind == Kind::Ok => {
-                    let user = history.names.user_of(*d);
-                    let exact = !late.contains(&(c.0, user.0));
-                    dense(&mut findings, op, *c, *after, (entries, exact));
+            match &op.value {
+                OpValue::Read { conv, device, after, entries, .. } if op.kind == OpKind::Ok => {
+                    let user = history.names.user_of(*device);
+                    let exact = !late.contains(&(conv.0, user.0));
+                    check_contiguous(&mut findings, op, *conv, *after, (entries, exact));
                 }
-                F::Final { c, entries, chain, .. } => {
-                    dense(&mut findings, op, *c, 0, (entries, true));
-                    same_end(&mut findings, &mut ends, op, (*c, entries.len() as u64, *chain));
+                OpValue::FinalRead { conv, entries, chain, .. } => {
+                    check_contiguous(&mut findings, op, *conv, 0, (entries, true));
+                    check_same_end(
+                        &mut findings,
+                        &mut ends,
+                        op,
+                        (*conv, entries.len() as u64, *chain),
+                    );
                 }
                 _ => {}
             }
         }
-        for c in ledger.conversations() {
-            complete(&mut findings, ledger, &ends, c);
+        for conv in logs.conversations() {
+            check_none_vanished(&mut findings, logs, &ends, conv);
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }
 
-/// Users who joined a conversation later and may not see its beginning.
-fn late_readers(history: &History) -> crate::fast::Set<(u32, u32)> {
-    let mut late = crate::fast::Set::default();
+/// Returns the `(conversation, user)` pairs of users who were added after creation and may not see
+/// the first messages.
+fn late_joiners(history: &History) -> crate::int_map::IntSet<(u32, u32)> {
+    let mut late = crate::int_map::IntSet::default();
     for op in &history.ops {
-        if let F::Members { c, add, .. } = &op.f {
-            late.extend(add.iter().map(|u| (c.0, u.0)));
+        if let OpValue::ChangeMembers { conv, add, .. } = &op.value {
+            late.extend(add.iter().map(|user| (conv.0, user.0)));
         }
     }
     late
 }
 
-fn agree(findings: &mut Findings, ledger: &Ledger, op: &Op, c: C, entry: &Entry) {
-    let Some(slot) = ledger.at(c, entry.seq) else { return };
-    let ops = [u64::from(slot.op), op.index];
-    findings.hold(same(&slot.entry, entry), || {
-        Violation::new("divergence: two observers saw different messages at one place", ops)
-            .at(c, [entry.seq])
+fn check_agreement(
+    findings: &mut Findings,
+    logs: &ObservedLogs,
+    op: &Op,
+    conv: ConversationRef,
+    entry: &MessageEntry,
+) {
+    let Some(observed) = logs.get(conv, entry.seq) else { return };
+    let ops = [u64::from(observed.op), op.index];
+    findings.check(is_same_message(&observed.entry, entry), || {
+        Violation::new("divergence: two observers saw different messages at the same seq", ops)
+            .in_conversation(conv, [entry.seq])
     });
-    let chains = (slot.entry.chain, entry.chain);
-    if chains.0 != 0 && chains.1 != 0 && chains.0 != chains.1 && same(&slot.entry, entry) {
-        findings.violate(|| {
-            Violation::new("chain-divergence: the same place has two chains", ops)
-                .at(c, [entry.seq])
+    let chains = (observed.entry.chain, entry.chain);
+    if chains.0 != 0
+        && chains.1 != 0
+        && chains.0 != chains.1
+        && is_same_message(&observed.entry, entry)
+    {
+        findings.report(|| {
+            Violation::new(
+                "chain-divergence: the same seq was observed with two different chain hashes",
+                ops,
+            )
+            .in_conversation(conv, [entry.seq])
         });
     }
 }
 
-fn dense(findings: &mut Findings, op: &Op, c: C, after: u64, (entries, exact): (&[Entry], bool)) {
+fn check_contiguous(
+    findings: &mut Findings,
+    op: &Op,
+    conv: ConversationRef,
+    after: u64,
+    (entries, exact): (&[MessageEntry], bool),
+) {
     let Some(first) = entries.first() else { return };
-    let begins = if exact { first.seq == after + 1 } else { first.seq > after };
-    findings.hold(begins, || {
-        let what = "hole: a page does not begin after the place it was asked for";
-        Violation::new(what, [op.index]).at(c, [after, first.seq])
+    let starts_correctly = if exact { first.seq == after + 1 } else { first.seq > after };
+    findings.check(starts_correctly, || {
+        let description = "hole: a page does not start right after the requested seq";
+        Violation::new(description, [op.index]).in_conversation(conv, [after, first.seq])
     });
     for pair in entries.windows(2) {
-        let (one, next) = (pair[0].seq, pair[1].seq);
-        findings.hold(next == one + 1, || {
-            let what = if next > one {
-                "hole: a page leaves out a place"
+        let (previous, next) = (pair[0].seq, pair[1].seq);
+        findings.check(next == previous + 1, || {
+            let description = if next > previous {
+                "hole: a page skips a seq"
             } else {
-                "reorder: a page goes back"
+                "reorder: the seqs of a page are not ascending"
             };
-            Violation::new(what, [op.index]).at(c, [one, next])
+            Violation::new(description, [op.index]).in_conversation(conv, [previous, next])
         });
-        let still = pair[0].chain != 0 && pair[0].chain == pair[1].chain;
-        findings.hold(!still, || {
-            let what = "chain-still: the chain does not cover a message";
-            Violation::new(what, [op.index]).at(c, [one, next])
+        let chain_unchanged = pair[0].chain != 0 && pair[0].chain == pair[1].chain;
+        findings.check(!chain_unchanged, || {
+            let description = "chain-unchanged: two consecutive messages have the same chain hash";
+            Violation::new(description, [op.index]).in_conversation(conv, [previous, next])
         });
     }
 }
 
-fn same_end(
+fn check_same_end(
     findings: &mut Findings,
-    ends: &mut Map<u32, (u64, u64, u32)>,
+    ends: &mut IntMap<u32, (u64, u64, u32)>,
     op: &Op,
-    (c, last, chain): (C, u64, u64),
+    (conv, last, chain): (ConversationRef, u64, u64),
 ) {
     let (first_last, first_chain, first) =
-        *ends.entry(c.0).or_insert((last, chain, op.index as u32));
+        *ends.entry(conv.0).or_insert((last, chain, op.index as u32));
     let ops = [u64::from(first), op.index];
-    findings.hold(first_last == last, || {
-        Violation::new("replicas-differ: two replicas end at different places", ops)
-            .at(c, [first_last, last])
+    findings.check(first_last == last, || {
+        Violation::new("replicas-differ: two replicas end at different seqs", ops)
+            .in_conversation(conv, [first_last, last])
     });
-    let known = first_chain != 0 && chain != 0 && first_last == last;
-    findings.hold(!known || first_chain == chain, || {
-        Violation::new("chain-divergence: two replicas have different chains", ops).at(c, [last])
+    let comparable = first_chain != 0 && chain != 0 && first_last == last;
+    findings.check(!comparable || first_chain == chain, || {
+        Violation::new("chain-divergence: two replicas end with different chain hashes", ops)
+            .in_conversation(conv, [last])
     });
 }
 
-/// With a read-back, nothing that anybody saw lies beyond the end of it.
-fn complete(findings: &mut Findings, ledger: &Ledger, ends: &Map<u32, (u64, u64, u32)>, c: C) {
-    let Some((last, _, op)) = ends.get(&c.0) else { return };
-    for slot in ledger.slots(c).skip_while(|slot| slot.entry.seq <= *last) {
-        let ops = [u64::from(slot.op), u64::from(*op)];
-        findings.hold(false, || {
-            Violation::new("vanished: somebody saw a message that no replica has", ops)
-                .at(c, [slot.entry.seq])
+/// Checks that no observed message lies beyond the end of the conversation's final read.
+fn check_none_vanished(
+    findings: &mut Findings,
+    logs: &ObservedLogs,
+    ends: &IntMap<u32, (u64, u64, u32)>,
+    conv: ConversationRef,
+) {
+    let Some((last, _, op)) = ends.get(&conv.0) else { return };
+    for observed in logs.entries(conv).skip_while(|observed| observed.entry.seq <= *last) {
+        let ops = [u64::from(observed.op), u64::from(*op)];
+        findings.check(false, || {
+            Violation::new("vanished: an observed message is missing from the final read", ops)
+                .in_conversation(conv, [observed.entry.seq])
         });
     }
 }

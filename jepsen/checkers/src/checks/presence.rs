@@ -1,69 +1,79 @@
-//! P12, presence is eventual: what has been so for long enough, everybody who asks is told. Nothing is said of
-//! moments soon after a change, of the user's links or of the faults, and of those in which a fault is in place: whoever is
-//! linked to a node that nobody hears is there for nobody.
+//! Checks that presence is eventually consistent: once a user's state has been stable for long
+//! enough, every presence query reports it.
+//!
+//! Queries are not checked shortly after a change in the user's connections or in the faults, nor
+//! while a fault is active: a user connected to an unreachable node appears offline.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::{F, Phase};
+use super::{Checker, IndexedHistory};
+use crate::history::{FaultPhase, OpValue};
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Stable presence is seen.
-pub(super) struct Presence {
-    /// Nanoseconds after which a change counts as stable.
+pub(super) struct PresenceChecker {
+    /// Nanoseconds without a change after which presence must have converged.
     pub(super) stable_ns: u64,
 }
 
-/// A user's links.
+/// A user's number of open connections, with the time and op index of its last change.
 #[derive(Clone, Copy, Debug, Default)]
-struct Links {
-    live: u32,
-    changed: u64,
+struct UserConnections {
+    open: u32,
+    changed_at: u64,
     op: u64,
 }
 
-impl Check for Presence {
+impl Checker for PresenceChecker {
     fn name(&self) -> &'static str {
         "presence"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
-        let mut users = Map::<u32, Links>::default();
-        let mut calm_since = 0;
-        let mut in_place = Map::<&str, u32>::default();
+        let mut users = IntMap::<u32, UserConnections>::default();
+        let mut last_fault_at = 0;
+        let mut active_faults = IntMap::<&str, u32>::default();
         for op in &history.ops {
-            match op.f {
-                F::Connect { d, .. } | F::Disconnect { d, .. } => {
-                    let links = users.entry(history.names.user_of(d).0).or_default();
-                    let comes = matches!(op.f, F::Connect { .. });
-                    links.live = if comes { links.live + 1 } else { links.live.saturating_sub(1) };
-                    (links.changed, links.op) = (op.time, op.index);
+            match op.value {
+                OpValue::Connect { device, .. } | OpValue::Disconnect { device, .. } => {
+                    let connections = users.entry(history.names.user_of(device).0).or_default();
+                    let is_connect = matches!(op.value, OpValue::Connect { .. });
+                    connections.open = if is_connect {
+                        connections.open + 1
+                    } else {
+                        connections.open.saturating_sub(1)
+                    };
+                    (connections.changed_at, connections.op) = (op.time, op.index);
                 }
-                F::Fault { ref name, phase, .. } => {
-                    calm_since = op.time;
-                    let count = in_place.entry(name).or_default();
+                OpValue::Fault { ref name, phase, .. } => {
+                    last_fault_at = op.time;
+                    let count = active_faults.entry(name).or_default();
                     match phase {
-                        Phase::Install => *count += 1,
-                        Phase::Skipped | Phase::Healed => *count = count.saturating_sub(1),
-                        Phase::Installed | Phase::Heal => {}
+                        FaultPhase::Install => *count += 1,
+                        FaultPhase::Skipped | FaultPhase::Healed => {
+                            *count = count.saturating_sub(1)
+                        }
+                        FaultPhase::Installed | FaultPhase::Heal => {}
                     }
                 }
-                F::Presence { u, online, .. } if in_place.values().all(|count| *count == 0) => {
-                    let Some(links) = users.get(&u.0) else { continue };
-                    let since = links.changed.max(calm_since);
+                OpValue::Presence { user, online, .. }
+                    if active_faults.values().all(|count| *count == 0) =>
+                {
+                    let Some(connections) = users.get(&user.0) else { continue };
+                    let since = connections.changed_at.max(last_fault_at);
                     if op.time.saturating_sub(since) > self.stable_ns {
-                        findings.hold(online == (links.live > 0), || {
-                            let what =
-                                "stale-presence: what was stable for long is not what was told";
-                            Violation::new(what, [links.op, op.index])
+                        findings.check(online == (connections.open > 0), || {
+                            let description =
+                                "stale-presence: the reported presence is wrong long after \
+                                 the user's last change";
+                            Violation::new(description, [connections.op, op.index])
                         });
                     }
                 }
                 _ => {}
             }
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }
 
@@ -73,23 +83,27 @@ mod tests {
     use crate::history::Recorder;
     use crate::verdict::Outcome;
 
-    fn told_offline(heals: bool) -> Outcome {
-        let tape = Recorder::new();
-        let (d, u) = (tape.device("alice", "1"), tape.user("alice"));
-        tape.saw(1, 1, F::Connect { d, link: 1 });
-        tape.fault(2, "isolate", "", Phase::Install, true);
-        tape.fault(3, "isolate", "", Phase::Installed, true);
+    fn outcome_when_reported_offline(heals: bool) -> Outcome {
+        let recorder = Recorder::new();
+        let (device, user) = (recorder.device("alice", "1"), recorder.user("alice"));
+        recorder.record_observation(1, 1, OpValue::Connect { device, connection: 1 });
+        recorder.record_fault(2, "isolate", "", FaultPhase::Install, true);
+        recorder.record_fault(3, "isolate", "", FaultPhase::Installed, true);
         if heals {
-            tape.fault(4, "isolate", "", Phase::Heal, true);
-            tape.fault(5, "isolate", "", Phase::Healed, true);
+            recorder.record_fault(4, "isolate", "", FaultPhase::Heal, true);
+            recorder.record_fault(5, "isolate", "", FaultPhase::Healed, true);
         }
-        tape.saw(100, 2, F::Presence { observer: d, u, online: false });
-        Presence { stable_ns: 50 }.check(&tape.finish()).outcome()
+        recorder.record_observation(
+            100,
+            2,
+            OpValue::Presence { observer: device, user, online: false },
+        );
+        PresenceChecker { stable_ns: 50 }.check(&recorder.finish()).outcome()
     }
 
     #[test]
-    fn who_is_there_and_told_to_be_away_is_wronged_unless_a_fault_is_in_place() {
-        assert_eq!(told_offline(true), Outcome::Violated);
-        assert_ne!(told_offline(false), Outcome::Violated);
+    fn online_user_reported_offline_is_violation_unless_fault_is_active() {
+        assert_eq!(outcome_when_reported_offline(true), Outcome::Violated);
+        assert_ne!(outcome_when_reported_offline(false), Outcome::Violated);
     }
 }

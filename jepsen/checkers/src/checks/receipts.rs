@@ -1,60 +1,63 @@
-//! P9, receipts: marks of delivered and read only rise, read implies delivered, nobody is told of a receipt that no
-//! device gave, and in the end a device's cursor is what it confirmed and senders were told of what all others did.
+//! Checks delivery and read receipts.
+//!
+//! - Delivered and read marks never decrease, and read implies delivered.
+//! - A sender is never shown a receipt that was not given.
+//! - At the end, a device's cursor matches what it confirmed, and senders have been notified of
+//!   what all other members confirmed.
 
-use super::{Check, Facts};
-use crate::fast::{Map, Set};
-use crate::history::{C, D, F, History, Kind, Op, U};
-use crate::ledger::{Ledger, Rosters};
+use super::{Checker, IndexedHistory};
+use crate::history::{ConversationRef, DeviceRef, History, Op, OpKind, OpValue, UserRef};
+use crate::indexes::{Memberships, ObservedLogs};
+use crate::int_map::{IntMap, IntSet};
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// Receipts never go back, are never invented and reach the sender.
-pub(super) struct Receipts {
-    /// Nanoseconds after which whoever has a link was told.
+pub(super) struct ReceiptsChecker {
+    /// Nanoseconds within which a receipt must reach a connected sender.
     pub(super) stable_ns: u64,
 }
 
-impl Check for Receipts {
+impl Checker for ReceiptsChecker {
     fn name(&self) -> &'static str {
         "receipts"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
-        let ledger = &facts.ledger;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
+        let logs = &indexed.logs;
         let end = history.ops.last().map_or(0, |op| op.time);
-        let mut books = Books {
+        let mut state = ReceiptState {
             history,
-            rosters: &facts.rosters,
-            ledger,
-            newcomers: newcomers(history),
-            stable: end.saturating_sub(self.stable_ns),
-            links: Map::default(),
-            waited: Set::default(),
-            settled: Map::default(),
-            asked: Map::default(),
-            answered: Map::default(),
-            of_user: Map::default(),
-            told: Map::default(),
-            cursors: Map::default(),
+            memberships: &indexed.memberships,
+            logs,
+            newest_device_at: newest_device_times(history),
+            stable_before: end.saturating_sub(self.stable_ns),
+            connections: IntMap::default(),
+            caught_up: IntSet::default(),
+            stably_acked: IntMap::default(),
+            requested: IntMap::default(),
+            acked: IntMap::default(),
+            requested_by_user: IntMap::default(),
+            notified: IntMap::default(),
+            cursors: IntMap::default(),
             findings: Findings::default(),
         };
-        history.ops.iter().for_each(|op| books.step(op));
-        books.finish();
-        books.findings.verdict()
+        history.ops.iter().for_each(|op| state.observe(op));
+        state.finish();
+        state.findings.into_verdict()
     }
 }
 
-/// Delivered and read, with the operations that say so.
+/// Delivered and read marks, each with the index of the op that set it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Marks {
+struct ReceiptMarks {
     delivered: u64,
     read: u64,
     delivered_op: u32,
     read_op: u32,
 }
 
-impl Marks {
-    fn rise(&mut self, seq: u64, read: bool, op: u32) {
+impl ReceiptMarks {
+    fn advance(&mut self, seq: u64, read: bool, op: u32) {
         if seq > self.delivered {
             (self.delivered, self.delivered_op) = (seq, op);
         }
@@ -64,243 +67,323 @@ impl Marks {
     }
 }
 
-struct Books<'h> {
+struct ReceiptState<'h> {
     history: &'h History,
-    rosters: &'h Rosters,
-    ledger: &'h Ledger,
-    /// For each user the devices, each with the time of its first link.
-    newcomers: Map<u32, u64>,
-    /// What was so before this time, and is so at the end, everybody was told.
-    stable: u64,
-    /// For each user the devices, each with its live links and the time when they last changed.
-    links: Map<u32, Vec<(D, u32, u64)>>,
-    /// Devices that waited for everything at the end. A run in which a majority was lost has none.
-    waited: Set<u32>,
-    /// Highest confirmation that was answered before that time, by conversation and device.
-    settled: Map<(u32, u32), Marks>,
-    /// Highest confirmation asked for and answered, by conversation and device.
-    asked: Map<(u32, u32), Marks>,
-    answered: Map<(u32, u32), Marks>,
-    /// Highest confirmation asked for, by conversation and user.
-    of_user: Map<(u32, u32), Marks>,
-    /// What a sender was told, by conversation and device.
-    told: Map<(u32, u32), Marks>,
-    /// Where a cursor was said to be, by conversation, device and observing process.
-    cursors: Map<(u32, u32, u32), Marks>,
+    memberships: &'h Memberships,
+    logs: &'h ObservedLogs,
+    /// For each user, the time at which their newest device first connected.
+    newest_device_at: IntMap<u32, u64>,
+    /// Confirmations acknowledged before this time must have reached the senders by the end.
+    stable_before: u64,
+    /// For each user, `(device, open connections, time of the last change)`.
+    connections: IntMap<u32, Vec<(DeviceRef, u32, u64)>>,
+    /// Devices that finally caught up. Empty if the run lost a majority for good.
+    caught_up: IntSet<u32>,
+    /// Highest confirmation acknowledged before `stable_before`, by conversation and device.
+    stably_acked: IntMap<(u32, u32), ReceiptMarks>,
+    /// Highest confirmation invoked (`requested`) and acknowledged (`acked`), by conversation and
+    /// device.
+    requested: IntMap<(u32, u32), ReceiptMarks>,
+    acked: IntMap<(u32, u32), ReceiptMarks>,
+    /// Highest confirmation invoked, by conversation and user.
+    requested_by_user: IntMap<(u32, u32), ReceiptMarks>,
+    /// Receipts that a sender was notified of, by conversation and device.
+    notified: IntMap<(u32, u32), ReceiptMarks>,
+    /// Reported cursors, by conversation, device and observing process.
+    cursors: IntMap<(u32, u32, u32), ReceiptMarks>,
     findings: Findings,
 }
 
-/// When the latest device of each user had its first link.
-fn newcomers(history: &History) -> Map<u32, u64> {
-    let mut first = Map::<u32, u64>::default();
+/// Returns, for each user, the time at which their newest device first connected.
+fn newest_device_times(history: &History) -> IntMap<u32, u64> {
+    let mut first = IntMap::<u32, u64>::default();
     for op in &history.ops {
-        if let F::Connect { d, .. } = op.f {
-            first.entry(d.0).or_insert(op.time);
+        if let OpValue::Connect { device, .. } = op.value {
+            first.entry(device.0).or_insert(op.time);
         }
     }
-    let mut latest = Map::<u32, u64>::default();
-    for (d, time) in first {
-        let mark = latest.entry(history.names.user_of(D(d)).0).or_insert(time);
+    let mut latest = IntMap::<u32, u64>::default();
+    for (device, time) in first {
+        let mark = latest.entry(history.names.user_of(DeviceRef(device)).0).or_insert(time);
         *mark = time.max(*mark);
     }
     latest
 }
 
-impl Books<'_> {
-    fn step(&mut self, op: &Op) {
-        match op.f {
-            F::Confirm { c, d, seq, read, .. } => self.confirm(op, (c, d), seq, read),
-            F::Status { c, d, seq, delivered, read } => {
-                self.status(op, (c, d), seq, (delivered, read));
+impl ReceiptState<'_> {
+    fn observe(&mut self, op: &Op) {
+        match op.value {
+            OpValue::Confirm { conv, device, seq, read, .. } => {
+                self.on_confirm(op, (conv, device), seq, read)
             }
-            F::Cursor { c, d, delivered, read, last } => {
-                self.cursor(op, (c, d), (delivered, read), last)
+            OpValue::Status { conv, device, seq, delivered, read } => {
+                self.check_status(op, (conv, device), seq, (delivered, read));
             }
-            F::Connect { d, .. } => self.link(d, op.time, |live| live + 1),
-            F::Disconnect { d, .. } => self.link(d, op.time, |live| live.saturating_sub(1)),
-            F::CaughtUp { d, last: true, .. } => {
-                self.waited.insert(d.0);
+            OpValue::Cursor { conv, device, delivered, read, is_final } => {
+                self.check_cursor(op, (conv, device), (delivered, read), is_final)
+            }
+            OpValue::Connect { device, .. } => {
+                self.update_connections(device, op.time, |open| open + 1)
+            }
+            OpValue::Disconnect { device, .. } => {
+                self.update_connections(device, op.time, |open| open.saturating_sub(1))
+            }
+            OpValue::CaughtUp { device, is_final: true, .. } => {
+                self.caught_up.insert(device.0);
             }
             _ => {}
         }
     }
 
-    fn confirm(&mut self, op: &Op, (c, d): (C, D), seq: u64, read: bool) {
-        let at = op.index as u32;
+    fn on_confirm(
+        &mut self,
+        op: &Op,
+        (conv, device): (ConversationRef, DeviceRef),
+        seq: u64,
+        read: bool,
+    ) {
+        let op_index = op.index as u32;
         match op.kind {
-            Kind::Invoke => {
-                let user = self.history.names.user_of(d);
-                self.asked.entry((c.0, d.0)).or_default().rise(seq, read, at);
-                self.of_user.entry((c.0, user.0)).or_default().rise(seq, read, at);
+            OpKind::Invoke => {
+                let user = self.history.names.user_of(device);
+                self.requested.entry((conv.0, device.0)).or_default().advance(seq, read, op_index);
+                self.requested_by_user
+                    .entry((conv.0, user.0))
+                    .or_default()
+                    .advance(seq, read, op_index);
             }
-            Kind::Ok => {
-                self.answered.entry((c.0, d.0)).or_default().rise(seq, read, at);
-                if op.time < self.stable {
-                    self.settled.entry((c.0, d.0)).or_default().rise(seq, read, at);
+            OpKind::Ok => {
+                self.acked.entry((conv.0, device.0)).or_default().advance(seq, read, op_index);
+                if op.time < self.stable_before {
+                    self.stably_acked
+                        .entry((conv.0, device.0))
+                        .or_default()
+                        .advance(seq, read, op_index);
                 }
             }
             _ => {}
         }
     }
 
-    fn link(&mut self, d: D, time: u64, count: impl Fn(u32) -> u32) {
-        let user = self.history.names.user_of(d);
-        let devices = self.links.entry(user.0).or_default();
-        match devices.iter_mut().find(|(known, ..)| *known == d) {
-            Some((_, live, changed)) => (*live, *changed) = (count(*live), time),
-            None => devices.push((d, count(0), time)),
+    fn update_connections(&mut self, device: DeviceRef, time: u64, update: impl Fn(u32) -> u32) {
+        let user = self.history.names.user_of(device);
+        let devices = self.connections.entry(user.0).or_default();
+        match devices.iter_mut().find(|(known, ..)| *known == device) {
+            Some((_, open, changed_at)) => (*open, *changed_at) = (update(*open), time),
+            None => devices.push((device, update(0), time)),
         }
     }
 
-    fn status(&mut self, op: &Op, (c, d): (C, D), seq: u64, (delivered, read): (bool, bool)) {
-        self.findings.hold(delivered || !read, || {
+    fn check_status(
+        &mut self,
+        op: &Op,
+        (conv, device): (ConversationRef, DeviceRef),
+        seq: u64,
+        (delivered, read): (bool, bool),
+    ) {
+        self.findings.check(delivered || !read, || {
             Violation::new(
-                "read-undelivered: a message is said to be read and not delivered",
+                "read-undelivered: a message is reported as read but not delivered",
                 [op.index],
             )
-            .at(c, [seq])
+            .in_conversation(conv, [seq])
         });
-        let told = self.told.entry((c.0, d.0)).or_default();
-        let fell = (!delivered && told.delivered >= seq).then_some(told.delivered_op);
-        let fell = fell.or((!read && told.read >= seq).then_some(told.read_op));
-        self.findings.hold(fell.is_none(), || {
-            let before = fell.map(u64::from);
+        let notified = self.notified.entry((conv.0, device.0)).or_default();
+        let regressed = (!delivered && notified.delivered >= seq).then_some(notified.delivered_op);
+        let regressed = regressed.or((!read && notified.read >= seq).then_some(notified.read_op));
+        self.findings.check(regressed.is_none(), || {
+            let before = regressed.map(u64::from);
             Violation::new(
-                "status-back: a receipt that was told is taken back",
+                "status-back: a receipt that was already reported is retracted",
                 before.into_iter().chain([op.index]),
             )
-            .at(c, [seq])
+            .in_conversation(conv, [seq])
         });
         if delivered {
-            told.rise(seq, read, op.index as u32);
-            self.earned(op, (c, d), seq, read);
+            notified.advance(seq, read, op.index as u32);
+            self.check_receipt_given(op, (conv, device), seq, read);
         }
     }
 
-    /// Every steady other member asked to confirm it.
-    fn earned(&mut self, op: &Op, (c, d): (C, D), seq: u64, read: bool) {
-        let own = self.history.names.user_of(d);
-        let roster = self.rosters.roster(c);
-        let judged =
-            |u: &&U| **u != own && roster.is_steady(**u) && self.is_settled(**u, roster.created);
-        let missing = roster.first.iter().flatten().filter(judged).find(|u| {
-            let marks = self.of_user.get(&(c.0, u.0)).copied().unwrap_or_default();
-            let held =
-                |mark| self.with_own(c, mark, |from| self.history.names.user_of(from) == **u);
-            held(marks.delivered) < seq || (read && held(marks.read) < seq)
+    /// Checks that every other permanent member invoked a confirmation that covers `seq`.
+    fn check_receipt_given(
+        &mut self,
+        op: &Op,
+        (conv, device): (ConversationRef, DeviceRef),
+        seq: u64,
+        read: bool,
+    ) {
+        let sender = self.history.names.user_of(device);
+        let membership = self.memberships.get(conv);
+        let is_checked = |user: &&UserRef| {
+            **user != sender
+                && membership.is_permanent_member(**user)
+                && self.devices_predate(**user, membership.created_at)
+        };
+        let missing = membership.initial_members.iter().flatten().filter(is_checked).find(|user| {
+            let marks = self.requested_by_user.get(&(conv.0, user.0)).copied().unwrap_or_default();
+            let extended = |mark| {
+                self.extend_over_own(conv, mark, |from| self.history.names.user_of(from) == **user)
+            };
+            extended(marks.delivered) < seq || (read && extended(marks.read) < seq)
         });
-        self.findings.hold(missing.is_none(), || {
-            let what = "invented-receipt: a sender is told of a receipt that a member never gave";
-            Violation::new(what, [op.index]).at(c, [seq])
+        self.findings.check(missing.is_none(), || {
+            let description =
+                "invented-receipt: a sender was shown a receipt that a member never gave";
+            Violation::new(description, [op.index]).in_conversation(conv, [seq])
         });
     }
 
-    /// Up to where a mark reaches when the messages that follow it are the confirmer's own: whoever sent a message has
-    /// it, and a client may say so in its confirmation.
-    fn with_own(&self, c: C, mark: u64, own: impl Fn(D) -> bool) -> u64 {
+    /// Extends `mark` over the confirmer's own messages that directly follow it. A sender has its
+    /// own messages, so a client may include them in a confirmation.
+    fn extend_over_own(
+        &self,
+        conv: ConversationRef,
+        mark: u64,
+        is_own: impl Fn(DeviceRef) -> bool,
+    ) -> u64 {
         let mut reached = mark;
-        while self.ledger.at(c, reached + 1).is_some_and(|slot| own(slot.entry.from)) {
+        while self.logs.get(conv, reached + 1).is_some_and(|observed| is_own(observed.entry.from)) {
             reached += 1;
         }
         reached
     }
 
-    /// All devices of the user had a link before the conversation began: a device that comes later begins at the
-    /// end, and counts as having everything before.
-    fn is_settled(&self, u: U, created: u64) -> bool {
-        self.newcomers.get(&u.0).is_some_and(|latest| *latest < created)
+    /// Returns whether all of the user's devices first connected before `created`. A device that
+    /// connects later starts at the end of the conversation and counts as having all earlier
+    /// messages.
+    fn devices_predate(&self, user: UserRef, created: u64) -> bool {
+        self.newest_device_at.get(&user.0).is_some_and(|latest| *latest < created)
     }
 
-    fn cursor(&mut self, op: &Op, (c, d): (C, D), (delivered, read): (u64, u64), last: bool) {
-        self.findings.hold(read <= delivered, || {
-            Violation::new("read-undelivered: a cursor has read beyond delivered", [op.index])
-                .at(c, [delivered, read])
+    fn check_cursor(
+        &mut self,
+        op: &Op,
+        (conv, device): (ConversationRef, DeviceRef),
+        (delivered, read): (u64, u64),
+        is_final: bool,
+    ) {
+        self.findings.check(read <= delivered, || {
+            Violation::new(
+                "read-undelivered: a read cursor is ahead of its delivered cursor",
+                [op.index],
+            )
+            .in_conversation(conv, [delivered, read])
         });
-        let before = self.cursors.entry((c.0, d.0, op.process)).or_default();
-        let fell = delivered < before.delivered || read < before.read;
+        let before = self.cursors.entry((conv.0, device.0, op.process)).or_default();
+        let regressed = delivered < before.delivered || read < before.read;
         let witness = u64::from(if delivered < before.delivered {
             before.delivered_op
         } else {
             before.read_op
         });
-        self.findings.hold(!fell, || {
-            Violation::new("cursor-back: a cursor went back", [witness, op.index])
-                .at(c, [delivered, read])
+        self.findings.check(!regressed, || {
+            Violation::new("cursor-back: a cursor moved backwards", [witness, op.index])
+                .in_conversation(conv, [delivered, read])
         });
-        before.rise(delivered, false, op.index as u32);
-        before.rise(read, true, op.index as u32);
-        if last {
-            self.last_cursor(op, (c, d), (delivered, read));
+        before.advance(delivered, false, op.index as u32);
+        before.advance(read, true, op.index as u32);
+        if is_final {
+            self.check_final_cursor(op, (conv, device), (delivered, read));
         }
     }
 
-    fn last_cursor(&mut self, op: &Op, (c, d): (C, D), (delivered, read): (u64, u64)) {
-        let answered = self.answered.get(&(c.0, d.0)).copied().unwrap_or_default();
-        let lost = delivered < answered.delivered || read < answered.read;
-        let by =
-            if delivered < answered.delivered { answered.delivered_op } else { answered.read_op };
-        self.findings.hold(!lost, || {
-            let what = "lost-receipt: a cursor is not as far as was acknowledged";
-            Violation::new(what, [u64::from(by), op.index]).at(c, [delivered, read])
+    fn check_final_cursor(
+        &mut self,
+        op: &Op,
+        (conv, device): (ConversationRef, DeviceRef),
+        (delivered, read): (u64, u64),
+    ) {
+        let acked = self.acked.get(&(conv.0, device.0)).copied().unwrap_or_default();
+        let lost = delivered < acked.delivered || read < acked.read;
+        let ack_op = if delivered < acked.delivered { acked.delivered_op } else { acked.read_op };
+        self.findings.check(!lost, || {
+            let description = "lost-receipt: a final cursor is behind an acknowledged confirmation";
+            Violation::new(description, [u64::from(ack_op), op.index])
+                .in_conversation(conv, [delivered, read])
         });
-        // Whoever comes, or comes back, counts as having everything before.
-        let stayed = self.rosters.roster(c).is_steady(self.history.names.user_of(d));
-        if stayed && self.rosters.was_there(d.0, c) {
-            let asked = self.asked.get(&(c.0, d.0)).copied().unwrap_or_default();
-            let held = |mark| self.with_own(c, mark, |from| from == d);
-            let far = delivered > held(asked.delivered) || read > held(asked.read);
-            self.findings.hold(!far, || {
-                let what = "invented-receipt: a cursor is farther than its device ever confirmed";
-                Violation::new(what, [op.index]).at(c, [delivered, read])
+        // A user who joins or rejoins counts as having all earlier messages.
+        let is_permanent =
+            self.memberships.get(conv).is_permanent_member(self.history.names.user_of(device));
+        if is_permanent && self.memberships.connected_before_creation(device.0, conv) {
+            let requested = self.requested.get(&(conv.0, device.0)).copied().unwrap_or_default();
+            let extended = |mark| self.extend_over_own(conv, mark, |from| from == device);
+            let is_ahead =
+                delivered > extended(requested.delivered) || read > extended(requested.read);
+            self.findings.check(!is_ahead, || {
+                let description =
+                    "invented-receipt: a final cursor is ahead of everything its device confirmed";
+                Violation::new(description, [op.index]).in_conversation(conv, [delivered, read])
             });
         }
     }
 
-    /// Whoever had a link long enough, and waited, was told of the last own message that all others had confirmed by then. Where
-    /// members came or went, nothing is said: whom a receipt waits for changes with them.
+    /// Checks that each stably connected, caught-up sender was notified about the last of its
+    /// messages that all other members had confirmed. Skips conversations whose membership changed,
+    /// because that changes which members a receipt depends on.
     fn finish(&mut self) {
-        let (ledger, rosters) = (self.ledger, self.rosters);
-        for c in ledger.conversations().filter(|c| rosters.roster(*c).is_unchanged()) {
-            for user in rosters.roster(c).first.iter().flatten() {
-                let (delivered, read) = self.confirmed_by_others(c, *user);
-                for d in self.devices_that_stayed(*user) {
-                    let told = self.told.get(&(c.0, d.0)).copied().unwrap_or_default();
-                    self.told_of(c, d, (delivered, told.delivered));
-                    self.told_of(c, d, (read, told.read));
+        let (logs, memberships) = (self.logs, self.memberships);
+        for conv in logs.conversations().filter(|conv| memberships.get(*conv).is_unchanged()) {
+            for user in memberships.get(conv).initial_members.iter().flatten() {
+                let (delivered, read) = self.confirmed_by_others(conv, *user);
+                for device in self.stable_devices(*user) {
+                    let notified =
+                        self.notified.get(&(conv.0, device.0)).copied().unwrap_or_default();
+                    self.check_notified(conv, device, (delivered, notified.delivered));
+                    self.check_notified(conv, device, (read, notified.read));
                 }
             }
         }
     }
 
-    fn told_of(&mut self, c: C, d: D, (confirmed, told): (u64, u64)) {
-        let own = |seq| self.ledger.at(c, seq).filter(|slot| slot.entry.from == d);
+    fn check_notified(
+        &mut self,
+        conv: ConversationRef,
+        device: DeviceRef,
+        (confirmed, notified): (u64, u64),
+    ) {
+        let own = |seq| self.logs.get(conv, seq).filter(|observed| observed.entry.from == device);
         let Some(last) = (1..=confirmed).rev().find_map(own) else { return };
         let (seq, op) = (last.entry.seq, u64::from(last.op));
-        self.findings.hold(told >= seq, || {
-            let what = "untold-receipt: a sender was never told of what all others confirmed";
-            Violation::new(what, [op]).at(c, [seq])
+        self.findings.check(notified >= seq, || {
+            let description =
+                "undelivered-receipt: a sender was never notified of what all other members confirmed";
+            Violation::new(description, [op]).in_conversation(conv, [seq])
         });
     }
 
-    /// Devices of a user that waited, and whose links have not changed since everything was stable.
-    fn devices_that_stayed(&self, user: U) -> Vec<D> {
-        let devices = self.links.get(&user.0).into_iter().flatten();
-        let stayed = devices.filter(|(_, live, changed)| *live > 0 && *changed < self.stable);
-        stayed.map(|(d, ..)| *d).filter(|d| self.waited.contains(&d.0)).collect()
+    /// Returns the user's devices that caught up and are connected, with no connection change since
+    /// `stable_before`.
+    fn stable_devices(&self, user: UserRef) -> Vec<DeviceRef> {
+        let devices = self.connections.get(&user.0).into_iter().flatten();
+        let stable =
+            devices.filter(|(_, open, changed_at)| *open > 0 && *changed_at < self.stable_before);
+        stable
+            .map(|(device, ..)| *device)
+            .filter(|device| self.caught_up.contains(&device.0))
+            .collect()
     }
 
-    /// Up to where every device of every other member had confirmed when everything was stable: as delivered, and as read.
-    fn confirmed_by_others(&self, c: C, own: U) -> (u64, u64) {
-        let least = |one: (u64, u64), other: (u64, u64)| (one.0.min(other.0), one.1.min(other.1));
-        let of_device = |(d, ..): &(D, u32, u64)| {
-            let marks = self.settled.get(&(c.0, d.0)).copied().unwrap_or_default();
+    /// Returns the `(delivered, read)` seqs that every device of every other member had confirmed
+    /// before `stable_before`.
+    fn confirmed_by_others(&self, conv: ConversationRef, sender: UserRef) -> (u64, u64) {
+        let min_marks =
+            |one: (u64, u64), other: (u64, u64)| (one.0.min(other.0), one.1.min(other.1));
+        let device_marks = |(device, ..): &(DeviceRef, u32, u64)| {
+            let marks = self.stably_acked.get(&(conv.0, device.0)).copied().unwrap_or_default();
             (marks.delivered, marks.read)
         };
-        let of_user = |user: &U| {
-            let devices = self.links.get(&user.0).into_iter().flatten();
-            devices.map(of_device).reduce(least).unwrap_or_default()
+        let user_marks = |user: &UserRef| {
+            let devices = self.connections.get(&user.0).into_iter().flatten();
+            devices.map(device_marks).reduce(min_marks).unwrap_or_default()
         };
-        let others = self.rosters.roster(c).first.iter().flatten().filter(|user| **user != own);
-        others.map(of_user).reduce(least).unwrap_or_default()
+        let others = self
+            .memberships
+            .get(conv)
+            .initial_members
+            .iter()
+            .flatten()
+            .filter(|user| **user != sender);
+        others.map(user_marks).reduce(min_marks).unwrap_or_default()
     }
 }

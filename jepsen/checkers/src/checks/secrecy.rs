@@ -1,87 +1,96 @@
-//! P19, secrecy: secrets that a run planted in messages and passwords are looked for in files, logs and captures.
-//! The search is here, reading the files is the harness's.
+//! Checks that secrets planted in messages and passwords do not appear in files, logs or network
+//! captures.
+//!
+//! The harness reads the data, searches it with [`SecretScanner`], and records the results in the
+//! history.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::F;
+use super::{Checker, IndexedHistory};
+use crate::history::OpValue;
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-/// No scan found a secret.
-pub(super) struct Secrecy;
+pub(super) struct SecrecyChecker;
 
-impl Check for Secrecy {
+impl Checker for SecrecyChecker {
     fn name(&self) -> &'static str {
         "secrecy"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
         for op in &history.ops {
-            let F::Scan { place, tokens, found, bytes } = &op.f else { continue };
-            if *tokens == 0 || *bytes == 0 {
+            let OpValue::SecretScan { source, secrets, offsets, bytes } = &op.value else {
+                continue;
+            };
+            if *secrets == 0 || *bytes == 0 {
                 continue;
             }
-            findings.hold(found.is_empty(), || {
-                let what = format!("leak: {} secrets lie open in {place}", found.len());
-                Violation::new(what, [op.index])
+            findings.check(offsets.is_empty(), || {
+                let description =
+                    format!("leak: found {} plaintext secrets in {source}", offsets.len());
+                Violation::new(description, [op.index])
             });
         }
-        findings.verdict()
+        findings.into_verdict()
     }
 }
 
-/// Bytes of a secret that are compared first; shorter secrets are refused.
-const HEAD: usize = 8;
+/// Length of the prefix by which secrets are indexed. Shorter secrets are ignored.
+const PREFIX_BYTES: usize = 8;
 
-/// Secrets to be looked for, all in one pass.
+/// Searches bytes for many secrets in one pass.
 #[derive(Debug, Default)]
-pub struct Secrets {
-    by_head: Map<u64, Vec<Vec<u8>>>,
-    /// Which pairs of bytes a secret begins with, to pass over most places quickly.
-    starts: Vec<bool>,
+pub struct SecretScanner {
+    by_prefix: IntMap<u64, Vec<Vec<u8>>>,
+    /// Lookup table of the secrets' first two bytes, which rules out most offsets quickly.
+    first_two_bytes: Vec<bool>,
     longest: usize,
     count: u32,
 }
 
-impl Secrets {
-    /// These secrets. Those of fewer than eight bytes are left out: they would be found by chance.
-    pub fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Secrets {
-        let mut all = Secrets { starts: vec![false; 1 << 16], ..Secrets::default() };
-        for secret in secrets.into_iter().filter(|secret| secret.len() >= HEAD) {
-            all.by_head.entry(head(secret)).or_default().push(secret.to_vec());
-            all.starts[usize::from(u16::from_be_bytes([secret[0], secret[1]]))] = true;
-            all.longest = all.longest.max(secret.len());
-            all.count += 1;
+impl SecretScanner {
+    /// Creates a scanner for `secrets`. Secrets shorter than eight bytes are ignored, because they
+    /// would match by chance.
+    pub fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> SecretScanner {
+        let mut scanner =
+            SecretScanner { first_two_bytes: vec![false; 1 << 16], ..SecretScanner::default() };
+        for secret in secrets.into_iter().filter(|secret| secret.len() >= PREFIX_BYTES) {
+            scanner.by_prefix.entry(prefix_of(secret)).or_default().push(secret.to_vec());
+            scanner.first_two_bytes[usize::from(u16::from_be_bytes([secret[0], secret[1]]))] = true;
+            scanner.longest = scanner.longest.max(secret.len());
+            scanner.count += 1;
         }
-        all
+        scanner
     }
 
-    /// How many there are.
+    /// Returns the number of secrets searched for.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Bytes by which consecutive pieces of one file have to overlap, so that nothing is missed between them.
+    /// Returns how many bytes consecutive chunks of a file must overlap so that no secret is missed
+    /// at a boundary.
     pub fn overlap(&self) -> usize {
         self.longest.saturating_sub(1)
     }
 
-    /// Where in these bytes a secret begins.
+    /// Returns the offsets in `bytes` at which a secret starts.
     pub fn find(&self, bytes: &[u8]) -> Vec<u64> {
-        let begins = |at: &usize| {
-            let rest = &bytes[*at..];
-            self.starts.get(usize::from(u16::from_be_bytes([rest[0], rest[1]]))) == Some(&true)
+        let is_match = |offset: &usize| {
+            let rest = &bytes[*offset..];
+            self.first_two_bytes.get(usize::from(u16::from_be_bytes([rest[0], rest[1]])))
+                == Some(&true)
                 && self
-                    .by_head
-                    .get(&head(rest))
+                    .by_prefix
+                    .get(&prefix_of(rest))
                     .is_some_and(|secrets| secrets.iter().any(|s| rest.starts_with(s)))
         };
-        let places = 0..(bytes.len() + 1).saturating_sub(HEAD);
-        places.filter(begins).map(|at| at as u64).collect()
+        let offsets = 0..(bytes.len() + 1).saturating_sub(PREFIX_BYTES);
+        offsets.filter(is_match).map(|offset| offset as u64).collect()
     }
 }
 
-fn head(bytes: &[u8]) -> u64 {
-    bytes.iter().take(HEAD).fold(0, |head, byte| (head << 8) | u64::from(*byte))
+fn prefix_of(bytes: &[u8]) -> u64 {
+    bytes.iter().take(PREFIX_BYTES).fold(0, |prefix, byte| (prefix << 8) | u64::from(*byte))
 }

@@ -1,81 +1,96 @@
-//! P6, the guarantees of one device, wherever it is connected: its messages lie in the order in which it counted
-//! them and without a gap, what it does not count in the order in which a link sent it, and a read that asks for at least
-//! a sequence gets it.
+//! Checks the session guarantees of a device, whichever nodes it connects to.
+//!
+//! - Messages with an order number are stored in that order. A gap is allowed only for sends
+//!   that were never acknowledged.
+//! - Messages without one are stored in the order in which one connection sent them.
+//! - An at-least read reaches the requested seq, and a linearizable read includes everything the
+//!   device has observed.
 
-use super::{Check, Facts};
-use crate::fast::Map;
-use crate::history::{C, D, Entry, F, History, Kind, Level, Op};
-use crate::ledger::{Attempts, Ledger, Streams, observations};
+use super::{Checker, IndexedHistory};
+use crate::history::{
+    ConversationRef, DeviceRef, History, MessageEntry, Op, OpKind, OpValue, ReadLevel,
+};
+use crate::indexes::{ObservedLogs, SendAttempts, StreamIndex, observations};
+use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 use std::ops::Range;
 
-/// More refusals in a row than a device away from its group collects; beyond them a gap is a gap.
-const REFUSED_MAX: u64 = 1 << 20;
+/// Longest gap in a device's order numbers that refusals can explain, such as those it collects
+/// while out of a group. A longer gap is always a violation.
+const REFUSED_GAP_MAX: u64 = 1 << 20;
 
-/// A device sees its own past.
-pub(super) struct Session;
+pub(super) struct SessionChecker;
 
-impl Check for Session {
+impl Checker for SessionChecker {
     fn name(&self) -> &'static str {
         "session"
     }
 
-    fn judge(&self, facts: &Facts<'_>) -> Verdict {
-        let history = facts.history;
+    fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
+        let history = indexed.history;
         let mut findings = Findings::default();
-        writes(&mut findings, &facts.ledger, &facts.attempts);
-        uncounted(&mut findings, history, &facts.attempts);
-        reads(&mut findings, history);
-        findings.verdict()
+        check_write_order(&mut findings, &indexed.logs, &indexed.attempts);
+        check_unnumbered_order(&mut findings, history, &indexed.attempts);
+        check_reads(&mut findings, history);
+        findings.into_verdict()
     }
 }
 
-fn writes(findings: &mut Findings, ledger: &Ledger, attempts: &Attempts) {
-    for c in ledger.conversations() {
-        let mut last = Map::<u32, (u64, u64, u32)>::default();
-        for slot in ledger.slots(c).filter(|slot| slot.entry.k != 0) {
-            let entry = &slot.entry;
-            let (k, seq, op) =
-                last.insert(entry.from.0, (entry.k, entry.seq, slot.op)).unwrap_or_default();
-            let ops = [u64::from(op), u64::from(slot.op)];
-            findings.hold(entry.k > k, || {
-                let what = "nonmonotonic-writes: a device's messages lie in another order than it counted them";
-                Violation::new(what, ops).at(c, [seq, entry.seq])
+fn check_write_order(findings: &mut Findings, logs: &ObservedLogs, attempts: &SendAttempts) {
+    for conv in logs.conversations() {
+        let mut last = IntMap::<u32, (u64, u64, u32)>::default();
+        for observed in logs.entries(conv).filter(|observed| observed.entry.order != 0) {
+            let entry = &observed.entry;
+            let (order, seq, op) = last
+                .insert(entry.from.0, (entry.order, entry.seq, observed.op))
+                .unwrap_or_default();
+            let ops = [u64::from(op), u64::from(observed.op)];
+            findings.check(entry.order > order, || {
+                let description = "nonmonotonic-writes: a device's messages are not stored in the order of \
+                     their order numbers";
+                Violation::new(description, ops).in_conversation(conv, [seq, entry.seq])
             });
-            // What its device does not count the cluster does, and not every witness is told that number.
-            let is_counted = || attempts.other_under(c, entry.from, entry.k).is_some();
-            if entry.k > k + 1 && is_counted() && whole_before(ledger, c, entry.seq) {
-                findings.hold(gap_is_refused(attempts, c, entry.from, k + 1..entry.k), || {
-                    let what =
-                        "lost-write: a device's order is stored and the one before it is not";
-                    Violation::new(what, ops).at(c, [seq, entry.seq])
+            // The cluster assigns order numbers to unnumbered messages, and not every observation
+            // includes them.
+            let is_numbered = || attempts.with_order(conv, entry.from, entry.order).is_some();
+            if entry.order > order + 1
+                && is_numbered()
+                && all_observed_before(logs, conv, entry.seq)
+            {
+                findings.check(gap_is_unacknowledged(attempts, conv, entry.from, order + 1..entry.order), || {
+                    let description =
+                        "lost-write: a device's message is stored but the one with the \
+                         previous order number is not";
+                    Violation::new(description, ops).in_conversation(conv, [seq, entry.seq])
                 });
             }
         }
     }
 }
 
-/// What a device does not count has an order all the same: that in which one link sent it.
-fn uncounted(findings: &mut Findings, history: &History, attempts: &Attempts) {
-    let mut links = Map::<u32, u32>::default();
-    // By device and conversation: the last link, and the highest place of what it sent, by which operation.
-    let mut highest = Map::<(u32, u32), (u32, u64, u64)>::default();
+/// Checks that unnumbered messages are stored in the order in which one connection sent them.
+fn check_unnumbered_order(findings: &mut Findings, history: &History, attempts: &SendAttempts) {
+    let mut connections = IntMap::<u32, u32>::default();
+    // By device and conversation: the last connection, the highest seq that it sent, and that
+    // send's op index.
+    let mut highest = IntMap::<(u32, u32), (u32, u64, u64)>::default();
     for op in &history.ops {
-        match op.f {
-            F::Connect { d, link } => {
-                links.insert(d.0, link);
+        match op.value {
+            OpValue::Connect { device, connection } => {
+                connections.insert(device.0, connection);
             }
-            F::Send { c, d, k: 0, h, .. } if op.kind == Kind::Invoke => {
-                let Some(seq) = taken_at_once(attempts, c, d, h) else { continue };
-                let link = links.get(&d.0).copied().unwrap_or_default();
-                let last = highest.entry((d.0, c.0)).or_default();
-                let in_order = last.0 != link || last.1 < seq;
-                findings.hold(in_order, || {
-                    let what = "overtaken: what a link sent lies in another order than it sent it";
-                    Violation::new(what, [last.2, op.index]).at(c, [last.1, seq])
+            OpValue::Send { conv, device, order: 0, hash, .. } if op.kind == OpKind::Invoke => {
+                let Some(seq) = seq_of_single_try(attempts, conv, device, hash) else { continue };
+                let connection = connections.get(&device.0).copied().unwrap_or_default();
+                let last = highest.entry((device.0, conv.0)).or_default();
+                let in_order = last.0 != connection || last.1 < seq;
+                findings.check(in_order, || {
+                    let description = "overtaken: messages sent on one connection are stored in a different \
+                         order";
+                    Violation::new(description, [last.2, op.index]).in_conversation(conv, [last.1, seq])
                 });
                 if in_order {
-                    *last = (link, seq, op.index);
+                    *last = (connection, seq, op.index);
                 }
             }
             _ => {}
@@ -83,76 +98,92 @@ fn uncounted(findings: &mut Findings, history: &History, attempts: &Attempts) {
     }
 }
 
-/// The place of a message that was asked for once. Of several tries nobody knows which was taken.
-fn taken_at_once(attempts: &Attempts, c: C, d: D, h: u64) -> Option<u64> {
-    let sent = Entry { seq: 0, from: d, k: 0, h, chain: 0, at: 0 };
-    let (_, attempt) = attempts.behind(c, &sent)?;
+/// Returns the acknowledged seq of a message that was sent exactly once. After several tries it is
+/// unknown which one took effect.
+fn seq_of_single_try(
+    attempts: &SendAttempts,
+    conv: ConversationRef,
+    device: DeviceRef,
+    hash: u64,
+) -> Option<u64> {
+    let sent = MessageEntry { seq: 0, from: device, order: 0, hash, chain: 0, time_ms: 0 };
+    let (_, attempt) = attempts.for_entry(conv, &sent)?;
     (attempt.tries == 1 && attempt.acked.0 != 0).then_some(attempt.acked.0)
 }
 
-/// Whether every message that is missing was refused, or given up, before anything was said to be stored of it: a device
-/// may count what it was refused.
-fn gap_is_refused(attempts: &Attempts, c: C, from: D, missing: Range<u64>) -> bool {
-    missing.end - missing.start <= REFUSED_MAX
-        && missing
-            .clone()
-            .all(|k| attempts.other_under(c, from, k).is_some_and(|attempt| attempt.acked.0 == 0))
+/// Returns whether every missing order number was sent but never acknowledged. A device may use up
+/// order numbers on sends that were refused or abandoned.
+fn gap_is_unacknowledged(
+    attempts: &SendAttempts,
+    conv: ConversationRef,
+    from: DeviceRef,
+    missing: Range<u64>,
+) -> bool {
+    missing.end - missing.start <= REFUSED_GAP_MAX
+        && missing.clone().all(|order| {
+            attempts.with_order(conv, from, order).is_some_and(|attempt| attempt.acked.0 == 0)
+        })
 }
 
-/// Whether somebody told of every place before this one. Asked only where a violation is suspected.
-fn whole_before(ledger: &Ledger, c: C, seq: u64) -> bool {
-    ledger.slots(c).take_while(|slot| slot.entry.seq < seq).count() as u64 == seq - 1
+/// Returns whether every seq before `seq` was observed. Takes linear time, so it is called only for
+/// a suspected violation.
+fn all_observed_before(logs: &ObservedLogs, conv: ConversationRef, seq: u64) -> bool {
+    logs.entries(conv).take_while(|observed| observed.entry.seq < seq).count() as u64 == seq - 1
 }
 
-/// What a device knows of a conversation, and what it knew when its open reads began.
-fn reads(findings: &mut Findings, history: &History) {
-    let mut streams = Streams::default();
+/// Checks each read against the highest seq that its device had observed when the read was invoked.
+fn check_reads(findings: &mut Findings, history: &History) {
+    let mut streams = StreamIndex::default();
     let mut known: Vec<(u64, u32)> = Vec::new();
-    let mut open = Map::<u32, (u64, u32)>::default();
+    let mut pending_reads = IntMap::<u32, (u64, u32)>::default();
     for op in &history.ops {
-        if let F::Read { c, d, level, .. } = &op.f {
-            let stream = streams.number(*c, *d);
+        if let OpValue::Read { conv, device, level, .. } = &op.value {
+            let stream = streams.intern(*conv, *device);
             known.resize(streams.len().max(known.len()), (0, 0));
-            if op.kind == Kind::Invoke {
-                open.insert(op.process, known[stream]);
+            if op.kind == OpKind::Invoke {
+                pending_reads.insert(op.process, known[stream]);
             } else {
-                let floor = open.remove(&op.process);
-                read(findings, op, *level, floor);
+                let floor = pending_reads.remove(&op.process);
+                check_read(findings, op, *level, floor);
             }
         }
-        learn(&mut streams, &mut known, op);
+        observe(&mut streams, &mut known, op);
     }
 }
 
-fn read(findings: &mut Findings, op: &Op, level: Level, floor: Option<(u64, u32)>) {
-    let F::Read { c, entries, head, .. } = &op.f else { return };
-    if op.kind != Kind::Ok {
+fn check_read(findings: &mut Findings, op: &Op, level: ReadLevel, floor: Option<(u64, u32)>) {
+    let OpValue::Read { conv, entries, head, .. } = &op.value else { return };
+    if op.kind != OpKind::Ok {
         return;
     }
     let Some(end) = head.or_else(|| entries.last().map(|entry| entry.seq)) else { return };
     match level {
-        Level::AtLeast(seq) if head.is_some() => findings.hold(end >= seq, || {
-            let what = "stale-session: a read does not reach the sequence that was asked for";
-            Violation::new(what, [op.index]).at(*c, [seq, end])
+        ReadLevel::AtLeast(seq) if head.is_some() => findings.check(end >= seq, || {
+            let description = "stale-session: an at-least read does not reach the requested seq";
+            Violation::new(description, [op.index]).in_conversation(*conv, [seq, end])
         }),
-        Level::Linearizable if head.is_some() => {
+        ReadLevel::Linearizable if head.is_some() => {
             let (seq, witness) = floor.unwrap_or_default();
-            findings.hold(end >= seq, || {
-                let what = "stale-session: a strong read does not know what its own device knew";
-                Violation::new(what, [u64::from(witness), op.index]).at(*c, [seq, end])
+            findings.check(end >= seq, || {
+                let description = "stale-session: a linearizable read misses a seq that its own device had \
+                     observed";
+                Violation::new(description, [u64::from(witness), op.index]).in_conversation(*conv, [seq, end])
             });
         }
         _ => {}
     }
 }
 
-fn learn(streams: &mut Streams, known: &mut Vec<(u64, u32)>, op: &Op) {
-    let d = match &op.f {
-        F::Send { d, .. } | F::Deliver { d, .. } | F::Read { d, .. } => *d,
+/// Updates `known`: per conversation and device, the highest observed seq and its op index.
+fn observe(streams: &mut StreamIndex, known: &mut Vec<(u64, u32)>, op: &Op) {
+    let device = match &op.value {
+        OpValue::Send { device, .. }
+        | OpValue::Deliver { device, .. }
+        | OpValue::Read { device, .. } => *device,
         _ => return,
     };
-    for (c, entry) in observations(op) {
-        let stream = streams.number(c, d);
+    for (conv, entry) in observations(op) {
+        let stream = streams.intern(conv, device);
         known.resize(streams.len().max(known.len()), (0, 0));
         if entry.seq > known[stream].0 {
             known[stream] = (entry.seq, op.index as u32);

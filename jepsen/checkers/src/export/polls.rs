@@ -1,69 +1,91 @@
-//! Deliveries as the polls of Kafka's consumers: one consumer reads one conversation over one link of a device.
+//! Converts deliveries into Kafka polls. One consumer stands for one conversation on one connection
+//! of a device.
 //!
-//! A consumer there gets everything; a device does not get its own messages, nor what was said while its user was no
-//! member. So its own are added where they lie, and after an absence another consumer begins. Judges nothing.
+//! A Kafka consumer receives every message, but a device receives neither its own messages nor
+//! those sent while its user was not a member. So its own messages are inserted at their seqs, and
+//! a new consumer starts after a gap in membership.
 
-use super::deeds::Numbers;
-use crate::fast::Map;
-use crate::history::{C, D, Entry, F, History, Op};
-use crate::ledger::{Ledger, Rosters};
+use super::logical_ops::MessageNumbers;
+use crate::history::{ConversationRef, DeviceRef, History, MessageEntry, Op, OpValue};
+use crate::indexes::{Memberships, ObservedLogs};
+use crate::int_map::IntMap;
 use std::ops::Range;
 
-/// The places and messages of one delivery.
+/// One delivery as a poll, with `(seq, message number)` pairs.
 pub(super) struct Poll {
-    pub(super) c: C,
+    pub(super) conv: ConversationRef,
     pub(super) consumer: u64,
-    pub(super) got: Vec<(u64, u64)>,
+    pub(super) messages: Vec<(u64, u64)>,
 }
 
-/// Who reads what, and how far each has got.
+/// Assigns deliveries to consumers and tracks each consumer's position.
 pub(super) struct Consumers<'h> {
     history: &'h History,
-    ledger: Ledger,
-    rosters: Rosters,
-    /// The consumer of a link and its last place.
-    open: Map<(u32, u32, u32), (u64, u64)>,
-    next: u64,
+    logs: ObservedLogs,
+    memberships: Memberships,
+    /// Consumer and last seq, by conversation, device and connection.
+    positions: IntMap<(u32, u32, u32), (u64, u64)>,
+    next_consumer: u64,
 }
 
 impl<'h> Consumers<'h> {
-    /// Consumers are numbered from `next`.
-    pub(super) fn new(history: &'h History, numbers: &Numbers, next: u64) -> Consumers<'h> {
-        let ledger = Ledger::of(history);
-        let rosters = Rosters::of(history, &ledger, numbers.attempts());
-        Consumers { history, ledger, rosters, open: Map::default(), next }
+    /// Creates the state. Consumer numbers start at `next_consumer`.
+    pub(super) fn new(
+        history: &'h History,
+        numbers: &MessageNumbers,
+        next_consumer: u64,
+    ) -> Consumers<'h> {
+        let logs = ObservedLogs::from_history(history);
+        let memberships = Memberships::from_history(history, &logs, numbers.attempts());
+        Consumers { history, logs, memberships, positions: IntMap::default(), next_consumer }
     }
 
-    /// What a delivery is to a consumer; `None` for everything else, and for what nobody could read.
-    pub(super) fn poll(&mut self, numbers: &mut Numbers, op: &Op) -> Option<Poll> {
-        let F::Deliver { c, d, link, seq, from, k, h, chain } = op.f else { return None };
-        let entry = match h {
-            0 => self.ledger.at(c, seq)?.entry,
-            _ => Entry { seq, from, k, h, chain, at: 0 },
+    /// Converts a delivery into a poll. Returns `None` for other ops, and for an undecryptable
+    /// message that no other op observed.
+    pub(super) fn poll(&mut self, numbers: &mut MessageNumbers, op: &Op) -> Option<Poll> {
+        let OpValue::Deliver { conv, device, connection, seq, from, order, hash, chain } = op.value
+        else {
+            return None;
         };
-        let (consumer, last) = self.turn((c, d, link), seq);
-        let between = (last + 1..seq).filter_map(|seq| self.ledger.at(c, seq));
-        let own = between.map(|slot| slot.entry).filter(|entry| entry.from == d);
-        let got = own.chain([entry]).map(|entry| (entry.seq, numbers.number(c, &entry))).collect();
-        Some(Poll { c, consumer, got })
+        let entry = match hash {
+            0 => self.logs.get(conv, seq)?.entry,
+            _ => MessageEntry { seq, from, order, hash, chain, time_ms: 0 },
+        };
+        let (consumer, last) = self.advance((conv, device, connection), seq);
+        let between = (last + 1..seq).filter_map(|seq| self.logs.get(conv, seq));
+        let own = between.map(|observed| observed.entry).filter(|entry| entry.from == device);
+        let messages =
+            own.chain([entry]).map(|entry| (entry.seq, numbers.number(conv, &entry))).collect();
+        Some(Poll { conv, consumer, messages })
     }
 
-    /// The consumer that gets the message of this place, and the last place that it got before.
-    fn turn(&mut self, (c, d, link): (C, D, u32), seq: u64) -> (u64, u64) {
-        let reading = self.open.get(&(c.0, d.0, link)).copied();
-        let (consumer, last) = match reading {
-            Some((consumer, last)) if !self.was_away(c, d, last + 1..seq) => (consumer, last),
+    /// Advances the connection's consumer to `seq`. Returns the consumer and its previous seq.
+    fn advance(
+        &mut self,
+        (conv, device, connection): (ConversationRef, DeviceRef, u32),
+        seq: u64,
+    ) -> (u64, u64) {
+        let position = self.positions.get(&(conv.0, device.0, connection)).copied();
+        let (consumer, last) = match position {
+            Some((consumer, last)) if !self.has_membership_gap(conv, device, last + 1..seq) => {
+                (consumer, last)
+            }
             _ => {
-                self.next += 1;
-                (self.next - 1, seq.saturating_sub(1))
+                self.next_consumer += 1;
+                (self.next_consumer - 1, seq.saturating_sub(1))
             }
         };
-        self.open.insert((c.0, d.0, link), (consumer, seq));
+        self.positions.insert((conv.0, device.0, connection), (consumer, seq));
         (consumer, last)
     }
 
-    fn was_away(&self, c: C, d: D, mut places: Range<u64>) -> bool {
-        let (user, roster) = (self.history.names.user_of(d), self.rosters.roster(c));
-        places.any(|seq| !roster.is_due(user, seq))
+    fn has_membership_gap(
+        &self,
+        conv: ConversationRef,
+        device: DeviceRef,
+        mut seqs: Range<u64>,
+    ) -> bool {
+        let (user, membership) = (self.history.names.user_of(device), self.memberships.get(conv));
+        seqs.any(|seq| !membership.must_receive(user, seq))
     }
 }

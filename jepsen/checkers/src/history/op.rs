@@ -1,484 +1,494 @@
-//! What a line of a history can say. Only values; pairing and order are the history's.
+//! The types of the ops in a history.
+//!
+//! As in Jepsen, a client request is recorded as two ops of the same process: an invocation and a
+//! completion (ok, fail or info). Observations, such as deliveries and final reads, are single ops.
 
-/// The process of the fault injector.
+/// The process number of the nemesis (the fault injector).
 pub const NEMESIS: u32 = u32::MAX;
-/// A conversation, as a number that the run's [`Interner`] gave it.
+/// A conversation, interned by the history's [`Interner`](super::Interner).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct C(pub u32);
-/// A device.
+pub struct ConversationRef(pub u32);
+/// An interned device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct D(pub u32);
-/// A user.
+pub struct DeviceRef(pub u32);
+/// An interned user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct U(pub u32);
-/// The code of a problem, such as `unavailable`.
+pub struct UserRef(pub u32);
+/// An interned error code, such as `unavailable`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Code(pub u32);
+pub struct ErrorCodeRef(pub u32);
 
-/// Which moment of an operation this is.
+/// The type of an op: Jepsen's `:type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
-    /// It is about to be asked for.
+pub enum OpKind {
+    /// The request is about to be sent.
     Invoke,
-    /// It was done; also what a device received or an observer saw, which nobody asked for.
+    /// The request succeeded. Also used for observations, which have no invocation.
     Ok,
-    /// It was certainly not done and never will be.
+    /// The request definitely did not take effect and never will.
     Fail,
-    /// Nobody knows.
+    /// The outcome is unknown. Also used for nemesis ops.
     Info,
 }
 
-/// Which transport it went over.
+/// The transport that an op used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Conn {
-    /// Frames over QUIC.
+pub enum OpTransport {
+    /// Binary frames over QUIC.
     Quic,
-    /// Frames over a WebSocket.
+    /// Binary frames over a WebSocket.
     WebSocket,
-    /// Frames over a session of WebTransport.
+    /// Binary frames over WebTransport.
     WebTransport,
-    /// The specification's JSON over a WebSocket.
+    /// The JSON text protocol over a WebSocket.
     Text,
     /// A REST call.
     Rest,
-    /// None: a simulation, an observer, the fault injector.
+    /// No transport: the simulator, an observer or the nemesis.
     None,
 }
 
-/// How fresh a read was asked to be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Level {
-    /// Sees everything acknowledged before it began.
+pub enum ReadLevel {
+    /// Sees everything that was acknowledged before the read was invoked.
     Linearizable,
-    /// Sees at least this sequence.
+    /// Sees at least this seq.
     AtLeast(u64),
-    /// Whatever the node has.
+    /// Sees the node's local state, which may be stale.
     Local,
 }
 
-/// Where a fault is in its life.
+/// A stage in the life cycle of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Phase {
-    /// About to be put in place.
+pub enum FaultPhase {
+    /// The fault is about to be injected.
     Install,
-    /// In place, and seen to bite.
+    /// The fault is active and was observed to take effect.
     Installed,
-    /// Not put in place, or it did not bite; the detail says why.
+    /// The fault was not injected or had no effect. The op's `detail` gives the reason.
     Skipped,
-    /// About to be taken away.
+    /// The fault is about to be removed.
     Heal,
-    /// Gone.
+    /// The fault has been removed.
     Healed,
 }
 
-/// What a change does to its message.
+/// The kind of a change to a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum What {
-    /// Somebody reacted to it.
+pub enum ChangeKind {
+    /// A member reacted to the message.
     Reacted,
-    /// It says something else.
+    /// The message was edited.
     Edited,
-    /// It is gone for everybody.
+    /// The message was deleted for all members.
     Deleted,
 }
 
-/// A message at its place, as somebody read it.
+/// A message as observed in a conversation's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Entry {
-    /// Its place in the conversation: 1, 2, 3 …
+pub struct MessageEntry {
+    /// The position in the conversation, starting at 1.
     pub seq: u64,
-    /// Whose device sent it.
-    pub from: D,
-    /// The device's own count of its messages to the conversation.
-    pub k: u64,
-    /// [`payload_hash`] of what it says.
-    pub h: u64,
-    /// First eight bytes of the chain at this message; 0 when it was not told.
+    /// The sending device.
+    pub from: DeviceRef,
+    /// The order number: the device's own count of its messages to this conversation.
+    pub order: u64,
+    /// The [`payload_hash`](super::payload_hash) of the content.
+    pub hash: u64,
+    /// The first eight bytes of the hash chain at this message, or 0 if unknown.
     pub chain: u64,
-    /// The server's time of it in milliseconds; 0 when it was not told.
-    pub at: u64,
+    /// The server's timestamp in milliseconds, or 0 if unknown.
+    pub time_ms: u64,
 }
 
-/// A line of a user's list of conversations.
+/// An entry in a user's conversation list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct InboxLine {
+pub struct InboxEntry {
     /// The conversation.
-    pub c: C,
-    /// Its last sequence.
-    pub last: u64,
-    /// Messages that the user has not read.
+    pub conv: ConversationRef,
+    /// The conversation's last seq.
+    pub last_seq: u64,
+    /// The number of messages that the user has not read.
     pub unread: u64,
 }
 
-/// What an operation is about.
+/// The function of an op and its arguments: Jepsen's `:f` and `:value`.
 ///
-/// `Send`, `Read`, `Confirm`, `Change`, `Create`, `Members`, `Commit`, `Upload` and `Fetch` come as an invocation and a
-/// completion of the same process. All others are single observations of kind [`Kind::Ok`].
+/// `Send`, `Read`, `Confirm`, `Change`, `Create`, `ChangeMembers`, `KeyCommit`, `Upload` and
+/// `Fetch` are requests, recorded as an invocation and a completion of the same process. `Fault` is
+/// a nemesis op. All others are single observations of kind [`OpKind::Ok`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum F {
+pub enum OpValue {
     /// A device sends a message.
     Send {
-        /// To which conversation.
-        c: C,
-        /// From which device.
-        d: D,
-        /// Its order: 1, 2, 3 … of this device in this conversation; 0 when the device does not count. Then each try is a
-        /// send of its own.
-        k: u64,
-        /// [`payload_hash`] of it.
-        h: u64,
-        /// The place it was told, when ok; else 0.
+        /// The conversation.
+        conv: ConversationRef,
+        /// The sending device.
+        device: DeviceRef,
+        /// The order number: the device's own count of its messages to this conversation, starting
+        /// at 1. It is 0 for an unnumbered message, each try of which is a separate send.
+        order: u64,
+        /// The [`payload_hash`](super::payload_hash) of the message.
+        hash: u64,
+        /// The acknowledged seq if the op is ok, otherwise 0.
         seq: u64,
-        /// The answer said that it had been stored before.
+        /// Whether the acknowledgement said that the message was already stored.
         duplicate: bool,
-        /// Why not, when it was not ok.
-        error: Option<Code>,
+        /// The error code, if the op is not ok.
+        error: Option<ErrorCodeRef>,
     },
-    /// A device received a message that it had not asked for.
+    /// A message was pushed to a device.
     Deliver {
-        /// Of which conversation.
-        c: C,
+        /// The conversation.
+        conv: ConversationRef,
         /// The receiving device.
-        d: D,
-        /// Which of its connections, counted from 1.
-        link: u32,
-        /// Its place.
+        device: DeviceRef,
+        /// The number of the device's connection, starting at 1.
+        connection: u32,
+        /// The message's seq.
         seq: u64,
-        /// Who sent it.
-        from: D,
-        /// Its sender's order; 0 for what its sender does not count, as a change of keys.
-        k: u64,
-        /// [`payload_hash`] of it; 0 when it is encrypted and the device has no keys for it.
-        h: u64,
-        /// First eight bytes of the chain; 0 when not told.
+        /// The sending device.
+        from: DeviceRef,
+        /// The sender's order number, or 0 for an unnumbered message such as a key commit.
+        order: u64,
+        /// The [`payload_hash`](super::payload_hash) of the message, or 0 if the device could not
+        /// decrypt it.
+        hash: u64,
+        /// The first eight bytes of the hash chain, or 0 if unknown.
         chain: u64,
     },
-    /// A page of history: the entries after `after`, ascending.
+    /// A device reads a page of messages, in ascending seq order.
     Read {
-        /// Of which conversation.
-        c: C,
-        /// Who asks.
-        d: D,
-        /// How fresh.
-        level: Level,
-        /// The page begins after this sequence.
+        /// The conversation.
+        conv: ConversationRef,
+        /// The reading device.
+        device: DeviceRef,
+        /// The requested consistency level.
+        level: ReadLevel,
+        /// The page starts after this seq.
         after: u64,
-        /// What was read; empty in an invocation.
-        entries: Vec<Entry>,
-        /// The conversation's last sequence as this read saw it, on this page or beyond; `None` when it did
-        /// not say.
+        /// The messages returned. Empty in an invocation.
+        entries: Vec<MessageEntry>,
+        /// The conversation's last seq as seen by this read, which may lie beyond the page. `None`
+        /// if the response did not include it.
         head: Option<u64>,
-        /// Why not, when it was not ok.
-        error: Option<Code>,
+        /// The error code, if the op is not ok.
+        error: Option<ErrorCodeRef>,
     },
-    /// The whole conversation as one replica holds it after everything is over.
-    Final {
-        /// Which conversation.
-        c: C,
-        /// Which node's replica, counted from 1.
+    /// The whole conversation as one replica stores it at the end of the run.
+    FinalRead {
+        /// The conversation.
+        conv: ConversationRef,
+        /// The replica's node number, starting at 1.
         replica: u8,
-        /// All of it.
-        entries: Vec<Entry>,
-        /// First eight bytes of the head's chain; 0 when not told.
+        /// All messages.
+        entries: Vec<MessageEntry>,
+        /// The first eight bytes of the hash chain at the last message, or 0 if unknown.
         chain: u64,
     },
-    /// A device confirms everything up to a sequence.
+    /// A device confirms all messages up to a seq.
     Confirm {
-        /// Of which conversation.
-        c: C,
-        /// Which device.
-        d: D,
-        /// Up to here.
+        /// The conversation.
+        conv: ConversationRef,
+        /// The confirming device.
+        device: DeviceRef,
+        /// The highest confirmed seq.
         seq: u64,
-        /// As read, else as delivered.
+        /// `true` confirms the messages as read, `false` as delivered.
         read: bool,
-        /// Why not, when it was not ok.
-        error: Option<Code>,
+        /// The error code, if the op is not ok.
+        error: Option<ErrorCodeRef>,
     },
-    /// What a sender is told about its own messages up to `seq`.
+    /// A sender is notified of the receipt status of its messages up to `seq`.
     Status {
-        /// Of which conversation.
-        c: C,
-        /// Who is told.
-        d: D,
-        /// Which message.
+        /// The conversation.
+        conv: ConversationRef,
+        /// The notified device.
+        device: DeviceRef,
+        /// The highest seq that the status covers.
         seq: u64,
-        /// Every other member has it.
+        /// Whether every other member has received the messages.
         delivered: bool,
-        /// Every other member has read it.
+        /// Whether every other member has read the messages.
         read: bool,
     },
-    /// Where a device's cursor stands, as a node told it in answer to a confirmation or to a strong read.
+    /// A device's cursor, as a node reported it in response to a confirmation or a linearizable
+    /// read.
     Cursor {
-        /// Of which conversation.
-        c: C,
-        /// Which device.
-        d: D,
-        /// Delivered up to here.
+        /// The conversation.
+        conv: ConversationRef,
+        /// The device.
+        device: DeviceRef,
+        /// The highest delivered seq.
         delivered: u64,
-        /// Read up to here.
+        /// The highest read seq.
         read: u64,
-        /// Read back after everything was over.
-        last: bool,
+        /// Whether this was read at the end of the run.
+        is_final: bool,
     },
-    /// A device changes a message: reacts to it, edits or deletes it. Tries of one wish are one operation.
+    /// A device reacts to, edits or deletes a message. All tries of one change form one op.
     Change {
-        /// Of which conversation.
-        c: C,
-        /// Which device.
-        d: D,
-        /// [`payload_hash`] of whose change it is and what it says. Those that are alike may each be made once.
-        h: u64,
-        /// Its place among the changes of the conversation, when ok; else 0.
+        /// The conversation.
+        conv: ConversationRef,
+        /// The device.
+        device: DeviceRef,
+        /// The [`payload_hash`](super::payload_hash) of the change's author and content. Several
+        /// requests may have the same hash, and each may be applied once.
+        hash: u64,
+        /// The change's number in the conversation if the op is ok, otherwise 0.
         number: u64,
-        /// Why not, when it was not ok.
-        error: Option<Code>,
+        /// The error code, if the op is not ok.
+        error: Option<ErrorCodeRef>,
     },
-    /// A change as one replica holds it after everything is over.
-    Changed {
-        /// Of which conversation.
-        c: C,
-        /// Which node's replica, counted from 1.
+    /// A change as one replica stores it at the end of the run.
+    FinalChange {
+        /// The conversation.
+        conv: ConversationRef,
+        /// The replica's node number, starting at 1.
         replica: u8,
-        /// Its place among the changes.
+        /// The change's number in the conversation.
         number: u64,
-        /// The message.
+        /// The seq of the changed message.
         seq: u64,
-        /// What it did to it.
-        what: What,
-        /// The same hash; 0 for an edit that says nothing any more, because the message was deleted.
-        h: u64,
+        /// The kind of change.
+        kind: ChangeKind,
+        /// The hash, as in `Change`. It is 0 for an edit whose text was erased when the message was
+        /// deleted.
+        hash: u64,
     },
-    /// A device was told of a change.
-    Told {
-        /// Of which conversation.
-        c: C,
-        /// Which device.
-        d: D,
-        /// The place of the change.
+    /// A change was pushed to a device.
+    DeliverChange {
+        /// The conversation.
+        conv: ConversationRef,
+        /// The receiving device.
+        device: DeviceRef,
+        /// The change's number in the conversation.
         number: u64,
-        /// As in `Changed`.
-        h: u64,
+        /// The hash, as in `FinalChange`.
+        hash: u64,
     },
-    /// What a message that was edited or deleted says on one replica after everything is over.
-    Says {
-        /// Of which conversation.
-        c: C,
-        /// Which node's replica, counted from 1.
+    /// The content of an edited or deleted message on one replica at the end of the run.
+    FinalContent {
+        /// The conversation.
+        conv: ConversationRef,
+        /// The replica's node number, starting at 1.
         replica: u8,
-        /// The message.
+        /// The message's seq.
         seq: u64,
-        /// The hash of the edit that says so; 0 when nothing is left of it.
-        h: u64,
+        /// The hash of the edit that produced this content, or 0 if the content was erased.
+        hash: u64,
     },
-    /// A conversation comes into being. A direct one is recorded, as ok, when the run first uses it.
+    /// A conversation is created. A direct conversation is recorded as ok when the run first uses
+    /// it.
     Create {
-        /// Which conversation.
-        c: C,
-        /// By whom.
-        by: D,
-        /// All its members, the creator among them.
-        members: Vec<U>,
-        /// Between two users, for ever.
+        /// The conversation.
+        conv: ConversationRef,
+        /// The creating device.
+        by: DeviceRef,
+        /// The initial members, including the creator.
+        members: Vec<UserRef>,
+        /// Whether this is a direct conversation, whose two members never change.
         direct: bool,
-        /// Those who join later may read what was before.
-        all: bool,
-        /// Why not, when it was not ok.
-        error: Option<Code>,
+        /// Whether members who join later may read earlier messages.
+        history_visible: bool,
+        /// The error code, if the op is not ok.
+        error: Option<ErrorCodeRef>,
     },
-    /// Members of a group change.
-    Members {
-        /// Which group.
-        c: C,
-        /// By whom.
-        by: D,
-        /// Who joins.
-        add: Vec<U>,
-        /// Who goes.
-        remove: Vec<U>,
-        /// The conversation's last sequence when it took effect, where that is known exactly.
-        at: Option<u64>,
-        /// Why not, when it was not ok.
-        error: Option<Code>,
+    /// A device adds or removes members of a group.
+    ChangeMembers {
+        /// The group.
+        conv: ConversationRef,
+        /// The requesting device.
+        by: DeviceRef,
+        /// The users to add.
+        add: Vec<UserRef>,
+        /// The users to remove.
+        remove: Vec<UserRef>,
+        /// The conversation's last seq when the change took effect, if it is known exactly.
+        at_seq: Option<u64>,
+        /// The error code, if the op is not ok.
+        error: Option<ErrorCodeRef>,
     },
-    /// A device's link is ready.
+    /// A device's connection is ready.
     Connect {
-        /// Which device.
-        d: D,
-        /// Which of its connections, counted from 1.
-        link: u32,
+        /// The device.
+        device: DeviceRef,
+        /// The number of the device's connection, starting at 1.
+        connection: u32,
     },
-    /// A device's link is gone.
+    /// A device's connection has closed.
     Disconnect {
-        /// Which device.
-        d: D,
-        /// Which of its connections.
-        link: u32,
+        /// The device.
+        device: DeviceRef,
+        /// The number of the device's connection.
+        connection: u32,
     },
-    /// A device was told that it has caught up, or a device that is done has drained: from here on nothing is
-    /// missing that was stored before.
+    /// A node reported to a device that it has caught up, or the device finished draining at the
+    /// end of the run. The device must have received everything stored before this op.
     CaughtUp {
-        /// Which device.
-        d: D,
-        /// Which of its connections.
-        link: u32,
-        /// The last of it: after the run was over and every device waited for everything.
-        last: bool,
+        /// The device.
+        device: DeviceRef,
+        /// The number of the device's connection.
+        connection: u32,
+        /// Whether this is the final catch-up, for which the device waited at the end of the run.
+        is_final: bool,
     },
-    /// A user's list of conversations, read back after everything was over.
+    /// A user's conversation list, read at the end of the run.
     Inbox {
-        /// Whose.
-        u: U,
-        /// All of it.
-        entries: Vec<InboxLine>,
+        /// The user.
+        user: UserRef,
+        /// The complete list.
+        entries: Vec<InboxEntry>,
     },
-    /// What a device sees of a user's presence.
+    /// A device observes a user's presence.
     Presence {
-        /// Who looks.
-        observer: D,
-        /// At whom.
-        u: U,
-        /// Whether online.
+        /// The observing device.
+        observer: DeviceRef,
+        /// The observed user.
+        user: UserRef,
+        /// Whether the user is reported as online.
         online: bool,
     },
-    /// Somebody says who leads a shard in which term.
+    /// A report of a shard's leader and term.
     Leader {
-        /// Which shard.
+        /// The shard.
         shard: u32,
-        /// The leader, counted from 1.
+        /// The leader's node number, starting at 1.
         node: u8,
-        /// In this term.
+        /// The Raft term.
         term: u64,
     },
     /// The digest of a replica's state at an applied index.
     Digest {
-        /// Which node.
+        /// The replica's node number, starting at 1.
         replica: u8,
-        /// Which shard.
+        /// The shard.
         shard: u32,
-        /// Applied up to here.
+        /// The applied index.
         index: u64,
-        /// Of the state.
+        /// The state digest.
         digest: u64,
     },
-    /// A shard owns a conversation from an epoch of the map on. Say it once for each conversation: stalls are
-    /// judged for each shard.
+    /// A shard owns a conversation from an epoch of the cluster config onwards. Record it for every
+    /// conversation, because the liveness checker measures stalls per shard.
     Owner {
-        /// Which conversation.
-        c: C,
-        /// Which shard.
+        /// The conversation.
+        conv: ConversationRef,
+        /// The owning shard.
         shard: u32,
-        /// From which epoch of the map.
+        /// The cluster config epoch from which this applies.
         epoch: u64,
     },
-    /// A device commits to an encrypted conversation's keys.
-    Commit {
-        /// Which conversation.
-        c: C,
-        /// Which device.
-        d: D,
-        /// The epoch it builds on.
+    /// A device commits a key change (an MLS commit) in an encrypted conversation.
+    KeyCommit {
+        /// The conversation.
+        conv: ConversationRef,
+        /// The committing device.
+        device: DeviceRef,
+        /// The epoch that the commit builds on.
         epoch: u64,
-        /// Hash of it: that of the message that it is, so that it is found in the log.
-        h: u64,
-        /// The conversation's last sequence when it took effect, where that is known.
-        at: Option<u64>,
-        /// Refused because the epoch is not current.
+        /// The hash of the message that carries the commit, by which it can be found in the log.
+        hash: u64,
+        /// The conversation's last seq when the commit took effect, if known.
+        at_seq: Option<u64>,
+        /// Whether the commit was refused because its epoch is not current.
         stale: bool,
     },
-    /// A stored message names the epoch of its keys.
-    Sealed {
-        /// Of which conversation.
-        c: C,
-        /// Its place.
+    /// The key epoch of a stored encrypted message.
+    MessageEpoch {
+        /// The conversation.
+        conv: ConversationRef,
+        /// The message's seq.
         seq: u64,
-        /// The epoch.
+        /// The key epoch.
         epoch: u64,
     },
     /// A device uploads an asset.
     Upload {
-        /// The asset; 0 until it has a name.
+        /// The interned asset id. A placeholder until the server has assigned one.
         asset: u32,
-        /// Hash of the bytes.
-        h: u64,
+        /// The hash of the uploaded bytes.
+        hash: u64,
     },
-    /// Somebody reads an asset.
+    /// A device downloads an asset.
     Fetch {
-        /// Which.
+        /// The interned asset id.
         asset: u32,
-        /// Hash of what came.
-        h: u64,
-        /// It was said to be gone for good (410).
+        /// The hash of the received bytes.
+        hash: u64,
+        /// Whether the server reported the asset as permanently gone (HTTP 410).
         gone: bool,
-        /// The last read, after everything was over.
-        last: bool,
+        /// Whether this is the last attempt, at the end of the run.
+        is_final: bool,
     },
-    /// A stored message refers to an asset.
-    Mention {
-        /// In which conversation.
-        c: C,
-        /// At which place.
+    /// A stored message references an asset.
+    AssetReference {
+        /// The conversation.
+        conv: ConversationRef,
+        /// The message's seq.
         seq: u64,
-        /// Which asset.
+        /// The interned asset id.
         asset: u32,
     },
-    /// Bytes that were searched for what nobody may find there.
-    Scan {
-        /// A file, a log, a capture.
-        place: String,
-        /// How many bytes were searched.
+    /// The result of scanning data for plaintext secrets.
+    SecretScan {
+        /// The file, log or network capture that was scanned.
+        source: String,
+        /// The number of bytes scanned.
         bytes: u64,
-        /// How many secrets were looked for.
-        tokens: u32,
-        /// Where one was found.
-        found: Vec<u64>,
+        /// The number of secrets searched for.
+        secrets: u32,
+        /// The offsets at which a secret was found.
+        offsets: Vec<u64>,
     },
-    /// A fault; its process is [`NEMESIS`].
+    /// The nemesis records a phase of a fault. The op's process is [`NEMESIS`].
     Fault {
-        /// Its name, the same at every phase.
+        /// The fault's name, which is the same in every phase.
         name: String,
-        /// Whom it hits, or why not.
+        /// The fault's targets, or why it was skipped.
         detail: String,
-        /// Where it is in its life.
-        phase: Phase,
-        /// Whether every shard keeps a connected, live quorum that clients can reach while it lasts.
+        /// The phase.
+        phase: FaultPhase,
+        /// Whether every shard keeps a live, connected quorum that clients can reach during the
+        /// fault.
         keeps_quorum: bool,
     },
 }
 
-/// One moment of a run.
+/// One event in a history: an invocation, a completion, an observation or a nemesis op.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Op {
-    /// Its place in the history, from 0.
+    /// The position in the history, starting at 0.
     pub index: u64,
-    /// Nanoseconds since the run began, of one clock that every recorder of the run shares.
+    /// The time in nanoseconds, on a clock that all recorders of the run share.
     pub time: u64,
-    /// Which logical process; it has one operation open at a time. [`NEMESIS`] for faults.
+    /// The logical process, which has at most one request in flight. [`NEMESIS`] for faults.
     pub process: u32,
-    /// Which moment.
-    pub kind: Kind,
-    /// Which node was asked or seen, counted from 1; 0 for none.
+    /// Invoke, ok, fail or info.
+    pub kind: OpKind,
+    /// The node that was contacted or observed, starting at 1, or 0 for none.
     pub node: u8,
-    /// Over which transport.
-    pub conn: Conn,
-    /// What it is about.
-    pub f: F,
+    /// The transport used.
+    pub transport: OpTransport,
+    /// The function and its arguments.
+    pub value: OpValue,
 }
 
-impl F {
-    /// Whether it comes as an invocation and a completion.
-    pub fn is_asked_for(&self) -> bool {
+impl OpValue {
+    /// Returns whether this op is recorded as an invocation and a completion.
+    pub fn is_request(&self) -> bool {
         matches!(
             self,
-            F::Send { .. }
-                | F::Read { .. }
-                | F::Confirm { .. }
-                | F::Change { .. }
-                | F::Create { .. }
-                | F::Members { .. }
-                | F::Commit { .. }
-                | F::Upload { .. }
-                | F::Fetch { .. }
+            OpValue::Send { .. }
+                | OpValue::Read { .. }
+                | OpValue::Confirm { .. }
+                | OpValue::Change { .. }
+                | OpValue::Create { .. }
+                | OpValue::ChangeMembers { .. }
+                | OpValue::KeyCommit { .. }
+                | OpValue::Upload { .. }
+                | OpValue::Fetch { .. }
         )
     }
 }

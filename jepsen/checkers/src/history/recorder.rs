@@ -1,100 +1,118 @@
-//! Writes a run down as it happens. Takes the time as an argument, so that a simulation has its own.
+//! Records a history as a run proceeds. The caller supplies the timestamps, so the simulator can
+//! use virtual time.
 
-use super::{C, Code, Conn, D, F, History, Interner, Kind, NEMESIS, Op, Phase, U};
+use super::{
+    ConversationRef, DeviceRef, ErrorCodeRef, FaultPhase, History, Interner, NEMESIS, Op, OpKind,
+    OpTransport, OpValue, UserRef,
+};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A history that is still being written, by many at once.
+/// A thread-safe collector of ops.
 ///
-/// The order that judges trust is that of `time`: take it before a request leaves and after an answer came.
+/// The checkers order ops by `time`. Read the clock before sending a request and after receiving
+/// its response.
 #[derive(Debug, Default)]
 pub struct Recorder {
-    inner: Mutex<Inner>,
+    state: Mutex<RecorderState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct RecorderState {
     ops: Vec<Op>,
     names: Interner,
-    next: u64,
+    next_index: u64,
 }
 
 impl Recorder {
-    /// Nothing has happened yet.
+    /// Creates an empty recorder.
     pub fn new() -> Recorder {
         Recorder::default()
     }
 
-    /// Writes down one moment and gives its index.
-    pub fn note(&self, time: u64, process: u32, kind: Kind, (node, conn): (u8, Conn), f: F) -> u64 {
-        let mut inner = self.lock();
-        let index = inner.next;
-        inner.next += 1;
-        inner.ops.push(Op { index, time, process, kind, node, conn, f });
+    /// Records an op and returns its index.
+    pub fn record(
+        &self,
+        time: u64,
+        process: u32,
+        kind: OpKind,
+        (node, transport): (u8, OpTransport),
+        value: OpValue,
+    ) -> u64 {
+        let mut state = self.lock();
+        let index = state.next_index;
+        state.next_index += 1;
+        state.ops.push(Op { index, time, process, kind, node, transport, value });
         index
     }
 
-    /// Writes down something seen that nobody asked for.
-    pub fn saw(&self, time: u64, node: u8, f: F) -> u64 {
-        self.note(time, 0, Kind::Ok, (node, Conn::None), f)
+    /// Records an observation, which has no invocation, and returns its index.
+    pub fn record_observation(&self, time: u64, node: u8, value: OpValue) -> u64 {
+        self.record(time, 0, OpKind::Ok, (node, OpTransport::None), value)
     }
 
-    /// Writes down a phase of a fault.
-    pub fn fault(
+    /// Records a phase of a fault and returns the op's index.
+    pub fn record_fault(
         &self,
         time: u64,
         name: &str,
         detail: &str,
-        phase: Phase,
+        phase: FaultPhase,
         keeps_quorum: bool,
     ) -> u64 {
-        let f = F::Fault { name: name.to_owned(), detail: detail.to_owned(), phase, keeps_quorum };
-        self.note(time, NEMESIS, Kind::Info, (0, Conn::None), f)
+        let value = OpValue::Fault {
+            name: name.to_owned(),
+            detail: detail.to_owned(),
+            phase,
+            keeps_quorum,
+        };
+        self.record(time, NEMESIS, OpKind::Info, (0, OpTransport::None), value)
     }
 
-    /// The number of a conversation.
-    pub fn conversation(&self, name: &str) -> C {
+    /// Interns a conversation id.
+    pub fn conversation(&self, name: &str) -> ConversationRef {
         self.lock().names.conversation(name)
     }
 
-    /// The number of a user's device.
-    pub fn device(&self, user: &str, device: &str) -> D {
+    /// Interns a user's device.
+    pub fn device(&self, user: &str, device: &str) -> DeviceRef {
         self.lock().names.device(user, device)
     }
 
-    /// The number of a user.
-    pub fn user(&self, name: &str) -> U {
+    /// Interns a user name.
+    pub fn user(&self, name: &str) -> UserRef {
         self.lock().names.user(name)
     }
 
-    /// The number of an asset.
+    /// Interns an asset id.
     pub fn asset(&self, id: &str) -> u32 {
         self.lock().names.asset(id)
     }
 
-    /// The number of a problem's code.
-    pub fn code(&self, name: &str) -> Code {
+    /// Interns an error code.
+    pub fn code(&self, name: &str) -> ErrorCodeRef {
         self.lock().names.code(name)
     }
 
-    /// Gives what was written since the last call, for a file; the history keeps none of it.
+    /// Removes and returns the ops recorded since the last call, with a copy of the interner, so
+    /// that the caller can append them to a file.
     pub fn drain(&self) -> (Vec<Op>, Interner) {
-        let mut inner = self.lock();
-        (std::mem::take(&mut inner.ops), inner.names.clone())
+        let mut state = self.lock();
+        (std::mem::take(&mut state.ops), state.names.clone())
     }
 
-    /// Everything so far, in order of time.
+    /// Returns a history of the ops recorded so far.
     pub fn snapshot(&self) -> History {
-        let inner = self.lock();
-        History::new(inner.ops.clone(), inner.names.clone())
+        let state = self.lock();
+        History::new(state.ops.clone(), state.names.clone())
     }
 
-    /// Everything, in order of time.
+    /// Consumes the recorder and returns its history.
     pub fn finish(self) -> History {
-        let inner = self.inner.into_inner().unwrap_or_else(PoisonError::into_inner);
-        History::new(inner.ops, inner.names)
+        let state = self.state.into_inner().unwrap_or_else(PoisonError::into_inner);
+        History::new(state.ops, state.names)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, RecorderState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,118 +1,126 @@
-//! Processes that end or stand still: SIGKILL, loss of power, SIGSTOP, the freezer.
+//! Process faults: SIGKILL, power loss, SIGSTOP and the cgroup freezer.
 
-use crate::cluster::{Cluster, Setback};
-use crate::dice::Dice;
-use crate::nemesis::schedule::Kind;
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
+use crate::cluster::{Cluster, HarnessError};
+use crate::nemesis::schedule::FaultSpec;
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::rng::SeededRng;
 
-use super::{Who, names};
+use super::{Target, format_nodes};
 
-/// How a node goes.
+/// How a node is taken down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::nemesis) enum How {
-    /// SIGKILL: what it wrote stays in the machine's memory.
+pub(in crate::nemesis) enum CrashKind {
+    /// SIGKILL. Unsynced writes survive in the page cache.
     Kill,
-    /// Its disk loses power with it: what it did not sync is gone.
-    Power,
+    /// SIGKILL and a power cut of the disk. Unsynced writes are lost.
+    PowerLoss,
     /// SIGSTOP.
     Pause,
-    /// The freezer of its control group.
+    /// The cgroup freezer.
     Freeze,
 }
 
-/// Nodes go, and come back when it heals.
+/// Takes nodes down until the fault is healed.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Crash {
+pub(in crate::nemesis) struct CrashFault {
     name: &'static str,
-    how: How,
-    who: Who,
-    gone: Vec<u8>,
+    kind: CrashKind,
+    target: Target,
+    affected: Vec<u8>,
 }
 
-impl Crash {
-    pub(in crate::nemesis) fn new(name: &'static str, how: How, who: Who) -> Self {
-        Self { name, how, who, gone: Vec::new() }
+impl CrashFault {
+    pub(in crate::nemesis) fn new(name: &'static str, kind: CrashKind, target: Target) -> Self {
+        Self { name, kind, target, affected: Vec::new() }
     }
 }
 
-impl Fault for Crash {
-    fn kind(&self) -> Kind {
-        self.who.kind(self.name)
+impl Fault for CrashFault {
+    fn spec(&self) -> FaultSpec {
+        self.target.spec(self.name)
     }
 
-    fn may_end_nodes(&self) -> bool {
-        self.how == How::Power
+    fn may_crash_nodes(&self) -> bool {
+        self.kind == CrashKind::PowerLoss
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        let nodes = self.who.choose(cluster, dice, scope)?;
-        let mut detail = names(&nodes);
-        match self.how {
-            How::Kill => drop(cluster.kill_all(&nodes)?),
-            How::Power => {
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        let nodes = self.target.choose(cluster, rng, scope)?;
+        let mut detail = format_nodes(&nodes);
+        match self.kind {
+            CrashKind::Kill => drop(cluster.kill_all(&nodes)?),
+            CrashKind::PowerLoss => {
                 if !nodes.iter().all(|node| cluster.node(*node).disk.is_image()) {
-                    return Err(Skipped::new("its disk is no image of its own"));
+                    return Err(SkippedFault::new("the node's disk is not a loop image"));
                 }
                 let took = cluster.power_loss(&nodes)?;
                 detail += &format!(" within {} µs", took.as_micros());
             }
-            How::Pause => {
+            CrashKind::Pause => {
                 for node in &nodes {
                     cluster.pause(*node)?;
                 }
             }
-            How::Freeze => {
+            CrashKind::Freeze => {
                 for node in &nodes {
-                    cluster.node(*node).groups.freeze(true)?;
+                    cluster.node(*node).cgroups.freeze(true)?;
                 }
             }
         }
-        self.gone = nodes;
-        Ok(Installed::new(detail))
+        self.affected = nodes;
+        Ok(InstalledFault::new(detail))
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
-        let eyes = cluster.eyes();
-        for id in &self.gone {
+        let probe = cluster.probe();
+        for id in &self.affected {
             let node = cluster.node(*id);
-            let still = match self.how {
-                How::Kill => !cluster.running(*id),
-                How::Power => !cluster.running(*id) && !node.disk.usable(),
-                How::Pause => {
-                    let (stopped, all) = node.threads_in('T');
+            let is_down = match self.kind {
+                CrashKind::Kill => !cluster.is_running(*id),
+                CrashKind::PowerLoss => !cluster.is_running(*id) && !node.disk.is_usable(),
+                CrashKind::Pause => {
+                    let (stopped, all) = node.count_threads_in_state('T');
                     all > 0 && stopped == all
                 }
-                How::Freeze => node.groups.frozen().unwrap_or(false),
+                CrashKind::Freeze => node.cgroups.is_frozen().unwrap_or(false),
             };
-            if !still {
-                return Err(format!("n{id} is still there"));
+            if !is_down {
+                return Err(format!("n{id} is still running"));
             }
-            // Whoever is gone does not answer at once; whoever stands still would be waited for.
-            if matches!(self.how, How::Kill | How::Power) && eyes.alive(*id) {
-                return Err(format!("n{id} still answers"));
+            // A request to a dead node fails immediately. One to a paused node would have to time
+            // out.
+            if matches!(self.kind, CrashKind::Kill | CrashKind::PowerLoss) && probe.is_alive(*id) {
+                return Err(format!("n{id} still responds"));
             }
         }
-        let seen = cluster.all().into_iter().filter(|node| !self.gone.contains(node));
-        let missed =
-            seen.filter(|node| self.gone.iter().all(|gone| eyes.sees(*node, *gone) == Some(false)));
-        let what = match self.how {
-            How::Kill | How::Power => "gone",
-            How::Pause | How::Freeze => "standing still",
+        let others = cluster.all_nodes().into_iter().filter(|node| !self.affected.contains(node));
+        let noticed = others.filter(|node| {
+            self.affected
+                .iter()
+                .all(|affected| probe.considers_alive(*node, *affected) == Some(false))
+        });
+        let state = match self.kind {
+            CrashKind::Kill | CrashKind::PowerLoss => "gone",
+            CrashKind::Pause | CrashKind::Freeze => "paused",
         };
-        Ok(format!("{} {what}, held for dead by {} others", self.gone.len(), missed.count()))
+        Ok(format!(
+            "{} {state}, considered dead by {} others",
+            self.affected.len(),
+            noticed.count()
+        ))
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
-        for node in std::mem::take(&mut self.gone) {
-            match self.how {
-                How::Kill | How::Power => cluster.start(node)?,
-                How::Pause => cluster.resume(node)?,
-                How::Freeze => cluster.node(node).groups.freeze(false)?,
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        for node in std::mem::take(&mut self.affected) {
+            match self.kind {
+                CrashKind::Kill | CrashKind::PowerLoss => cluster.start(node)?,
+                CrashKind::Pause => cluster.resume(node)?,
+                CrashKind::Freeze => cluster.node(node).cgroups.freeze(false)?,
             }
         }
         Ok(())

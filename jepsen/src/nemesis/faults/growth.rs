@@ -1,91 +1,96 @@
-//! The cluster grows while whoever leads most is cut off from all others, the newcomer included: one node comes in each time, until
-//! nobody is left to come. When the network is whole again votes move to it, before the next one comes.
+//! Adds a node while the busiest leader is isolated from all nodes, including the new one.
+//!
+//! Each installation adds one of the plan's joining nodes. Healing waits until voters have been
+//! moved to it.
 
-use crate::cluster::{Cluster, Setback};
-use crate::dice::Dice;
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
+use crate::cluster::{Cluster, HarnessError};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::rng::SeededRng;
 
-use super::newcomer::becomes_whole;
-use super::partition::{Partition, Shape};
+use super::partition::{PartitionFault, PartitionShape};
+use super::replacement::wait_until_healthy;
 
 const NAME: &str = "grow-partition";
 
-/// See the module.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Growth {
-    cut: Partition,
-    /// Who comes in, and who is cut off.
-    comes: Option<(u8, u8)>,
+pub(in crate::nemesis) struct GrowthFault {
+    partition: PartitionFault,
+    joiner_and_victim: Option<(u8, u8)>,
 }
 
-impl Growth {
+impl GrowthFault {
     pub(in crate::nemesis) fn new() -> Self {
-        Self { cut: Partition::new(NAME, Shape::Isolate), comes: None }
+        Self {
+            partition: PartitionFault::new(NAME, PartitionShape::Isolate),
+            joiner_and_victim: None,
+        }
     }
 
-    /// The token is made before, so that it may name the node that is cut off.
-    fn begin(
+    /// Creates the join token before the partition, so that it may list the isolated node as a
+    /// contact.
+    fn add_node_during_partition(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        let token = cluster.token(&["node", "join-token"])?;
-        let node = cluster.add_place()?;
-        let cut = self.cut.install(cluster, dice, scope);
-        // Cut or not: it is one of the nodes now, and would be missed.
-        cluster.let_in(node, token)?;
-        cut?;
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        let token = cluster.create_token(&["node", "join-token"])?;
+        let node = cluster.add_planned_node()?;
+        let installed = self.partition.install(cluster, rng, scope);
+        // Start the node even if the partition failed, because it already counts as part of the
+        // cluster.
+        cluster.join_with_empty_disk(node, token)?;
+        installed?;
         let victim = scope.victims[0];
-        self.comes = Some((node, victim));
-        Ok(Installed::new(format!("n{node} comes in while n{victim} is cut off")))
+        self.joiner_and_victim = Some((node, victim));
+        Ok(InstalledFault::new(format!("n{node} joins while n{victim} is isolated")))
     }
 }
 
-impl Fault for Growth {
-    fn kind(&self) -> Kind {
-        Kind { name: NAME, toll: Toll::Victims, leader: true }
+impl Fault for GrowthFault {
+    fn spec(&self) -> FaultSpec {
+        FaultSpec { name: NAME, impact: FaultImpact::Victims, targets_leader: true }
     }
 
-    fn may_end_nodes(&self) -> bool {
+    fn may_crash_nodes(&self) -> bool {
         false
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        if cluster.plan().newcomers == 0 {
-            return Err(Skipped::new("nobody is left to come"));
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        if cluster.plan().joining_nodes == 0 {
+            return Err(SkippedFault::new("the plan has no more nodes to add"));
         }
-        let begun = self.begin(cluster, dice, scope);
-        if begun.is_err() {
-            self.cut.heal(cluster)?;
+        let result = self.add_node_during_partition(cluster, rng, scope);
+        if result.is_err() {
+            self.partition.heal(cluster)?;
         }
-        begun
+        result
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
-        let (node, victim) = self.comes.ok_or("not installed")?;
-        let eyes = cluster.eyes();
-        if !eyes.ready(node) {
-            return Err(format!("n{node} does not serve yet"));
+        let (node, victim) = self.joiner_and_victim.ok_or("not installed")?;
+        let probe = cluster.probe();
+        if !probe.is_ready(node) {
+            return Err(format!("n{node} is not ready yet"));
         }
-        let mut others = cluster.all().into_iter().filter(|other| *other != victim);
-        match others.find(|other| eyes.sees(*other, victim) != Some(false)) {
-            Some(other) => Err(format!("n{other} does not miss n{victim}")),
-            None => Ok(format!("n{node} serves, and all others hold n{victim} for dead")),
+        let mut others = cluster.all_nodes().into_iter().filter(|other| *other != victim);
+        match others.find(|other| probe.considers_alive(*other, victim) != Some(false)) {
+            Some(other) => Err(format!("n{other} does not consider n{victim} dead")),
+            None => Ok(format!("n{node} is ready, and all others consider n{victim} dead")),
         }
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
-        self.cut.heal(cluster)?;
-        if self.comes.take().is_some() {
-            // Where something else still breaks the cluster, it goes on all the same.
-            becomes_whole(cluster);
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        self.partition.heal(cluster)?;
+        if self.joiner_and_victim.take().is_some() {
+            // Continue even if another fault keeps the cluster unhealthy.
+            wait_until_healthy(cluster);
         }
         Ok(())
     }

@@ -1,154 +1,172 @@
-//! Operators at work while everybody talks: a node leads nothing for a while, leadership goes where it was not, votes move
-//! from one node to others and back. All of it through the operators' interface, none of it harm in itself.
+//! Operator actions under load: draining a node, transferring leadership, and moving voters off a
+//! node and back. They use the admin API and should be harmless by themselves.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Setback, within};
-use crate::dice::Dice;
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
+use crate::cluster::{Cluster, HarnessError, poll_until};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::rng::SeededRng;
 
-/// Votes that go back to their node have done so by then.
-const RESTS_WITHIN: Duration = Duration::from_secs(20);
-/// How often the plan is looked at.
-const LOOK: Duration = Duration::from_millis(500);
+/// Time allowed for earlier voter moves to finish.
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What an operator does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::nemesis) enum Work {
-    /// A node leads nothing, and may again.
+pub(in crate::nemesis) enum OperatorAction {
+    /// Drains a node of all leadership. Healing undrains it.
     Drain,
-    /// One node is to lead every shard in which it votes.
+    /// Makes one node the leader of every shard in which it is a voter.
     Transfer,
-    /// A node is to go: its votes move to others. One shard is frozen, so that it is never forgotten; then it may stay.
-    Move,
+    /// Starts decommissioning a node, which moves its voters to other nodes. One shard is frozen,
+    /// so that the node is never removed. Healing cancels the decommission.
+    MoveVoters,
 }
 
-/// An operator.
+/// Performs an operator action on one node.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Operator {
+pub(in crate::nemesis) struct OperatorFault {
     name: &'static str,
-    work: Work,
+    action: OperatorAction,
     node: u8,
-    /// The shards in which the node voted before.
-    votes: Vec<u64>,
-    begun: bool,
-    /// It was told to go.
-    leaves: bool,
+    /// The shards in which the node was a voter before the action.
+    voter_shards: Vec<u64>,
+    started: bool,
+    /// Whether a decommission was requested.
+    decommissioning: bool,
 }
 
-impl Operator {
-    pub(in crate::nemesis) fn new(name: &'static str, work: Work) -> Self {
-        Self { name, work, node: 0, votes: Vec::new(), begun: false, leaves: false }
+impl OperatorFault {
+    pub(in crate::nemesis) fn new(name: &'static str, action: OperatorAction) -> Self {
+        Self {
+            name,
+            action,
+            node: 0,
+            voter_shards: Vec::new(),
+            started: false,
+            decommissioning: false,
+        }
     }
 
-    fn votes_now(&self, cluster: &mut Cluster) -> Result<Vec<u64>, Setback> {
-        let id = cluster.id_of(self.node).to_string();
-        let shown = cluster.operate(&["node", "show", &id])?;
-        let votes = shown["votes"].as_array().map(Vec::as_slice).unwrap_or_default();
-        Ok(votes.iter().filter_map(Value::as_u64).collect())
+    fn current_voter_shards(&self, cluster: &mut Cluster) -> Result<Vec<u64>, HarnessError> {
+        let id = cluster.node_id(self.node).to_string();
+        let output = cluster.admin(&["node", "show", &id])?;
+        let voter_shards = output["votes"].as_array().map(Vec::as_slice).unwrap_or_default();
+        Ok(voter_shards.iter().filter_map(Value::as_u64).collect())
     }
 
-    fn begin(&mut self, cluster: &mut Cluster) -> Result<String, Setback> {
-        let node = cluster.id_of(self.node).to_string();
-        self.begun = true;
-        match self.work {
-            Work::Drain => {
-                cluster.operate(&["node", "drain", &node])?;
+    fn start(&mut self, cluster: &mut Cluster) -> Result<String, HarnessError> {
+        let node = cluster.node_id(self.node).to_string();
+        self.started = true;
+        match self.action {
+            OperatorAction::Drain => {
+                cluster.admin(&["node", "drain", &node])?;
             }
-            Work::Transfer => {
-                for shard in &self.votes {
-                    cluster.operate(&["shard", "transfer", &shard.to_string(), "--to", &node])?;
+            OperatorAction::Transfer => {
+                for shard in &self.voter_shards {
+                    cluster.admin(&["shard", "transfer", &shard.to_string(), "--to", &node])?;
                 }
             }
-            Work::Move => {
-                cluster.operate(&["shard", "freeze", &self.votes[0].to_string()])?;
-                // A move that had begun goes on whatever is frozen, and might take the last vote away.
-                if !cluster.rests()? || !self.votes_now(cluster)?.contains(&self.votes[0]) {
-                    return Err(Setback::new("votes were moving already"));
+            OperatorAction::MoveVoters => {
+                cluster.admin(&["shard", "freeze", &self.voter_shards[0].to_string()])?;
+                // A move in progress continues despite the freeze, and could remove the node's last
+                // voter.
+                if !cluster.rebalance_idle()?
+                    || !self.current_voter_shards(cluster)?.contains(&self.voter_shards[0])
+                {
+                    return Err(HarnessError::new("voters were already being moved"));
                 }
-                self.leaves = true;
-                cluster.operate(&["node", "decommission", &node])?;
+                self.decommissioning = true;
+                cluster.admin(&["node", "decommission", &node])?;
             }
         }
-        Ok(format!("n{}, which voted in {:?}", self.node, self.votes))
+        Ok(format!("n{}, a voter in shards {:?}", self.node, self.voter_shards))
     }
 }
 
-impl Fault for Operator {
-    fn kind(&self) -> Kind {
-        Kind { name: self.name, toll: Toll::Nothing, leader: self.work == Work::Drain }
+impl Fault for OperatorFault {
+    fn spec(&self) -> FaultSpec {
+        FaultSpec {
+            name: self.name,
+            impact: FaultImpact::Degraded,
+            targets_leader: self.action == OperatorAction::Drain,
+        }
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        self.node = match self.work {
-            Work::Drain => scope.victims[0],
-            Work::Transfer | Work::Move => *dice.pick(&scope.victims),
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        self.node = match self.action {
+            OperatorAction::Drain => scope.victims[0],
+            OperatorAction::Transfer | OperatorAction::MoveVoters => *rng.pick(&scope.victims),
         };
-        let rests = || cluster.rests().is_ok_and(|rests| rests).then_some(());
-        if self.work == Work::Move && within(RESTS_WITHIN, LOOK, rests).is_none() {
-            return Err(Skipped::new("votes are still moving"));
+        let is_idle = || cluster.rebalance_idle().is_ok_and(|is_idle| is_idle).then_some(());
+        if self.action == OperatorAction::MoveVoters
+            && poll_until(REBALANCE_TIMEOUT, POLL_INTERVAL, is_idle).is_none()
+        {
+            return Err(SkippedFault::new("voters are still being moved"));
         }
-        self.votes = self.votes_now(cluster)?;
-        let least = if self.work == Work::Move { 2 } else { 1 };
-        if self.votes.len() < least {
-            return Err(Skipped::new(format!("n{} has too few votes to move", self.node)));
+        self.voter_shards = self.current_voter_shards(cluster)?;
+        let min_shards = if self.action == OperatorAction::MoveVoters { 2 } else { 1 };
+        if self.voter_shards.len() < min_shards {
+            return Err(SkippedFault::new(format!("n{} is a voter in too few shards", self.node)));
         }
-        match self.begin(cluster) {
-            Ok(detail) => Ok(Installed::new(detail)),
-            Err(setback) => {
-                // What was begun is undone, if it can be.
+        match self.start(cluster) {
+            Ok(detail) => Ok(InstalledFault::new(detail)),
+            Err(error) => {
+                // Undo the partial action if possible.
                 let _ = self.heal(cluster);
-                Err(setback.into())
+                Err(error.into())
             }
         }
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
-        let leads = |cluster: &Cluster| {
-            let led = cluster.leaders();
-            led.into_iter().filter(|(_, (node, _))| *node == self.node).count()
+        let groups_led = |cluster: &Cluster| {
+            let leaders = cluster.leaders();
+            leaders.into_iter().filter(|(_, (node, _))| *node == self.node).count()
         };
-        match self.work {
-            Work::Drain => match leads(cluster) {
-                0 => Ok(format!("n{} leads nothing", self.node)),
-                count => Err(format!("n{} still leads {count}", self.node)),
+        match self.action {
+            OperatorAction::Drain => match groups_led(cluster) {
+                0 => Ok(format!("n{} leads no group", self.node)),
+                count => Err(format!("n{} still leads {count} groups", self.node)),
             },
-            Work::Transfer => match leads(cluster) {
-                count if count >= self.votes.len() => Ok(format!("n{} leads {count}", self.node)),
-                count => Err(format!("n{} leads {count} only", self.node)),
+            OperatorAction::Transfer => match groups_led(cluster) {
+                count if count >= self.voter_shards.len() => {
+                    Ok(format!("n{} leads {count} groups", self.node))
+                }
+                count => Err(format!("n{} leads only {count} groups", self.node)),
             },
-            Work::Move => {
-                let votes = self.votes_now(cluster).map_err(|setback| setback.to_string())?;
-                match votes.len() < self.votes.len() {
-                    true => Ok(format!("n{} votes in {votes:?} now", self.node)),
-                    false => Err(format!("n{} still votes everywhere", self.node)),
+            OperatorAction::MoveVoters => {
+                let voter_shards =
+                    self.current_voter_shards(cluster).map_err(|error| error.to_string())?;
+                match voter_shards.len() < self.voter_shards.len() {
+                    true => Ok(format!("n{} is now a voter in shards {voter_shards:?}", self.node)),
+                    false => Err(format!("n{} is still a voter in all its shards", self.node)),
                 }
             }
         }
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
-        if !std::mem::take(&mut self.begun) {
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        if !std::mem::take(&mut self.started) {
             return Ok(());
         }
-        let node = cluster.id_of(self.node).to_string();
-        match self.work {
-            Work::Drain => cluster.operate(&["node", "undrain", &node]).map(drop),
-            Work::Transfer => Ok(()),
-            Work::Move => {
-                if std::mem::take(&mut self.leaves) {
-                    cluster.operate(&["node", "decommission", &node, "--undo"])?;
+        let node = cluster.node_id(self.node).to_string();
+        match self.action {
+            OperatorAction::Drain => cluster.admin(&["node", "undrain", &node]).map(drop),
+            OperatorAction::Transfer => Ok(()),
+            OperatorAction::MoveVoters => {
+                if std::mem::take(&mut self.decommissioning) {
+                    cluster.admin(&["node", "decommission", &node, "--undo"])?;
                 }
-                let frozen = self.votes[0].to_string();
-                cluster.operate(&["shard", "freeze", &frozen, "--off"]).map(drop)
+                let frozen = self.voter_shards[0].to_string();
+                cluster.admin(&["shard", "freeze", &frozen, "--off"]).map(drop)
             }
         }
     }

@@ -1,191 +1,212 @@
-//! Who hears whom: partitions of every shape, by what each host refuses to hear.
+//! Network partitions of various shapes, implemented by dropping packets at the receiver.
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{Cluster, Host, Setback};
-use crate::dice::Dice;
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
-use crate::net::{Counter, Deafness};
+use crate::cluster::{Cluster, HarnessError, Host};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::net::{PacketCounter, PartitionRules};
+use crate::rng::SeededRng;
 
-use super::names;
+use super::format_nodes;
 
-/// A shape.
+/// The shape of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::nemesis) enum Shape {
-    /// One node hears no other node, and no other hears it.
+pub(in crate::nemesis) enum PartitionShape {
+    /// One node is cut off from all other nodes, in both directions.
     Isolate,
-    /// The same for whoever leads most.
+    /// Like `Isolate`, for the node that leads the most groups.
     IsolateLeader,
-    /// All victims on one side, the others on the other.
+    /// The victims are on one side and all other nodes on the other.
     Halves,
-    /// Everybody hears a majority, but no two the same: only from five nodes on.
+    /// Each node reaches a different majority. Needs at least five nodes.
     Ring,
-    /// Two nodes do not hear each other; the others hear both.
+    /// Two nodes cannot reach each other, but all other nodes reach both.
     Bridge,
-    /// A node sends, but hears nobody.
-    Deaf,
-    /// A node hears, but nobody hears it.
-    Mute,
-    /// Clients do not reach a node.
-    Clients,
-    /// Clients are answered with a reset by a node.
+    /// One node can send to other nodes but receives nothing from them.
+    DropInbound,
+    /// One node can receive from other nodes, but its packets to them are dropped.
+    DropOutbound,
+    /// Clients cannot reach one node.
+    ClientsToOne,
+    /// One node rejects clients with a TCP reset.
     ClientsReset,
-    /// Clients reach no node.
-    ClientsAll,
+    /// Clients cannot reach any node.
+    ClientsToAll,
 }
 
-/// Somebody is not heard.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Partition {
+pub(in crate::nemesis) struct PartitionFault {
     name: &'static str,
-    shape: Shape,
-    /// Who does not hear whom now, with what its counter said before.
-    cuts: BTreeMap<Host, u64>,
-    unseen: Option<(u8, Vec<u8>)>,
+    shape: PartitionShape,
+    /// The hosts that drop packets, with their drop counters from before the fault.
+    initial_counts: BTreeMap<Host, u64>,
+    isolated: Option<(u8, Vec<u8>)>,
 }
 
-impl Partition {
-    pub(in crate::nemesis) fn new(name: &'static str, shape: Shape) -> Self {
-        Self { name, shape, cuts: BTreeMap::new(), unseen: None }
+impl PartitionFault {
+    pub(in crate::nemesis) fn new(name: &'static str, shape: PartitionShape) -> Self {
+        Self { name, shape, initial_counts: BTreeMap::new(), isolated: None }
     }
 
-    fn counter(&self) -> Counter {
-        if self.shape == Shape::ClientsReset { Counter::Refused } else { Counter::Cut }
+    fn counter(&self) -> PacketCounter {
+        if self.shape == PartitionShape::ClientsReset {
+            PacketCounter::Rejected
+        } else {
+            PacketCounter::Dropped
+        }
     }
 }
 
-/// Who does not hear whom. Pure.
-fn deaf_ears(
-    shape: Shape,
+/// Returns, for each host, the senders whose packets it drops.
+fn blocked_senders(
+    shape: PartitionShape,
     all: &[u8],
     victims: &[u8],
-    dice: &mut Dice,
+    rng: &mut SeededRng,
 ) -> BTreeMap<Host, Vec<Host>> {
     let victim = victims[0];
     let others: Vec<u8> = all.iter().copied().filter(|node| *node != victim).collect();
-    let mut ears: BTreeMap<Host, Vec<Host>> = BTreeMap::new();
-    let mut cut = |listener: Host, speaker: Host| ears.entry(listener).or_default().push(speaker);
+    let mut blocked: BTreeMap<Host, Vec<Host>> = BTreeMap::new();
+    let mut block =
+        |receiver: Host, sender: Host| blocked.entry(receiver).or_default().push(sender);
     let node = Host::Node;
     match shape {
-        Shape::Isolate | Shape::IsolateLeader => {
+        PartitionShape::Isolate | PartitionShape::IsolateLeader => {
             for other in &others {
-                cut(node(victim), node(*other));
-                cut(node(*other), node(victim));
+                block(node(victim), node(*other));
+                block(node(*other), node(victim));
             }
         }
-        Shape::Halves => {
-            for (here, there) in pairs(all) {
-                if victims.contains(&here) != victims.contains(&there) {
-                    cut(node(here), node(there));
+        PartitionShape::Halves => {
+            for (from, to) in ordered_pairs(all) {
+                if victims.contains(&from) != victims.contains(&to) {
+                    block(node(from), node(to));
                 }
             }
         }
-        Shape::Ring => {
-            for (here, there) in pairs(all) {
-                let far = here.abs_diff(there);
-                let reach = u8::try_from(all.len() / 4).expect("few nodes");
-                let length = u8::try_from(all.len()).expect("few nodes");
-                if far.min(length - far) > reach {
-                    cut(node(here), node(there));
+        PartitionShape::Ring => {
+            for (from, to) in ordered_pairs(all) {
+                let distance = from.abs_diff(to);
+                let reach = u8::try_from(all.len() / 4).expect("the node count fits in a u8");
+                let length = u8::try_from(all.len()).expect("the node count fits in a u8");
+                if distance.min(length - distance) > reach {
+                    block(node(from), node(to));
                 }
             }
         }
-        Shape::Bridge => {
-            let other = *dice.pick(&others);
-            cut(node(victim), node(other));
-            cut(node(other), node(victim));
+        PartitionShape::Bridge => {
+            let other = *rng.pick(&others);
+            block(node(victim), node(other));
+            block(node(other), node(victim));
         }
-        Shape::Deaf => others.iter().for_each(|other| cut(node(victim), node(*other))),
-        Shape::Mute => others.iter().for_each(|other| cut(node(*other), node(victim))),
-        Shape::Clients | Shape::ClientsReset => cut(node(victim), Host::Client),
-        Shape::ClientsAll => all.iter().for_each(|every| cut(node(*every), Host::Client)),
+        PartitionShape::DropInbound => {
+            others.iter().for_each(|other| block(node(victim), node(*other)))
+        }
+        PartitionShape::DropOutbound => {
+            others.iter().for_each(|other| block(node(*other), node(victim)))
+        }
+        PartitionShape::ClientsToOne | PartitionShape::ClientsReset => {
+            block(node(victim), Host::Client)
+        }
+        PartitionShape::ClientsToAll => {
+            all.iter().for_each(|each| block(node(*each), Host::Client))
+        }
     }
-    ears
+    blocked
 }
 
-/// All ordered pairs of different nodes.
-fn pairs(all: &[u8]) -> impl Iterator<Item = (u8, u8)> + '_ {
-    let both = |here: u8| all.iter().map(move |there| (here, *there));
-    all.iter().copied().flat_map(both).filter(|(here, there)| here != there)
+/// Returns all ordered pairs of distinct nodes.
+fn ordered_pairs(all: &[u8]) -> impl Iterator<Item = (u8, u8)> + '_ {
+    let pairs_from = |from: u8| all.iter().map(move |to| (from, *to));
+    all.iter().copied().flat_map(pairs_from).filter(|(from, to)| from != to)
 }
 
-impl Fault for Partition {
-    fn kind(&self) -> Kind {
-        let toll = match self.shape {
-            Shape::Ring | Shape::ClientsAll => Toll::Quorum,
-            _ => Toll::Victims,
+impl Fault for PartitionFault {
+    fn spec(&self) -> FaultSpec {
+        let impact = match self.shape {
+            PartitionShape::Ring | PartitionShape::ClientsToAll => FaultImpact::QuorumLoss,
+            _ => FaultImpact::Victims,
         };
-        Kind { name: self.name, toll, leader: self.shape == Shape::IsolateLeader }
+        FaultSpec {
+            name: self.name,
+            impact,
+            targets_leader: self.shape == PartitionShape::IsolateLeader,
+        }
     }
 
-    fn may_end_nodes(&self) -> bool {
+    fn may_crash_nodes(&self) -> bool {
         false
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        let all = cluster.all();
-        if self.shape == Shape::Ring && all.len() < 5 {
-            return Err(Skipped::new("a ring of majorities needs five nodes"));
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        let all = cluster.all_nodes();
+        if self.shape == PartitionShape::Ring && all.len() < 5 {
+            return Err(SkippedFault::new("a ring of majorities needs five nodes"));
         }
-        let ears = deaf_ears(self.shape, &all, &scope.victims, dice);
+        let blocked = blocked_senders(self.shape, &all, &scope.victims, rng);
         let mut detail = Vec::new();
-        for (listener, speakers) in &ears {
-            let wall = cluster.network().wall(*listener);
-            self.cuts.insert(*listener, wall.count(self.counter())?);
-            let speakers: Vec<String> = speakers.iter().map(|host| host.name()).collect();
-            detail.push(format!("{} hears not {}", listener.name(), speakers.join(" ")));
+        for (receiver, senders) in &blocked {
+            let firewall = cluster.network().firewall(*receiver);
+            self.initial_counts.insert(*receiver, firewall.count(self.counter())?);
+            let senders: Vec<String> = senders.iter().map(|host| host.name()).collect();
+            detail.push(format!("{} drops packets from {}", receiver.name(), senders.join(" ")));
         }
-        let reset = self.shape == Shape::ClientsReset;
-        cluster.network_mut().deafen(self.name, Deafness { ears, reset })?;
-        self.unseen = match self.shape {
-            Shape::Isolate | Shape::IsolateLeader | Shape::Mute => {
+        let reset = self.shape == PartitionShape::ClientsReset;
+        cluster.network_mut().add_partition(self.name, PartitionRules { blocked, reset })?;
+        self.isolated = match self.shape {
+            PartitionShape::Isolate
+            | PartitionShape::IsolateLeader
+            | PartitionShape::DropOutbound => {
                 let victim = scope.victims[0];
                 Some((victim, all.into_iter().filter(|node| *node != victim).collect()))
             }
             _ => None,
         };
-        Ok(Installed::new(detail.join(", ")))
+        Ok(InstalledFault::new(detail.join(", ")))
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
         let mut dropped = 0;
-        for (host, before) in &self.cuts {
-            let now = cluster.network().wall(*host).count(self.counter());
+        for (host, before) in &self.initial_counts {
+            let now = cluster.network().firewall(*host).count(self.counter());
             let new = now.map_err(|error| error.to_string())?.saturating_sub(*before);
             if new == 0 {
-                return Err(format!("{} has not been spoken to", host.name()));
+                return Err(format!("{} has not dropped any packet", host.name()));
             }
             dropped += new;
         }
-        let eyes = cluster.eyes();
-        if let Some((victim, others)) = &self.unseen {
-            // Another fault may have ended or stopped one of them: who does not answer says nothing.
-            let says = |alive| {
-                let says = others.iter().filter(|other| eyes.sees(**other, *victim) == Some(alive));
-                says.copied().collect::<Vec<u8>>()
+        let probe = cluster.probe();
+        if let Some((victim, others)) = &self.isolated {
+            // Another fault may have killed or paused some of these nodes. Ignore those that do not
+            // respond.
+            let reporting = |alive| {
+                let reporting = others
+                    .iter()
+                    .filter(|other| probe.considers_alive(**other, *victim) == Some(alive));
+                reporting.copied().collect::<Vec<u8>>()
             };
-            let (hear, miss) = (says(true), says(false));
-            if !hear.is_empty() || miss.is_empty() {
-                return Err(format!("n{victim} is still heard"));
+            let (report_alive, report_dead) = (reporting(true), reporting(false));
+            if !report_alive.is_empty() || report_dead.is_empty() {
+                return Err(format!("n{victim} is not yet considered dead"));
             }
             return Ok(format!(
-                "{dropped} packets dropped, {} hold n{victim} for dead",
-                names(&miss)
+                "{dropped} packets dropped, {} consider n{victim} dead",
+                format_nodes(&report_dead)
             ));
         }
         Ok(format!("{dropped} packets dropped"))
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
-        self.unseen = None;
-        self.cuts.clear();
-        cluster.network_mut().undeafen(self.name)
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        self.isolated = None;
+        self.initial_counts.clear();
+        cluster.network_mut().remove_partition(self.name)
     }
 }
 
@@ -193,48 +214,52 @@ impl Fault for Partition {
 mod tests {
     use super::*;
 
-    fn ears(shape: Shape, nodes: u8, victims: &[u8]) -> Vec<(Host, Vec<Host>)> {
+    fn partition(shape: PartitionShape, nodes: u8, victims: &[u8]) -> Vec<(Host, Vec<Host>)> {
         let all: Vec<u8> = (1..=nodes).collect();
-        deaf_ears(shape, &all, victims, &mut Dice::new(1, 1)).into_iter().collect()
+        blocked_senders(shape, &all, victims, &mut SeededRng::new(1, 1)).into_iter().collect()
     }
 
-    fn hears(ears: &[(Host, Vec<Host>)], listener: u8, speaker: u8) -> bool {
-        let cut = |(host, from): &(Host, Vec<Host>)| {
-            *host == Host::Node(listener) && from.contains(&Host::Node(speaker))
+    fn receives(blocked: &[(Host, Vec<Host>)], receiver: u8, sender: u8) -> bool {
+        let blocks = |(host, from): &(Host, Vec<Host>)| {
+            *host == Host::Node(receiver) && from.contains(&Host::Node(sender))
         };
-        !ears.iter().any(cut)
+        !blocked.iter().any(blocks)
     }
 
     #[test]
-    fn a_mute_node_hears_and_is_not_heard_and_a_deaf_one_the_reverse() {
-        let mute = ears(Shape::Mute, 3, &[2]);
+    fn one_way_partitions_block_only_one_direction() {
+        let mute = partition(PartitionShape::DropOutbound, 3, &[2]);
         assert!(
-            hears(&mute, 2, 1) && !hears(&mute, 1, 2) && !hears(&mute, 3, 2) && hears(&mute, 1, 3)
+            receives(&mute, 2, 1)
+                && !receives(&mute, 1, 2)
+                && !receives(&mute, 3, 2)
+                && receives(&mute, 1, 3)
         );
-        let deaf = ears(Shape::Deaf, 3, &[2]);
-        assert!(!hears(&deaf, 2, 1) && !hears(&deaf, 2, 3) && hears(&deaf, 1, 2));
+        let deaf = partition(PartitionShape::DropInbound, 3, &[2]);
+        assert!(!receives(&deaf, 2, 1) && !receives(&deaf, 2, 3) && receives(&deaf, 1, 2));
     }
 
     #[test]
-    fn in_a_ring_everybody_hears_a_majority_and_nobody_the_same() {
-        let ring = ears(Shape::Ring, 5, &[1]);
-        let heard = |n: u8| (1..=5).filter(|m| n == *m || hears(&ring, n, *m)).collect::<Vec<_>>();
+    fn ring_gives_each_node_a_different_majority() {
+        let ring = partition(PartitionShape::Ring, 5, &[1]);
+        let reachable =
+            |n: u8| (1..=5).filter(|m| n == *m || receives(&ring, n, *m)).collect::<Vec<_>>();
         for node in 1..=5 {
-            assert_eq!(heard(node).len(), 3, "{:?}", heard(node));
-            assert!((1..=5).all(|other| other == node || heard(other) != heard(node)));
+            assert_eq!(reachable(node).len(), 3, "{:?}", reachable(node));
+            assert!((1..=5).all(|other| other == node || reachable(other) != reachable(node)));
         }
     }
 
     #[test]
-    fn halves_do_not_hear_each_other_and_a_bridge_is_heard_by_both() {
-        let halves = ears(Shape::Halves, 5, &[2, 4]);
+    fn halves_separate_victims_and_bridge_cuts_one_pair() {
+        let halves = partition(PartitionShape::Halves, 5, &[2, 4]);
         assert!(
-            hears(&halves, 2, 4)
-                && hears(&halves, 1, 5)
-                && !hears(&halves, 1, 2)
-                && !hears(&halves, 4, 3)
+            receives(&halves, 2, 4)
+                && receives(&halves, 1, 5)
+                && !receives(&halves, 1, 2)
+                && !receives(&halves, 4, 3)
         );
-        let bridge = ears(Shape::Bridge, 3, &[1]);
+        let bridge = partition(PartitionShape::Bridge, 3, &[1]);
         assert_eq!(bridge.len(), 2, "one pair, both ways: {bridge:?}");
     }
 }

@@ -1,30 +1,27 @@
-//! Too little of something: processor time, memory, open files.
+//! Resource exhaustion: limits a node's CPU time, memory or open files.
 
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Doing as _, Host, Setback};
-use crate::dice::Dice;
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
+use crate::cluster::{Cluster, ErrorContext as _, HarnessError, Host};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::rng::SeededRng;
 
-/// What a starved node gets of one core, percent.
+/// The CPU limit, in percent of one core.
 const CPU_PERCENT: u64 = 15;
-/// Memory that a node still gets on top of what it has.
+/// The step by which the memory limit exceeds current usage.
 const MEMORY_SPARE_BYTES: u64 = 1 << 20;
-/// How many limits are tried.
-const LIMITS_MAX: u64 = 64;
-/// Files that a node may still open.
+const MEMORY_LIMIT_TRIES_MAX: u64 = 64;
+/// The number of additional files that the node may open.
 const FILES_SPARE: usize = 3;
-/// Connections that take them.
+/// The number of connections opened to use up those files.
 const CONNECTIONS: usize = 24;
-/// A connection that is not taken within this is not taken.
-const KNOCK_PATIENCE: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What there is too little of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::nemesis) enum Thing {
-    /// Processor time.
+pub(in crate::nemesis) enum Resource {
+    /// CPU time.
     Cpu,
     /// Memory.
     Memory,
@@ -32,121 +29,135 @@ pub(in crate::nemesis) enum Thing {
     Files,
 }
 
-/// One node has too little of something.
+/// Starves one node of a resource.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Want {
+pub(in crate::nemesis) struct ResourceFault {
     name: &'static str,
-    thing: Thing,
+    resource: Resource,
     victim: Option<u8>,
-    before: u64,
-    limit: usize,
+    initial_limit_hits: u64,
+    file_limit: usize,
     connections: Vec<TcpStream>,
 }
 
-impl Want {
-    pub(in crate::nemesis) fn new(name: &'static str, thing: Thing) -> Self {
-        Self { name, thing, victim: None, before: 0, limit: 0, connections: Vec::new() }
-    }
-
-    fn measure(&self, cluster: &Cluster, node: u8) -> Result<u64, Setback> {
-        match self.thing {
-            Thing::Cpu => cluster.node(node).groups.cpu_waits(),
-            Thing::Memory => cluster.node(node).groups.memory().map(|(_, refused)| refused),
-            Thing::Files => Ok(0),
+impl ResourceFault {
+    pub(in crate::nemesis) fn new(name: &'static str, resource: Resource) -> Self {
+        Self {
+            name,
+            resource,
+            victim: None,
+            initial_limit_hits: 0,
+            file_limit: 0,
+            connections: Vec::new(),
         }
     }
 
-    /// Connections from the clients' side that stay open and take the files that are left.
-    fn crowd(&mut self, cluster: &Cluster, node: u8) -> Result<(), Setback> {
-        let door = cluster.client_addr(node);
-        let connect = |_| TcpStream::connect_timeout(&door, KNOCK_PATIENCE).ok();
+    fn limit_hits(&self, cluster: &Cluster, node: u8) -> Result<u64, HarnessError> {
+        match self.resource {
+            Resource::Cpu => cluster.node(node).cgroups.cpu_throttled_periods(),
+            Resource::Memory => cluster.node(node).cgroups.memory_stats().map(|(_, hits)| hits),
+            Resource::Files => Ok(0),
+        }
+    }
+
+    /// Opens and holds client connections that use up the node's remaining file descriptors.
+    fn exhaust_files(&mut self, cluster: &Cluster, node: u8) -> Result<(), HarnessError> {
+        let address = cluster.client_addr(node);
+        let connect = |_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok();
         let clients = cluster.network().host(Host::Client);
-        self.connections = clients.inside(|| (0..CONNECTIONS).filter_map(connect).collect())?;
+        self.connections = clients.run_inside(|| (0..CONNECTIONS).filter_map(connect).collect())?;
         Ok(())
     }
 }
 
-/// Memory of a process that cannot be dropped, bytes.
-fn kept_memory(pid: u32) -> Result<u64, Setback> {
+/// Returns a process's resident anonymous memory, which the kernel cannot simply drop, in bytes.
+fn anonymous_memory(pid: u32) -> Result<u64, HarnessError> {
     let path = format!("/proc/{pid}/status");
-    let text = std::fs::read_to_string(&path).doing(&path)?;
-    kept(&text).ok_or_else(|| Setback::new(format!("no RssAnon in {path}")))
+    let text = std::fs::read_to_string(&path).context(&path)?;
+    parse_rss_anon(&text).ok_or_else(|| HarnessError::new(format!("no RssAnon in {path}")))
 }
 
-fn kept(status: &str) -> Option<u64> {
+fn parse_rss_anon(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib << 10)
 }
 
-impl Fault for Want {
-    fn kind(&self) -> Kind {
-        Kind { name: self.name, toll: Toll::Victims, leader: false }
+impl Fault for ResourceFault {
+    fn spec(&self) -> FaultSpec {
+        FaultSpec { name: self.name, impact: FaultImpact::Victims, targets_leader: false }
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        let victim = super::one(cluster, dice, scope)?;
-        self.before = self.measure(cluster, victim)?;
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        let victim = super::pick_victim(cluster, rng, scope)?;
+        self.initial_limit_hits = self.limit_hits(cluster, victim)?;
         let node = cluster.node_mut(victim);
-        let detail = match self.thing {
-            Thing::Cpu => {
-                node.groups.limit_cpu(Some(CPU_PERCENT))?;
+        let detail = match self.resource {
+            Resource::Cpu => {
+                node.cgroups.limit_cpu(Some(CPU_PERCENT))?;
                 format!("n{victim}, {CPU_PERCENT} % of a core")
             }
-            Thing::Memory => {
-                let process =
-                    node.process.as_ref().ok_or_else(|| Skipped::new("it does not run"))?;
-                let kept = kept_memory(process.pid())?;
-                // What the kernel keeps for it counts too, and is not known: the lowest limit that it accepts.
-                let limits = (1..=LIMITS_MAX).map(|step| kept + step * MEMORY_SPARE_BYTES);
-                let limit =
-                    limits.into_iter().find(|limit| node.groups.limit_memory(Some(*limit)).is_ok());
-                let limit = limit.ok_or_else(|| Skipped::new("the kernel accepts no limit"))?;
+            Resource::Memory => {
+                let process = node
+                    .process
+                    .as_ref()
+                    .ok_or_else(|| SkippedFault::new("the node is not running"))?;
+                let anonymous = anonymous_memory(process.pid())?;
+                // Kernel memory counts too and its size is unknown, so find the lowest limit that
+                // the kernel accepts.
+                let limits =
+                    (1..=MEMORY_LIMIT_TRIES_MAX).map(|step| anonymous + step * MEMORY_SPARE_BYTES);
+                let limit = limits
+                    .into_iter()
+                    .find(|limit| node.cgroups.limit_memory(Some(*limit)).is_ok());
+                let limit = limit
+                    .ok_or_else(|| SkippedFault::new("the kernel rejected every memory limit"))?;
                 format!("n{victim}, {} MiB", limit >> 20)
             }
-            Thing::Files => {
-                self.limit = node.open_files()? + FILES_SPARE;
-                node.limit_files(Some(self.limit))?;
-                self.crowd(cluster, victim)?;
-                format!("n{victim}, {} files", self.limit)
+            Resource::Files => {
+                self.file_limit = node.open_file_count()? + FILES_SPARE;
+                node.limit_open_files(Some(self.file_limit))?;
+                self.exhaust_files(cluster, victim)?;
+                format!("n{victim}, {} files", self.file_limit)
             }
         };
         self.victim = Some(victim);
-        Ok(Installed::new(detail))
+        Ok(InstalledFault::new(detail))
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
         let victim = self.victim.ok_or("not installed")?;
-        if self.thing == Thing::Files {
-            let open = cluster.node(victim).open_files().map_err(|error| error.to_string())?;
-            let full = open + 1 >= self.limit;
-            let what = format!("{open} of {} files open", self.limit);
-            return if full { Ok(what) } else { Err(what) };
+        if self.resource == Resource::Files {
+            let open = cluster.node(victim).open_file_count().map_err(|error| error.to_string())?;
+            let full = open + 1 >= self.file_limit;
+            let detail = format!("{open} of {} files open", self.file_limit);
+            return if full { Ok(detail) } else { Err(detail) };
         }
-        let now = self.measure(cluster, victim).map_err(|error| error.to_string())?;
-        let ended = cluster.node_mut(victim).process.as_mut().and_then(|process| process.ended());
-        let more = now.saturating_sub(self.before);
-        match (ended, more) {
-            (Some(status), _) => Ok(format!("the node ended by itself, {status}")),
-            (None, 0) => Err("it has enough".to_owned()),
-            (None, more) => Ok(format!("{more} times it had to wait for more")),
+        let now = self.limit_hits(cluster, victim).map_err(|error| error.to_string())?;
+        let exit_status =
+            cluster.node_mut(victim).process.as_mut().and_then(|process| process.exit_status());
+        let new_hits = now.saturating_sub(self.initial_limit_hits);
+        match (exit_status, new_hits) {
+            (Some(status), _) => Ok(format!("the node exited on its own, {status}")),
+            (None, 0) => Err("the node has not hit the limit".to_owned()),
+            (None, new_hits) => Ok(format!("the node hit the limit {new_hits} times")),
         }
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
         self.connections.clear();
         let Some(victim) = self.victim.take() else { return Ok(()) };
         let node = cluster.node_mut(victim);
-        match self.thing {
-            Thing::Cpu => node.groups.limit_cpu(None)?,
-            Thing::Memory => node.groups.limit_memory(None)?,
-            Thing::Files => node.limit_files(None)?,
+        match self.resource {
+            Resource::Cpu => node.cgroups.limit_cpu(None)?,
+            Resource::Memory => node.cgroups.limit_memory(None)?,
+            Resource::Files => node.limit_open_files(None)?,
         }
-        cluster.notice_ends();
+        cluster.collect_exits();
         cluster.start(victim)
     }
 }
@@ -156,8 +167,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_that_cannot_be_dropped_is_read_in_bytes() {
-        assert_eq!(kept("VmRSS:\t  900 kB\nRssAnon:\t     512 kB\n"), Some(512 << 10));
-        assert_eq!(kept("VmRSS:\t  900 kB\n"), None);
+    fn parses_rss_anon_in_bytes() {
+        assert_eq!(parse_rss_anon("VmRSS:\t  900 kB\nRssAnon:\t     512 kB\n"), Some(512 << 10));
+        assert_eq!(parse_rss_anon("VmRSS:\t  900 kB\n"), None);
     }
 }

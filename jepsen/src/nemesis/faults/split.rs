@@ -1,77 +1,82 @@
-//! An operator splits a shard while everybody talks: the upper half of its slots becomes a shard of its own. Nothing heals it,
-//! so a run has more shards at its end than at its beginning; there is a bound to that.
+//! Splits a shard under load: the upper half of its slots becomes a new shard. Splits are never
+//! undone, so the number of shards is capped.
 
-use crate::cluster::{Cluster, Setback};
-use crate::dice::Dice;
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
+use crate::cluster::{Cluster, HarnessError};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::rng::SeededRng;
 
-/// No shard is split any more when there are so many: what is looked for does not need more of them.
+/// No split happens once there are this many shards. More would not add coverage.
 const SHARDS_MAX: usize = 12;
 
-/// See the module.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Split {
-    /// The new shard with its first slot and the one after its last.
-    begun: Option<(u32, u64, u64)>,
+pub(in crate::nemesis) struct SplitFault {
+    /// The new shard's id and its half-open slot range.
+    new_shard: Option<(u32, u64, u64)>,
 }
 
-impl Split {
+impl SplitFault {
     pub(in crate::nemesis) fn new() -> Self {
-        Self { begun: None }
+        Self { new_shard: None }
     }
 }
 
-/// The first slot of a shard and the one after its last.
-fn slots(cluster: &mut Cluster, shard: u32) -> Result<Option<(u64, u64)>, Setback> {
-    let shown = cluster.operate(&["shard", "show", &shard.to_string()])?;
-    Ok(shown["slots"][0].as_u64().zip(shown["slots"][1].as_u64()))
+/// Returns a shard's half-open slot range.
+fn slot_range(cluster: &mut Cluster, shard: u32) -> Result<Option<(u64, u64)>, HarnessError> {
+    let output = cluster.admin(&["shard", "show", &shard.to_string()])?;
+    Ok(output["slots"][0].as_u64().zip(output["slots"][1].as_u64()))
 }
 
-impl Fault for Split {
-    fn kind(&self) -> Kind {
-        Kind { name: "shard-split", toll: Toll::Nothing, leader: false }
+impl Fault for SplitFault {
+    fn spec(&self) -> FaultSpec {
+        FaultSpec { name: "shard-split", impact: FaultImpact::Degraded, targets_leader: false }
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        _: &Scope,
-    ) -> Result<Installed, Skipped> {
-        let led = cluster.leaders();
-        let shards: Vec<u32> = led.into_keys().filter(|group| *group > 0).collect();
+        rng: &mut SeededRng,
+        _: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        let leaders = cluster.leaders();
+        let shards: Vec<u32> = leaders.into_keys().filter(|group| *group > 0).collect();
         if shards.is_empty() || shards.len() >= SHARDS_MAX {
-            return Err(Skipped::new(format!("{} shards are led", shards.len())));
+            return Err(SkippedFault::new(format!(
+                "cannot split with {} shards that have a leader",
+                shards.len()
+            )));
         }
-        let shard = *dice.pick(&shards);
-        let Some((first, end)) = slots(cluster, shard)?.filter(|(first, end)| end - first > 1)
+        let shard = *rng.pick(&shards);
+        let Some((first, end)) = slot_range(cluster, shard)?.filter(|(first, end)| end - first > 1)
         else {
-            return Err(Skipped::new(format!("shard {shard} has one slot")));
+            return Err(SkippedFault::new(format!("shard {shard} has only one slot")));
         };
         let middle = first + (end - first) / 2;
         let half = format!("{middle}-{}", end - 1);
-        // Said twice, it is done once.
-        let begun = cluster.operate(&["shard", "split", &shard.to_string(), "--slots", &half])?;
-        let to = begun["to"].as_u64().and_then(|to| u32::try_from(to).ok());
-        let to = to.ok_or_else(|| Skipped::new("nothing was said of the new shard"))?;
-        self.begun = Some((to, middle, end));
-        Ok(Installed::new(format!("shard {shard} gives the slots {half} to shard {to}")))
+        // Naming the slots makes the command idempotent.
+        let output = cluster.admin(&["shard", "split", &shard.to_string(), "--slots", &half])?;
+        let to = output["to"].as_u64().and_then(|to| u32::try_from(to).ok());
+        let to = to.ok_or_else(|| SkippedFault::new("the output does not name the new shard"))?;
+        self.new_shard = Some((to, middle, end));
+        Ok(InstalledFault::new(format!("slots {half} move from shard {shard} to shard {to}")))
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
-        let (to, first, end) = self.begun.ok_or("no split was begun")?;
-        // Asked first, because a shard that is not there yet is asked for again and again.
+        let (to, first, end) = self.new_shard.ok_or("no split was started")?;
+        // Check this first, because `shard show` would be retried for a long time if the shard does
+        // not exist yet.
         if !cluster.leaders().contains_key(&to) {
-            return Err(format!("nobody leads shard {to}"));
+            return Err(format!("shard {to} has no leader"));
         }
-        match slots(cluster, to).map_err(|setback| setback.to_string())? {
-            Some(has) if has == (first, end) => Ok(format!("shard {to} is led and has its slots")),
-            has => Err(format!("shard {to} has {has:?}")),
+        match slot_range(cluster, to).map_err(|error| error.to_string())? {
+            Some(range) if range == (first, end) => {
+                Ok(format!("shard {to} has a leader and owns its slots"))
+            }
+            range => Err(format!("shard {to} owns slots {range:?}")),
         }
     }
 
-    fn heal(&mut self, _: &mut Cluster) -> Result<(), Setback> {
+    fn heal(&mut self, _: &mut Cluster) -> Result<(), HarnessError> {
         Ok(())
     }
 }

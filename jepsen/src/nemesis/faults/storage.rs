@@ -1,199 +1,208 @@
-//! Disks that are slow, stand still, are full, are gone, or answer a call with an error.
+//! Disk faults: slow, stalled, full or detached disks, and failing system calls.
 
-use crate::cluster::{Cluster, Setback};
-use crate::dice::Dice;
-use crate::disk::{Dials, Tallies};
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
+use crate::cluster::{Cluster, HarnessError};
+use crate::disk::{ShimCounters, ShimSettings};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::rng::SeededRng;
 
-/// Bandwidth of a slow disk, bytes a second.
-const SLOW_BYTES: u64 = 200 << 10;
-/// How much longer a slow sync takes, microseconds.
+const SLOW_BYTES_PER_SECOND: u64 = 200 << 10;
+/// The delay added to each fsync.
 const SLOW_SYNC_US: i64 = 150_000;
-/// A sync that takes so long on average shows that the disk is slow, nanoseconds.
-const SLOW_NS: i64 = 30_000_000;
-/// `EIO`.
+/// A mean fsync latency of at least this much shows that throttling took effect.
+const SLOW_SYNC_THRESHOLD_NS: i64 = 30_000_000;
 const EIO: i64 = libc::EIO as i64;
-/// `ENOSPC`.
 const ENOSPC: i64 = libc::ENOSPC as i64;
 
-/// What is wrong with the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::nemesis) enum Ailment {
-    /// It moves 200 KiB a second.
+pub(in crate::nemesis) enum DiskFaultKind {
+    /// Bandwidth is limited to 200 KiB/s.
     Slow,
-    /// Nothing is written; whoever writes waits.
+    /// All writes block.
     Stalled,
-    /// Every sync takes 150 ms longer.
+    /// Every fsync takes 150 ms longer.
     SlowSync,
-    /// It has no space left.
+    /// The disk has no free space.
     Full,
-    /// It is pulled out while the node runs.
-    Gone,
-    /// One sync fails, and later ones claim success.
+    /// The disk is detached while the node runs.
+    Detached,
+    /// One fsync fails, and later ones report success.
     SyncErrorOnce,
-    /// Every sync fails.
+    /// Every fsync fails.
     SyncErrors,
-    /// Writes fail.
+    /// Writes fail with `EIO`.
     WriteErrors,
-    /// Writes fail for want of space, though there is some.
-    WriteFull,
+    /// Writes fail with `ENOSPC` although there is free space.
+    WriteNoSpace,
     /// Reads fail.
     ReadErrors,
 }
 
-/// One node's disk is ill.
+/// Injects a fault into one node's disk.
 #[derive(Debug)]
-pub(in crate::nemesis) struct IllDisk {
+pub(in crate::nemesis) struct DiskFault {
     name: &'static str,
-    ailment: Ailment,
+    kind: DiskFaultKind,
     victim: Option<u8>,
-    before: Tallies,
-    ended: Option<String>,
+    initial_counters: ShimCounters,
+    exit_detail: Option<String>,
 }
 
-impl IllDisk {
-    pub(in crate::nemesis) fn new(name: &'static str, ailment: Ailment) -> Self {
-        Self { name, ailment, victim: None, before: Tallies::default(), ended: None }
-    }
-
-    /// Turns the dials of a shim, for those ailments that come from there.
-    fn dial(&self, dials: &mut Dials, ill: bool) {
-        let times = |count: i64| if ill { count } else { 0 };
-        match self.ailment {
-            Ailment::SlowSync => dials.sync_delay_us = times(SLOW_SYNC_US),
-            Ailment::SyncErrorOnce => dials.sync_errors = times(1),
-            Ailment::SyncErrors => dials.sync_errors = times(-1),
-            Ailment::WriteErrors => {
-                (dials.write_errors, dials.write_errno) = (times(-1), times(EIO))
-            }
-            Ailment::WriteFull => {
-                (dials.write_errors, dials.write_errno) = (times(-1), times(ENOSPC))
-            }
-            Ailment::ReadErrors => dials.read_errors = times(-1),
-            Ailment::Slow | Ailment::Stalled | Ailment::Full | Ailment::Gone => {}
+impl DiskFault {
+    pub(in crate::nemesis) fn new(name: &'static str, kind: DiskFaultKind) -> Self {
+        Self {
+            name,
+            kind,
+            victim: None,
+            initial_counters: ShimCounters::default(),
+            exit_detail: None,
         }
     }
 
-    fn tallies(cluster: &Cluster, node: u8) -> Tallies {
-        let shim = cluster.node(node).shim.as_ref();
-        shim.and_then(|shim| shim.tallies().ok()).unwrap_or_default()
+    /// Enables or disables this fault in the shim settings, for the kinds that use the shim.
+    fn configure_shim(&self, settings: &mut ShimSettings, enabled: bool) {
+        let if_enabled = |count: i64| if enabled { count } else { 0 };
+        match self.kind {
+            DiskFaultKind::SlowSync => settings.sync_delay_us = if_enabled(SLOW_SYNC_US),
+            DiskFaultKind::SyncErrorOnce => settings.sync_errors = if_enabled(1),
+            DiskFaultKind::SyncErrors => settings.sync_errors = if_enabled(-1),
+            DiskFaultKind::WriteErrors => {
+                (settings.write_errors, settings.write_errno) = (if_enabled(-1), if_enabled(EIO))
+            }
+            DiskFaultKind::WriteNoSpace => {
+                (settings.write_errors, settings.write_errno) = (if_enabled(-1), if_enabled(ENOSPC))
+            }
+            DiskFaultKind::ReadErrors => settings.read_errors = if_enabled(-1),
+            DiskFaultKind::Slow
+            | DiskFaultKind::Stalled
+            | DiskFaultKind::Full
+            | DiskFaultKind::Detached => {}
+        }
     }
 
-    /// What was seen so far; an empty word is nothing.
-    fn seen(&self, cluster: &Cluster, node: u8) -> String {
-        let (now, before) = (Self::tallies(cluster, node), self.before);
-        let some = |count: i64, what: &str| {
+    fn counters(cluster: &Cluster, node: u8) -> ShimCounters {
+        let shim = cluster.node(node).shim.as_ref();
+        shim.and_then(|shim| shim.counters().ok()).unwrap_or_default()
+    }
+
+    /// Describes the effect observed so far, or returns an empty string if there is none.
+    fn evidence(&self, cluster: &Cluster, node: u8) -> String {
+        let (now, before) = (Self::counters(cluster, node), self.initial_counters);
+        let describe = |count: i64, what: &str| {
             if count > 0 { format!("{count} {what}") } else { String::new() }
         };
         let disk = &cluster.node(node).disk;
-        match self.ailment {
-            Ailment::Slow => {
+        match self.kind {
+            DiskFaultKind::Slow => {
                 let (syncs, time) = (now.syncs - before.syncs, now.sync_ns - before.sync_ns);
                 let mean = time.checked_div(syncs).unwrap_or(0);
-                if mean >= SLOW_NS {
+                if mean >= SLOW_SYNC_THRESHOLD_NS {
                     format!("{syncs} syncs took {} µs on average", mean / 1000)
                 } else {
                     String::new()
                 }
             }
-            Ailment::Stalled => {
-                let (waiting, all) = cluster.node(node).threads_in('D');
+            DiskFaultKind::Stalled => {
+                let (waiting, all) = cluster.node(node).count_threads_in_state('D');
                 if waiting > 0 {
                     format!("{waiting} of {all} threads wait for the disk")
                 } else {
                     String::new()
                 }
             }
-            Ailment::SlowSync => {
-                some(now.syncs_delayed - before.syncs_delayed, "syncs took 150 ms longer")
+            DiskFaultKind::SlowSync => {
+                describe(now.syncs_delayed - before.syncs_delayed, "syncs took 150 ms longer")
             }
-            Ailment::Full => match disk.free() {
+            DiskFaultKind::Full => match disk.free_bytes() {
                 Some(free) if free <= 64 << 10 => format!("{free} bytes free"),
                 _ => String::new(),
             },
-            Ailment::Gone => self.ended.clone().unwrap_or_default(),
-            Ailment::SyncErrorOnce | Ailment::SyncErrors => {
-                some(now.syncs_failed - before.syncs_failed, "syncs failed")
+            DiskFaultKind::Detached => self.exit_detail.clone().unwrap_or_default(),
+            DiskFaultKind::SyncErrorOnce | DiskFaultKind::SyncErrors => {
+                describe(now.syncs_failed - before.syncs_failed, "syncs failed")
             }
-            Ailment::WriteErrors | Ailment::WriteFull => {
-                some(now.writes_failed - before.writes_failed, "writes failed")
+            DiskFaultKind::WriteErrors | DiskFaultKind::WriteNoSpace => {
+                describe(now.writes_failed - before.writes_failed, "writes failed")
             }
-            Ailment::ReadErrors => some(now.reads_failed - before.reads_failed, "reads failed"),
+            DiskFaultKind::ReadErrors => {
+                describe(now.reads_failed - before.reads_failed, "reads failed")
+            }
         }
     }
 }
 
-impl Fault for IllDisk {
-    fn kind(&self) -> Kind {
-        Kind { name: self.name, toll: Toll::Victims, leader: false }
+impl Fault for DiskFault {
+    fn spec(&self) -> FaultSpec {
+        FaultSpec { name: self.name, impact: FaultImpact::Victims, targets_leader: false }
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        let victim = super::one(cluster, dice, scope)?;
-        self.before = Self::tallies(cluster, victim);
-        self.ended = None;
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        let victim = super::pick_victim(cluster, rng, scope)?;
+        self.initial_counters = Self::counters(cluster, victim);
+        self.exit_detail = None;
         let mut detail = format!("n{victim}");
         let node = cluster.node_mut(victim);
-        match self.ailment {
-            Ailment::Slow => {
+        match self.kind {
+            DiskFaultKind::Slow => {
                 let device = node
                     .disk
                     .device_numbers()
-                    .ok_or_else(|| Skipped::new("no image of its own"))?;
-                node.groups.limit_disk(&device, Some(SLOW_BYTES))?;
-                detail += &format!(", {} KiB/s", SLOW_BYTES >> 10);
+                    .ok_or_else(|| SkippedFault::new("the node's disk is not a loop image"))?;
+                node.cgroups.limit_disk(&device, Some(SLOW_BYTES_PER_SECOND))?;
+                detail += &format!(", {} KiB/s", SLOW_BYTES_PER_SECOND >> 10);
             }
-            Ailment::Stalled => node.disk.freeze()?,
-            Ailment::Full => detail += &format!(", {} MiB taken", node.disk.fill()? >> 20),
-            Ailment::Gone => node.disk.cut_power()?,
-            _ => node.shim()?.change(|dials| self.dial(dials, true))?,
+            DiskFaultKind::Stalled => node.disk.freeze()?,
+            DiskFaultKind::Full => detail += &format!(", {} MiB filled", node.disk.fill()? >> 20),
+            DiskFaultKind::Detached => node.disk.cut_power()?,
+            _ => node.shim()?.update(|settings| self.configure_shim(settings, true))?,
         }
         self.victim = Some(victim);
-        Ok(Installed::new(detail))
+        Ok(InstalledFault::new(detail))
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
         let victim = self.victim.ok_or("not installed")?;
         if let Some(process) = cluster.node_mut(victim).process.as_mut()
-            && let Some(status) = process.ended()
+            && let Some(status) = process.exit_status()
         {
-            let last = cluster.node(victim).log_tail(1);
-            self.ended = Some(format!("the node ended by itself, {status}: {last}"));
+            let log_tail = cluster.node(victim).log_tail(1);
+            self.exit_detail = Some(format!("the node exited on its own, {status}: {log_tail}"));
         }
-        let seen = self.seen(cluster, victim);
-        match (seen.is_empty(), &self.ended) {
-            (true, _) => Err("its disk was not used that way".to_owned()),
-            (false, Some(ended)) if *ended != seen => Ok(format!("{seen}; {ended}")),
-            (false, _) => Ok(seen),
+        let evidence = self.evidence(cluster, victim);
+        match (evidence.is_empty(), &self.exit_detail) {
+            (true, _) => Err("no disk operation was affected".to_owned()),
+            (false, Some(exit_detail)) if *exit_detail != evidence => {
+                Ok(format!("{evidence}; {exit_detail}"))
+            }
+            (false, _) => Ok(evidence),
         }
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
         let Some(victim) = self.victim.take() else { return Ok(()) };
-        if self.ailment == Ailment::Gone {
-            // Whoever still runs has a disk that only a restart brings back.
+        if self.kind == DiskFaultKind::Detached {
+            // The disk can only be remounted once the node has exited.
             cluster.kill(victim)?;
             cluster.node_mut(victim).disk.unmount()?;
         }
         let node = cluster.node_mut(victim);
-        match self.ailment {
-            Ailment::Slow => {
+        match self.kind {
+            DiskFaultKind::Slow => {
                 if let Some(device) = node.disk.device_numbers() {
-                    node.groups.limit_disk(&device, None)?;
+                    node.cgroups.limit_disk(&device, None)?;
                 }
             }
-            Ailment::Stalled => node.disk.thaw()?,
-            Ailment::Full => node.disk.empty()?,
-            Ailment::Gone => {}
-            _ => node.shim()?.change(|dials| self.dial(dials, false))?,
+            DiskFaultKind::Stalled => node.disk.thaw()?,
+            DiskFaultKind::Full => node.disk.unfill()?,
+            DiskFaultKind::Detached => {}
+            _ => node.shim()?.update(|settings| self.configure_shim(settings, false))?,
         }
-        cluster.notice_ends();
+        cluster.collect_exits();
         cluster.start(victim)
     }
 }

@@ -1,189 +1,216 @@
-//! The same thing again and again: restarts, changes of leaders, connections, addresses.
+//! Storms: repeated restarts, leader kills, client reconnects, address changes and snapshot
+//! transfers.
 
 use std::time::Duration;
 
 use crate::cluster::{
-    CLIENT_PORT, Cluster, Host, SNAPSHOTS_RECEIVED, Setback, counter, rest, within,
+    CLIENT_PORT, Cluster, HarnessError, Host, SNAPSHOTS_RECEIVED, poll_until, sleep, sum_counter,
 };
-use crate::dice::Dice;
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
-use crate::net::{CLIENT_OTHER, Counter, Deafness};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::net::{CLIENT_ALT_ADDRESS, PacketCounter, PartitionRules};
+use crate::rng::SeededRng;
 
-use super::{BACK_WITHIN, LOOK, restart};
+use super::{POLL_INTERVAL, RESTART_LIVE_TIMEOUT, restart};
 
-/// Leaders that are killed in one storm.
-const LEADERS: u32 = 3;
-/// Clients are cut off so long in a storm: longer than any of them waits before it connects again.
-const SILENCE: Duration = Duration::from_millis(5500);
+const LEADER_KILLS: u32 = 3;
+/// How long clients are cut off. Longer than any client waits before reconnecting.
+const CLIENT_OUTAGE: Duration = Duration::from_millis(5500);
 
-/// A node is away so long in a storm of snapshots: of a short log nothing is left then that it had not.
-const AWAY: Duration = Duration::from_secs(10);
-/// Who serves again has caught up, by whatever way; so long its figures may lag.
-const COUNTED_WITHIN: Duration = Duration::from_secs(5);
-/// Nodes that are away in one such storm, one after the other.
-const ABSENCES: usize = 2;
+/// How long a node stays down. With a short log, the entries that it needs are purged by then.
+const SNAPSHOT_DOWNTIME: Duration = Duration::from_secs(10);
+/// A node that is ready again has caught up, but its metrics may lag by this much.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of nodes that a snapshot storm takes down, one at a time.
+const SNAPSHOT_NODES: usize = 2;
 
-/// What comes again and again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::nemesis) enum Again {
-    /// Every node is stopped in order and started, one after the other.
-    Restart,
-    /// Whoever leads most is killed, several times.
-    Leader,
-    /// All clients lose all links at once.
+pub(in crate::nemesis) enum StormKind {
+    /// Gracefully restarts every node, one at a time.
+    RollingRestart,
+    /// Kills the busiest leader several times.
+    KillLeader,
+    /// Breaks all client connections at once.
     Reconnect,
-    /// The address that nodes see of all QUIC clients changes.
-    Address,
-    /// Nodes are away until the others have purged what they lack, and are sent snapshots.
+    /// Changes the source address of all QUIC clients.
+    AddressChange,
+    /// Keeps nodes down until the others have purged the entries that they lack, forcing snapshot
+    /// transfers.
     Snapshot,
 }
 
-/// A storm: most of it is over when it is installed.
+/// A storm. Most kinds run to completion within `install`.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Storm {
+pub(in crate::nemesis) struct StormFault {
     name: &'static str,
-    again: Again,
-    seen: String,
-    before: u64,
-    /// Nodes that were sent a snapshot.
-    taught: usize,
+    kind: StormKind,
+    evidence: String,
+    initial_packets: u64,
+    /// The number of nodes that received a snapshot.
+    snapshot_receivers: usize,
 }
 
-impl Storm {
-    pub(in crate::nemesis) fn new(name: &'static str, again: Again) -> Self {
-        Self { name, again, seen: String::new(), before: 0, taught: 0 }
+impl StormFault {
+    pub(in crate::nemesis) fn new(name: &'static str, kind: StormKind) -> Self {
+        Self { name, kind, evidence: String::new(), initial_packets: 0, snapshot_receivers: 0 }
     }
 
-    fn restart(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
-        let mut in_order = 0;
-        for node in cluster.all() {
-            in_order += u32::from(restart(cluster, node)?);
+    fn rolling_restart(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        let mut graceful = 0;
+        for node in cluster.all_nodes() {
+            graceful += u32::from(restart(cluster, node)?);
         }
-        self.seen = format!("{in_order} of {} stopped in order", cluster.nodes());
+        self.evidence = format!("{graceful} of {} stopped gracefully", cluster.node_count());
         Ok(())
     }
 
-    fn leaders(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
+    fn kill_leaders(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
         let mut killed = Vec::new();
         let groups = cluster.leaders().len();
-        for _ in 0..LEADERS {
-            let Some(leader) = cluster.busiest() else { break };
+        for _ in 0..LEADER_KILLS {
+            let Some(leader) = cluster.busiest_leader() else { break };
             cluster.kill(leader)?;
-            let eyes = cluster.eyes();
-            within(BACK_WITHIN, LOOK, || {
-                let led = eyes.leaders();
-                (led.len() >= groups && led.values().all(|(node, _)| *node != leader)).then_some(())
+            let probe = cluster.probe();
+            poll_until(RESTART_LIVE_TIMEOUT, POLL_INTERVAL, || {
+                let leaders = probe.leaders();
+                (leaders.len() >= groups && leaders.values().all(|(node, _)| *node != leader))
+                    .then_some(())
             })
-            .ok_or_else(|| Setback::new(format!("nobody takes over from n{leader}")))?;
+            .ok_or_else(|| {
+                HarnessError::new(format!("no node took over the groups of n{leader}"))
+            })?;
             restart(cluster, leader)?;
             killed.push(leader);
         }
-        self.seen = format!("leaders killed: {}", super::names(&killed));
+        self.evidence = format!("leaders killed: {}", super::format_nodes(&killed));
         Ok(())
     }
 
-    fn reconnect(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
-        let ears = cluster.all().into_iter().map(|node| (Host::Node(node), vec![Host::Client]));
-        let deafness = Deafness { ears: ears.collect(), reset: true };
-        cluster.network_mut().deafen(self.name, deafness)?;
-        rest(SILENCE);
-        cluster.network_mut().undeafen(self.name)
+    fn force_reconnects(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        let blocked =
+            cluster.all_nodes().into_iter().map(|node| (Host::Node(node), vec![Host::Client]));
+        let rules = PartitionRules { blocked: blocked.collect(), reset: true };
+        cluster.network_mut().add_partition(self.name, rules)?;
+        sleep(CLIENT_OUTAGE);
+        cluster.network_mut().remove_partition(self.name)
     }
 
-    fn snapshots(&mut self, cluster: &mut Cluster, dice: &mut Dice) -> Result<(), Setback> {
-        let (eyes, mut nodes) = (cluster.eyes(), cluster.all());
+    fn force_snapshots(
+        &mut self,
+        cluster: &mut Cluster,
+        rng: &mut SeededRng,
+    ) -> Result<(), HarnessError> {
+        let (probe, mut nodes) = (cluster.probe(), cluster.all_nodes());
         let mut received = Vec::new();
-        for _ in 0..ABSENCES.min(nodes.len()) {
-            let node = nodes.swap_remove(dice.index(nodes.len()));
+        for _ in 0..SNAPSHOT_NODES.min(nodes.len()) {
+            let node = nodes.swap_remove(rng.index(nodes.len()));
             cluster.kill(node)?;
-            rest(AWAY);
+            sleep(SNAPSHOT_DOWNTIME);
             restart(cluster, node)?;
-            // Its process is new, and so are its counters.
-            let count =
-                || eyes.metrics(node).ok().map(|page| counter(&page, SNAPSHOTS_RECEIVED) as u64);
-            let taken = within(COUNTED_WITHIN, LOOK, || count().filter(|taken| *taken > 0));
-            self.taught += usize::from(taken.is_some());
-            received.push(format!("{} to n{node}", taken.unwrap_or(0)));
+            // The restart reset the node's counters.
+            let count = || {
+                probe.metrics(node).ok().map(|page| sum_counter(&page, SNAPSHOTS_RECEIVED) as u64)
+            };
+            let snapshots = poll_until(METRICS_TIMEOUT, POLL_INTERVAL, || {
+                count().filter(|snapshots| *snapshots > 0)
+            });
+            self.snapshot_receivers += usize::from(snapshots.is_some());
+            received.push(format!("{} to n{node}", snapshots.unwrap_or(0)));
         }
-        self.seen = format!("snapshots sent: {}", received.join(", "));
+        self.evidence = format!("snapshots sent: {}", received.join(", "));
         Ok(())
     }
 
-    fn count(&self, cluster: &Cluster) -> Result<u64, Setback> {
-        let wall = |host| cluster.network().wall(host);
-        match self.again {
-            Again::Address => wall(Host::Client).count(Counter::Moved),
-            Again::Reconnect => {
-                let nodes = cluster.all().into_iter();
-                nodes.map(|node| wall(Host::Node(node)).count(Counter::Refused)).sum()
+    fn packet_count(&self, cluster: &Cluster) -> Result<u64, HarnessError> {
+        let firewall = |host| cluster.network().firewall(host);
+        match self.kind {
+            StormKind::AddressChange => firewall(Host::Client).count(PacketCounter::Rewritten),
+            StormKind::Reconnect => {
+                let nodes = cluster.all_nodes().into_iter();
+                nodes.map(|node| firewall(Host::Node(node)).count(PacketCounter::Rejected)).sum()
             }
-            Again::Restart | Again::Leader | Again::Snapshot => Ok(0),
+            StormKind::RollingRestart | StormKind::KillLeader | StormKind::Snapshot => Ok(0),
         }
     }
 }
 
-impl Fault for Storm {
-    fn kind(&self) -> Kind {
-        let toll = if self.again == Again::Address { Toll::Nothing } else { Toll::Alone };
-        Kind { name: self.name, toll, leader: false }
+impl Fault for StormFault {
+    fn spec(&self) -> FaultSpec {
+        let impact = if self.kind == StormKind::AddressChange {
+            FaultImpact::Degraded
+        } else {
+            FaultImpact::Exclusive
+        };
+        FaultSpec { name: self.name, impact, targets_leader: false }
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        _scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        self.seen.clear();
-        self.taught = 0;
-        self.before = self.count(cluster)?;
-        let detail = match self.again {
-            Again::Restart => {
-                self.restart(cluster)?;
-                "every node, one after the other".to_owned()
+        rng: &mut SeededRng,
+        _scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        self.evidence.clear();
+        self.snapshot_receivers = 0;
+        self.initial_packets = self.packet_count(cluster)?;
+        let detail = match self.kind {
+            StormKind::RollingRestart => {
+                self.rolling_restart(cluster)?;
+                "every node, one at a time".to_owned()
             }
-            Again::Leader => {
-                self.leaders(cluster)?;
-                format!("{LEADERS} times")
+            StormKind::KillLeader => {
+                self.kill_leaders(cluster)?;
+                format!("{LEADER_KILLS} times")
             }
-            Again::Snapshot => {
-                self.snapshots(cluster, dice)?;
-                format!("{ABSENCES} nodes, {} s each", AWAY.as_secs())
+            StormKind::Snapshot => {
+                self.force_snapshots(cluster, rng)?;
+                format!("{SNAPSHOT_NODES} nodes, {} s each", SNAPSHOT_DOWNTIME.as_secs())
             }
-            Again::Reconnect => {
-                self.reconnect(cluster)?;
-                format!("all clients, {} ms", SILENCE.as_millis())
+            StormKind::Reconnect => {
+                self.force_reconnects(cluster)?;
+                format!("all clients, {} ms", CLIENT_OUTAGE.as_millis())
             }
-            Again::Address => {
-                let wall = cluster.network().wall(Host::Client);
-                wall.pose_as(Host::Client.address(), Some(CLIENT_OTHER), CLIENT_PORT)?;
-                format!("all QUIC clients are {CLIENT_OTHER} now")
+            StormKind::AddressChange => {
+                let firewall = cluster.network().firewall(Host::Client);
+                firewall.rewrite_source(
+                    Host::Client.address(),
+                    Some(CLIENT_ALT_ADDRESS),
+                    CLIENT_PORT,
+                )?;
+                format!("all QUIC clients now use {CLIENT_ALT_ADDRESS}")
             }
         };
-        Ok(Installed::new(detail))
+        Ok(InstalledFault::new(detail))
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
-        let more =
-            self.count(cluster).map_err(|error| error.to_string())?.saturating_sub(self.before);
-        match self.again {
-            Again::Snapshot if self.taught == 0 => Err(self.seen.clone()),
-            Again::Restart | Again::Leader | Again::Snapshot => Ok(self.seen.clone()),
-            _ if more == 0 => Err("no client was there".to_owned()),
-            Again::Address => Ok(format!("{more} datagrams left under another address")),
-            Again::Reconnect => Ok(format!("{more} packets of clients refused")),
+        let packets = self
+            .packet_count(cluster)
+            .map_err(|error| error.to_string())?
+            .saturating_sub(self.initial_packets);
+        match self.kind {
+            StormKind::Snapshot if self.snapshot_receivers == 0 => Err(self.evidence.clone()),
+            StormKind::RollingRestart | StormKind::KillLeader | StormKind::Snapshot => {
+                Ok(self.evidence.clone())
+            }
+            _ if packets == 0 => Err("no client packet was affected".to_owned()),
+            StormKind::AddressChange => {
+                Ok(format!("{packets} datagrams sent from the new address"))
+            }
+            StormKind::Reconnect => Ok(format!("{packets} client packets rejected")),
         }
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
-        match self.again {
-            Again::Address => {
-                cluster.network().wall(Host::Client).pose_as(Host::Client.address(), None, 0)
-            }
-            Again::Reconnect => cluster.network_mut().undeafen(self.name),
-            Again::Restart | Again::Leader | Again::Snapshot => {
-                for node in cluster.all() {
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        match self.kind {
+            StormKind::AddressChange => cluster.network().firewall(Host::Client).rewrite_source(
+                Host::Client.address(),
+                None,
+                0,
+            ),
+            StormKind::Reconnect => cluster.network_mut().remove_partition(self.name),
+            StormKind::RollingRestart | StormKind::KillLeader | StormKind::Snapshot => {
+                for node in cluster.all_nodes() {
                     cluster.start(node)?;
                 }
                 Ok(())

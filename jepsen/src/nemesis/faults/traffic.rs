@@ -1,238 +1,255 @@
-//! What happens to packets that are let through: lost, late, overtaken, doubled, damaged, too slow, too large.
+//! Network degradation: packet loss, delay, reordering, duplication, corruption, low bandwidth,
+//! link flapping and MTU problems.
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Host, Setback, rest};
-use crate::dice::Dice;
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
-use crate::net::{Counter, Manners, Traffic};
+use crate::cluster::{Cluster, HarnessError, Host, sleep};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::net::{LinkProfile, LinkStats, PacketCounter};
+use crate::rng::SeededRng;
 
-/// What happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::nemesis) enum Mishap {
-    /// One packet of ten is lost, everywhere.
+pub(in crate::nemesis) enum NetworkFaultKind {
+    /// 10 % of packets are lost, on all links.
     Loss,
-    /// Every packet waits, everywhere.
+    /// Every packet is delayed, on all links.
     Delay,
-    /// Packets overtake each other, everywhere.
-    Overtake,
-    /// One packet of ten comes twice, everywhere.
-    Twice,
-    /// One packet of fifty has a turned bit, everywhere.
-    Damage,
-    /// One node's link carries 1 Mbit/s.
-    Slow,
+    /// Packets are reordered, on all links.
+    Reorder,
+    /// 10 % of packets are duplicated, on all links.
+    Duplicate,
+    /// 2 % of packets have a bit flipped, on all links.
+    Corrupt,
+    /// One node's link is limited to 1 Mbit/s.
+    LowBandwidth,
     /// One node's link goes down and up several times.
     Flap,
-    /// One node sends small packets only.
-    Small,
-    /// One node does not hear large packets, and nobody is told.
-    Swallow,
+    /// One node has a small MTU.
+    SmallMtu,
+    /// Large packets to one node are dropped silently.
+    MtuBlackHole,
 }
 
-/// Packets lost of a thousand: beyond that, TCP hardly moves.
+/// With more loss than this, TCP barely makes progress.
 const LOST_PER_MILLE: u32 = 100;
-/// Packets doubled of a thousand.
-const TWICE_PER_MILLE: u64 = 100;
-/// Packets damaged of a thousand.
-const DAMAGED_PER_MILLE: u64 = 20;
-/// Bandwidth of a slow link.
+const DUPLICATED_PER_MILLE: u64 = 100;
+const CORRUPTED_PER_MILLE: u64 = 20;
+/// The bandwidth of a slow link, in kbit/s.
 const SLOW_KILOBITS: u32 = 1000;
-/// Small packets: the least that QUIC works with, and a little.
-const SMALL_BYTES: u32 = 1280;
-/// What a hole for large packets still lets through.
-const SWALLOW_ABOVE_BYTES: u32 = 1300;
-/// How often a link flaps.
+/// Slightly above the smallest MTU that QUIC supports.
+const SMALL_MTU_BYTES: u32 = 1280;
+const BLACK_HOLE_ABOVE_BYTES: u32 = 1300;
+/// The number of times a link goes down.
 const FLAPS: u32 = 4;
-/// How long it is down each time, and up in between.
-const FLAP: Duration = Duration::from_millis(350);
+/// How long the link stays down, and then up, in each flap.
+const FLAP_INTERVAL: Duration = Duration::from_millis(350);
 
-/// Something happens to packets.
+/// Degrades one link or all links.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Mishaps {
+pub(in crate::nemesis) struct NetworkFault {
     name: &'static str,
-    mishap: Mishap,
+    kind: NetworkFaultKind,
     hosts: Vec<Host>,
-    before: u64,
+    initial_lost: u64,
     flaps_seen: u32,
 }
 
-impl Mishaps {
-    pub(in crate::nemesis) fn new(name: &'static str, mishap: Mishap) -> Self {
-        Self { name, mishap, hosts: Vec::new(), before: 0, flaps_seen: 0 }
+impl NetworkFault {
+    pub(in crate::nemesis) fn new(name: &'static str, kind: NetworkFaultKind) -> Self {
+        Self { name, kind, hosts: Vec::new(), initial_lost: 0, flaps_seen: 0 }
     }
 
-    /// What this mishap does to a wire's manners; nothing when it is none of the wire's.
-    fn worsen(&self, dice: &mut Dice, manners: &mut Manners) -> Option<String> {
-        match self.mishap {
-            Mishap::Delay => {
-                manners.delay = dice.between(10, 60);
-                Some(format!("{} ms each way", manners.delay.as_millis()))
+    /// Applies this fault to a link profile and describes it. Returns `None` for the kinds that do
+    /// not use the emulator.
+    fn degrade(&self, rng: &mut SeededRng, profile: &mut LinkProfile) -> Option<String> {
+        match self.kind {
+            NetworkFaultKind::Delay => {
+                profile.delay = rng.duration_between(10, 60);
+                Some(format!("{} ms each way", profile.delay.as_millis()))
             }
-            Mishap::Overtake => {
-                (manners.jitter, manners.overtake) = (dice.between(2, 15), true);
-                Some(format!("up to {} ms", manners.jitter.as_millis()))
+            NetworkFaultKind::Reorder => {
+                (profile.jitter, profile.reorder) = (rng.duration_between(2, 15), true);
+                Some(format!("up to {} ms", profile.jitter.as_millis()))
             }
-            Mishap::Twice => {
-                manners.twice_per_mille = TWICE_PER_MILLE;
-                Some(format!("{TWICE_PER_MILLE} of 1000"))
+            NetworkFaultKind::Duplicate => {
+                profile.duplicate_per_mille = DUPLICATED_PER_MILLE;
+                Some(format!("{DUPLICATED_PER_MILLE} of 1000"))
             }
-            Mishap::Damage => {
-                manners.damage_per_mille = DAMAGED_PER_MILLE;
-                Some(format!("{DAMAGED_PER_MILLE} of 1000"))
+            NetworkFaultKind::Corrupt => {
+                profile.corrupt_per_mille = CORRUPTED_PER_MILLE;
+                Some(format!("{CORRUPTED_PER_MILLE} of 1000"))
             }
             _ => None,
         }
     }
 
-    fn mend(&self, manners: &mut Manners) {
-        match self.mishap {
-            Mishap::Delay => manners.delay = Duration::ZERO,
-            Mishap::Overtake => (manners.jitter, manners.overtake) = (Duration::ZERO, false),
-            Mishap::Twice => manners.twice_per_mille = 0,
-            Mishap::Damage => manners.damage_per_mille = 0,
+    fn restore(&self, profile: &mut LinkProfile) {
+        match self.kind {
+            NetworkFaultKind::Delay => profile.delay = Duration::ZERO,
+            NetworkFaultKind::Reorder => {
+                (profile.jitter, profile.reorder) = (Duration::ZERO, false)
+            }
+            NetworkFaultKind::Duplicate => profile.duplicate_per_mille = 0,
+            NetworkFaultKind::Corrupt => profile.corrupt_per_mille = 0,
             _ => {}
         }
     }
 
-    fn on_the_wire(&self) -> bool {
-        matches!(self.mishap, Mishap::Delay | Mishap::Overtake | Mishap::Twice | Mishap::Damage)
+    fn uses_emulator(&self) -> bool {
+        matches!(
+            self.kind,
+            NetworkFaultKind::Delay
+                | NetworkFaultKind::Reorder
+                | NetworkFaultKind::Duplicate
+                | NetworkFaultKind::Corrupt
+        )
     }
 
-    fn flap(&mut self, cluster: &Cluster, host: Host) -> Result<String, Skipped> {
+    fn flap(&mut self, cluster: &Cluster, host: Host) -> Result<String, SkippedFault> {
         for _ in 0..FLAPS {
-            cluster.network().plug(host, false)?;
-            rest(FLAP);
+            cluster.network().set_link_up(host, false)?;
+            sleep(FLAP_INTERVAL);
             let link = cluster.network().host(host).ip("link show eth0")?;
             self.flaps_seen += u32::from(!link.contains("LOWER_UP"));
-            cluster.network().plug(host, true)?;
-            rest(FLAP);
+            cluster.network().set_link_up(host, true)?;
+            sleep(FLAP_INTERVAL);
         }
-        Ok(format!("{FLAPS} times {} ms", FLAP.as_millis()))
+        Ok(format!("{FLAPS} times {} ms", FLAP_INTERVAL.as_millis()))
     }
 
-    fn lost(&self, cluster: &Cluster) -> Result<u64, Setback> {
+    fn lost_packets(&self, cluster: &Cluster) -> Result<u64, HarnessError> {
         let mut lost = 0;
         for host in &self.hosts {
-            lost += cluster.network().wall(*host).count(Counter::Lost)?;
+            lost += cluster.network().firewall(*host).count(PacketCounter::Lost)?;
         }
         Ok(lost)
     }
 
-    fn traffic(&self, cluster: &Cluster) -> Traffic {
-        let mut sum = Traffic::default();
-        for traffic in self.hosts.iter().filter_map(|host| cluster.network().traffic(*host)) {
-            sum.carried += traffic.carried;
-            sum.overtaken += traffic.overtaken;
-            sum.twice += traffic.twice;
-            sum.damaged += traffic.damaged;
-            sum.waited_us += traffic.waited_us;
+    fn total_stats(&self, cluster: &Cluster) -> LinkStats {
+        let mut sum = LinkStats::default();
+        for stats in self.hosts.iter().filter_map(|host| cluster.network().link_stats(*host)) {
+            sum.forwarded += stats.forwarded;
+            sum.reordered += stats.reordered;
+            sum.duplicated += stats.duplicated;
+            sum.corrupted += stats.corrupted;
+            sum.total_delay_us += stats.total_delay_us;
         }
         sum
     }
 
-    /// What was seen so far; an empty word is nothing.
-    fn seen(&self, cluster: &Cluster) -> Result<String, Setback> {
-        let some = |count: u64, what: &str| {
+    /// Describes the effect observed so far, or returns an empty string if there is none.
+    fn evidence(&self, cluster: &Cluster) -> Result<String, HarnessError> {
+        let describe = |count: u64, what: &str| {
             if count > 0 { format!("{count} {what}") } else { String::new() }
         };
-        let traffic = self.traffic(cluster);
-        Ok(match self.mishap {
-            Mishap::Loss | Mishap::Swallow => {
-                some(self.lost(cluster)? - self.before, "packets lost")
+        let stats = self.total_stats(cluster);
+        Ok(match self.kind {
+            NetworkFaultKind::Loss | NetworkFaultKind::MtuBlackHole => {
+                describe(self.lost_packets(cluster)? - self.initial_lost, "packets lost")
             }
-            Mishap::Delay if traffic.carried == 0 => String::new(),
-            Mishap::Delay => {
-                let mean = traffic.waited_us / traffic.carried;
-                format!("{} frames waited {mean} µs on average", traffic.carried)
+            NetworkFaultKind::Delay if stats.forwarded == 0 => String::new(),
+            NetworkFaultKind::Delay => {
+                let mean = stats.total_delay_us / stats.forwarded;
+                format!("{} frames delayed by {mean} µs on average", stats.forwarded)
             }
-            Mishap::Overtake => {
-                some(traffic.overtaken, &format!("of {} frames overtaken", traffic.carried))
+            NetworkFaultKind::Reorder => {
+                describe(stats.reordered, &format!("of {} frames reordered", stats.forwarded))
             }
-            Mishap::Twice => some(traffic.twice, &format!("of {} frames doubled", traffic.carried)),
-            Mishap::Damage => {
-                some(traffic.damaged, &format!("of {} frames damaged", traffic.carried))
+            NetworkFaultKind::Duplicate => {
+                describe(stats.duplicated, &format!("of {} frames duplicated", stats.forwarded))
             }
-            Mishap::Slow => some(cluster.network().throttled(self.hosts[0])?, "packets waited"),
-            Mishap::Flap => some(self.flaps_seen.into(), "times without a carrier"),
-            Mishap::Small => {
+            NetworkFaultKind::Corrupt => {
+                describe(stats.corrupted, &format!("of {} frames corrupted", stats.forwarded))
+            }
+            NetworkFaultKind::LowBandwidth => {
+                describe(cluster.network().throttled_packets(self.hosts[0])?, "packets throttled")
+            }
+            NetworkFaultKind::Flap => describe(self.flaps_seen.into(), "times without a carrier"),
+            NetworkFaultKind::SmallMtu => {
                 let link = cluster.network().host(self.hosts[0]).ip("link show eth0")?;
-                let small = link.contains(&format!("mtu {SMALL_BYTES}"));
-                if small { format!("mtu {SMALL_BYTES}") } else { String::new() }
+                let small = link.contains(&format!("mtu {SMALL_MTU_BYTES}"));
+                if small { format!("mtu {SMALL_MTU_BYTES}") } else { String::new() }
             }
         })
     }
 }
 
-impl Fault for Mishaps {
-    fn kind(&self) -> Kind {
-        let toll = match self.mishap {
-            Mishap::Flap | Mishap::Slow | Mishap::Swallow => Toll::Victims,
-            _ => Toll::Nothing,
+impl Fault for NetworkFault {
+    fn spec(&self) -> FaultSpec {
+        let impact = match self.kind {
+            NetworkFaultKind::Flap
+            | NetworkFaultKind::LowBandwidth
+            | NetworkFaultKind::MtuBlackHole => FaultImpact::Victims,
+            _ => FaultImpact::Degraded,
         };
-        Kind { name: self.name, toll, leader: false }
+        FaultSpec { name: self.name, impact, targets_leader: false }
     }
 
-    fn may_end_nodes(&self) -> bool {
+    fn may_crash_nodes(&self) -> bool {
         false
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        scope: &Scope,
-    ) -> Result<Installed, Skipped> {
-        let victim = Host::Node(*dice.pick(&scope.victims));
-        let everywhere = self.on_the_wire() || self.mishap == Mishap::Loss;
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        let victim = Host::Node(*rng.pick(&scope.victims));
+        let everywhere = self.uses_emulator() || self.kind == NetworkFaultKind::Loss;
         self.hosts = if everywhere { cluster.network().hosts().collect() } else { vec![victim] };
-        self.before = self.lost(cluster)?;
+        self.initial_lost = self.lost_packets(cluster)?;
         self.flaps_seen = 0;
         let mut detail = victim.name();
-        match self.mishap {
-            Mishap::Loss => {
+        match self.kind {
+            NetworkFaultKind::Loss => {
                 for host in &self.hosts {
-                    cluster.network().wall(*host).lose(LOST_PER_MILLE)?;
+                    cluster.network().firewall(*host).set_loss(LOST_PER_MILLE)?;
                 }
                 detail = format!("{LOST_PER_MILLE} of 1000 everywhere");
             }
-            Mishap::Slow => {
+            NetworkFaultKind::LowBandwidth => {
                 cluster.network().throttle(victim, Some(SLOW_KILOBITS))?;
                 detail += &format!(", {SLOW_KILOBITS} kbit/s");
             }
-            Mishap::Flap => detail += &format!(", {}", self.flap(cluster, victim)?),
-            Mishap::Small => cluster.network().limit_packets(victim, SMALL_BYTES)?,
-            Mishap::Swallow => {
-                cluster.network().wall(victim).swallow_above(Some(SWALLOW_ABOVE_BYTES))?;
+            NetworkFaultKind::Flap => detail += &format!(", {}", self.flap(cluster, victim)?),
+            NetworkFaultKind::SmallMtu => cluster.network().set_mtu(victim, SMALL_MTU_BYTES)?,
+            NetworkFaultKind::MtuBlackHole => {
+                cluster
+                    .network()
+                    .firewall(victim)
+                    .drop_larger_than(Some(BLACK_HOLE_ABOVE_BYTES))?;
             }
             _ => {
                 for host in self.hosts.clone() {
-                    let mut what = None;
+                    let mut description = None;
                     cluster
                         .network_mut()
-                        .change(host, |manners| what = self.worsen(dice, manners))?;
-                    detail = format!("{}, everywhere", what.unwrap_or_default());
+                        .update(host, |profile| description = self.degrade(rng, profile))?;
+                    detail = format!("{}, everywhere", description.unwrap_or_default());
                 }
             }
         }
-        Ok(Installed::new(detail))
+        Ok(InstalledFault::new(detail))
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
-        let seen = self.seen(cluster).map_err(|error| error.to_string())?;
-        if seen.is_empty() { Err("no packet was hit".to_owned()) } else { Ok(seen) }
+        let evidence = self.evidence(cluster).map_err(|error| error.to_string())?;
+        if evidence.is_empty() { Err("no packet was affected".to_owned()) } else { Ok(evidence) }
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
         for host in std::mem::take(&mut self.hosts) {
-            match self.mishap {
-                Mishap::Loss => cluster.network().wall(host).lose(0)?,
-                Mishap::Slow => cluster.network().throttle(host, None)?,
-                Mishap::Flap => cluster.network().plug(host, true)?,
-                Mishap::Small => cluster.network().limit_packets(host, 1500)?,
-                Mishap::Swallow => cluster.network().wall(host).swallow_above(None)?,
-                _ => cluster.network_mut().change(host, |manners| self.mend(manners))?,
+            match self.kind {
+                NetworkFaultKind::Loss => cluster.network().firewall(host).set_loss(0)?,
+                NetworkFaultKind::LowBandwidth => cluster.network().throttle(host, None)?,
+                NetworkFaultKind::Flap => cluster.network().set_link_up(host, true)?,
+                NetworkFaultKind::SmallMtu => cluster.network().set_mtu(host, 1500)?,
+                NetworkFaultKind::MtuBlackHole => {
+                    cluster.network().firewall(host).drop_larger_than(None)?
+                }
+                _ => cluster.network_mut().update(host, |profile| self.restore(profile))?,
             }
         }
         Ok(())

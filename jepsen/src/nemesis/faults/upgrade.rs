@@ -1,131 +1,146 @@
-//! The next release comes, node by node, while everybody talks: each node is stopped in order and started as the next one, and
-//! when all have come the feature level is raised. Whoever leads most is killed twice: while both releases run together, and
-//! when the next one has written what only it can read. Or, while each node is restarted, another one is cut off from all. Nothing
-//! heals it: there is no way back, so it is done once in a run.
+//! A rolling upgrade under load: restarts each node gracefully with the next release, then raises
+//! the feature level.
+//!
+//! The busiest leader is killed twice: while both releases are running, and after the new release
+//! has written data that only it can read. One variant also isolates another node during each
+//! restart. An upgrade cannot be undone, so it runs once per run.
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Setback};
-use crate::dice::Dice;
-use crate::nemesis::schedule::{Kind, Toll};
-use crate::nemesis::{Fault, Installed, Scope, Skipped};
+use crate::cluster::{Cluster, HarnessError};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::rng::SeededRng;
 
-use super::partition::{Partition, Shape};
-use super::{names, restart};
+use super::partition::{PartitionFault, PartitionShape};
+use super::{format_nodes, restart};
 
-/// See the module.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Upgrade {
+pub(in crate::nemesis) struct UpgradeFault {
     name: &'static str,
-    /// Whoever is cut off, where somebody is.
-    cut: Option<Partition>,
-    /// The feature level that was before.
-    before: u64,
+    /// The partition to install during each restart, if any.
+    partition: Option<PartitionFault>,
+    /// The feature level before the upgrade.
+    previous_level: u64,
 }
 
-/// What a cluster says of its feature level.
-fn status(cluster: &mut Cluster) -> Result<Value, Setback> {
-    cluster.operate(&["upgrade", "status"])
+/// Returns the output of `synod upgrade status`.
+fn upgrade_status(cluster: &mut Cluster) -> Result<Value, HarnessError> {
+    cluster.admin(&["upgrade", "status"])
 }
 
-fn level(status: &Value) -> Result<u64, Setback> {
-    status["level"].as_u64().ok_or_else(|| Setback::new("nothing is said of the feature level"))
+fn parse_level(status: &Value) -> Result<u64, HarnessError> {
+    status["level"]
+        .as_u64()
+        .ok_or_else(|| HarnessError::new("the upgrade status has no feature level"))
 }
 
-/// The level, once it is above the one before and every node speaks it.
-fn risen(status: &Value, before: u64) -> Result<u64, String> {
-    let level = level(status).map_err(|setback| setback.to_string())?;
+/// Returns the feature level if it is above `previous_level` and every node supports it.
+fn check_level_raised(status: &Value, previous_level: u64) -> Result<u64, String> {
+    let level = parse_level(status).map_err(|error| error.to_string())?;
     let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let silent = nodes.iter().find(|node| node["speaks"][1].as_u64().is_none_or(|max| max < level));
-    match silent {
-        _ if level <= before => Err(format!("the feature level is still {level}")),
-        Some(node) => Err(format!("node {} does not speak level {level}", node["node"])),
-        None if nodes.is_empty() => Err("no node says what it speaks".to_owned()),
+    let unsupported =
+        nodes.iter().find(|node| node["supportedLevels"][1].as_u64().is_none_or(|max| max < level));
+    match unsupported {
+        _ if level <= previous_level => Err(format!("the feature level is still {level}")),
+        Some(node) => Err(format!("node {} does not support level {level}", node["node"])),
+        None if nodes.is_empty() => Err("no node reports its supported levels".to_owned()),
         None => Ok(level),
     }
 }
 
-impl Upgrade {
-    pub(in crate::nemesis) fn new(name: &'static str, cuts: bool) -> Self {
-        let cut = cuts.then(|| Partition::new(name, Shape::Isolate));
-        Self { name, cut, before: 0 }
+impl UpgradeFault {
+    pub(in crate::nemesis) fn new(name: &'static str, with_partitions: bool) -> Self {
+        let partition = with_partitions.then(|| PartitionFault::new(name, PartitionShape::Isolate));
+        Self { name, partition, previous_level: 0 }
     }
 
-    fn roll(&mut self, cluster: &mut Cluster, dice: &mut Dice) -> Result<String, Setback> {
+    fn upgrade_all(
+        &mut self,
+        cluster: &mut Cluster,
+        rng: &mut SeededRng,
+    ) -> Result<String, HarnessError> {
         let mut killed = Vec::new();
-        for node in cluster.all() {
-            cluster.become_next(node)?;
-            if let Some(cut) = &mut self.cut {
+        for node in cluster.all_nodes() {
+            cluster.use_next_release(node)?;
+            if let Some(partition) = &mut self.partition {
                 let others: Vec<u8> =
-                    cluster.all().into_iter().filter(|other| *other != node).collect();
-                let scope = Scope { victims: vec![*dice.pick(&others)] };
-                let cut = cut.install(cluster, dice, &scope);
-                cut.map_err(|skipped| Setback::new(skipped.reason))?;
+                    cluster.all_nodes().into_iter().filter(|other| *other != node).collect();
+                let scope = FaultScope { victims: vec![*rng.pick(&others)] };
+                let partition = partition.install(cluster, rng, &scope);
+                partition.map_err(|skipped| HarnessError::new(skipped.reason))?;
             }
             restart(cluster, node)?;
-            if let Some(cut) = &mut self.cut {
-                cut.heal(cluster)?;
+            if let Some(partition) = &mut self.partition {
+                partition.heal(cluster)?;
             }
             if killed.is_empty() {
                 killed.extend(kill_leader(cluster)?);
             }
         }
-        // Refused when it is said again after it was done: whether it was is asked next.
-        let said = cluster.operate(&["upgrade", "finish"]);
-        if level(&status(cluster)?)? <= self.before {
-            said?;
+        // A retry after a successful attempt is refused, so check the level instead of trusting the
+        // result.
+        let finished = cluster.admin(&["upgrade", "finish"]);
+        if parse_level(&upgrade_status(cluster)?)? <= self.previous_level {
+            finished?;
         }
         killed.extend(kill_leader(cluster)?);
-        let cut = if self.cut.is_some() { ", another one cut off each time" } else { "" };
-        Ok(format!("every node, one after the other{cut}; leaders killed: {}", names(&killed)))
+        let partition =
+            if self.partition.is_some() { ", with another node isolated each time" } else { "" };
+        Ok(format!(
+            "every node, one at a time{partition}; leaders killed: {}",
+            format_nodes(&killed)
+        ))
     }
 }
 
-/// Kills whoever leads most and waits until it serves again.
-fn kill_leader(cluster: &mut Cluster) -> Result<Option<u8>, Setback> {
-    let Some(leader) = cluster.busiest() else { return Ok(None) };
+/// Kills the busiest leader, restarts it and waits until it is back.
+fn kill_leader(cluster: &mut Cluster) -> Result<Option<u8>, HarnessError> {
+    let Some(leader) = cluster.busiest_leader() else { return Ok(None) };
     cluster.kill(leader)?;
     restart(cluster, leader).map(|_| Some(leader))
 }
 
-impl Fault for Upgrade {
-    fn kind(&self) -> Kind {
-        Kind { name: self.name, toll: Toll::Alone, leader: false }
+impl Fault for UpgradeFault {
+    fn spec(&self) -> FaultSpec {
+        FaultSpec { name: self.name, impact: FaultImpact::Exclusive, targets_leader: false }
     }
 
     fn install(
         &mut self,
         cluster: &mut Cluster,
-        dice: &mut Dice,
-        _: &Scope,
-    ) -> Result<Installed, Skipped> {
-        if self.cut.is_some() && cluster.plan().minority() < 2 {
-            return Err(Skipped::new("two nodes would be missing: it takes five"));
+        rng: &mut SeededRng,
+        _: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        if self.partition.is_some() && cluster.plan().max_failures() < 2 {
+            return Err(SkippedFault::new(
+                "two nodes would be unavailable at once, which needs a cluster of five",
+            ));
         }
-        if cluster.plan().next.is_none() {
-            return Err(Skipped::new("there is no next release: name its binary with --next"));
+        if cluster.plan().next_release.is_none() {
+            return Err(SkippedFault::new("no next release: specify its binary with --next"));
         }
-        if cluster.all().into_iter().any(|node| cluster.node(node).is_next()) {
-            return Err(Skipped::new("the next release has come already"));
+        if cluster.all_nodes().into_iter().any(|node| cluster.node(node).runs_next_release()) {
+            return Err(SkippedFault::new("the cluster was already upgraded in this run"));
         }
-        self.before = level(&status(cluster)?)?;
-        let rolled = self.roll(cluster, dice);
-        // Whoever was cut off when something failed is cut off no more.
+        self.previous_level = parse_level(&upgrade_status(cluster)?)?;
+        let result = self.upgrade_all(cluster, rng);
+        // Remove any partition that a failed step left behind.
         self.heal(cluster)?;
-        Ok(Installed::new(rolled?))
+        Ok(InstalledFault::new(result?))
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
-        let status = status(cluster).map_err(|setback| setback.to_string())?;
-        let level = risen(&status, self.before)?;
+        let status = upgrade_status(cluster).map_err(|error| error.to_string())?;
+        let level = check_level_raised(&status, self.previous_level)?;
         Ok(format!(
-            "the feature level rose from {} to {level}, and every node speaks it",
-            self.before
+            "the feature level rose from {} to {level}, and every node supports it",
+            self.previous_level
         ))
     }
 
-    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Setback> {
-        self.cut.as_mut().map_or(Ok(()), |cut| cut.heal(cluster))
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        self.partition.as_mut().map_or(Ok(()), |partition| partition.heal(cluster))
     }
 }
 
@@ -136,17 +151,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_bit_when_the_level_rose_and_every_node_speaks_it() {
-        let said = |level: u64, speak: [Option<u64>; 2]| {
-            let node = |max: &Option<u64>| json!({ "node": 1, "speaks": max.map(|max| [1, max]) });
-            json!({ "level": level, "nodes": speak.iter().map(node).collect::<Vec<_>>() })
+    fn upgrade_needs_higher_level_supported_by_all_nodes() {
+        let status = |level: u64, max_levels: [Option<u64>; 2]| {
+            let node = |max: &Option<u64>| json!({ "node": 1, "supportedLevels": max.map(|max| [1, max]) });
+            json!({ "level": level, "nodes": max_levels.iter().map(node).collect::<Vec<_>>() })
         };
-        assert_eq!(risen(&said(4, [Some(4), Some(5)]), 3), Ok(4));
-        for (level, speak) in
+        assert_eq!(check_level_raised(&status(4, [Some(4), Some(5)]), 3), Ok(4));
+        for (level, max_levels) in
             [(3, [Some(4), Some(4)]), (4, [Some(4), Some(3)]), (4, [Some(4), None])]
         {
-            assert!(risen(&said(level, speak), 3).is_err(), "{level} {speak:?}");
+            assert!(
+                check_level_raised(&status(level, max_levels), 3).is_err(),
+                "{level} {max_levels:?}"
+            );
         }
-        assert!(risen(&json!({}), 0).is_err());
+        assert!(check_level_raised(&json!({}), 0).is_err());
     }
 }

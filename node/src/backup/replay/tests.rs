@@ -1,11 +1,11 @@
-//! Claims about going on from a backup along the log, with one shard. That a whole cluster is restored is claimed where there are
-//! whole clusters.
+//! Tests of log replay on a single shard. Whole-cluster restores are covered by the integration
+//! tests.
 
 use chat::{
     AssetId, Body, ConversationId, DeviceId, Digest, Fence, MessageId, SendMessage, Seq, Timestamp,
     UserId,
 };
-use proto::backup::{AssetPart, ChunkRef, FORMAT_VERSION, SCHEMA, Totals};
+use proto::backup::{AssetSection, BackupTotals, ChunkRef, FORMAT_VERSION, SCHEMA};
 use proto::{keys, row};
 use raft::AppliedState;
 use store::tables::Batch;
@@ -16,7 +16,7 @@ use super::*;
 const GROUP: GroupId = GroupId(1);
 
 fn user(name: &str) -> UserId {
-    UserId::parse(name).expect("legal")
+    UserId::parse(name).expect("valid")
 }
 
 fn direct() -> ConversationId {
@@ -28,17 +28,21 @@ fn asset() -> AssetId {
 }
 
 fn create(name: &str) -> Command {
-    let command = UserCommand::Create { password_hash: "hash".to_owned() };
+    let command = UserCommand::Create {
+        password_hash: "hash".to_owned(),
+        origin: chat::AccountOrigin::Password,
+    };
     Command::User { user: user(name), command }
 }
 
-fn say(id: &str) -> Command {
+fn send(id: &str) -> Command {
     let message = SendMessage {
         sender: user("anna"),
         device: DeviceId(7),
         receiver: Some(user("ben")),
         order: None,
-        message_id: MessageId::parse(id).expect("legal"),
+        predecessor: None,
+        message_id: MessageId::parse(id).expect("valid"),
         body: Body { text: id.to_owned(), ..Body::default() },
         fence: Fence::default(),
     };
@@ -56,75 +60,76 @@ fn upload() -> Command {
     Command::Asset { id: asset(), command }
 }
 
-fn erase() -> Command {
+fn delete_asset() -> Command {
     let command = AssetCommand::Delete { created_before: Timestamp(131) };
     Command::Asset { id: asset(), command }
 }
 
-/// What a shard's log says behind the backup, with the time of each entry. The first message owes two lists a line.
-fn said() -> Vec<Entry> {
+/// Returns the shard's log entries after the backup, each with its timestamp. The first message
+/// adds outbox entries for two conversation lists.
+fn log_entries() -> Vec<ArchivedEntry> {
     let log = [
         (110, vec![create("anna"), create("ben")]),
-        (120, vec![say("m1")]),
-        (130, vec![say("m2"), upload()]),
-        (131, vec![Command::OutboxDone(2), erase()]),
+        (120, vec![send("m1")]),
+        (130, vec![send("m2"), upload()]),
+        (131, vec![Command::OutboxDone(2), delete_asset()]),
         (140, vec![create("carl")]),
-        (141, vec![say("m3")]),
+        (141, vec![send("m3")]),
     ];
     let entry = |(index, (at_ms, commands)): (u64, (u64, Vec<Command>))| {
         let commands: Vec<Bytes> = commands.iter().map(Command::encode).collect();
-        Entry { group: GROUP.0, index, said: proto::encode_entry(at_ms, &commands) }
+        ArchivedEntry { group: GROUP.0, index, payload: proto::encode_entry(at_ms, &commands) }
     };
     (1..).zip(log).map(entry).collect()
 }
 
-/// A backup from before all that, and stretches that were made at 125 and at 150 with these entries.
-struct Kept {
-    vault: Vault,
+/// A backup from before all entries, plus archive segments taken at 125 and 150.
+struct Fixture {
+    repo: BackupRepository,
     backup: Manifest,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
-impl Kept {
-    fn new(early: &[Entry], late: &[Entry]) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let vault = Vault::new(folder.path().to_owned(), &NodeKey::from_bytes([1; 32]));
-        let mut log = vault.log();
+impl Fixture {
+    fn new(early: &[ArchivedEntry], late: &[ArchivedEntry]) -> Self {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let repo = BackupRepository::new(dir.path().to_owned(), &NodeKey::from_bytes([1; 32]));
+        let mut archive = repo.archive();
         for (at_ms, index, entries) in [(90, 0, &early[..0]), (125, 2, early), (150, 6, late)] {
-            let chunk = log.put(&Chunk::Entries(entries.to_vec())).expect("written");
-            let stretch = manifest(&log, (at_ms, at_ms + 1), index, vec![chunk]);
-            log.publish(&stretch).expect("written");
+            let chunk = archive.put(&Chunk::Entries(entries.to_vec())).expect("written");
+            let segment = manifest(&archive, (at_ms, at_ms + 1), index, vec![chunk]);
+            archive.publish(&segment).expect("written");
         }
-        let backup = manifest(&vault, (100, 105), 0, Vec::new());
-        Self { vault, backup, _folder: folder }
+        let backup = manifest(&repo, (100, 105), 0, Vec::new());
+        Self { repo, backup, _dir: dir }
     }
 
-    fn whole() -> Self {
-        let said = said();
-        Self::new(&said[..2], &said[2..])
+    fn complete() -> Self {
+        let entries = log_entries();
+        Self::new(&entries[..2], &entries[2..])
     }
 
-    /// The shard as it was then, and when that was.
-    fn at(&self, to_ms: u64) -> Result<(Option<u64>, Arc<dyn Tables>), Error> {
+    /// Replays to `to_ms`. Returns the time reached and the shard's tables.
+    fn replay_to(&self, to_ms: u64) -> Result<(Option<u64>, Arc<dyn Tables>), Error> {
         let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
         let position = Some(Position { term: 1, node: 1, index: 0 });
         let applied = AppliedState { position, membership: Bytes::from_static(b"members") };
         let mut batch = Batch::new();
-        batch.put(keys::applied(GROUP), crate::shard::encode_applied(&applied));
+        batch.put(keys::applied(GROUP), crate::shard::state::encode_applied(&applied));
         tables.write(batch)?;
-        let replay = Replay::behind(&self.vault, &self.backup, to_ms)?;
+        let replay = LogReplay::plan(&self.repo, &self.backup, to_ms)?;
         replay.apply(&self.backup, &tables, &[Holder(1)].into())?;
         Ok((replay.until_ms(), tables))
     }
 }
 
 pub(in crate::backup) fn manifest(
-    vault: &Vault,
+    repo: &BackupRepository,
     times: (u64, u64),
     index: u64,
     log: Vec<ChunkRef>,
 ) -> Manifest {
-    let part = |group, end_slot| GroupPart {
+    let section = |group, end_slot| GroupSection {
         group,
         first_slot: 0,
         end_slot,
@@ -137,138 +142,157 @@ pub(in crate::backup) fn manifest(
     Manifest {
         schema: SCHEMA.into(),
         version: FORMAT_VERSION,
-        id: log::Stretch::new(90, times.0, 1).id,
+        id: archive::ArchiveSegment::new(90, times.0, 1).id,
         cluster: "test".into(),
         history_epoch: 0,
         node: 1,
-        begun_at_ms: times.0,
+        started_at_ms: times.0,
         ended_at_ms: times.1,
-        key: vault.key_id(),
-        groups: vec![part(0, 0), part(GROUP.0, chat::SLOTS)],
-        assets: AssetPart::default(),
+        key: repo.key_id(),
+        groups: vec![section(0, 0), section(GROUP.0, chat::SLOTS)],
+        assets: AssetSection::default(),
         log,
-        totals: Totals::default(),
+        totals: BackupTotals::default(),
     }
 }
 
 #[test]
-fn the_shard_is_as_it_was_at_the_moment_and_whatever_it_refers_to_is_there() {
-    let kept = Kept::whole();
+fn replay_reaches_the_target_time_with_references_intact() {
+    let fixture = Fixture::complete();
     let at = |to_ms| {
-        let (until, tables) = kept.at(to_ms).expect("whole");
+        let (until, tables) = fixture.replay_to(to_ms).expect("intact");
         let has = |key: Bytes| tables.get(&key).expect("readable").is_some();
-        let messages = (1..9).filter(|seq| has(keys::message(direct(), Seq(*seq)))).count();
-        (until, messages, has(keys::user(&user("carl"))), has(keys::outbox(GROUP, 1)))
+        let count = (1..9).filter(|seq| has(keys::message(direct(), Seq(*seq)))).count();
+        (until, count, has(keys::user(&user("carl"))), has(keys::outbox(GROUP, 1)))
     };
-    assert_eq!(at(100), (None, 0, false, false), "the backup as it is");
-    assert_eq!(at(104), (Some(104), 0, false, false), "while it was being made");
+    assert_eq!(at(100), (None, 0, false, false), "the backup alone");
+    assert_eq!(at(104), (Some(104), 0, false, false), "a target during the backup");
     assert_eq!(at(119), (Some(119), 0, false, false));
     assert_eq!(at(120), (Some(120), 1, false, true));
-    // Who came later may be spoken of; what was carried out may have been carried out later.
+    // An account created after the target exists because it may be referenced. The outbox entry
+    // stays because it may have been completed after the cut.
     assert_eq!(at(135), (Some(135), 2, true, true));
     assert_eq!(at(140), (Some(140), 2, true, true));
-    assert_eq!(at(u64::MAX), (Some(150), 3, true, false), "all that there is");
-    assert_eq!(at(150), at(u64::MAX), "by its name, when more was added since");
+    assert_eq!(at(u64::MAX), (Some(150), 3, true, false), "the whole archive");
+    assert_eq!(at(150), at(u64::MAX), "a segment's start time selects all of it");
 }
 
-/// How many of the messages are there.
-fn messages(kept: &Kept, to_ms: u64) -> usize {
-    let (_, tables) = kept.at(to_ms).expect("whole");
+/// Returns the number of messages after replaying to `to_ms`.
+fn message_count(fixture: &Fixture, to_ms: u64) -> usize {
+    let (_, tables) = fixture.replay_to(to_ms).expect("intact");
     let has = |seq: &u64| tables.get(&keys::message(direct(), Seq(*seq))).expect("readable");
     (1..9).filter(|seq| has(seq).is_some()).count()
 }
 
 #[test]
-fn what_was_kept_while_a_long_backup_was_made_is_not_lost_with_its_end() {
-    let mut kept = Kept::whole();
-    kept.backup.ended_at_ms = 10_000;
-    assert_eq!(messages(&kept, u64::MAX), 3);
+fn segments_archived_during_a_long_backup_are_replayed() {
+    let mut fixture = Fixture::complete();
+    fixture.backup.ended_at_ms = 10_000;
+    assert_eq!(message_count(&fixture, u64::MAX), 3);
 }
 
 #[test]
-fn clocks_that_were_wrong_do_not_move_the_ends_of_stretches() {
-    let mut said = said();
-    // Of a leader whose clock was ahead; the next one's is right.
-    said[1].said = proto::encode_entry(999, &[say("m1").encode()]);
-    assert_eq!(messages(&Kept::new(&said[..2], &said[2..]), 135), 2);
-    let kept = Kept::whole();
-    let mut log = kept.vault.log();
-    let early = log.manifest(&log::Stretch::new(90, 125, 1).id).expect("whole");
-    log.publish(&Manifest { ended_at_ms: 50, ..early }).expect("written");
-    assert_eq!(messages(&kept, 119), 0, "it went back while the stretch was made");
+fn clock_skew_does_not_move_segment_boundaries() {
+    let mut entries = log_entries();
+    // Stamped by a leader whose clock was ahead. The next leader's clock is correct.
+    entries[1].payload = proto::encode_entry(999, &[send("m1").encode()]);
+    assert_eq!(message_count(&Fixture::new(&entries[..2], &entries[2..]), 135), 2);
+    let fixture = Fixture::complete();
+    let mut archive = fixture.repo.archive();
+    let early =
+        archive.read_manifest(&archive::ArchiveSegment::new(90, 125, 1).id).expect("intact");
+    archive.publish(&Manifest { ended_at_ms: 50, ..early }).expect("written");
+    assert_eq!(
+        message_count(&fixture, 119),
+        0,
+        "the clock jumped back while the segment was written"
+    );
 }
 
 #[test]
-fn assets_are_with_the_founders_of_the_new_cluster() {
-    let (_, tables) = Kept::whole().at(135).expect("whole");
-    let row = tables.get(&keys::asset(asset())).expect("readable").expect("it came to be");
-    let holders = row::decode_asset(&row).expect("ours").holders;
+fn replayed_assets_are_held_by_the_bootstrap_nodes() {
+    let (_, tables) = Fixture::complete().replay_to(135).expect("intact");
+    let row = tables.get(&keys::asset(asset())).expect("readable").expect("the asset was created");
+    let holders = row::decode_asset(&row).expect("valid").holders;
     assert_eq!(holders, BTreeSet::from([Holder(1)]));
 }
 
 #[test]
-fn an_asset_is_gone_only_where_whatever_spoke_of_it_is() {
+fn asset_deletion_is_replayed_only_from_full_segments() {
     let has = |to_ms| {
-        let (_, tables) = Kept::whole().at(to_ms).expect("whole");
+        let (_, tables) = Fixture::complete().replay_to(to_ms).expect("intact");
         tables.get(&keys::asset(asset())).expect("readable").is_some()
     };
     assert_eq!((has(135), has(150)), (true, false));
 }
 
 #[test]
-fn a_log_that_lacks_an_entry_is_not_gone_along() {
-    let said = said();
-    let damaged = |kept: Kept| matches!(kept.at(u64::MAX), Err(Error::Damaged { .. }));
-    let kept = Kept::new(&said[..2], &said[3..]);
-    let Err(told) = kept.at(u64::MAX) else { panic!("an entry is missing") };
-    assert!(told.to_string().contains("--to 1970-01-01T00:00:00.125Z"), "{told}");
-    assert_eq!(messages(&kept, 125), 1, "as far as it is whole");
-    assert!(damaged(Kept::new(&said[..2], &said[3..])), "in the middle");
-    assert!(damaged(Kept::new(&said[..2], &said[2..5])), "at the end");
-    assert!(!damaged(Kept::new(&said[..4], &said[1..])), "some are there twice");
+fn archive_with_a_missing_entry_is_rejected() {
+    let entries = log_entries();
+    let damaged =
+        |fixture: Fixture| matches!(fixture.replay_to(u64::MAX), Err(Error::Damaged { .. }));
+    let fixture = Fixture::new(&entries[..2], &entries[3..]);
+    let Err(error) = fixture.replay_to(u64::MAX) else { panic!("an entry is missing") };
+    assert!(error.to_string().contains("--to 1970-01-01T00:00:00.125Z"), "{error}");
+    assert_eq!(message_count(&fixture, 125), 1, "the part before the gap can be restored");
+    assert!(damaged(Fixture::new(&entries[..2], &entries[3..])), "a gap in the middle");
+    assert!(damaged(Fixture::new(&entries[..2], &entries[2..5])), "a gap at the end");
+    assert!(!damaged(Fixture::new(&entries[..4], &entries[1..])), "duplicate entries are ignored");
 }
 
-/// The group that is split off in the claims below.
-const HALF: GroupId = GroupId(2);
+/// The group that is split off in the tests below.
+const NEW_GROUP: GroupId = GroupId(2);
 
-/// The conversation goes to a group of its own at 130, in the second stretch; `m2` is said there at `then_ms`.
-fn split(then_ms: u64) -> Kept {
+/// Returns an archive in which the conversation moves to a new group at 130, in the second segment.
+/// `m2` is sent to that group at `sent_at_ms`.
+fn fixture_with_split(sent_at_ms: u64) -> Fixture {
     let slots = direct().slot()..chat::SLOTS;
-    let split = Command::Split { to: HALF, slots }.encode();
-    let entry = |group: GroupId, index, at_ms, commands: &[Bytes]| Entry {
+    let split = Command::Split { to: NEW_GROUP, slots }.encode();
+    let entry = |group: GroupId, index, at_ms, commands: &[Bytes]| ArchivedEntry {
         group: group.0,
         index,
-        said: proto::encode_entry(at_ms, commands),
+        payload: proto::encode_entry(at_ms, commands),
     };
     let late = [
-        entry(GROUP, 3, 130, &[split.clone(), say("moved").encode()]),
+        entry(GROUP, 3, 130, &[split.clone(), send("moved").encode()]),
         entry(GROUP, 4, 131, &[split]),
         entry(GROUP, 5, 132, &[]),
         entry(GROUP, 6, 133, &[]),
-        entry(HALF, 4, then_ms, &[say("m2").encode()]),
-        entry(HALF, 5, 145, &[say("m3").encode()]),
+        entry(NEW_GROUP, 4, sent_at_ms, &[send("m2").encode()]),
+        entry(NEW_GROUP, 5, 145, &[send("m3").encode()]),
     ];
-    let kept = Kept::new(&said()[..2], &late);
-    let mut log = kept.vault.log();
-    let mut last = log.manifest(&log::Stretch::new(90, 150, 1).id).expect("whole");
-    let (first_slot, whole) = (direct().slot(), last.groups[1].clone());
+    let fixture = Fixture::new(&log_entries()[..2], &late);
+    let mut archive = fixture.repo.archive();
+    let mut last =
+        archive.read_manifest(&archive::ArchiveSegment::new(90, 150, 1).id).expect("intact");
+    let (first_slot, unsplit) = (direct().slot(), last.groups[1].clone());
     last.groups[1].end_slot = first_slot;
-    last.groups.push(GroupPart { group: HALF.0, first_slot, index: 5, users_index: 5, ..whole });
-    log.publish(&last).expect("written");
-    kept
+    last.groups.push(GroupSection {
+        group: NEW_GROUP.0,
+        first_slot,
+        index: 5,
+        users_index: 5,
+        ..unsplit
+    });
+    archive.publish(&last).expect("written");
+    fixture
 }
 
 #[test]
-fn a_conversation_goes_on_in_the_log_of_the_group_that_it_was_split_off_with() {
-    let kept = split(140);
-    let counts = [125, 129, 139, 140, 145, u64::MAX].map(|to_ms| messages(&kept, to_ms));
-    assert_eq!(counts, [1, 1, 1, 2, 3, 3], "what was answered `moved` was never said");
-    let (_, tables) = kept.at(129).expect("whole");
-    let owes = |group| tables.get(&keys::outbox(group, 1)).expect("readable").is_some();
-    assert_eq!((owes(GROUP), owes(HALF)), (false, true), "it is split although that came later");
+fn replay_follows_a_conversation_into_the_split_off_group() {
+    let fixture = fixture_with_split(140);
+    let counts = [125, 129, 139, 140, 145, u64::MAX].map(|to_ms| message_count(&fixture, to_ms));
+    assert_eq!(counts, [1, 1, 1, 2, 3, 3], "a command answered with `moved` has no effect");
+    let (_, tables) = fixture.replay_to(129).expect("intact");
+    let has_outbox_entry = |group| tables.get(&keys::outbox(group, 1)).expect("readable").is_some();
+    assert_eq!(
+        (has_outbox_entry(GROUP), has_outbox_entry(NEW_GROUP)),
+        (false, true),
+        "a split after the target is still applied"
+    );
 }
 
 #[test]
-fn behind_a_split_that_came_too_late_nothing_is_in_time_whatever_the_new_leaders_clock_says() {
-    assert_eq!(messages(&split(127), 129), 1);
+fn entries_after_a_late_split_are_skipped_despite_clock_skew() {
+    assert_eq!(message_count(&fixture_with_split(127), 129), 1);
 }

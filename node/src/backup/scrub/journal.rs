@@ -1,98 +1,107 @@
-//! Looks at every record of the journal once an hour, while nothing needs it: a start would refuse what is damaged, and a
-//! follower that is behind would be refused it.
+//! Background scrubber that checks every journal record once an hour, before it is needed. A
+//! damaged record would prevent the next start and could not be sent to a lagging follower.
 //!
-//! What is damaged is left behind: everything applied is in the tables, everything else that it said is in memory and is
-//! said again in the next segment (decision 19). So the node mends itself, alone, before it ever has to start from it.
+//! A damaged segment is retired: its applied entries are in the tables, and the rest of its content
+//! is in memory and is rewritten to the next segment (decision 19). The node thus repairs itself,
+//! without peers, before it has to start from that segment.
 
 use std::time::Duration;
 
 use raft::Raft;
-use store::{Scrub, StoreError};
+use store::{SegmentScrub, StoreError};
 use tokio::time::sleep;
 
-use super::super::take::Pace;
-use crate::blocking::blocking;
-use crate::damage::Damages;
+use crate::runtime::blocking::blocking;
+use crate::runtime::byte_rate::ByteRateLimiter;
+use crate::runtime::damage::DamageReports;
 
-/// How long one round takes, at least. A start reads everything as well, so the first begins after this.
-const ROUND: Duration = Duration::from_secs(60 * 60);
-/// How much is read at most in a second: a twentieth of a slow disk.
+/// Pause before each round. Startup reads the whole journal, so the first round also waits this
+/// long.
+const ROUND_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// Read rate limit: about a twentieth of a slow disk's bandwidth.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// What is not applied yet holds a segment; it is asked again after so long.
-const LEAVE_AGAIN: Duration = Duration::from_secs(10);
-/// Looks in that time whether it is gone.
-const LOOKS: u32 = 100;
-/// How often that is asked in a round.
-const LEAVE_ATTEMPTS: u32 = 6;
+/// Delay between attempts to retire a segment, which unapplied entries can keep alive.
+const RETIRE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How often one attempt polls whether the segment is gone.
+const POLLS_PER_ATTEMPT: u32 = 100;
+/// Attempts to retire a segment in one round.
+const RETIRE_ATTEMPTS: u32 = 6;
 
-/// Goes round for ever.
-pub(crate) async fn scrub_journal(raft: Raft, damages: Damages) {
+/// Scrubs the journal forever.
+pub(crate) async fn scrub_journal(raft: Raft, damages: DamageReports) {
     loop {
-        sleep(ROUND).await;
-        round(&raft, &damages).await;
+        sleep(ROUND_INTERVAL).await;
+        scrub_round(&raft, &damages).await;
         metrics::counter!("synod_scrub_journal_rounds_total").increment(1);
     }
 }
 
-/// Looks at every segment once. Answers how many are damaged.
-pub(crate) async fn round(raft: &Raft, damages: &Damages) -> usize {
-    let mut pace = Pace::new(BYTES_PER_SECOND);
-    let (mut after, mut wrong) = (0, 0);
-    while let Some(scrub) = raft.scrub_journal(after) {
-        after = scrub.segment();
-        let place = place(after);
-        match look(scrub, &mut pace).await {
-            Ok(()) => damages.whole(&place),
-            // What was removed meanwhile is damage no more.
-            Err(_) if !is_there(raft, after) => damages.whole(&place),
+/// Checks every segment once and returns the number of damaged ones.
+pub(crate) async fn scrub_round(raft: &Raft, damages: &DamageReports) -> usize {
+    let mut limiter = ByteRateLimiter::new(BYTES_PER_SECOND);
+    let (mut segment_number, mut damaged) = (0, 0);
+    while let Some(scrub) = raft.scrub_journal(segment_number) {
+        segment_number = scrub.segment();
+        let location = segment_label(segment_number);
+        match verify_segment(scrub, &mut limiter).await {
+            Ok(()) => damages.clear(&location),
+            // A segment that was removed in the meantime no longer counts as damaged.
+            Err(_) if !segment_exists(raft, segment_number) => damages.clear(&location),
             Err(error) => {
-                wrong += 1;
+                damaged += 1;
                 metrics::counter!("synod_scrub_problems_total").increment(1);
-                tracing::error!(%error, "a record of this node's journal is not what was written");
-                damages.found(&place, error.to_string());
-                if leave(raft, after).await {
-                    tracing::warn!(segment = after, "nothing needs the damaged segment any more");
-                    metrics::counter!("synod_scrub_mended_total").increment(1);
-                    damages.whole(&place);
+                tracing::error!(%error, "the scrub found a corrupt record in this node's journal");
+                damages.report(&location, error.to_string());
+                if retire_segment(raft, segment_number).await {
+                    tracing::warn!(
+                        segment = segment_number,
+                        "retired the damaged journal segment, which is no longer needed"
+                    );
+                    metrics::counter!("synod_scrub_repaired_total").increment(1);
+                    damages.clear(&location);
                 }
             }
         }
     }
-    wrong
+    damaged
 }
 
-/// Has the segment go. Answers whether it did in time; if not, the next round tries again.
-async fn leave(raft: &Raft, segment: u32) -> bool {
-    for _ in 0..LEAVE_ATTEMPTS {
-        raft.leave_segment(segment).await;
-        for _ in 0..LOOKS {
-            if !is_there(raft, segment) {
+/// Asks Raft to stop using the segment and returns whether it was removed in time. If not, the next
+/// round tries again.
+async fn retire_segment(raft: &Raft, segment: u32) -> bool {
+    for _ in 0..RETIRE_ATTEMPTS {
+        raft.retire_segment(segment).await;
+        for _ in 0..POLLS_PER_ATTEMPT {
+            if !segment_exists(raft, segment) {
                 return true;
             }
-            sleep(LEAVE_AGAIN / LOOKS).await;
+            sleep(RETIRE_RETRY_INTERVAL / POLLS_PER_ATTEMPT).await;
         }
     }
     false
 }
 
-fn place(segment: u32) -> String {
+fn segment_label(segment: u32) -> String {
     format!("journal segment {segment}")
 }
 
-fn is_there(raft: &Raft, segment: u32) -> bool {
+fn segment_exists(raft: &Raft, segment: u32) -> bool {
     raft.scrub_journal(segment - 1).is_some_and(|scrub| scrub.segment() == segment)
 }
 
-async fn look(mut scrub: Scrub, pace: &mut Pace) -> Result<(), StoreError> {
+async fn verify_segment(
+    mut scrub: SegmentScrub,
+    limiter: &mut ByteRateLimiter,
+) -> Result<(), StoreError> {
     loop {
-        let (read, back) = blocking(move || (scrub.read(), scrub)).await;
-        scrub = back;
-        let read = read?;
-        metrics::counter!("synod_scrub_journal_bytes_total").increment(read as u64);
-        if read == 0 {
-            return blocking(move || scrub.check()).await.map(drop);
+        let (bytes_read, returned) = blocking(move || (scrub.read_chunk(), scrub)).await;
+        scrub = returned;
+        let bytes_read = bytes_read?;
+        metrics::counter!("synod_scrub_journal_bytes_total").increment(bytes_read as u64);
+        if bytes_read == 0 {
+            return blocking(move || scrub.verify()).await.map(drop);
         }
-        pace.spend(read).await;
+        limiter.throttle(bytes_read).await;
     }
 }

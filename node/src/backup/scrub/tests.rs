@@ -1,5 +1,5 @@
-//! Claims about when rows are looked at: all of them within a day, whatever becomes of the process, and with no more of the disk
-//! than it may have. What is found wrong is claimed beside the checks.
+//! Tests of the scrub schedule: every row is checked within a day despite restarts, within the read
+//! time limit. What the checks detect is tested in `backup/tests.rs`.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +10,14 @@ use store::tables::{Direction, KeyRange, Row, RowView};
 
 use super::*;
 
-/// Tables that remember which slots were looked at.
+/// Tables that record which slots were read.
 #[derive(Default)]
-struct Watched {
+struct RecordingTables {
     rows: MemoryTables,
     slots: Mutex<Vec<u16>>,
 }
 
-impl Tables for Watched {
+impl Tables for RecordingTables {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.rows.get(key)
     }
@@ -46,10 +46,10 @@ impl Tables for Watched {
     }
 }
 
-/// A wall clock that goes with the time of the test.
-struct Going(Instant);
+/// A wall clock that follows tokio's paused time.
+struct TokioClock(Instant);
 
-impl Clock for Going {
+impl Clock for TokioClock {
     fn now(&self) -> Timestamp {
         let ms = u64::try_from(self.0.elapsed().as_millis()).expect("days");
         Timestamp(1_700_000_000_000 + ms)
@@ -58,61 +58,72 @@ impl Clock for Going {
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
-/// A process that lives for so long and is killed.
-async fn live(tables: &Arc<Watched>, clock: &Arc<Going>, time: Duration) {
+/// Runs the scrubber for `time` and then drops it, like a killed process.
+async fn run_scrub_for(tables: &Arc<RecordingTables>, clock: &Arc<TokioClock>, time: Duration) {
     let (tables, clock) = (Arc::clone(tables), Arc::clone(clock));
-    let ended = tokio::time::timeout(time, scrub(tables, clock, Damages::default())).await;
-    assert!(ended.is_err(), "it goes round for ever");
+    let result =
+        tokio::time::timeout(time, scrub_rows(tables, clock, DamageReports::default())).await;
+    assert!(result.is_err(), "the scrubber never returns");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_started_again_and_again_looks_at_every_row_within_a_day() {
-    let (tables, clock) = (Arc::new(Watched::default()), Arc::new(Going(Instant::now())));
+async fn every_slot_is_checked_within_a_day_despite_restarts() {
+    let (tables, clock) =
+        (Arc::new(RecordingTables::default()), Arc::new(TokioClock(Instant::now())));
     for _ in 0..4 {
-        live(&tables, &clock, 6 * HOUR).await;
+        run_scrub_for(&tables, &clock, 6 * HOUR).await;
     }
-    let looked = tables.slots.lock();
-    let slots: BTreeSet<u16> = looked.iter().copied().collect();
-    assert_eq!(slots.len(), usize::from(chat::SLOTS), "none was left out");
-    // The next round has begun; of the last one each restart repeats what was not noted.
-    let (hour, repeated) = (usize::from(chat::SLOTS / 23), usize::from(4 * NOTED_EVERY));
-    assert!(looked.len() <= slots.len() + hour + repeated, "{} looks", looked.len());
+    let checked = tables.slots.lock();
+    let slots: BTreeSet<u16> = checked.iter().copied().collect();
+    assert_eq!(slots.len(), usize::from(chat::SLOTS), "every slot was checked");
+    // Allow for the first hour of the next round, and for the unsaved progress that each restart
+    // repeats.
+    let (hour, repeated) = (usize::from(chat::SLOTS / 23), usize::from(4 * CHECKPOINT_SLOTS));
+    assert!(checked.len() <= slots.len() + hour + repeated, "{} slot checks", checked.len());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_away_makes_up_for_it_at_ease() {
-    let (tables, clock) = (Arc::new(Watched::default()), Arc::new(Going(Instant::now())));
-    live(&tables, &clock, HOUR).await;
+async fn scrub_catches_up_after_downtime_at_a_bounded_rate() {
+    let (tables, clock) =
+        (Arc::new(RecordingTables::default()), Arc::new(TokioClock(Instant::now())));
+    run_scrub_for(&tables, &clock, HOUR).await;
     let before = tables.slots.lock().len();
     tokio::time::advance(48 * HOUR).await;
-    live(&tables, &clock, HOUR).await;
-    let made_up = tables.slots.lock().len() - before;
-    assert!(made_up > 4 * before, "it is late: {made_up} after {before}");
-    assert!(made_up <= usize::from(chat::SLOTS / 4) + 1, "{made_up} in an hour");
+    run_scrub_for(&tables, &clock, HOUR).await;
+    let caught_up = tables.slots.lock().len() - before;
+    assert!(caught_up > 4 * before, "a late round runs faster: {caught_up} slots after {before}");
+    assert!(caught_up <= usize::from(chat::SLOTS / 4) + 1, "{caught_up} slots in an hour");
 }
 
 #[test]
-fn the_larger_slots_are_the_less_it_rests_and_it_reads_a_twentieth_of_the_time() {
-    // Of a full disk: all in all an hour of reading, and some slots a hundred times as large as others.
-    let reading = |slot: u16| match slot % 1000 {
+fn pauses_fit_a_round_into_a_day_within_the_read_time_limit() {
+    // Models a full disk: an hour of reading in total, with some slots a hundred times larger than
+    // the others.
+    let read_time = |slot: u16| match slot % 1000 {
         999 => Duration::from_secs(20),
         _ => Duration::from_millis(200),
     };
     let (mut now, mut read, mut took) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
     for slot in 0..chat::SLOTS {
-        let rested = rest(took, ROUND.saturating_sub(now), chat::SLOTS - slot);
-        assert!(rested >= 19 * took, "slot {slot}: {rested:?} after {took:?}");
-        took = reading(slot);
-        (now, read) = (now + rested + took, read + took);
+        let pause = pause_after(took, ROUND_DURATION.saturating_sub(now), chat::SLOTS - slot);
+        assert!(pause >= 19 * took, "slot {slot}: {pause:?} after {took:?}");
+        took = read_time(slot);
+        (now, read) = (now + pause + took, read + took);
     }
     assert!(read > Duration::from_secs(3500) && now < DAY, "{read:?} of {now:?}");
-    // What is too much for a day takes longer, and no more of the disk.
-    assert_eq!(rest(Duration::from_secs(9), Duration::ZERO, 1), Duration::from_secs(171));
+    // If the rows do not fit into a day, the round takes longer and the limit still holds.
+    assert_eq!(pause_after(Duration::from_secs(9), Duration::ZERO, 1), Duration::from_secs(171));
 }
 
 #[test]
-fn a_clock_that_went_back_does_not_hold_a_round_up() {
-    let at = Scrub { slot: 7, begun_at: Timestamp(90_000) };
-    assert_eq!(next(at, Timestamp(50_000)), Scrub { slot: 8, begun_at: Timestamp(50_000) });
-    assert_eq!(next(at, Timestamp(95_000)), Scrub { slot: 8, begun_at: Timestamp(90_000) });
+fn backward_clock_jump_does_not_stall_a_round() {
+    let progress = ScrubProgress { slot: 7, started_at: Timestamp(90_000) };
+    assert_eq!(
+        advance(progress, Timestamp(50_000)),
+        ScrubProgress { slot: 8, started_at: Timestamp(50_000) }
+    );
+    assert_eq!(
+        advance(progress, Timestamp(95_000)),
+        ScrubProgress { slot: 8, started_at: Timestamp(90_000) }
+    );
 }

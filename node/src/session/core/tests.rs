@@ -1,33 +1,33 @@
-//! A session as a script: what goes in, what must come out.
+//! Scripted tests of the session state machine: feed inputs, then assert on the actions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chat::{
-    Body, Chain, ChangeNumber, Command, ConversationId, DeviceId, Kind, Message, MessageId, Order,
-    Outcome, Place, Refusal, Seq, Timestamp,
+    Body, Chain, ChangeNumber, Command, CommitInfo, ConversationId, ConversationKind, DeviceId,
+    Message, MessageId, Order, Outcome, Refusal, Seq, Timestamp,
 };
-use proto::frame::{SendRequest, SendTo};
+use proto::frame::{SendRequest, SendTarget};
 
 use super::*;
-use crate::fanout::{Delivery, Hint, Lag};
-use crate::gateway::fake::user;
-use crate::history::{Consistency, Cut, Of, Query};
-use crate::session::deliveries::Position;
-use crate::session::words::{Marks, Outgoing, Stored};
-use crate::shard::Audience;
+use crate::api::fake::user;
+use crate::delivery::fanout::{Hint, MailboxLag, SharedMessage};
+use crate::session::deliveries::DevicePosition;
+use crate::session::protocol::{SendAck, SubmittedMessage, Watermarks};
+use crate::shard::history::{Consistency, HistoryQuery, HistoryScope, PagePosition};
+use crate::shard::state::Audience;
 
 const DEVICE: DeviceId = DeviceId(1);
 
-mod changing;
-mod delivering;
+mod changes;
+mod delivery;
 
 struct Script {
     session: Session,
     now: Instant,
 }
 
-/// A node that has caught up with every shard.
-fn fresh() -> BTreeSet<u16> {
+/// Returns all slots, as for a node that has caught up with every shard.
+fn all_slots() -> BTreeSet<u16> {
     (0..chat::SLOTS).collect()
 }
 
@@ -35,8 +35,8 @@ fn alice() -> Identity {
     Identity { user: user("alice"), device: DEVICE }
 }
 
-fn kind() -> Arc<Kind> {
-    Arc::new(Kind::Direct { low: user("alice"), high: user("bob") })
+fn kind() -> Arc<ConversationKind> {
+    Arc::new(ConversationKind::Direct { low: user("alice"), high: user("bob") })
 }
 
 fn conversation() -> ConversationId {
@@ -50,7 +50,7 @@ fn message(seq: u64, from: &str, device: u64, id: &str) -> Message {
         sender: user(from),
         device: DeviceId(device),
         order: Order(seq),
-        message_id: MessageId::parse(id).expect("legal"),
+        message_id: MessageId::parse(id).expect("valid"),
         at: Timestamp(seq),
         body: Body::default(),
         chain: Chain::default(),
@@ -65,87 +65,95 @@ fn from_bob(seq: u64) -> Message {
 fn hint(message: Message) -> Hint {
     let members = BTreeMap::new();
     let audience = Arc::new(Audience { kind: (*kind()).clone(), members });
-    Hint::Message(Arc::new(Delivery::new(Arc::new(message), audience)))
+    Hint::Message(Arc::new(SharedMessage::new(Arc::new(message), audience)))
 }
 
-fn at(next: u64, last: u64) -> Position {
-    Position {
+fn position_at(next: u64, last: u64) -> DevicePosition {
+    DevicePosition {
         kind: kind(),
         visible_from: Seq(1),
         next: Seq(next),
         last: Seq(last),
-        own_until: Seq(0),
-        cursor: Marks { delivered: Seq(next - 1), read: Seq(0) },
+        skip_own_until: Seq(0),
+        cursor: Watermarks { delivered: Seq(next - 1), read: Seq(0) },
         next_change: ChangeNumber(1),
         last_change: ChangeNumber(0),
         confirmed_change: ChangeNumber(0),
     }
 }
 
-fn placed(seq: u64) -> Result<Outcome, NoOutcome> {
-    Ok(Outcome::Accepted(Place { seq: Seq(seq), order: Order(1), ..Place::default() }))
+fn accepted(seq: u64) -> Result<Outcome, ProposalError> {
+    Ok(Outcome::Accepted(CommitInfo { seq: Seq(seq), order: Order(1), ..CommitInfo::default() }))
 }
 
 impl Script {
-    /// A link that said nothing yet.
-    fn silent() -> Self {
+    /// A session that has not received a token.
+    fn unauthenticated() -> Self {
         let now = Instant::now();
         Self { session: Session::new(now, None), now }
     }
 
-    /// A link whose token was accepted.
-    fn admitted() -> Self {
+    /// A session whose token was accepted.
+    fn authenticated() -> Self {
         let now = Instant::now();
         let mut script = Self { session: Session::new(now, Some(("token".to_owned(), None))), now };
         assert!(matches!(script.session.poll_action(), Some(Action::Authenticate { .. })));
-        let budget = Arc::new(Bucket::new(crate::config::Rate { per_second: 1000, burst: 1000 }));
+        let rate_limiter = Arc::new(TokenBucket::new(crate::runtime::config::RateLimit {
+            per_second: 1000,
+            burst: 1000,
+        }));
         let connection_id = "c".to_owned();
         let (resume, reset) = (String::new(), false);
-        let admitted = Admitted { who: alice(), connection_id, budget, resume, reset };
-        script.session.handle_admitted(Ok(admitted));
-        assert!(matches!(script.say(), Say::Welcome { .. }));
-        assert!(matches!(script.session.poll_action(), Some(Action::Open)));
+        let client =
+            AuthenticatedClient { identity: alice(), connection_id, rate_limiter, resume, reset };
+        script.session.handle_authenticated(Ok(client));
+        assert!(matches!(script.next_output(), SessionOutput::Welcome { .. }));
+        assert!(matches!(script.session.poll_action(), Some(Action::LoadPositions)));
         script
     }
 
-    /// A link that has begun, at these positions.
+    /// A session with positions loaded, given as `(next, last)`.
     fn open(positions: &[(u64, u64)]) -> Self {
-        let mut script = Self::admitted();
-        let positions = positions.iter().map(|(next, last)| (conversation(), at(*next, *last)));
-        script.session.handle_opened(positions.collect(), &fresh());
+        let mut script = Self::authenticated();
+        let positions =
+            positions.iter().map(|(next, last)| (conversation(), position_at(*next, *last)));
+        script.session.handle_positions(positions.collect(), &all_slots());
         script
     }
 
-    /// The session asks how far everybody is, and is told.
-    fn floors(&mut self, floors: &chat::Floors) {
-        let asked = self.session.poll_action();
-        assert!(matches!(asked, Some(Action::Floors(id)) if id == conversation()), "{asked:?}");
+    /// Expects a read of the floors and answers it with `floors`.
+    fn answer_floors(&mut self, floors: &chat::ReceiptFloors) {
+        let action = self.session.poll_action();
+        assert!(
+            matches!(action, Some(Action::ReadFloors(id)) if id == conversation()),
+            "{action:?}"
+        );
         self.session.handle_floors(conversation(), floors);
     }
 
-    /// A link that has begun and missed nothing.
+    /// A session that has caught up.
     fn live(last: u64) -> Self {
         let mut script = Self::open(&[(last + 1, last)]);
-        assert!(matches!(script.say(), Say::CaughtUp));
+        assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
         script
     }
 
-    fn say(&mut self) -> Say {
+    fn next_output(&mut self) -> SessionOutput {
         match self.session.poll_action() {
-            Some(Action::Say(say)) => say,
-            other => panic!("expected something said, got {other:?}"),
+            Some(Action::Emit(output)) => output,
+            other => panic!("expected an output, got {other:?}"),
         }
     }
 
-    fn quiet(&mut self) {
+    fn expect_idle(&mut self) {
         let action = self.session.poll_action();
         assert!(action.is_none(), "expected nothing, got {action:?}");
     }
 
-    /// The next action reads after `after`; answers it with `page`.
-    fn read(&mut self, after: u64, page: &[Message]) {
+    /// Expects a read of the messages after `after` and answers it with `page`.
+    fn answer_read(&mut self, after: u64, page: &[Message]) {
         match self.session.poll_action() {
-            Some(Action::Read { conversation: id, after: from }) => {
+            Some(Action::ReadMessages { conversation: id, after: from }) => {
                 assert_eq!((id, from), (conversation(), Seq(after)));
                 self.session.handle_page(id, Some(page.to_vec().into()));
             }
@@ -153,326 +161,353 @@ impl Script {
         }
     }
 
-    /// The next thing said is a batch from the log with these sequences.
-    fn stored(&mut self, seqs: &[u64], during_catch_up: bool) {
-        match self.say() {
-            Say::Stored { messages, catching_up, .. } => {
-                let said: Vec<u64> = messages.iter().map(|message| message.seq.0).collect();
-                assert_eq!((said.as_slice(), catching_up), (seqs, during_catch_up));
+    /// Expects a batch of stored messages with these seqs.
+    fn expect_stored(&mut self, seqs: &[u64], during_catch_up: bool) {
+        match self.next_output() {
+            SessionOutput::Messages { messages, catching_up, .. } => {
+                let actual: Vec<u64> = messages.iter().map(|message| message.seq.0).collect();
+                assert_eq!((actual.as_slice(), catching_up), (seqs, during_catch_up));
             }
             other => panic!("expected messages, got {other:?}"),
         }
     }
 
-    fn live_message(&mut self, seq: u64) {
-        match self.say() {
-            Say::Live(delivery) => assert_eq!(delivery.message().seq, Seq(seq)),
+    fn expect_live(&mut self, seq: u64) {
+        match self.next_output() {
+            SessionOutput::Live(delivery) => assert_eq!(delivery.message().seq, Seq(seq)),
             other => panic!("expected a live message, got {other:?}"),
         }
     }
 
-    fn ask_send(&mut self, tag: u64, id: &str) {
+    fn request_send(&mut self, tag: u64, id: &str) {
         let request = SendRequest {
             tag,
-            to: SendTo::Receiver(user("bob")),
+            to: SendTarget::Receiver(user("bob")),
             order: None,
-            message_id: MessageId::parse(id).expect("legal"),
+            predecessor: None,
+            message_id: MessageId::parse(id).expect("valid"),
             body: Body::default(),
         };
-        self.session.handle_ask(
+        self.session.handle_request(
             self.now,
-            Ask::Send(Outgoing { sender: None, within: BTreeSet::new(), request }),
+            ClientRequest::Send(SubmittedMessage {
+                sender: None,
+                referenced: BTreeSet::new(),
+                request,
+            }),
         );
     }
 
     fn send(&mut self, tag: u64, id: &str) -> Ticket {
-        self.ask_send(tag, id);
-        self.proposed().0
+        self.request_send(tag, id);
+        self.expect_proposal().0
     }
 
-    fn proposed(&mut self) -> (Ticket, Command) {
+    fn expect_proposal(&mut self) -> (Ticket, Command) {
         match self.session.poll_action() {
             Some(Action::Propose { ticket, proposal }) => (ticket, proposal.command),
             other => panic!("expected a proposal, got {other:?}"),
         }
     }
 
-    fn sent(&mut self, tag: u64) -> Result<Stored, Problem> {
-        match self.say() {
-            Say::Sent { tag: answered, result, .. } => {
-                assert_eq!(answered, tag);
+    fn expect_send_result(&mut self, tag: u64) -> Result<SendAck, Problem> {
+        match self.next_output() {
+            SessionOutput::SendResult { tag: actual_tag, result, .. } => {
+                assert_eq!(actual_tag, tag);
                 result
             }
-            other => panic!("expected an answer, got {other:?}"),
+            other => panic!("expected a send result, got {other:?}"),
         }
     }
 
-    fn closed_for(&mut self, code: ProblemCode, reason: CloseReason) {
-        match self.say() {
-            Say::Failed(problem) => assert_eq!(problem.code, code),
+    fn expect_closed(&mut self, code: ProblemCode, reason: CloseReason) {
+        match self.next_output() {
+            SessionOutput::Failed(problem) => assert_eq!(problem.code, code),
             other => panic!("expected a problem, got {other:?}"),
         }
         match self.session.poll_action() {
             Some(Action::Close(closed)) => assert_eq!(closed, reason),
-            other => panic!("expected the end, got {other:?}"),
+            other => panic!("expected a close, got {other:?}"),
         }
         assert!(self.session.is_closed());
     }
 }
 
 #[tokio::test]
-async fn a_link_that_does_not_say_who_it_is_ends_at_the_deadline() {
-    let mut script = Script::silent();
-    let until = script.session.poll_timeout().expect("it waits for a token");
-    assert_eq!(until, script.now + GREETING_DEADLINE);
-    script.session.handle_timeout(until - Duration::from_millis(1));
-    script.quiet();
-    script.session.handle_timeout(until);
-    script.closed_for(ProblemCode::Unauthenticated, CloseReason::Unauthenticated);
+async fn connection_without_token_closes_at_auth_timeout() {
+    let mut script = Script::unauthenticated();
+    let deadline = script.session.poll_timeout().expect("the authentication timer is set");
+    assert_eq!(deadline, script.now + AUTH_TIMEOUT);
+    script.session.handle_timeout(deadline - Duration::from_millis(1));
+    script.expect_idle();
+    script.session.handle_timeout(deadline);
+    script.expect_closed(ProblemCode::Unauthenticated, CloseReason::Unauthenticated);
 }
 
 #[tokio::test]
-async fn nothing_is_done_for_a_link_that_has_not_said_who_it_is() {
-    let mut script = Script::silent();
-    script.ask_send(1, "m");
-    script.closed_for(ProblemCode::Unauthenticated, CloseReason::Unauthenticated);
-    script.quiet();
+async fn request_before_token_closes_connection() {
+    let mut script = Script::unauthenticated();
+    script.request_send(1, "m");
+    script.expect_closed(ProblemCode::Unauthenticated, CloseReason::Unauthenticated);
+    script.expect_idle();
 }
 
 #[tokio::test]
-async fn a_refused_token_ends_the_link_and_a_pending_one_is_waited_for() {
-    let mut script = Script::silent();
-    script.session.handle_ask(script.now, Ask::Hello { token: "t".to_owned(), resume: None });
+async fn pending_token_pauses_reads_and_rejected_token_closes() {
+    let mut script = Script::unauthenticated();
+    script
+        .session
+        .handle_request(script.now, ClientRequest::Hello { token: "t".to_owned(), resume: None });
     assert!(matches!(script.session.poll_action(), Some(Action::Authenticate { .. })));
     assert!(!script.session.wants_frames() && script.session.poll_timeout().is_none());
-    script.session.handle_admitted(Err(Problem::of(ProblemCode::SessionEnded)));
-    script.closed_for(ProblemCode::SessionEnded, CloseReason::Unauthenticated);
+    script.session.handle_authenticated(Err(Problem::from_code(ProblemCode::SessionEnded)));
+    script.expect_closed(ProblemCode::SessionEnded, CloseReason::Unauthenticated);
 }
 
 #[tokio::test]
 async fn a_sender_does_not_get_its_own_message_back() {
-    // The hint first, then the answer.
+    // The hint arrives before the outcome.
     let mut script = Script::live(4);
     let ticket = script.send(9, "mine");
     script.session.handle_hint(hint(message(5, "alice", 1, "mine")));
-    script.quiet();
-    script.session.handle_outcome(ticket, placed(5));
-    assert_eq!(script.sent(9).map(|stored| stored.seq), Ok(Seq(5)));
+    script.expect_idle();
+    script.session.handle_outcome(ticket, accepted(5));
+    assert_eq!(script.expect_send_result(9).map(|stored| stored.seq), Ok(Seq(5)));
     script.session.handle_hint(hint(from_bob(6)));
-    script.live_message(6);
+    script.expect_live(6);
 
-    // The answer first, with another message in between.
+    // The outcome arrives first, with another message in between.
     let mut script = Script::live(4);
     let ticket = script.send(9, "mine");
-    script.session.handle_outcome(ticket, placed(6));
-    assert_eq!(script.sent(9).map(|stored| stored.seq), Ok(Seq(6)));
+    script.session.handle_outcome(ticket, accepted(6));
+    assert_eq!(script.expect_send_result(9).map(|stored| stored.seq), Ok(Seq(6)));
     script.session.handle_hint(hint(from_bob(5)));
-    script.live_message(5);
+    script.expect_live(5);
     script.session.handle_hint(hint(message(6, "alice", 1, "mine")));
-    script.quiet();
+    script.expect_idle();
     script.session.handle_hint(hint(from_bob(7)));
-    script.live_message(7);
-    script.quiet();
+    script.expect_live(7);
+    script.expect_idle();
 }
 
 #[tokio::test]
-async fn the_hint_of_an_answered_message_is_left_out_unless_something_before_it_is_missing() {
+async fn hint_of_acked_message_is_skipped_unless_it_reveals_gap() {
     let mut script = Script::live(4);
     let ticket = script.send(1, "one");
-    script.session.handle_outcome(ticket, placed(5));
-    assert!(script.sent(1).is_ok());
-    assert!(script.session.foresees(conversation(), Seq(5)));
-    assert_eq!(script.session.last(conversation()), Seq(5), "as if it had come");
+    script.session.handle_outcome(ticket, accepted(5));
+    assert!(script.expect_send_result(1).is_ok());
+    assert!(script.session.try_skip_hint(conversation(), Seq(5)));
+    assert_eq!(script.session.last_seq(conversation()), Seq(5), "as if the hint had arrived");
 
     let ticket = script.send(2, "two");
-    script.session.handle_outcome(ticket, placed(7));
-    assert!(script.sent(2).is_ok());
-    assert!(!script.session.foresees(conversation(), Seq(7)), "it tells of a gap");
+    script.session.handle_outcome(ticket, accepted(7));
+    assert!(script.expect_send_result(2).is_ok());
+    assert!(!script.session.try_skip_hint(conversation(), Seq(7)), "the hint reveals a gap");
     script.session.handle_hint(hint(message(7, "alice", 1, "two")));
-    script.read(5, &[from_bob(6), message(7, "alice", 1, "two")]);
-    script.stored(&[6], false);
-    script.quiet();
+    script.answer_read(5, &[from_bob(6), message(7, "alice", 1, "two")]);
+    script.expect_stored(&[6], false);
+    script.expect_idle();
 }
 
 #[tokio::test]
-async fn own_messages_in_a_gap_are_passed_over() {
+async fn own_messages_in_a_gap_are_skipped() {
     let mut script = Script::live(4);
-    let answered = script.send(1, "one");
+    let acked = script.send(1, "one");
     let waiting = script.send(2, "two");
-    script.session.handle_outcome(answered, placed(6));
-    assert!(script.sent(1).is_ok());
+    script.session.handle_outcome(acked, accepted(6));
+    assert!(script.expect_send_result(1).is_ok());
     script.session.handle_hint(hint(from_bob(8)));
     let (one, two) = (message(6, "alice", 1, "one"), message(7, "alice", 1, "two"));
-    script.read(4, &[from_bob(5), one, two, from_bob(8)]);
-    script.stored(&[5, 8], false);
-    script.session.handle_outcome(waiting, placed(7));
-    assert!(script.sent(2).is_ok());
-    script.quiet();
+    script.answer_read(4, &[from_bob(5), one, two, from_bob(8)]);
+    script.expect_stored(&[5, 8], false);
+    script.session.handle_outcome(waiting, accepted(7));
+    assert!(script.expect_send_result(2).is_ok());
+    script.expect_idle();
 }
 
 #[tokio::test]
-async fn own_messages_of_other_devices_and_links_are_delivered() {
+async fn own_messages_from_other_devices_and_connections_are_delivered() {
     let mut script = Script::live(4);
     script.session.handle_hint(hint(message(5, "alice", 7, "phone")));
-    script.live_message(5);
+    script.expect_live(5);
     script.session.handle_hint(hint(message(6, "alice", 1, "other link")));
-    script.live_message(6);
+    script.expect_live(6);
 }
 
 #[tokio::test]
-async fn a_message_whose_answer_was_lost_is_still_the_links_own() {
+async fn message_with_unknown_outcome_is_not_echoed() {
     let mut script = Script::live(4);
     let ticket = script.send(1, "mine");
-    script.session.handle_outcome(ticket, Err(NoOutcome::Route(RouteError::Unknown)));
-    let problem = script.sent(1).expect_err("the answer was lost");
+    script.session.handle_outcome(ticket, Err(ProposalError::Route(RouteError::Unknown)));
+    let problem = script.expect_send_result(1).expect_err("the outcome is unknown");
     assert!(problem.code.is_unknown() && problem.code.retryable());
     script.session.handle_hint(hint(message(5, "alice", 1, "mine")));
-    script.quiet();
-    let again = script.send(2, "mine");
-    let place = Place { seq: Seq(5), ..Place::default() };
-    script.session.handle_outcome(again, Ok(Outcome::Duplicate(place)));
-    let stored = script.sent(2).expect("it was stored the first time");
+    script.expect_idle();
+    let retry = script.send(2, "mine");
+    let commit = CommitInfo { seq: Seq(5), ..CommitInfo::default() };
+    script.session.handle_outcome(retry, Ok(Outcome::Duplicate(commit)));
+    let stored = script.expect_send_result(2).expect("it was stored the first time");
     assert!(stored.duplicate && stored.seq == Seq(5));
 }
 
 #[tokio::test]
-async fn a_message_that_was_overtaken_by_a_fence_is_to_be_repeated() {
+async fn stale_grant_is_reported_as_retryable() {
     let mut script = Script::live(4);
     let ticket = script.send(1, "mine");
     script.session.handle_outcome(ticket, Ok(Outcome::Refused(Refusal::StaleGrant)));
-    let problem = script.sent(1).expect_err("its assets must be handed on again");
+    let problem = script.expect_send_result(1).expect_err("the grant is stale");
     assert!(problem.code.retryable() && !problem.code.is_unknown(), "{problem:?}");
     assert!(problem.retry_after.is_some());
 }
 
 #[tokio::test]
-async fn outcomes_are_told_as_they_come_under_their_own_tags() {
+async fn outcomes_are_sent_in_completion_order_with_their_tags() {
     let mut script = Script::live(0);
     let tickets: Vec<Ticket> = (1..=3).map(|tag| script.send(tag, &format!("m{tag}"))).collect();
-    script.session.handle_outcome(tickets[2], placed(1));
-    assert_eq!(script.sent(3).map(|stored| stored.seq), Ok(Seq(1)));
+    script.session.handle_outcome(tickets[2], accepted(1));
+    assert_eq!(script.expect_send_result(3).map(|stored| stored.seq), Ok(Seq(1)));
     let expected = Order(2);
     let refused = Outcome::Refused(Refusal::OutOfOrder { expected });
     script.session.handle_outcome(tickets[0], Ok(refused));
-    let problem = script.sent(1).expect_err("it was refused");
+    let problem = script.expect_send_result(1).expect_err("it was refused");
     assert_eq!((problem.code, problem.expected), (ProblemCode::OutOfOrder, Some(2)));
-    script.session.handle_outcome(tickets[1], placed(2));
-    assert_eq!(script.sent(2).map(|stored| stored.seq), Ok(Seq(2)));
+    script.session.handle_outcome(tickets[1], accepted(2));
+    assert_eq!(script.expect_send_result(2).map(|stored| stored.seq), Ok(Seq(2)));
 }
 
 #[tokio::test]
-async fn a_sender_without_credit_is_not_read_from() {
+async fn reads_pause_at_in_flight_send_limit() {
     let mut script = Script::live(0);
-    let credit = crate::session::sends::CREDIT as u64;
-    let tickets: Vec<Ticket> =
-        (0..credit).map(|tag| script.send(tag, &format!("m{tag}"))).collect();
+    let limit = crate::session::sends::SENDS_IN_FLIGHT_MAX as u64;
+    let tickets: Vec<Ticket> = (0..limit).map(|tag| script.send(tag, &format!("m{tag}"))).collect();
     assert!(!script.session.wants_frames());
-    script.session.handle_outcome(tickets[0], placed(1));
+    script.session.handle_outcome(tickets[0], accepted(1));
     assert!(script.session.wants_frames());
 }
 
 #[tokio::test]
-async fn somebody_elses_name_is_not_accepted() {
+async fn forged_sender_is_rejected() {
     let mut script = Script::live(0);
     let request = SendRequest {
         tag: 4,
-        to: SendTo::Receiver(user("bob")),
+        to: SendTarget::Receiver(user("bob")),
         order: None,
-        message_id: MessageId::parse("m").expect("legal"),
+        predecessor: None,
+        message_id: MessageId::parse("m").expect("valid"),
         body: Body::default(),
     };
-    let outgoing =
-        Outgoing { sender: Some("mallory".to_owned()), within: BTreeSet::new(), request };
-    script.session.handle_ask(script.now, Ask::Send(outgoing));
-    let problem = script.sent(4).expect_err("it is not the user");
+    let message = SubmittedMessage {
+        sender: Some("mallory".to_owned()),
+        referenced: BTreeSet::new(),
+        request,
+    };
+    script.session.handle_request(script.now, ClientRequest::Send(message));
+    let problem =
+        script.expect_send_result(4).expect_err("the sender is not the authenticated user");
     assert_eq!(problem.code, ProblemCode::NotAllowed);
     assert_eq!(problem.field.as_deref(), Some("senderId"));
-    script.quiet();
+    script.expect_idle();
 }
 
 #[tokio::test]
-async fn a_send_beyond_the_rate_is_refused_with_a_hint() {
+async fn rate_limited_send_is_rejected_with_retry_after() {
     let now = Instant::now();
     let mut script = Script { session: Session::new(now, Some(("token".to_owned(), None))), now };
     script.session.poll_action();
-    let budget = Arc::new(Bucket::new(crate::config::Rate { per_second: 10, burst: 1 }));
+    let rate_limiter =
+        Arc::new(TokenBucket::new(crate::runtime::config::RateLimit { per_second: 10, burst: 1 }));
     let connection_id = "c".to_owned();
     let (resume, reset) = (String::new(), false);
-    let admitted = Admitted { who: alice(), connection_id, budget, resume, reset };
-    script.session.handle_admitted(Ok(admitted));
+    let client =
+        AuthenticatedClient { identity: alice(), connection_id, rate_limiter, resume, reset };
+    script.session.handle_authenticated(Ok(client));
     while script.session.poll_action().is_some() {}
     script.send(1, "one");
-    script.ask_send(2, "two");
-    let problem = script.sent(2).expect_err("the budget is spent");
+    script.request_send(2, "two");
+    let problem = script.expect_send_result(2).expect_err("the rate limit is exceeded");
     assert_eq!(problem.code, ProblemCode::RateLimited);
     assert_eq!(problem.retry_after, Some(Duration::from_millis(100)));
 }
 
 #[tokio::test]
-async fn confirmations_that_wait_become_one_proposal() {
+async fn queued_confirmations_become_one_proposal() {
     let mut script = Script::live(9);
-    let confirm =
-        |tag, seq| Ask::Confirm { tag, conversation: conversation(), seq: Seq(seq), read: true };
+    let confirm = |tag, seq| ClientRequest::Confirm {
+        tag,
+        conversation: conversation(),
+        seq: Seq(seq),
+        read: true,
+    };
     for tag in 1..=4 {
-        script.session.handle_ask(script.now, confirm(tag, tag + 2));
+        script.session.handle_request(script.now, confirm(tag, tag + 2));
     }
-    let (ticket, command) = script.proposed();
+    let (ticket, command) = script.expect_proposal();
     assert!(matches!(command, Command::Confirm { seq: Seq(3), read: true, .. }), "{command:?}");
-    script.quiet();
-    let cursor = |seq| Place { delivered: Seq(9), read: Seq(seq), ..Place::default() };
+    script.expect_idle();
+    let cursor = |seq| CommitInfo { delivered: Seq(9), read: Seq(seq), ..CommitInfo::default() };
     script.session.handle_outcome(ticket, Ok(Outcome::Accepted(cursor(3))));
-    assert!(matches!(script.say(), Say::Confirmed { tag: 1, result: Ok(_), .. }));
-    let (ticket, command) = script.proposed();
+    assert!(matches!(script.next_output(), SessionOutput::Confirmed { tag: 1, result: Ok(_), .. }));
+    let (ticket, command) = script.expect_proposal();
     assert!(matches!(command, Command::Confirm { seq: Seq(6), .. }), "{command:?}");
     script.session.handle_outcome(ticket, Ok(Outcome::Accepted(cursor(6))));
     for tag in 2..=4 {
-        let said = script.say();
-        assert!(matches!(said, Say::Confirmed { tag: told, .. } if told == tag), "{said:?}");
+        let output = script.next_output();
+        assert!(
+            matches!(output, SessionOutput::Confirmed { tag: actual_tag, .. } if actual_tag == tag),
+            "{output:?}"
+        );
     }
-    script.session.handle_ask(script.now, confirm(5, 6));
-    assert!(matches!(script.say(), Say::Confirmed { tag: 5, result: Ok(_), .. }), "known already");
-    script.quiet();
+    script.session.handle_request(script.now, confirm(5, 6));
+    assert!(
+        matches!(script.next_output(), SessionOutput::Confirmed { tag: 5, result: Ok(_), .. }),
+        "already covered by the cursor"
+    );
+    script.expect_idle();
 }
 
 #[tokio::test]
-async fn a_ninth_page_at_a_time_is_refused_for_now() {
+async fn ninth_concurrent_history_request_is_rejected() {
     let mut script = Script::live(4);
-    let query = Query {
-        of: Of::Conversation(conversation()),
-        cut: Cut::After(None),
+    let query = HistoryQuery {
+        target: HistoryScope::Conversation(conversation()),
+        position: PagePosition::After(None),
         limit: 1,
         consistency: Consistency::Local,
         bytes_max: None,
     };
     for tag in 1..=9 {
         let query = query.clone();
-        script.session.handle_ask(script.now, Ask::ReadHistory { tag, query });
+        script.session.handle_request(script.now, ClientRequest::ReadHistory { tag, query });
     }
     for _ in 1..=8 {
-        assert!(matches!(script.session.poll_action(), Some(Action::History { .. })));
+        assert!(matches!(script.session.poll_action(), Some(Action::ReadHistory { .. })));
     }
-    let Say::Page { tag: 9, result: Err(refused) } = script.say() else { panic!("a refusal") };
+    let SessionOutput::HistoryPage { tag: 9, result: Err(refused) } = script.next_output() else {
+        panic!("expected a rejection")
+    };
     assert_eq!((refused.code, refused.retry_after.is_some()), (ProblemCode::Overloaded, true));
-    script.quiet();
+    script.expect_idle();
 }
 
 #[tokio::test]
-async fn an_ended_session_closes_its_link_and_does_nothing_more() {
+async fn ended_session_closes_and_ignores_further_input() {
     let mut script = Script::live(4);
     let ticket = script.send(1, "m");
-    script.session.handle_ended();
-    script.closed_for(ProblemCode::SessionEnded, CloseReason::Unauthenticated);
+    script.session.handle_session_ended();
+    script.expect_closed(ProblemCode::SessionEnded, CloseReason::Unauthenticated);
     script.session.handle_hint(hint(from_bob(5)));
-    script.session.handle_outcome(ticket, placed(6));
-    script.ask_send(2, "n");
-    script.quiet();
+    script.session.handle_outcome(ticket, accepted(6));
+    script.request_send(2, "n");
+    script.expect_idle();
 }
 
 #[tokio::test]
-async fn a_stopping_node_says_where_to_go() {
+async fn stopping_node_sends_go_away_and_closes() {
     let mut script = Script::live(4);
     script.session.handle_stop(vec!["127.0.0.1:7410".to_owned()], None);
-    assert!(matches!(script.say(), Say::GoAway { addresses, .. } if addresses.len() == 1));
+    assert!(
+        matches!(script.next_output(), SessionOutput::GoAway { addresses, .. } if addresses.len() == 1)
+    );
     let end = script.session.poll_action();
     assert!(matches!(end, Some(Action::Close(CloseReason::GoingAway))), "{end:?}");
 }

@@ -1,113 +1,119 @@
-//! Changes on their way to the client: dense in what the user may see, each after the messages that were said before it.
+//! Delivery of changes: every change that the user may see, in order, each after the messages that
+//! preceded it.
 
 use std::sync::Arc;
 
 use chat::{Change, ChangeNumber, ConversationId};
 
-use super::{Deliveries, Position, Step, Wanted};
+use super::{DeliveryTracker, DevicePosition, HintAction, PendingRead};
 
-/// Whether the device has never confirmed a change: whoever knows nothing of them would be sent them on every link.
-pub(super) fn confirms_none(positions: &[(ConversationId, Position)]) -> bool {
+/// Whether the device has never confirmed a change. A client that does not support changes would
+/// otherwise be sent all of them on every connection.
+pub(super) fn never_confirmed_changes(positions: &[(ConversationId, DevicePosition)]) -> bool {
     positions.iter().all(|(_, position)| position.confirmed_change == ChangeNumber(0))
 }
 
-impl Deliveries {
-    /// The client did not ask for what was changed before this link began. It is sent that all the same where its device
-    /// has confirmed changes.
+impl DeliveryTracker {
+    /// Records that the client did not ask for changes made before this connection opened. They are
+    /// still sent if the device has ever confirmed a change.
     pub(crate) fn skip_old_changes(&mut self) {
         self.skips_old_changes = true;
     }
 
-    /// Goes on with what was changed since the link began.
-    pub(super) fn skip_changes(&mut self, id: ConversationId) {
-        let Some(track) = self.tracks.get_mut(&id) else { return };
-        let new = track.known_change.next();
-        let new = self.early_changes.get(&id).map_or(new, |early| new.min(*early));
-        track.next_change = track.next_change.max(new);
-        track.skipped = track.next_change;
+    /// Moves `next_change` to the first change made since the connection opened.
+    pub(super) fn skip_to_new_changes(&mut self, id: ConversationId) {
+        let Some(state) = self.conversations.get_mut(&id) else { return };
+        let first_new = state.last_change.next();
+        let first_new =
+            self.early_changes.get(&id).map_or(first_new, |early| first_new.min(*early));
+        state.next_change = state.next_change.max(first_new);
+        state.skipped_before = state.next_change;
     }
 
-    /// Something was changed.
-    pub(crate) fn offer_change(&mut self, change: &Change) -> Step {
+    /// Handles the hint for a new change.
+    pub(crate) fn offer_change(&mut self, change: &Change) -> HintAction {
         let id = change.conversation;
-        if !self.opened {
+        if !self.loaded {
             self.early_changes.entry(id).or_insert(change.number);
-            return self.changed(id);
+            return self.request_refresh(id);
         }
-        let Some(track) = self.tracks.get_mut(&id) else { return Step::Refresh };
-        track.known_change = track.known_change.max(change.number);
-        track.known = track.known.max(change.after);
-        // It happened since the link began, although it was stored already when the positions were read.
-        if change.number < std::mem::take(&mut track.skipped) {
-            track.next_change = change.number;
+        let Some(state) = self.conversations.get_mut(&id) else { return HintAction::Refresh };
+        state.last_change = state.last_change.max(change.number);
+        state.last_seq = state.last_seq.max(change.after);
+        // A hinted change was made after the connection opened, even if it was already stored when
+        // the positions were read.
+        if change.number < std::mem::take(&mut state.skipped_before) {
+            state.next_change = change.number;
         }
-        if change.number < track.next_change {
-            return Step::Nothing;
+        if change.number < state.next_change {
+            return HintAction::Nothing;
         }
-        if change.number > track.next_change || change.after >= track.next || !self.caught_up {
-            // What was said before it is missing, or an earlier change is.
-            self.want(id);
-            self.want_changes(id);
-            return Step::Nothing;
+        if change.number > state.next_change || change.after >= state.next || !self.caught_up {
+            // An earlier message or change has not been sent yet.
+            self.queue_read(id);
+            self.queue_change_read(id);
+            return HintAction::Nothing;
         }
-        track.next_change = change.number.next();
-        let hidden = change.what.seq().is_some_and(|seq| seq < track.visible_from);
-        if hidden { Step::Nothing } else { Step::Deliver }
+        state.next_change = change.number.next();
+        let hidden = change.kind.seq().is_some_and(|seq| seq < state.visible_from);
+        if hidden { HintAction::Nothing } else { HintAction::Deliver }
     }
 
-    /// The conversation whose changes to read next and after which, if any are missing.
-    pub(super) fn poll_changes(&mut self) -> Option<Wanted> {
-        while let Some(id) = self.changing.pop_front() {
-            let Some(track) = self.tracks.get_mut(&id) else { continue };
-            track.change_queued = false;
-            if track.next > track.known && track.next_change <= track.known_change {
-                return Some(Wanted::Changes(id, ChangeNumber(track.next_change.0 - 1)));
+    /// Returns the next read of changes that is needed.
+    pub(super) fn poll_change_read(&mut self) -> Option<PendingRead> {
+        while let Some(id) = self.change_read_queue.pop_front() {
+            let Some(state) = self.conversations.get_mut(&id) else { continue };
+            state.change_queued = false;
+            if state.next > state.last_seq && state.next_change <= state.last_change {
+                return Some(PendingRead::Changes(id, ChangeNumber(state.next_change.0 - 1)));
             }
         }
         None
     }
 
-    /// Takes changes that were read; `None`: the user may not read them any more.
-    pub(crate) fn page_of_changes(
+    /// Handles a page of changes and returns those to send. `None` means that the user may no
+    /// longer read the conversation.
+    pub(crate) fn accept_change_page(
         &mut self,
         id: ConversationId,
         page: Option<Vec<Change>>,
     ) -> Vec<Arc<Change>> {
         let Some(page) = page else {
-            self.drop_track(id);
+            self.untrack(id);
             return Vec::new();
         };
-        let Some(track) = self.tracks.get_mut(&id) else { return Vec::new() };
+        let Some(state) = self.conversations.get_mut(&id) else { return Vec::new() };
         if page.is_empty() {
-            track.known_change = ChangeNumber(track.next_change.0 - 1);
+            state.last_change = ChangeNumber(state.next_change.0 - 1);
         }
         let mut changes = Vec::with_capacity(page.len());
         for change in page {
-            if change.number < track.next_change {
+            if change.number < state.next_change {
                 continue;
             }
-            if change.after >= track.next {
-                // The log has grown since: what was said meanwhile comes first.
-                track.known = track.known.max(change.after);
+            if change.after >= state.next {
+                // New messages precede this change and must be sent first.
+                state.last_seq = state.last_seq.max(change.after);
                 break;
             }
-            track.next_change = change.number.next();
-            if change.what.seq().is_none_or(|seq| seq >= track.visible_from) {
+            state.next_change = change.number.next();
+            if change.kind.seq().is_none_or(|seq| seq >= state.visible_from) {
                 changes.push(Arc::new(change));
             }
         }
-        self.want(id);
-        self.want_changes(id);
+        self.queue_read(id);
+        self.queue_change_read(id);
         changes
     }
 
-    /// Queues the conversation if changes are missing and messages are not: after those it is queued again.
-    pub(super) fn want_changes(&mut self, id: ConversationId) {
-        let Some(track) = self.tracks.get_mut(&id) else { return };
-        let complete = track.next > track.known;
-        if complete && track.next_change <= track.known_change && !track.change_queued {
-            track.change_queued = true;
-            self.changing.push_back(id);
+    /// Queues a read if changes are missing and no messages are. Called again once missing messages
+    /// have been sent.
+    pub(super) fn queue_change_read(&mut self, id: ConversationId) {
+        let Some(state) = self.conversations.get_mut(&id) else { return };
+        let complete = state.next > state.last_seq;
+        if complete && state.next_change <= state.last_change && !state.change_queued {
+            state.change_queued = true;
+            self.change_read_queue.push_back(id);
         }
     }
 }

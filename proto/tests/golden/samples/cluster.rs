@@ -1,4 +1,4 @@
-//! Commands, outcomes and state of group 0.
+//! Samples of the commands, outcomes and state of the metadata group (group 0).
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use super::{Sample, sample};
 
 pub(super) fn samples() -> Vec<Sample> {
     use cluster_config::{
-        Addresses, AuthorityKey, Claim, ClusterId, Command, Door, Fingerprint, Founder, JoinToken,
-        NodeId, NodeState, Operator, PushKey, Setting, TokenKey, apply,
+        Addresses, AdmissionState, CaKeyPair, ClusterId, Command, Fingerprint, JoinToken, NodeId,
+        NodeSpec, NodeState, Operator, OperatorClaim, PushKey, Setting, TokenKey, apply,
     };
     let addresses = |port: u16| Addresses {
         client: format!("127.0.0.1:{port}"),
         peer: format!("127.0.0.1:{}", port + 1),
         operations: format!("127.0.0.1:{}", port + 2),
     };
-    let founder = |zone: &str, port| Founder {
+    let bootstrap_node = |zone: &str, port| NodeSpec {
         addresses: addresses(port),
         zone: Some(zone.to_owned()),
         weight: 1,
@@ -27,58 +27,60 @@ pub(super) fn samples() -> Vec<Sample> {
         created_at_ms: 1_700_000_000_000,
         retired: false,
     };
-    let print = |byte| Fingerprint([byte; 32]);
+    let fingerprint = |byte| Fingerprint([byte; 32]);
     let token = |replaces| JoinToken {
-        secret: print(1),
+        secret: fingerprint(1),
         uses: 1,
         expires_at_ms: 1_800_000_000_000,
         replaces,
     };
-    let claim = Claim { secret: print(2), expires_at_ms: 1_800_000_000_000 };
-    let door = Door {
-        authority: Some(AuthorityKey {
-            certificate: "c".to_owned(),
-            key: "k".to_owned(),
-            cross: None,
-        }),
+    let claim = OperatorClaim { secret: fingerprint(2), expires_at_ms: 1_800_000_000_000 };
+    let admission = AdmissionState {
+        ca: Some(CaKeyPair { certificate: "c".to_owned(), key: "k".to_owned(), cross: None }),
         join_tokens: vec![token(None)],
         claims: vec![claim.clone()],
-        operators: vec![Operator { name: "ada".to_owned(), token: print(3), created_at_ms: 1 }],
-        ..Door::default()
+        operators: vec![Operator {
+            name: "ada".to_owned(),
+            token: fingerprint(3),
+            created_at_ms: 1,
+        }],
+        ..AdmissionState::default()
     };
     let bootstrap = Command::Bootstrap {
-        cluster: ClusterId::parse("demo").expect("legal"),
+        cluster: ClusterId::parse("demo").expect("valid"),
         nodes: BTreeMap::from([
-            (NodeId(1), founder("a", 7400)),
-            (NodeId(2), founder("b", 7410)),
-            (NodeId(3), founder("c", 7420)),
+            (NodeId(1), bootstrap_node("a", 7400)),
+            (NodeId(2), bootstrap_node("b", 7410)),
+            (NodeId(3), bootstrap_node("c", 7420)),
         ]),
         shards: 4,
         replication: 3,
         token_key: key(1),
-        door: Door::default(),
+        admission: AdmissionState::default(),
     };
-    let mut with_door = bootstrap.clone();
-    if let Command::Bootstrap { door: empty, replication, .. } = &mut with_door {
-        (*empty, *replication) = (door, 2);
+    let mut with_admission = bootstrap.clone();
+    if let Command::Bootstrap { admission: empty, replication, .. } = &mut with_admission {
+        (*empty, *replication) = (admission, 2);
     }
     let push_key = PushKey { private: vec![1, 2, 3], public: vec![4; 65] };
     let ttl = Setting::AccessTokenTtl(std::time::Duration::from_secs(60));
-    let mut entered = None;
-    for command in [&with_door, &Command::Introduce { node: NodeId(2), identity: print(5) }] {
-        apply(&mut entered, 1_700_000_000_000, "system", command);
+    let mut admitted = None;
+    for command in
+        [&with_admission, &Command::RegisterIdentity { node: NodeId(2), identity: fingerprint(5) }]
+    {
+        apply(&mut admitted, 1_700_000_000_000, "system", command);
     }
     let admit = Command::Admit {
-        secret: print(1),
-        identity: print(4),
-        node: founder("a", 7440),
-        speaks: cluster_config::FeatureLevel::FIRST,
+        secret: fingerprint(1),
+        identity: fingerprint(4),
+        node: bootstrap_node("a", 7440),
+        max_level: cluster_config::FeatureLevel::FIRST,
     };
-    apply(&mut entered, 1_700_000_000_001, "system", &admit);
-    let entered = entered.expect("founded");
+    apply(&mut admitted, 1_700_000_000_001, "system", &admit);
+    let admitted = admitted.expect("bootstrapped");
     let mut config = None;
     let accepted = apply(&mut config, 1_700_000_000_000, "system", &bootstrap).outcome;
-    let config = config.expect("founded");
+    let config = config.expect("bootstrapped");
     let refused = apply(&mut Some(config.clone()), 0, "operator", &bootstrap).outcome;
     let commands = [
         ("bootstrap", bootstrap),
@@ -89,11 +91,18 @@ pub(super) fn samples() -> Vec<Sample> {
         ("retire_token_key", Command::RetireTokenKey { id: 1 }),
         ("set_push_key", Command::SetPushKey(push_key.clone())),
         ("add_join_token", Command::AddJoinToken(token(Some(NodeId(2))))),
-        ("bootstrap_with_door", with_door),
+        ("bootstrap_with_door", with_admission),
         ("admit", admit),
-        ("introduce", Command::Introduce { node: NodeId(2), identity: print(5) }),
+        ("introduce", Command::RegisterIdentity { node: NodeId(2), identity: fingerprint(5) }),
         ("add_claim", Command::AddClaim(claim)),
-        ("claim", Command::Claim { secret: print(2), name: "bob".to_owned(), token: print(6) }),
+        (
+            "claim",
+            Command::RedeemClaim {
+                secret: fingerprint(2),
+                name: "bob".to_owned(),
+                token: fingerprint(6),
+            },
+        ),
         ("remove_operator", Command::RemoveOperator { name: "bob".to_owned() }),
     ];
     let commands = commands.into_iter().map(|(name, command)| {
@@ -110,30 +119,36 @@ pub(super) fn samples() -> Vec<Sample> {
     let config = sample("config", config, bytes, cluster::decode_cluster_config);
     let bytes = cluster::encode_cluster_config(&with_key);
     let with_key = sample("config_with_push_key", with_key, bytes, cluster::decode_cluster_config);
-    let bytes = cluster::encode_cluster_config(&entered);
-    let entered = sample("config_with_door", entered, bytes, cluster::decode_cluster_config);
+    let bytes = cluster::encode_cluster_config(&admitted);
+    let admitted = sample("config_with_door", admitted, bytes, cluster::decode_cluster_config);
     let outcomes = [outcome("accepted", accepted), outcome("refused", refused)];
-    commands.chain(outcomes).chain([config, with_key, entered]).chain(moving()).collect()
+    commands.chain(outcomes).chain([config, with_key, admitted]).chain(move_samples()).collect()
 }
 
-/// Groups on their way to other voters.
-fn moving() -> Vec<Sample> {
+/// Samples of replica moves, node removal and certificates. Also includes the split and feature
+/// level samples.
+fn move_samples() -> Vec<Sample> {
     use cluster_config::{
-        Addresses, ClusterId, Command, Door, Founder, GroupId, NodeId, Setting, TokenKey, apply,
+        Addresses, AdmissionState, ClusterId, Command, GroupId, NodeId, NodeSpec, Setting,
+        TokenKey, apply,
     };
-    let at = |plane: &str| format!("{plane}:1");
-    let addresses =
-        || Addresses { client: at("client"), peer: at("peer"), operations: at("operations") };
-    let founder = |id| (NodeId(id), Founder { addresses: addresses(), zone: None, weight: 1 });
+    let address = |host: &str| format!("{host}:1");
+    let addresses = || Addresses {
+        client: address("client"),
+        peer: address("peer"),
+        operations: address("operations"),
+    };
+    let bootstrap_node =
+        |id| (NodeId(id), NodeSpec { addresses: addresses(), zone: None, weight: 1 });
     let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
     let (group, to) = (GroupId(2), nodes(&[3, 4, 1]));
     let bootstrap = Command::Bootstrap {
-        cluster: ClusterId::parse("moved").expect("legal"),
-        nodes: (1..=4).map(founder).collect(),
+        cluster: ClusterId::parse("moved").expect("valid"),
+        nodes: (1..=4).map(bootstrap_node).collect(),
         shards: 3,
         replication: 3,
         token_key: TokenKey { id: 1, seed: [1; 32], created_at_ms: 0, retired: false },
-        door: Door::default(),
+        admission: AdmissionState::default(),
     };
     let mut config = None;
     apply(&mut config, 0, "system", &bootstrap);
@@ -152,54 +167,56 @@ fn moving() -> Vec<Sample> {
         ("cancel_move", Command::CancelMove { group }),
         ("remove_node", Command::RemoveNode { node: NodeId(4) }),
     ];
-    let next = cluster_config::AuthorityKey {
+    let next = cluster_config::CaKeyPair {
         certificate: "next".into(),
         key: "secret".into(),
         cross: Some("cross".into()),
     };
-    let held = cluster_config::Held {
+    let certificate = cluster_config::CertificateStatus {
         issuer: 1,
         trusts: vec![0, 1],
         issued_at_ms: 1_700_000_000_000,
         expires_at_ms: 1_707_776_000_000,
     };
-    let trust = [
-        ("hold_certificate", Command::HoldCertificate { node: NodeId(1), held }),
+    let ca_commands = [
+        ("hold_certificate", Command::ReportCertificate { node: NodeId(1), status: certificate }),
         ("recover", Command::Recover { survivor: NodeId(1) }),
         ("renew_certificate", Command::RenewCertificate { node: NodeId(1) }),
-        ("rotate_authority", Command::RotateAuthority { next }),
+        ("rotate_authority", Command::RotateCa { next }),
     ];
-    let names = [
+    let acme_commands = [
         (
             "keep_acme_account",
-            Command::KeepAcmeAccount(cluster_config::AcmeAccount {
+            Command::SetAcmeAccount(cluster_config::AcmeAccount {
                 directory: "https://acme.example/directory".into(),
                 credentials: "secret".into(),
             }),
         ),
         (
             "prove_names",
-            Command::ProveNames {
-                proofs: [("chat.example".to_owned(), cluster_config::Fingerprint([3; 32]))].into(),
+            Command::SetAcmeChallenges {
+                challenges: [("chat.example".to_owned(), cluster_config::Fingerprint([3; 32]))]
+                    .into(),
             },
         ),
-        ("show_public_certificate", Command::ShowPublicCertificate(public_certificate())),
+        ("show_public_certificate", Command::SetPublicCertificate(public_certificate())),
     ];
     let refused = Command::RemoveNode { node: NodeId(4) };
     let refused = apply(&mut config.clone(), 0, "operator", &refused).outcome;
     let bytes = cluster::encode_cluster_outcome(&refused);
     let refused = sample("refused_move", refused, bytes, cluster::decode_cluster_outcome);
-    let config = config.expect("founded");
+    let config = config.expect("bootstrapped");
     let bytes = cluster::encode_cluster_config(&config);
     let config = sample("config_with_moves", config, bytes, cluster::decode_cluster_config);
-    let commands =
-        commands.into_iter().chain(others).chain(trust).chain(names).map(|(name, command)| {
+    let commands = commands.into_iter().chain(others).chain(ca_commands).chain(acme_commands).map(
+        |(name, command)| {
             let bytes = cluster::encode_cluster_command("operator", &command);
             let value = cluster::ClusterCommand { actor: "operator".into(), command };
             sample(name, value, bytes, cluster::decode_cluster_command)
-        });
-    let raised = raising(bootstrap.clone());
-    commands.chain([config, refused]).chain(splitting(bootstrap)).chain(raised).collect()
+        },
+    );
+    let raised = feature_level_samples(bootstrap.clone());
+    commands.chain([config, refused]).chain(split_samples(bootstrap)).chain(raised).collect()
 }
 
 fn public_certificate() -> cluster_config::PublicCertificate {
@@ -213,22 +230,29 @@ fn public_certificate() -> cluster_config::PublicCertificate {
     }
 }
 
-/// A cluster beyond the first feature level, whose row says so outside.
-fn raising(bootstrap: cluster_config::Command) -> Vec<Sample> {
-    use cluster_config::{Command, FeatureLevel, Fingerprint, Founder, NodeId, Setting, apply};
+/// Samples of a cluster above the first feature level, whose config is stored in an envelope.
+fn feature_level_samples(bootstrap: cluster_config::Command) -> Vec<Sample> {
+    use cluster_config::{Command, FeatureLevel, Fingerprint, NodeId, NodeSpec, Setting, apply};
     let mut config = None;
     apply(&mut config, 0, "system", &bootstrap);
-    let speak = |level: u32| (1..=4).map(|node| (NodeId(node), FeatureLevel(level))).collect();
+    let supported = |level: u32| (1..=4).map(|node| (NodeId(node), FeatureLevel(level))).collect();
     let raise = |to: u32| Command::RaiseLevel {
         from: FeatureLevel::FIRST,
         to: FeatureLevel(to),
         release: "0.2.0".to_owned(),
-        speak: speak(2),
+        max_levels: supported(2),
     };
-    let Command::Bootstrap { nodes, .. } = bootstrap else { unreachable!("it founds") };
-    let node: Founder = nodes[&NodeId(1)].clone();
+    let Command::Bootstrap { nodes, .. } = bootstrap else {
+        unreachable!("expected a bootstrap command")
+    };
+    let node: NodeSpec = nodes[&NodeId(1)].clone();
     let (secret, identity) = (Fingerprint([1; 32]), Fingerprint([2; 32]));
-    let admit = |speaks| Command::Admit { secret, identity, node: node.clone(), speaks };
+    let admit = |supported_level| Command::Admit {
+        secret,
+        identity,
+        node: node.clone(),
+        max_level: supported_level,
+    };
     let outcome = |name, command: &Command, config: &mut Option<cluster_config::ClusterConfig>| {
         let outcome = apply(config, 1_700_000_000_000, "operator", command).outcome;
         let bytes = cluster::encode_cluster_outcome(&outcome);
@@ -244,7 +268,7 @@ fn raising(bootstrap: cluster_config::Command) -> Vec<Sample> {
         ("upgrade_automatic_off", Command::ChangeSetting(Setting::UpgradeAutomatic(false))),
     ];
     apply(&mut config, 1_700_000_000_001, "operator", &commands[2].1);
-    let config = config.expect("founded");
+    let config = config.expect("bootstrapped");
     let bytes = cluster::encode_cluster_config(&config);
     let config = sample("config_of_level_2", config, bytes, cluster::decode_cluster_config);
     let commands = commands.into_iter().map(|(name, command)| {
@@ -255,8 +279,8 @@ fn raising(bootstrap: cluster_config::Command) -> Vec<Sample> {
     commands.chain([config, refused_raise, raised, again, old]).collect()
 }
 
-/// Shards on their way to be two.
-fn splitting(bootstrap: cluster_config::Command) -> Vec<Sample> {
+/// Samples of shard splits.
+fn split_samples(bootstrap: cluster_config::Command) -> Vec<Sample> {
     use cluster_config::{Command, GroupId, apply};
     let mut config = None;
     apply(&mut config, 0, "system", &bootstrap);
@@ -275,7 +299,7 @@ fn splitting(bootstrap: cluster_config::Command) -> Vec<Sample> {
     let refused = apply(&mut config.clone(), 0, "operator", &refused).outcome;
     let bytes = cluster::encode_cluster_outcome(&refused);
     let refused = sample("refused_split", refused, bytes, cluster::decode_cluster_outcome);
-    let config = config.expect("founded");
+    let config = config.expect("bootstrapped");
     let bytes = cluster::encode_cluster_config(&config);
     let config = sample("config_with_splits", config, bytes, cluster::decode_cluster_config);
     let commands = commands.into_iter().map(|(name, command)| {

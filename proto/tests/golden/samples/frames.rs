@@ -1,21 +1,23 @@
-//! Frames of the client plane.
+//! Samples of the binary client protocol.
 
 use bytes::Bytes;
 use chat::Order;
 use proto::{frame, frames};
 
 use super::{
-    Sample, body, change, changes, direct, message, overlay, referring, sample, secrets, user,
+    Sample, body, body_with_references, change, changes, direct, encrypted_bodies, message,
+    overlay, sample, user,
 };
 
 pub(super) fn samples() -> Vec<Sample> {
     use frame::ClientFrame;
     let conversation = Bytes::copy_from_slice(direct().as_bytes());
-    let to = frame::SendTo::Receiver(user("bob"));
+    let to = frame::SendTarget::Receiver(user("bob"));
     let send = frame::SendRequest {
         tag: 5,
         to,
         order: Some(Order(17)),
+        predecessor: None,
         message_id: message().message_id,
         body: body(),
     };
@@ -66,12 +68,12 @@ pub(super) fn samples() -> Vec<Sample> {
             ClientFrame::ReadHistory(frames::ReadHistory { of, around, ..Default::default() })
         }),
         ("send_referring", {
-            let body = Some(referring().into());
+            let body = Some(body_with_references().into());
             ClientFrame::Send(frames::Send { tag: 5, body, ..Default::default() })
         }),
-        ("change_edit", wish(frames::change_message::Wish::Edit("Hello!".into()))),
-        ("change_delete", wish(frames::change_message::Wish::Delete(frames::Nothing {}))),
-        ("change_react", wish(frames::change_message::Wish::React("+1".into()))),
+        ("change_edit", change_frame(frames::change_message::Op::Edit("Hello!".into()))),
+        ("change_delete", change_frame(frames::change_message::Op::Delete(frames::Empty {}))),
+        ("change_react", change_frame(frames::change_message::Op::React("+1".into()))),
         (
             "confirm_changes",
             ClientFrame::ConfirmChanges(frames::ConfirmChanges {
@@ -85,7 +87,7 @@ pub(super) fn samples() -> Vec<Sample> {
             ClientFrame::Typing(frames::Typing { conversation, user: String::new(), on: true }),
         ),
     ];
-    let sealed = secrets().map(|(name, body)| {
+    let sealed = encrypted_bodies().map(|(name, body)| {
         let body = Some(body.into());
         (name, ClientFrame::Send(frames::Send { tag: 5, body, ..Default::default() }))
     });
@@ -95,36 +97,39 @@ pub(super) fn samples() -> Vec<Sample> {
             frame::decode_client_frame(Bytes::copy_from_slice(bytes))
         })
     });
-    let heard = |(name, value): (&'static str, frame::ServerFrame)| {
+    let server_sample = |(name, value): (&'static str, frame::ServerFrame)| {
         let bytes = frame::encode_server_frame(value.clone());
         sample(name, Some(value), bytes, |bytes| {
             frame::decode_server_frame(Bytes::copy_from_slice(bytes))
         })
     };
-    let server = server_frames().into_iter().map(heard);
-    let changed = of_changes().into_iter().map(heard);
+    let server = server_frames().into_iter().map(server_sample);
+    let changed = change_frames().into_iter().map(server_sample);
     client.chain(server).chain(changed).collect()
 }
 
-fn wish(wish: frames::change_message::Wish) -> frame::ClientFrame {
+fn change_frame(op: frames::change_message::Op) -> frame::ClientFrame {
     frame::ClientFrame::ChangeMessage(frames::ChangeMessage {
         tag: 8,
         conversation: Bytes::copy_from_slice(direct().as_bytes()),
         seq: 300,
         change_id: "c1".into(),
-        wish: Some(wish),
+        op: Some(op),
     })
 }
 
-/// What is said of changes.
-fn of_changes() -> Vec<(&'static str, frame::ServerFrame)> {
+/// Server frames about changes.
+fn change_frames() -> Vec<(&'static str, frame::ServerFrame)> {
     use frame::ServerFrame;
     let conversation = Bytes::copy_from_slice(direct().as_bytes());
-    // The line of this frame was written before there was this kind.
+    // The golden line for this frame predates `retention_set`.
     let old = changes().into_iter().filter(|(name, _)| *name != "retention_set");
-    let all = old.map(|(_, what)| frames::Change::from(&change(what)));
-    let changed =
-        frames::Message::of(&message(), proto::Addressee::Receiver("bob"), Some(&overlay()));
+    let all = old.map(|(_, kind)| frames::Change::from(&change(kind)));
+    let changed = frames::Message::from_message(
+        &message(),
+        proto::Addressee::Receiver("bob"),
+        Some(&overlay()),
+    );
     vec![
         (
             "changed",
@@ -162,7 +167,8 @@ fn of_changes() -> Vec<(&'static str, frame::ServerFrame)> {
 fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
     use frame::ServerFrame;
     let conversation = Bytes::copy_from_slice(direct().as_bytes());
-    let message = frames::Message::of(&message(), proto::Addressee::Receiver("bob"), None);
+    let message =
+        frames::Message::from_message(&message(), proto::Addressee::Receiver("bob"), None);
     let problem = frames::Problem {
         code: "out_of_order".into(),
         detail: "the next order number is 18".into(),
@@ -182,7 +188,7 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
         at_ms: 1_700_000_000_000,
         duplicate: true,
         order: 17,
-        in_turn: false,
+        contiguous: false,
     };
     vec![
         (
@@ -246,7 +252,7 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
             "presence",
             ServerFrame::Presence(frames::Presence {
                 tag: 9,
-                seen: vec![frames::Seen {
+                users: vec![frames::UserPresence {
                     user: "bob".into(),
                     online: true,
                     last_seen_ms: 1_700_000_000_000,
@@ -256,7 +262,7 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
             }),
         ),
         ("pong", ServerFrame::Pong(frames::Pong { tag: 7 })),
-        ("held", ServerFrame::Held(frames::Held { for_ms: 500 })),
+        ("held", ServerFrame::Throttled(frames::Throttled { for_ms: 500 })),
         (
             "left",
             ServerFrame::Left(frames::Left {

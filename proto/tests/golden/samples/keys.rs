@@ -1,4 +1,4 @@
-//! Keys of rows.
+//! Samples of row keys.
 
 use chat::{AssetId, ChangeNumber, Seq};
 use proto::keys;
@@ -10,7 +10,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let (id, device, alice) = (direct(), message().device, user("alice"));
     let group = cluster_config::GroupId(7);
     let message_id = message().message_id;
-    let file = AssetId::new(*b"0123456789abcdef");
+    let asset_id = AssetId::new(*b"0123456789abcdef");
     let push = chat::PushId(0x0123_4567_89ab_cdef);
     let all = [
         ("head", Key::Head(id), keys::head(id)),
@@ -30,18 +30,35 @@ pub(super) fn samples() -> Vec<Sample> {
         ("change_ref", Key::ChangeRef(id, message_id.clone(), device), {
             keys::change_ref(id, &message_id, device)
         }),
-        ("asset", Key::Asset(file), keys::asset(file)),
-        ("storage", Key::Storage(alice.clone()), keys::storage(&alice)),
-        ("kept", Key::Kept(alice.clone(), file), keys::kept(&alice, file)),
-        ("registered", Key::Registered(alice.clone()), keys::registered(&alice)),
-        ("registration", Key::Registration(alice.clone(), push), keys::registration(&alice, push)),
-        ("notice", Key::Notice(alice.clone(), push, 41), keys::notice(&alice, push, 41)),
+        ("asset", Key::Asset(asset_id), keys::asset(asset_id)),
+        ("storage", Key::StorageUsage(alice.clone()), keys::storage_usage(&alice)),
+        (
+            "kept",
+            Key::StorageCharge(alice.clone(), asset_id),
+            keys::storage_charge(&alice, asset_id),
+        ),
+        ("registered", Key::PushUser(alice.clone()), keys::push_user(&alice)),
+        (
+            "registration",
+            Key::PushRegistration(alice.clone(), push),
+            keys::push_registration(&alice, push),
+        ),
+        (
+            "notice",
+            Key::PushNotification(alice.clone(), push, 41),
+            keys::push_notification(&alice, push, 41),
+        ),
         ("push_mark", Key::PushMark(alice.clone(), push, id), keys::push_mark(&alice, push, id)),
         ("dead_letter", Key::DeadLetter(alice.clone(), push, 41), {
             keys::dead_letter(&alice, push, 41)
         }),
-        ("retained", Key::Retained(id), keys::retained(id)),
+        ("retained", Key::Retention(id), keys::retention(id)),
         ("group_info", Key::GroupInfo(id), keys::group_info(id)),
+        (
+            "attachment",
+            Key::Attachment(id, asset_id, Seq(300)),
+            keys::attachment(id, asset_id, Seq(300)),
+        ),
         ("fence", Key::Fence(id), keys::fence(id)),
         ("applied", Key::Applied(group), keys::applied(group)),
         ("outbox", Key::Outbox(group, 41), keys::outbox(group, 41)),

@@ -1,21 +1,23 @@
-//! Entries, commands and outcomes.
+//! Samples of log entries, commands and outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chat::{
-    AssetCommand, AssetId, ChangeMessage, ChangeNumber, Conflict, ConversationId, Digest, Fence,
-    History, Holder, LinkTo, MessageId, Order, Outcome, Place, PushCommand, PushId, Refusal, Role,
-    SendMessage, Seq, StorageCommand, Timestamp, UserCommand, Wish,
+    AssetCommand, AssetId, ChangeMessage, ChangeNumber, CommitInfo, Conflict, ConversationId,
+    Digest, Fence, HistoryVisibility, Holder, LinkTarget, MessageId, MessageOp, Order, Outcome,
+    PushCommand, PushId, Refusal, Role, SendMessage, Seq, StorageCommand, Timestamp, UserCommand,
 };
 use proto::Command;
 
-use super::{Sample, body, direct, message, referring, sample, secrets, team, user};
+use super::{
+    Sample, body, body_with_references, direct, encrypted_bodies, message, sample, team, user,
+};
 
 pub(super) fn samples() -> Vec<Sample> {
     let (alice, bob, device) = (user("alice"), user("bob"), message().device);
     let conversation = |command| Command::Conversation { id: direct(), command };
-    let of_alice = |command| Command::User { user: user("alice"), command };
+    let for_alice = |command| Command::User { user: user("alice"), command };
     let members = BTreeSet::from([user("bob"), user("carol")]);
     let send = |order, receiver| {
         let message_id = message().message_id;
@@ -25,6 +27,7 @@ pub(super) fn samples() -> Vec<Sample> {
             device,
             receiver,
             order,
+            predecessor: None,
             message_id,
             body: body(),
             fence: Fence::default(),
@@ -35,13 +38,15 @@ pub(super) fn samples() -> Vec<Sample> {
         name: "The team".into(),
         owner: alice.clone(),
         members: members.clone(),
-        history: History::All,
+        history: HistoryVisibility::All,
     };
     let open = UserCommand::OpenSession {
+        password_hash: "$argon2id$".into(),
+        address: chat::AddressDigest(7),
         device,
         name: "laptop".into(),
-        refresh: Digest([1; 32]),
-        starts: BTreeMap::from([(direct(), Seq(300))]),
+        refresh_digest: Digest([1; 32]),
+        start_seqs: BTreeMap::from([(direct(), Seq(300))]),
     };
     let confirm = chat::Command::Confirm {
         user: bob.clone(),
@@ -57,38 +62,49 @@ pub(super) fn samples() -> Vec<Sample> {
         read: true,
         hidden: true,
     };
-    let change = |wish| {
-        let change_id = MessageId::parse("c1").expect("legal");
+    let change = |op| {
+        let change_id = MessageId::parse("c1").expect("valid");
         chat::Command::Change(ChangeMessage {
             by: user("alice"),
             device,
             change_id,
             seq: Seq(300),
-            wish,
+            op,
         })
     };
-    let referring = {
-        let (sender, message_id, body) = (user("alice"), message().message_id, referring());
+    let with_references = {
+        let (sender, message_id, body) =
+            (user("alice"), message().message_id, body_with_references());
         let (receiver, order, fence) = (None, None, Fence::default());
-        let send = SendMessage { sender, device, receiver, order, message_id, body, fence };
+        let send = SendMessage {
+            sender,
+            device,
+            receiver,
+            order,
+            predecessor: None,
+            message_id,
+            body,
+            fence,
+        };
         chat::Command::Send(send)
     };
-    let relying = match send(None, None) {
+    let fenced = match send(None, None) {
         chat::Command::Send(send) => chat::Command::Send(SendMessage { fence: Fence(3), ..send }),
         other => other,
     };
     let link = |conversation, to, joined| {
-        of_alice(UserCommand::Link { conversation, to, joined: ChangeNumber(joined) })
+        for_alice(UserCommand::Link { conversation, to, joined: ChangeNumber(joined) })
     };
-    let link_team = |joined| link(ConversationId::group(&team()), LinkTo::Group(team()), joined);
+    let link_team =
+        |joined| link(ConversationId::group(&team()), LinkTarget::Group(team()), joined);
     let unlink =
-        |left| of_alice(UserCommand::Unlink { conversation: direct(), left: ChangeNumber(left) });
+        |left| for_alice(UserCommand::Unlink { conversation: direct(), left: ChangeNumber(left) });
     let to_push = |command| {
         let push = PushId(0x0123_4567_89ab_cdef);
         Command::User { user: user("alice"), command: UserCommand::Push { push, command } }
     };
-    let add = |device, which: usize| {
-        to_push(PushCommand::Add { device, target: super::targets()[which].clone() })
+    let add = |device, index: usize| {
+        to_push(PushCommand::Add { device, target: super::push_targets()[index].clone() })
     };
     let give_up =
         PushCommand::GiveUp { number: 41, attempts: 18, reason: "answered 503".to_owned() };
@@ -102,57 +118,64 @@ pub(super) fn samples() -> Vec<Sample> {
         ("send_direct", conversation(send(Some(Order(17)), Some(bob)))),
         ("send_group_uncounted", conversation(send(None, None))),
         ("confirm", conversation(confirm)),
-        ("create_user", of_alice(UserCommand::Create { password_hash: "$argon2id$".into() })),
-        ("open_session", of_alice(open)),
+        (
+            "create_user",
+            for_alice(UserCommand::Create {
+                password_hash: "$argon2id$".into(),
+                origin: chat::AccountOrigin::Password,
+            }),
+        ),
+        ("open_session", for_alice(open)),
         (
             "refresh_session",
-            of_alice(UserCommand::RefreshSession {
+            for_alice(UserCommand::RefreshSession {
                 device,
                 old: Digest([1; 32]),
                 new: Digest([2; 32]),
             }),
         ),
-        ("end_session", of_alice(UserCommand::EndSession { device })),
-        ("link_direct", link(direct(), LinkTo::Peer(user("bob")), 0)),
+        ("end_session", for_alice(UserCommand::EndSession { device })),
+        ("link_direct", link(direct(), LinkTarget::Peer(user("bob")), 0)),
         ("link_group", link_team(0)),
         ("link_joined", link_team(300)),
         ("unlink", unlink(0)),
         ("unlink_left", unlink(299)),
-        ("mark_seen", of_alice(UserCommand::MarkSeen { at: message().at, device: None })),
+        ("mark_seen", for_alice(UserCommand::MarkSeen { at: message().at, device: None })),
         (
             "mark_device_seen",
-            of_alice(UserCommand::MarkSeen { at: message().at, device: Some(device) }),
+            for_alice(UserCommand::MarkSeen { at: message().at, device: Some(device) }),
         ),
         (
             "change_password",
-            of_alice(UserCommand::ChangePassword {
+            for_alice(UserCommand::ChangePassword {
                 old: "$argon2id$".into(),
                 new: "$argon2id$new".into(),
                 keep: device,
             }),
         ),
-        ("set_profile", of_alice(UserCommand::SetProfile { display_name: "Alice".into() })),
+        ("set_profile", for_alice(UserCommand::SetProfile { display_name: "Alice".into() })),
         (
             "admit_device",
-            of_alice(UserCommand::AdmitDevice {
+            for_alice(UserCommand::AdmitDevice {
+                issuer: "https://id.example".into(),
                 device,
                 name: "phone".into(),
                 issued_at: message().at,
-                starts: BTreeMap::from([(direct(), Seq(300))]),
+                start_seqs: BTreeMap::from([(direct(), Seq(300))]),
             }),
         ),
         (
             "set_key_package",
-            of_alice(UserCommand::SetKeyPackage { device, key_package: vec![5; 6] }),
+            for_alice(UserCommand::SetKeyPackage { device, key_package: vec![5; 6] }),
         ),
         ("outbox_done", Command::OutboxDone(41)),
         ("split", Command::Split { to: cluster_config::GroupId(17), slots: 512..1024 }),
-        ("send_referring", conversation(referring)),
-        ("send_behind_a_fence", conversation(relying)),
+        ("send_referring", conversation(with_references)),
+        ("send_behind_a_fence", conversation(fenced)),
         ("confirm_hidden", conversation(hidden)),
-        ("change_edit", conversation(change(Wish::Edit("Hello!".into())))),
-        ("change_delete", conversation(change(Wish::Delete))),
-        ("change_react", conversation(change(Wish::React("+1".into())))),
+        ("change_edit", conversation(change(MessageOp::Edit("Hello!".into())))),
+        ("change_delete", conversation(change(MessageOp::Delete))),
+        ("change_react", conversation(change(MessageOp::React("+1".into())))),
         (
             "rename_group",
             conversation(chat::Command::RenameGroup { by: user("alice"), name: "The crew".into() }),
@@ -181,11 +204,11 @@ pub(super) fn samples() -> Vec<Sample> {
                 change: ChangeNumber(9),
             }),
         ),
-        ("configure", of_alice(UserCommand::Configure { hide_read: true })),
-        ("add_push_webhook", add(None, 0)),
-        ("add_push_web_push", add(Some(device), 1)),
-        ("add_push_apns", add(Some(device), 2)),
-        ("add_push_fcm", add(Some(device), 3)),
+        ("configure", for_alice(UserCommand::Configure { hide_read: true })),
+        ("add_push_webhook", add(device, 0)),
+        ("add_push_web_push", add(device, 1)),
+        ("add_push_apns", add(device, 2)),
+        ("add_push_fcm", add(device, 3)),
         ("remove_push", to_push(PushCommand::Remove)),
         ("notify_push", {
             to_push(PushCommand::Notify { after: 40, items: vec![(direct(), Seq(300))] })
@@ -193,18 +216,27 @@ pub(super) fn samples() -> Vec<Sample> {
         ("mark_pushed", to_push(PushCommand::MarkPushed { after: 40, up_to: 41 })),
         ("give_up_push", to_push(give_up)),
         ("replay_push", to_push(PushCommand::Replay { from: 7 })),
-        ("revive_push", to_push(PushCommand::Revive { number: 41 })),
-        ("forget_push", to_push(PushCommand::Forget { number: 41 })),
+        ("revive_push", to_push(PushCommand::RetryDeadLetter { number: 41 })),
+        ("forget_push", to_push(PushCommand::DiscardDeadLetter { number: 41 })),
     ];
-    let sealed = secrets().map(|(name, body)| {
+    let sealed = encrypted_bodies().map(|(name, body)| {
         let (sender, message_id) = (user("alice"), message().message_id);
         let (receiver, order, fence) = (None, None, Fence::default());
-        let send = SendMessage { sender, device, receiver, order, message_id, body, fence };
+        let send = SendMessage {
+            sender,
+            device,
+            receiver,
+            order,
+            predecessor: None,
+            message_id,
+            body,
+            fence,
+        };
         (name, conversation(chat::Command::Send(send)))
     });
     let commands = commands.into_iter().chain(assets()).chain(sealed).collect::<Vec<_>>();
     let entry = proto::encode_entry(message().at.0, &[commands[3].1.encode(), Bytes::new()]);
-    let decoded = proto::decode_entry(entry.clone()).expect("just written");
+    let decoded = proto::decode_entry(entry.clone()).expect("encoded entry decodes");
     let entry =
         sample("entry", decoded, entry, |bytes| proto::decode_entry(Bytes::copy_from_slice(bytes)));
     let commands = commands.into_iter().map(|(name, command)| {
@@ -249,7 +281,7 @@ fn assets() -> Vec<(&'static str, Command)> {
 }
 
 fn outcomes() -> Vec<Sample> {
-    let place = Place {
+    let commit_info = CommitInfo {
         seq: Seq(300),
         at: message().at,
         order: Order(17),
@@ -257,11 +289,11 @@ fn outcomes() -> Vec<Sample> {
         read: Seq(298),
         change: ChangeNumber(0),
     };
-    let changed = Place { seq: Seq(300), change: ChangeNumber(9), ..Place::default() };
+    let changed = CommitInfo { seq: Seq(300), change: ChangeNumber(9), ..CommitInfo::default() };
     let refused = |refusal| Outcome::Refused(refusal);
     let outcomes = [
-        ("accepted", Outcome::Accepted(place)),
-        ("duplicate", Outcome::Duplicate(place)),
+        ("accepted", Outcome::Accepted(commit_info)),
+        ("duplicate", Outcome::Duplicate(commit_info)),
         ("accepted_change", Outcome::Accepted(changed)),
         ("conflict_change", Outcome::Conflict(Conflict::ChangeIdUsed)),
         ("refused_deleted", refused(Refusal::MessageDeleted)),
@@ -273,6 +305,11 @@ fn outcomes() -> Vec<Sample> {
         let bytes = proto::encode_outcome(&outcome);
         sample(name, outcome, bytes, proto::decode_outcome)
     });
-    let moved = sample("moved", proto::Answer::Moved, proto::encode_moved(), proto::decode_answer);
+    let moved = sample(
+        "moved",
+        proto::CommandResponse::Moved,
+        proto::encode_moved(),
+        proto::decode_command_response,
+    );
     outcomes.chain([moved]).collect()
 }

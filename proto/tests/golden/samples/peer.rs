@@ -1,4 +1,5 @@
-//! Messages between nodes, of which two versions run side by side.
+//! Samples of the messages between nodes, which must stay compatible because two releases run side
+//! by side during an upgrade.
 
 use bytes::Bytes;
 use proto::peer;
@@ -7,35 +8,35 @@ use super::{Sample, sample};
 
 pub(super) fn samples() -> Vec<Sample> {
     use prost::Message as _;
-    let position = |index| peer::Position { term: 3, node: 2, index };
+    let log_id = |index| peer::LogId { term: 3, node: 2, index };
     let membership = peer::Membership {
         voters: vec![peer::VoterSet { nodes: vec![1, 2, 3] }],
         learners: vec![4],
     };
     let vote = peer::Vote { term: 3, node: 2, committed: true };
-    let entry = |payload| peer::LogEntry { position: Some(position(999)), payload: Some(payload) };
+    let entry = |payload| peer::LogEntry { log_id: Some(log_id(999)), payload: Some(payload) };
     let append = peer::RaftRequest {
         group: 7,
         request: Some(peer::raft_request::Request::Append(peer::AppendEntries {
             vote: Some(vote),
-            previous: Some(position(998)),
+            prev_log_id: Some(log_id(998)),
             entries: vec![
                 entry(peer::log_entry::Payload::Entry(Bytes::from_static(&[1, 2]))),
                 entry(peer::log_entry::Payload::Membership(membership.clone())),
                 entry(peer::log_entry::Payload::Blank(peer::Empty {})),
             ],
-            commit: Some(position(997)),
+            leader_commit: Some(log_id(997)),
         })),
     };
     let header = peer::SnapshotHeader {
         group: 7,
         vote: Some(vote),
-        last: Some(position(999)),
-        membership_position: Some(position(1)),
+        last_log_id: Some(log_id(999)),
+        membership_log_id: Some(log_id(1)),
         membership: Some(membership),
-        after: 0,
+        row_offset: 0,
     };
-    let later = peer::SnapshotHeader { after: 4096, ..header.clone() };
+    let later = peer::SnapshotHeader { row_offset: 4096, ..header.clone() };
     let rows = peer::SnapshotRows {
         rows: vec![peer::SnapshotRow { key: vec![1].into(), value: vec![2].into() }],
     };
@@ -53,20 +54,21 @@ pub(super) fn samples() -> Vec<Sample> {
         })),
     };
     let id = Bytes::from_static(b"0123456789abcdef");
-    let file = peer::AssetHeader { asset: id.clone(), size: 300, sha256: vec![3; 32].into() };
+    let asset_header =
+        peer::AssetHeader { asset: id.clone(), size: 300, sha256: vec![3; 32].into() };
     let read = peer::AssetRead { asset: id, offset: 65_536, length: 1 << 20 };
     let read =
         peer::ForwardRequest { request: Some(peer::forward_request::Request::AssetRead(read)) };
-    let append_piece = peer::UploadCall {
+    let append_chunk = peer::UploadRequest {
         upload: Bytes::from_static(b"0123456789abcdef"),
         user: "alice".into(),
-        step: Some(peer::upload_call::Step::Append(peer::UploadPiece {
+        step: Some(peer::upload_request::Step::Append(peer::UploadChunk {
             offset: 300,
             bytes: Bytes::from_static(&[1, 2]),
         })),
     };
-    let append_piece = peer::ForwardRequest {
-        request: Some(peer::forward_request::Request::Upload(append_piece)),
+    let append_chunk = peer::ForwardRequest {
+        request: Some(peer::forward_request::Request::Upload(append_chunk)),
     };
     let state = peer::UploadState {
         offset: 302,
@@ -77,47 +79,55 @@ pub(super) fn samples() -> Vec<Sample> {
         retry_after_ms: Some(50),
         expires_at_ms: None,
     };
-    let going_on = peer::UploadState {
+    let in_progress = peer::UploadState {
         offset: 302,
         size: 400,
         expires_at_ms: Some(1_700_000_000_000),
         ..peer::UploadState::default()
     };
-    let going_on = peer::ForwardResponse {
-        response: Some(peer::forward_response::Response::Upload(going_on)),
+    let in_progress = peer::ForwardResponse {
+        response: Some(peer::forward_response::Response::Upload(in_progress)),
     };
     let state =
         peer::ForwardResponse { response: Some(peer::forward_response::Response::Upload(state)) };
-    let queries = peer::PresenceQueries { users: vec!["alice".into(), "bob".into()] };
+    let queries = peer::PresenceBatchRequest { users: vec!["alice".into(), "bob".into()] };
     let queries =
         peer::ForwardRequest { request: Some(peer::forward_request::Request::Presences(queries)) };
-    let answers = peer::PresenceAnswers { online: vec![true, false] };
-    let answers = peer::ForwardResponse {
-        response: Some(peer::forward_response::Response::Presences(answers)),
+    let responses = peer::PresenceBatchResponse { online: vec![true, false] };
+    let responses = peer::ForwardResponse {
+        response: Some(peer::forward_response::Response::Presences(responses)),
     };
-    let query = peer::DigestQuery { scheme: 1, group: 2, index: 70_000, number: 9, parts: true };
+    let query = peer::DigestRequest {
+        scheme: 1,
+        group: 2,
+        index: 70_000,
+        comparison_id: 9,
+        include_parts: true,
+    };
     let query =
         peer::ForwardRequest { request: Some(peer::forward_request::Request::Digest(query)) };
-    let digest = peer::DigestAnswer {
+    let digest = peer::DigestResponse {
         digest: Bytes::from_static(&[7; 32]),
-        unsaid: String::new(),
+        failure: String::new(),
         parts: vec![peer::DigestPart { part: 65_535, digest: 3 }],
     };
     let digest = peer::forward_response::Response::Digest(digest);
     let digest = peer::ForwardResponse { response: Some(digest) };
-    let compared = peer::Compared {
+    let report = peer::DigestReport {
         group: 2,
         index: 70_000,
-        said: vec![peer::DigestSaid { node: 3, digest: Bytes::from_static(&[8; 32]) }],
-        differing: vec![3],
+        digests: vec![peer::NodeDigest { node: 3, digest: Bytes::from_static(&[8; 32]) }],
+        diverged: vec![3],
         parts: vec![77, 65_535],
     };
-    let compared =
-        peer::ForwardRequest { request: Some(peer::forward_request::Request::Compared(compared)) };
-    let piece = peer::forward_response::Response::AssetPiece(Bytes::from_static(&[1, 2, 3]));
-    let piece = peer::ForwardResponse { response: Some(piece) };
+    let report = peer::ForwardRequest {
+        request: Some(peer::forward_request::Request::DigestReport(report)),
+    };
+    let chunk = peer::forward_response::Response::AssetData(Bytes::from_static(&[1, 2, 3]));
+    let chunk = peer::ForwardResponse { response: Some(chunk) };
     let moved = peer::NodeAddress { node: 2, address: "n2:7401".into() };
-    let batch = peer::Batch { reach: 9, addresses: vec![moved], ..peer::Batch::default() };
+    let batch =
+        peer::Batch { journal_position: 9, addresses: vec![moved], ..peer::Batch::default() };
     vec![
         sample("append", append.clone(), append.encode_to_vec(), |b| peer::RaftRequest::decode(b)),
         sample("batch_with_addresses", batch.clone(), batch.encode_to_vec(), |b| {
@@ -136,28 +146,28 @@ pub(super) fn samples() -> Vec<Sample> {
         sample("propose", propose.clone(), propose.encode_to_vec(), |b| {
             peer::ForwardRequest::decode(b)
         }),
-        sample("asset_header", file.clone(), file.encode_to_vec(), |b| {
+        sample("asset_header", asset_header.clone(), asset_header.encode_to_vec(), |b| {
             peer::AssetHeader::decode(b)
         }),
         sample("asset_read", read.clone(), read.encode_to_vec(), |b| {
             peer::ForwardRequest::decode(b)
         }),
-        sample("upload_append", append_piece.clone(), append_piece.encode_to_vec(), |b| {
+        sample("upload_append", append_chunk.clone(), append_chunk.encode_to_vec(), |b| {
             peer::ForwardRequest::decode(b)
         }),
         sample("upload_state", state.clone(), state.encode_to_vec(), |b| {
             peer::ForwardResponse::decode(b)
         }),
-        sample("upload_state_going_on", going_on.clone(), going_on.encode_to_vec(), |b| {
+        sample("upload_state_going_on", in_progress.clone(), in_progress.encode_to_vec(), |b| {
             peer::ForwardResponse::decode(b)
         }),
         sample("presence_queries", queries.clone(), queries.encode_to_vec(), |b| {
             peer::ForwardRequest::decode(b)
         }),
-        sample("presence_answers", answers.clone(), answers.encode_to_vec(), |b| {
+        sample("presence_answers", responses.clone(), responses.encode_to_vec(), |b| {
             peer::ForwardResponse::decode(b)
         }),
-        sample("asset_piece", piece.clone(), piece.encode_to_vec(), |b| {
+        sample("asset_piece", chunk.clone(), chunk.encode_to_vec(), |b| {
             peer::ForwardResponse::decode(b)
         }),
         sample("digest_query", query.clone(), query.encode_to_vec(), |b| {
@@ -166,7 +176,7 @@ pub(super) fn samples() -> Vec<Sample> {
         sample("digest_answer", digest.clone(), digest.encode_to_vec(), |b| {
             peer::ForwardResponse::decode(b)
         }),
-        sample("compared", compared.clone(), compared.encode_to_vec(), |b| {
+        sample("compared", report.clone(), report.encode_to_vec(), |b| {
             peer::ForwardRequest::decode(b)
         }),
         sample("forward_failure", failure.clone(), failure.encode_to_vec(), |b| {

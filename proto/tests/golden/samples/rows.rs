@@ -1,21 +1,24 @@
-//! Values of rows.
+//! Samples of row values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chat::{
-    Asset, Body, Chain, ChangeNumber, Cursor, DeadLetter, Device, Digest, Earlier, EarlierChange,
-    Encryption, Epoch, Fence, Head, History, Holder, Kept, Kind, Link, LinkTo, Member, Message,
-    Notice, Order, Owed, Producer, Registration, Retention, Role, Seq, Storage, Timestamp,
+    Asset, AssetCharge, Body, Chain, ChangeDedupRecord, ChangeNumber, ConversationHead,
+    ConversationKind, ConversationLink, Cursor, DeadLetter, Device, Digest, EncryptionState, Epoch,
+    Fence, HistoryVisibility, Holder, LinkTarget, Member, Message, Order, OutboxOp, Producer,
+    PushNotification, PushRegistration, Retention, Role, SendDedupRecord, Seq, StorageUsage,
+    Timestamp,
 };
 use proto::{row, rows};
 
 use super::{
-    Sample, body, change, changes, direct, message, overlay, referring, sample, secrets, team, user,
+    Sample, body, body_with_references, change, changes, direct, encrypted_bodies, message,
+    overlay, sample, team, user,
 };
 
 pub(super) fn samples() -> Vec<Sample> {
-    let head = |kind| Head {
+    let head = |kind| ConversationHead {
         kind,
         last_seq: Seq(300),
         last_at: message().at,
@@ -27,44 +30,65 @@ pub(super) fn samples() -> Vec<Sample> {
         expired: Seq(0),
         encryption: None,
     };
-    let direct_head = head(Kind::Direct { low: user("alice"), high: user("bob") });
+    let direct_head = head(ConversationKind::Direct { low: user("alice"), high: user("bob") });
     let name = "The team".to_owned();
-    let group_head = head(Kind::Group { group: team(), name, history: History::SinceJoin });
+    let group_head = head(ConversationKind::Group {
+        group: team(),
+        name,
+        history: HistoryVisibility::SinceJoin,
+    });
     let joined_change = ChangeNumber(0);
     let member = Member { role: Role::Owner, joined_at: Seq(3), joined_change };
-    let producer = Producer { user: user("alice"), last_order: Order(17) };
+    let producer =
+        Producer { user: user("alice"), last_order: Order(17), last_message: chat::Fingerprint(5) };
     let changes = ChangeNumber(0);
     let (delivered, read) = (Seq(300), Seq(200));
-    let cursor = Cursor { user: user("bob"), delivered, read, shown: read, changes };
-    let earlier =
-        Earlier { seq: Seq(300), at: message().at, order: Order(17), digest: body().digest() };
+    let cursor = Cursor { user: user("bob"), delivered, read, public_read: read, changes };
+    let message_ref = SendDedupRecord {
+        seq: Seq(300),
+        at: message().at,
+        order: Order(17),
+        digest: Some(body().digest()),
+    };
     let account = row::Account {
+        origin: chat::AccountOrigin::Password,
+        known_addresses: Vec::new(),
         password_hash: "$argon2id$".into(),
         created_at: Timestamp(1_600_000_000_000),
         last_seen: message().at,
         display_name: String::new(),
         signed_out_at: Timestamp(0),
-        seen: BTreeMap::new(),
+        devices_last_seen: BTreeMap::new(),
     };
     let full_account = row::Account {
+        origin: chat::AccountOrigin::Issuer("https://id.example".into()),
+        known_addresses: vec![chat::AddressDigest(7)],
         display_name: "Alice".into(),
         signed_out_at: Timestamp(1_650_000_000_000),
-        seen: BTreeMap::from([(message().device, message().at)]),
+        devices_last_seen: BTreeMap::from([(message().device, message().at)]),
         ..account.clone()
     };
     let device = Device {
         name: "laptop".into(),
         created_at: Timestamp(1_600_000_000_000),
-        refresh: Digest([1; 32]),
-        starts: BTreeMap::from([(direct(), Seq(300))]),
+        refresh_digest: Digest([1; 32]),
+        start_seqs: BTreeMap::from([(direct(), Seq(300))]),
         key_package: Vec::new(),
+        tokens_revoked_at: chat::Timestamp(0),
     };
-    let reachable = Device { key_package: vec![5; 6], ..device.clone() };
-    let link = Link { to: LinkTo::Group(team()), at: message().at, joined: ChangeNumber(0) };
-    let joined = Link { joined: ChangeNumber(300), ..link.clone() };
-    let owed_link =
-        Owed::Link { user: user("bob"), conversation: direct(), to: LinkTo::Peer(user("alice")) };
-    let owed_unlink = Owed::Unlink { user: user("bob"), conversation: direct() };
+    let with_key_package = Device { key_package: vec![5; 6], ..device.clone() };
+    let link = ConversationLink {
+        to: LinkTarget::Group(team()),
+        at: message().at,
+        joined: ChangeNumber(0),
+    };
+    let joined = ConversationLink { joined: ChangeNumber(300), ..link.clone() };
+    let outbox_link = OutboxOp::Link {
+        user: user("bob"),
+        conversation: direct(),
+        to: LinkTarget::Peer(user("alice")),
+    };
+    let outbox_unlink = OutboxOp::Unlink { user: user("bob"), conversation: direct() };
     let applied = rows::AppliedState {
         term: 3,
         node: 2,
@@ -85,24 +109,24 @@ pub(super) fn samples() -> Vec<Sample> {
         grants: BTreeMap::from([(direct(), Fence(0))]),
     };
     let fenced = Asset { grants: BTreeMap::from([(direct(), Fence(3))]), ..asset.clone() };
-    let upload = row::Upload {
+    let upload = row::UploadMetadata {
         owner: user("alice"),
         size: 300,
         media_type: "image/png".into(),
         created_at: Timestamp(1_600_000_000_000),
     };
-    let storage = Storage { bytes: 4_396, assets: 2 };
-    let kept = Kept { bytes: 4_096, at: Timestamp(1_600_000_000_000) };
-    let of = |device, target| {
-        let new = Registration::new(device, target, message().at);
-        Registration { last: 41, done: 40, ..new }
+    let storage = StorageUsage { bytes: 4_396, assets: 2 };
+    let charge = AssetCharge { bytes: 4_096, at: Timestamp(1_600_000_000_000) };
+    let registration = |device, target| {
+        let new = PushRegistration::new(device, target, message().at);
+        PushRegistration { last: 41, done: 40, ..new }
     };
-    let webhook = of(None, super::targets()[0].clone());
-    let browser = of(Some(message().device), super::targets()[1].clone());
-    let notice = Notice { conversation: direct(), seq: Seq(300), at: message().at };
+    let webhook = registration(message().device, super::push_targets()[0].clone());
+    let browser = registration(message().device, super::push_targets()[1].clone());
+    let notification = PushNotification { conversation: direct(), seq: Seq(300), at: message().at };
     let reason = "answered 503".to_owned();
-    let letter = DeadLetter { notice, at: message().at, attempts: 18, reason };
-    let scrub = row::Scrub { slot: 300, begun_at: message().at };
+    let letter = DeadLetter { notification, at: message().at, attempts: 18, reason };
+    let scrub = row::ScrubProgress { slot: 300, started_at: message().at };
     let stored = message();
     let read_message = |bytes: &[u8]| row::decode_message(direct(), Seq(300), bytes);
     vec![
@@ -117,7 +141,12 @@ pub(super) fn samples() -> Vec<Sample> {
         sample("producer", producer.clone(), row::encode_producer(&producer), row::decode_producer),
         sample("cursor", cursor.clone(), row::encode_cursor(&cursor), row::decode_cursor),
         sample("message", stored.clone(), row::encode_message(&stored), read_message),
-        sample("message_ref", earlier, row::encode_earlier(&earlier), row::decode_earlier),
+        sample(
+            "message_ref",
+            message_ref,
+            row::encode_message_ref(&message_ref),
+            row::decode_message_ref,
+        ),
         sample("user", account.clone(), row::encode_account(&account), row::decode_account),
         sample(
             "user_in_full",
@@ -126,51 +155,68 @@ pub(super) fn samples() -> Vec<Sample> {
             row::decode_account,
         ),
         sample("device", device.clone(), row::encode_device(&device), row::decode_device),
-        sample("device_reachable", reachable.clone(), row::encode_device(&reachable), {
-            row::decode_device
-        }),
+        sample(
+            "device_reachable",
+            with_key_package.clone(),
+            row::encode_device(&with_key_package),
+            row::decode_device,
+        ),
         sample("link", link.clone(), row::encode_link(&link), row::decode_link),
         sample("link_joined", joined.clone(), row::encode_link(&joined), row::decode_link),
-        sample("outbox_link", owed_link.clone(), row::encode_owed(&owed_link), row::decode_owed),
-        sample("registered", 3, row::encode_registered(3), row::decode_registered),
-        sample("registration", webhook.clone(), row::encode_registration(&webhook), {
-            row::decode_registration
+        sample(
+            "outbox_link",
+            outbox_link.clone(),
+            row::encode_outbox_item(&outbox_link),
+            row::decode_outbox_item,
+        ),
+        sample("registered", 3, row::encode_push_user(3), row::decode_push_user),
+        sample("registration", webhook.clone(), row::encode_push_registration(&webhook), {
+            row::decode_push_registration
         }),
-        sample("registration_of_device", browser.clone(), row::encode_registration(&browser), {
-            row::decode_registration
-        }),
-        sample("notice", notice, row::encode_notice(&notice), row::decode_notice),
+        sample(
+            "registration_of_device",
+            browser.clone(),
+            row::encode_push_registration(&browser),
+            row::decode_push_registration,
+        ),
+        sample(
+            "notice",
+            notification,
+            row::encode_push_notification(&notification),
+            row::decode_push_notification,
+        ),
         sample("push_mark", Seq(300), row::encode_push_mark(Seq(300)), row::decode_push_mark),
         sample("dead_letter", letter.clone(), row::encode_dead_letter(&letter), {
             row::decode_dead_letter
         }),
         sample(
             "outbox_unlink",
-            owed_unlink.clone(),
-            row::encode_owed(&owed_unlink),
-            row::decode_owed,
+            outbox_unlink.clone(),
+            row::encode_outbox_item(&outbox_unlink),
+            row::decode_outbox_item,
         ),
         sample("asset", asset.clone(), row::encode_asset(&asset), row::decode_asset),
         sample("asset_fenced", fenced.clone(), row::encode_asset(&fenced), row::decode_asset),
         sample("fence", Fence(4), row::encode_fence(Fence(4)), row::decode_fence),
         sample("scrub", scrub, row::encode_scrub(scrub), row::decode_scrub),
         sample("upload", upload.clone(), row::encode_upload(&upload), row::decode_upload),
-        sample("storage", storage, row::encode_storage(&storage), row::decode_storage),
-        sample("kept", kept, row::encode_kept(&kept), row::decode_kept),
+        sample("storage", storage, row::encode_storage_usage(&storage), row::decode_storage_usage),
+        sample("kept", charge, row::encode_storage_charge(&charge), row::decode_storage_charge),
         sample("applied", applied.clone(), row::encode_applied(&applied), row::decode_applied),
         sample("applied_split", split.clone(), row::encode_applied(&split), row::decode_applied),
     ]
     .into_iter()
-    .chain(of_changes())
-    .chain(of_encryption())
+    .chain(change_samples())
+    .chain(encryption_samples())
     .collect()
 }
 
 /// Rows of an encrypted conversation.
-fn of_encryption() -> Vec<Sample> {
-    let encryption = Encryption { epoch: Epoch(4), oldest: Epoch(5), removal: ChangeNumber(9) };
-    let head = Head {
-        kind: Kind::Direct { low: user("alice"), high: user("bob") },
+fn encryption_samples() -> Vec<Sample> {
+    let encryption =
+        EncryptionState { epoch: Epoch(4), oldest: Epoch(5), removal: ChangeNumber(9) };
+    let head = ConversationHead {
+        kind: ConversationKind::Direct { low: user("alice"), high: user("bob") },
         last_seq: Seq(300),
         last_at: message().at,
         chain: Chain([7; 32]),
@@ -187,7 +233,7 @@ fn of_encryption() -> Vec<Sample> {
         sample("head_encrypted", head.clone(), row::encode_head(&head), row::decode_head),
         sample("group_info", group.clone(), row::encode_group_info(&group), row::decode_group_info),
     ];
-    samples.extend(secrets().map(|(name, body)| {
+    samples.extend(encrypted_bodies().map(|(name, body)| {
         let value = Message { body, ..message() };
         let bytes = row::encode_message(&value);
         sample(name, value, bytes, |bytes| row::decode_message(direct(), Seq(300), bytes))
@@ -195,10 +241,10 @@ fn of_encryption() -> Vec<Sample> {
     samples
 }
 
-/// Rows that there are once something was changed.
-fn of_changes() -> Vec<Sample> {
-    let head = Head {
-        kind: Kind::Direct { low: user("alice"), high: user("bob") },
+/// Rows that exist once a conversation has changes.
+fn change_samples() -> Vec<Sample> {
+    let head = ConversationHead {
+        kind: ConversationKind::Direct { low: user("alice"), high: user("bob") },
         last_seq: Seq(300),
         last_at: message().at,
         chain: Chain([7; 32]),
@@ -209,40 +255,59 @@ fn of_changes() -> Vec<Sample> {
         expired: Seq(0),
         encryption: None,
     };
-    let kept = Head { retention: Some(Retention(86_400)), expired: Seq(200), ..head.clone() };
-    let retained = row::encode_retained(Retention(86_400));
+    let with_retention =
+        ConversationHead { retention: Some(Retention(86_400)), expired: Seq(200), ..head.clone() };
+    let retention_row = row::encode_retention(Retention(86_400));
     let member = Member { role: Role::Member, joined_at: Seq(3), joined_change: ChangeNumber(9) };
     let cursor = Cursor {
         user: user("bob"),
         delivered: Seq(300),
         read: Seq(200),
-        shown: Seq(0),
+        public_read: Seq(0),
         changes: ChangeNumber(9),
     };
     let erased = Message { erased: Some(Digest([3; 32])), body: Body::default(), ..message() };
-    let referring = Message { body: referring(), ..message() };
+    let with_references = Message { body: body_with_references(), ..message() };
     let read_message = |bytes: &[u8]| row::decode_message(direct(), Seq(300), bytes);
-    let place =
-        EarlierChange { number: ChangeNumber(9), at: message().at, digest: Digest([3; 32]) };
+    let change_ref = ChangeDedupRecord {
+        number: ChangeNumber(9),
+        at: message().at,
+        digest: Digest([3; 32]),
+        text_digest: None,
+    };
+    let salted = Message { body: Body { salt: chat::Salt([9; 16]), ..body() }, ..message() };
+    let edit = ChangeDedupRecord { text_digest: Some(Digest([4; 32])), ..change_ref };
     let mut samples = vec![
+        sample("message_salted", salted.clone(), row::encode_message(&salted), read_message),
+        sample("change_ref_edit", edit, row::encode_change_ref(&edit), row::decode_change_ref),
         sample("head_changed", head.clone(), row::encode_head(&head), row::decode_head),
-        sample("head_retained", kept.clone(), row::encode_head(&kept), row::decode_head),
-        sample("retained", Retention(86_400), retained, row::decode_retained),
+        sample(
+            "head_retained",
+            with_retention.clone(),
+            row::encode_head(&with_retention),
+            row::decode_head,
+        ),
+        sample("retained", Retention(86_400), retention_row, row::decode_retention),
         sample("member_added", member, row::encode_member(&member), row::decode_member),
         sample("cursor_hidden", cursor.clone(), row::encode_cursor(&cursor), row::decode_cursor),
         sample("message_erased", erased.clone(), row::encode_message(&erased), read_message),
         sample(
             "message_referring",
-            referring.clone(),
-            row::encode_message(&referring),
+            with_references.clone(),
+            row::encode_message(&with_references),
             read_message,
         ),
         sample("overlay", overlay(), row::encode_overlay(&overlay()), row::decode_overlay),
-        sample("change_ref", place, row::encode_earlier_change(&place), row::decode_earlier_change),
+        sample(
+            "change_ref",
+            change_ref,
+            row::encode_change_ref(&change_ref),
+            row::decode_change_ref,
+        ),
         sample("settings", true, settings(), row::decode_settings),
     ];
-    samples.extend(changes().into_iter().map(|(name, what)| {
-        let value = change(what);
+    samples.extend(changes().into_iter().map(|(name, kind)| {
+        let value = change(kind);
         let bytes = row::encode_change(&value);
         sample(name, value, bytes, |bytes| row::decode_change(direct(), ChangeNumber(9), bytes))
     }));
@@ -250,5 +315,5 @@ fn of_changes() -> Vec<Sample> {
 }
 
 fn settings() -> Bytes {
-    row::encode_settings(true).expect("it differs from what is without it")
+    row::encode_settings(true).expect("non-default settings have a row")
 }

@@ -1,4 +1,4 @@
-//! Nodes that can be started, killed, cut off and restarted.
+//! A cluster of nodes that tests can start, kill, isolate and restart.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,24 +11,24 @@ use std::{
 
 use bytes::Bytes;
 use raft::{
-    Certainty, Clock, Config, Founding, Group, GroupId, NodeId, Place, Progress, ProposeError,
-    Raft, Wish,
+    Certainty, Clock, Config, Group, GroupId, MembershipProgress, NodeId, ProposeError, Raft,
+    StartMode, TargetMembership, ThreadingMode,
 };
-use store::{Journal, JournalConfig, MemoryDisk, disk::Pace};
+use store::{Journal, JournalConfig, MemoryDisk, disk::ExecutionMode};
 
 use super::{
     eventually,
-    sluggish::{Dial, Sluggish},
-    table::{State, Table},
-    wire::Wire,
+    network::TestNetwork,
+    slow_disk::{FsyncLatency, SlowDisk},
+    state_machine::{ListState, ListStore},
 };
 
-pub(crate) const ALL: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+pub(crate) const ALL_NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// Small, so that the tests go through several segments.
-pub(crate) const SMALL_SEGMENT: u64 = 256 << 10;
+pub(crate) const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
 
-/// Counts; nothing decides by it.
+/// A clock that advances by one millisecond on each call.
 pub(crate) struct CountingClock(AtomicU64);
 
 impl Clock for CountingClock {
@@ -37,203 +37,214 @@ impl Clock for CountingClock {
     }
 }
 
-struct Node {
+struct TestNode {
     disk: MemoryDisk,
-    dial: Arc<Dial>,
-    tables: BTreeMap<GroupId, Table>,
+    latency: Arc<FsyncLatency>,
+    tables: BTreeMap<GroupId, ListStore>,
     raft: Option<Raft>,
     journal: Option<Journal>,
-    founding: Founding,
+    start_mode: StartMode,
 }
 
-/// Nodes and the groups that run on all of them.
+/// A set of nodes that all run the same groups.
 pub(crate) struct Cluster {
-    pub(crate) wire: Arc<Wire>,
-    nodes: BTreeMap<NodeId, Node>,
+    pub(crate) network: Arc<TestNetwork>,
+    nodes: BTreeMap<NodeId, TestNode>,
     groups: u32,
-    /// Groups that were split off.
-    split: BTreeSet<GroupId>,
+    /// Groups that were created by a split.
+    split_groups: BTreeSet<GroupId>,
     segment_bytes: u64,
-    adjust: fn(&mut Config),
+    configure: fn(&mut Config),
 }
 
-/// Settings under which no test can wait for the engine's own election timers: they are longer than
-/// any deadline here, and so are the leases.
+/// Returns settings whose election timeouts and leases exceed every test timeout, so that no test
+/// can pass by relying on openraft's own timers.
 fn config(node: NodeId) -> Config {
     Config {
-        place: Place::Alone,
-        election_min: Duration::from_secs(60),
-        election_max: Duration::from_secs(90),
+        threading: ThreadingMode::Simulation,
+        election_timeout_min: Duration::from_secs(60),
+        election_timeout_max: Duration::from_secs(90),
         ..Config::new(node)
     }
 }
 
 impl Cluster {
     /// Starts three nodes with groups `1..=groups`; group `g` prefers node `(g - 1) % 3 + 1`.
-    pub(crate) async fn start(groups: u32, adjust: fn(&mut Config)) -> Self {
-        Self::start_with(groups, SMALL_SEGMENT, adjust).await
+    pub(crate) async fn start(groups: u32, configure: fn(&mut Config)) -> Self {
+        Self::start_with(groups, SMALL_SEGMENT_BYTES, configure).await
     }
 
-    /// The same, with segments of a certain size.
+    /// Like `start`, with the given journal segment size.
     pub(crate) async fn start_with(
         groups: u32,
         segment_bytes: u64,
-        adjust: fn(&mut Config),
+        configure: fn(&mut Config),
     ) -> Self {
-        Self::found(&ALL, groups, segment_bytes, adjust).await
+        Self::bootstrap(&ALL_NODES, groups, segment_bytes, configure).await
     }
 
-    /// Starts these nodes as the founders of all groups.
-    pub(crate) async fn found(
-        founders: &[NodeId],
+    /// Starts `voters` as the bootstrap nodes of all groups.
+    pub(crate) async fn bootstrap(
+        voters: &[NodeId],
         groups: u32,
         segment_bytes: u64,
-        adjust: fn(&mut Config),
+        configure: fn(&mut Config),
     ) -> Self {
-        let mut cluster = Self::prepare(founders, groups, segment_bytes, adjust);
-        for node in founders {
+        let mut cluster = Self::prepare(voters, groups, segment_bytes, configure);
+        for node in voters {
             cluster.boot(*node).await;
         }
         cluster
     }
 
-    /// The founders of all groups with empty disks, none of which runs.
+    /// Creates the bootstrap nodes with empty disks, without starting them.
     pub(crate) fn prepare(
-        founders: &[NodeId],
+        voters: &[NodeId],
         groups: u32,
         segment_bytes: u64,
-        adjust: fn(&mut Config),
+        configure: fn(&mut Config),
     ) -> Self {
-        let (wire, nodes, split) = Default::default();
-        let mut cluster = Self { wire, nodes, groups, split, segment_bytes, adjust };
-        let founding = Founding::Members(founders.iter().copied().collect());
-        for node in founders {
-            cluster.place(*node, founding.clone());
+        let (network, nodes, split_groups) = Default::default();
+        let mut cluster = Self { network, nodes, groups, split_groups, segment_bytes, configure };
+        let start_mode = StartMode::Bootstrap(voters.iter().copied().collect());
+        for node in voters {
+            cluster.add_node(*node, start_mode.clone());
         }
         cluster
     }
 
-    /// Gives a node that never ran a state to begin with, as restoring a backup does.
-    pub(crate) fn refound(&mut self, id: NodeId, group: GroupId, index: u64, list: Vec<Bytes>) {
-        let node = self.nodes.get_mut(&id).expect("one of all");
-        let applied = raft::founding_state(&ALL.into(), index).expect("they are three");
-        let state = State { applied: applied.clone(), list };
+    /// Gives a node that has never run an initial state, as restoring a backup does.
+    pub(crate) fn restore_state(
+        &mut self,
+        id: NodeId,
+        group: GroupId,
+        index: u64,
+        list: Vec<Bytes>,
+    ) {
+        let node = self.nodes.get_mut(&id).expect("a known node");
+        let applied = raft::bootstrap_state(&ALL_NODES.into(), index).expect("a valid membership");
+        let state = ListState { applied: applied.clone(), list };
         let table = node.tables.entry(group).or_default();
         *table.memory.lock().expect("not poisoned") = state.clone();
         *table.disk.lock().expect("not poisoned") = state;
         let config =
             JournalConfig { segment_bytes: self.segment_bytes, ..JournalConfig::new([1; 16]) };
         let journal = Journal::open(Arc::new(node.disk.clone()), config).expect("an empty disk");
-        raft::found_after(&journal, group, &applied).expect("it has no log");
-        assert!(raft::found_after(&journal, group, &applied).is_err(), "once");
+        raft::bootstrap_log(&journal, group, &applied).expect("the group has no log yet");
+        assert!(raft::bootstrap_log(&journal, group, &applied).is_err(), "once");
         journal.close();
     }
 
-    /// Starts a node that nobody has added to anything yet.
+    /// Starts a new node that is not yet a member of any group.
     pub(crate) async fn join(&mut self, id: NodeId) {
-        self.place(id, Founding::Join);
+        self.add_node(id, StartMode::Join);
         self.boot(id).await;
     }
 
-    fn place(&mut self, id: NodeId, founding: Founding) {
-        let disk = MemoryDisk::new(Pace::Inline);
-        let (tables, dial) = (BTreeMap::new(), Dial::new());
-        let node = Node { disk, dial, tables, raft: None, journal: None, founding };
+    fn add_node(&mut self, id: NodeId, start_mode: StartMode) {
+        let disk = MemoryDisk::new(ExecutionMode::Inline);
+        let (tables, latency) = (BTreeMap::new(), FsyncLatency::new());
+        let node = TestNode { disk, latency, tables, raft: None, journal: None, start_mode };
         self.nodes.insert(id, node);
     }
 
-    /// Asks whoever leads for one step after the other until the group is as wished, however often the leader changes.
-    pub(crate) async fn reach(&self, group: GroupId, wish: &Wish) {
+    /// Steps the current leader until the group has the `target` membership, across any leader
+    /// changes.
+    pub(crate) async fn change_membership(&self, group: GroupId, target: &TargetMembership) {
         let reached = || async {
             let leads = |id: &NodeId| self.group(*id, group).status().is_leader;
             let Some(leader) = self.running().into_iter().find(leads) else { return false };
-            let step = self.group(leader, group).set_members(wish.clone()).await;
-            matches!(step, Ok(Progress::Done))
+            let step = self.group(leader, group).step_membership(target.clone()).await;
+            matches!(step, Ok(MembershipProgress::Done))
         };
-        eventually("the group is as wished", reached).await;
+        eventually("the group has the target membership", reached).await;
     }
 
-    /// Starts or restarts a node on what its disks hold.
+    /// Starts or restarts a node from the contents of its disks.
     pub(crate) async fn boot(&mut self, id: NodeId) {
         let mut config = config(id);
-        (self.adjust)(&mut config);
-        let node = self.nodes.get_mut(&id).expect("one of all");
-        assert!(node.raft.is_none(), "it does not run");
+        (self.configure)(&mut config);
+        let node = self.nodes.get_mut(&id).expect("a known node");
+        assert!(node.raft.is_none(), "the node is not running");
         let journal =
             JournalConfig { segment_bytes: self.segment_bytes, ..JournalConfig::new([1; 16]) };
-        let disk = Sluggish { disk: node.disk.clone(), dial: node.dial.clone() };
+        let disk = SlowDisk { disk: node.disk.clone(), latency: node.latency.clone() };
         let journal = Journal::open(Arc::new(disk), journal);
         let clock = Arc::new(CountingClock(AtomicU64::new(0)));
-        let journal = journal.expect("the disk is sound");
+        let journal = journal.expect("the journal is intact");
         node.journal = Some(journal.clone());
-        let raft = Raft::open(config, journal, self.wire.end(id), clock);
-        let raft = raft.expect("the settings are sound");
-        raft.know(ALL);
-        self.wire.plug(id, raft.clone());
+        let raft = Raft::open(config, journal, self.network.endpoint(id), clock);
+        let raft = raft.expect("the settings are valid");
+        raft.add_known_nodes(ALL_NODES);
+        self.network.attach(id, raft.clone());
         for number in 1..=self.groups {
             let group = GroupId(number);
             let table = node.tables.entry(group).or_default();
-            let founding = node.founding.clone();
-            let started = raft.start(group, table.machine(), founding, preferred(group)).await;
-            started.expect("a group starts");
+            let start_mode = node.start_mode.clone();
+            let started =
+                raft.start(group, table.state_machine(), start_mode, preferred_leader(group)).await;
+            started.expect("the group starts");
         }
         node.raft = Some(raft);
-        for group in self.split.clone() {
-            self.start_split(id, group).await.expect("a group starts");
+        for group in self.split_groups.clone() {
+            self.start_split(id, group).await.expect("the group starts");
         }
     }
 
-    /// What a split leaves on a node, in the same batch as what the entry does: not flushed yet.
-    pub(crate) fn leave_split(&mut self, id: NodeId, to: GroupId, left: State) {
-        let node = self.nodes.get_mut(&id).expect("one of all");
+    /// Gives a node the unflushed state of the new group `to`, as applying a split entry does.
+    pub(crate) fn seed_split_state(&mut self, id: NodeId, to: GroupId, split_state: ListState) {
+        let node = self.nodes.get_mut(&id).expect("a known node");
         let table = node.tables.entry(to).or_default();
-        *table.memory.lock().expect("not poisoned") = left;
-        self.split.insert(to);
+        *table.memory.lock().expect("not poisoned") = split_state;
+        self.split_groups.insert(to);
     }
 
-    /// Makes a node that does not run the only member of a group that was split off and has not begun, as recovering a cluster does.
-    pub(crate) fn recover_split(&self, id: NodeId, to: GroupId, left: &State) {
+    /// Makes a stopped node the only member of a split-off group that has no log yet, as disaster
+    /// recovery does.
+    pub(crate) fn recover_split(&self, id: NodeId, to: GroupId, split_state: &ListState) {
         let node = &self.nodes[&id];
         let config =
             JournalConfig { segment_bytes: self.segment_bytes, ..JournalConfig::new([1; 16]) };
-        let journal = Journal::open(Arc::new(node.disk.clone()), config).expect("it is sound");
-        raft::found_after(&journal, to, &left.applied).expect("it has no log");
-        raft::recover(&journal, to, id, (1, Vec::new())).expect("it has one now");
+        let journal =
+            Journal::open(Arc::new(node.disk.clone()), config).expect("the journal is intact");
+        raft::bootstrap_log(&journal, to, &split_state.applied).expect("the group has no log yet");
+        raft::force_single_voter(&journal, to, id, (1, Vec::new()))
+            .expect("the group has a log now");
         journal.close();
     }
 
-    /// Starts a group that was split off, with what that left on this node, if anything.
+    /// Starts a split-off group on a node, from its split state if it has one.
     pub(crate) async fn start_split(
         &mut self,
         id: NodeId,
         to: GroupId,
     ) -> Result<Group, raft::Error> {
-        let node = self.nodes.get_mut(&id).expect("one of all");
-        let machine = node.tables.entry(to).or_default().machine();
-        let raft = node.raft.clone().expect("it runs");
-        raft.start(to, machine, Founding::Split, preferred(to)).await
+        let node = self.nodes.get_mut(&id).expect("a known node");
+        let machine = node.tables.entry(to).or_default().state_machine();
+        let raft = node.raft.clone().expect("the node is running");
+        raft.start(to, machine, StartMode::Split, preferred_leader(to)).await
     }
 
-    /// How slow a node's disk is.
-    pub(crate) fn dial(&self, node: NodeId) -> &Dial {
-        &self.nodes[&node].dial
+    /// Returns the control for a node's simulated fsync latency.
+    pub(crate) fn latency(&self, node: NodeId) -> &FsyncLatency {
+        &self.nodes[&node].latency
     }
 
     pub(crate) fn raft(&self, node: NodeId) -> &Raft {
-        self.nodes[&node].raft.as_ref().expect("it runs")
+        self.nodes[&node].raft.as_ref().expect("the node is running")
     }
 
     pub(crate) fn group(&self, node: NodeId, group: GroupId) -> Group {
-        self.raft(node).group(group).expect("it was started")
+        self.raft(node).group(group).expect("the group was started")
     }
 
-    pub(crate) fn table(&self, node: NodeId, group: GroupId) -> Table {
+    pub(crate) fn table(&self, node: NodeId, group: GroupId) -> ListStore {
         self.nodes[&node].tables[&group].clone()
     }
 
-    /// How many entries of a group's log are gone from a node.
-    pub(crate) fn purged(&self, node: NodeId, group: GroupId) -> u64 {
-        let journal = self.nodes[&node].journal.as_ref().expect("it runs");
+    /// Returns how many entries a node has purged from a group's log.
+    pub(crate) fn purged_entries(&self, node: NodeId, group: GroupId) -> u64 {
+        let journal = self.nodes[&node].journal.as_ref().expect("the node is running");
         journal.group(group.0).state().purged.map_or(0, |at| at.index + 1)
     }
 
@@ -241,99 +252,99 @@ impl Cluster {
         self.nodes.iter().filter(|(_, node)| node.raft.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Ends a node without a word to the others: its process is gone, its disks stay.
+    /// Kills a node and keeps its disks. The other nodes' failure detectors are not updated.
     pub(crate) async fn kill(&mut self, id: NodeId) {
-        self.wire.unplug(id);
-        let node = self.nodes.get_mut(&id).expect("one of all");
-        node.raft.take().expect("it runs").shutdown().await;
+        self.network.detach(id);
+        let node = self.nodes.get_mut(&id).expect("a known node");
+        node.raft.take().expect("the node is running").shutdown().await;
         node.journal = None;
         node.disk = node.disk.kill();
     }
 
-    /// After a kill: the power was lost as well, so only what was flushed is left of the tables, and
-    /// of the journal what its barriers covered, with a random part of the rest.
+    /// Simulates a power loss on a killed node. The tables keep only what was flushed; the journal
+    /// keeps what was fsynced and a random part of the rest.
     pub(crate) fn lose_power(&mut self, id: NodeId, seed: u64) {
-        let node = self.nodes.get_mut(&id).expect("one of all");
-        assert!(node.raft.is_none(), "it was killed");
+        let node = self.nodes.get_mut(&id).expect("a known node");
+        assert!(node.raft.is_none(), "the node was killed");
         node.disk = node.disk.power_loss(seed);
-        node.tables.values().for_each(Table::lose_power);
+        node.tables.values().for_each(ListStore::lose_power);
     }
 
-    /// After a kill: its tables were damaged, and set aside.
+    /// Removes a killed node's tables, as if they had been damaged and quarantined.
     pub(crate) fn lose_tables(&mut self, id: NodeId) {
-        let node = self.nodes.get_mut(&id).expect("one of all");
-        assert!(node.raft.is_none(), "it was killed");
+        let node = self.nodes.get_mut(&id).expect("a known node");
+        assert!(node.raft.is_none(), "the node was killed");
         node.tables.clear();
     }
 
-    /// What a node's journal lies on.
+    /// Returns the disk of a node's journal.
     pub(crate) fn disk(&self, id: NodeId) -> &MemoryDisk {
         &self.nodes[&id].disk
     }
 
-    /// The detectors of the other nodes, and of nobody else, notice that a node is gone.
-    pub(crate) fn notice_lost(&self, id: NodeId) {
+    /// Makes the failure detectors of all other running nodes consider `id` dead.
+    pub(crate) fn report_down(&self, id: NodeId) {
         for other in self.running().into_iter().filter(|other| *other != id) {
-            self.believe(other, id, false);
+            self.set_liveness(other, id, false);
         }
     }
 
-    pub(crate) fn notice_back(&self, id: NodeId) {
+    pub(crate) fn report_up(&self, id: NodeId) {
         for other in self.running().into_iter().filter(|other| *other != id) {
-            self.believe(other, id, true);
+            self.set_liveness(other, id, true);
         }
     }
 
-    /// One detector changes its opinion.
-    pub(crate) fn believe(&self, who: NodeId, of: NodeId, alive: bool) {
-        self.wire.believe(who, of, alive);
+    /// Sets whether the failure detector of node `detector` considers `peer` alive.
+    pub(crate) fn set_liveness(&self, detector: NodeId, peer: NodeId, alive: bool) {
+        self.network.set_liveness(detector, peer, alive);
         if alive {
-            self.raft(who).peer_back(of);
+            self.raft(detector).on_peer_up(peer);
         } else {
-            self.raft(who).peer_lost(of);
+            self.raft(detector).on_peer_down(peer);
         }
     }
 
-    /// Nothing reaches this node or leaves it. No detector notices by itself.
+    /// Drops all traffic to and from a node. Failure detectors are not updated.
     pub(crate) fn isolate(&self, id: NodeId) {
         for other in self.nodes.keys().copied().filter(|other| *other != id) {
-            self.wire.cut(id, other);
-            self.wire.cut(other, id);
+            self.network.cut(id, other);
+            self.network.cut(other, id);
         }
     }
 
-    /// Waits until one of the running nodes leads the group, with its first entry applied everywhere.
+    /// Waits until all running nodes agree on the group's leader, and returns it.
     pub(crate) async fn leader(&self, group: GroupId) -> NodeId {
         self.leader_among(&self.running(), group).await
     }
 
     pub(crate) async fn leader_among(&self, nodes: &[NodeId], group: GroupId) -> NodeId {
-        let found = || {
+        let agreed_leader = || {
             let mut leaders = nodes.iter().filter(|id| self.group(**id, group).status().is_leader);
             let leader = leaders.next().copied()?;
             let known = |id: &NodeId| self.group(*id, group).status().leader == Some(leader);
             nodes.iter().all(known).then_some(leader)
         };
-        eventually("the nodes agree on a leader", || async { found().is_some() }).await;
-        found().expect("just seen")
+        eventually("the nodes agree on a leader", || async { agreed_leader().is_some() }).await;
+        agreed_leader().expect("the leader has not changed since")
     }
 
-    /// Proposes until it is accepted, as a client would that knows its command was not written.
+    /// Proposes a command to the leader and returns its outcome, retrying after definite errors.
     pub(crate) async fn write(&self, group: GroupId, command: &str) -> Bytes {
         let command = Bytes::copy_from_slice(command.as_bytes());
         loop {
             let leader = self.leader(group).await;
             match self.group(leader, group).propose(command.clone()).await {
                 Ok(outcome) => return outcome,
-                Err(ProposeError::Unknown) => panic!("nothing disturbs this write"),
+                Err(ProposeError::Unknown) => panic!("unexpected unknown outcome"),
                 Err(error) => assert_eq!(error.certainty(), Certainty::Definite),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Waits until all these nodes have the same list, and gives it.
-    pub(crate) async fn converged(
+    /// Waits until `nodes` have identical lists of at least `len` commands, and returns that list.
+    pub(crate) async fn wait_converged(
         &self,
         nodes: &[NodeId],
         group: GroupId,
@@ -355,7 +366,7 @@ impl Cluster {
     }
 }
 
-/// Which node should lead a group.
-pub(crate) fn preferred(group: GroupId) -> NodeId {
-    ALL[(group.0 as usize - 1) % ALL.len()]
+/// Returns the preferred leader of a group.
+pub(crate) fn preferred_leader(group: GroupId) -> NodeId {
+    ALL_NODES[(group.0 as usize - 1) % ALL_NODES.len()]
 }

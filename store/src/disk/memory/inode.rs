@@ -1,15 +1,15 @@
-//! One file of the simulated disk: what a program sees, what the platter holds, and which blocks
-//! differ.
+//! A file on the simulated disk: its page cache contents, its durable contents and its dirty
+//! blocks.
 //!
-//! The unit of the page cache is a block, the unit that a disk writes at once is a sector.
+//! The page cache works in blocks; the disk writes sectors atomically.
 
 use std::collections::BTreeSet;
 use std::io;
 
-const BLOCK: usize = 4096;
-const SECTOR: usize = 512;
+const BLOCK_BYTES: usize = 4096;
+const SECTOR_BYTES: usize = 512;
 
-/// A small generator, so that a power loss is a function of its seed.
+/// SplitMix64 generator, which makes a power loss reproducible from its seed.
 pub(super) struct SplitMix(pub(super) u64);
 
 impl SplitMix {
@@ -29,30 +29,30 @@ impl SplitMix {
 #[derive(Default)]
 pub(super) struct Inode {
     cached: Vec<u8>,
-    platter: Vec<u8>,
+    durable: Vec<u8>,
     dirty: BTreeSet<usize>,
-    /// Open handles of the present life.
+    /// Open handles of the current incarnation of the process.
     pub(super) handles: u32,
 }
 
 impl Inode {
-    pub(super) fn durable(bytes: Vec<u8>) -> Self {
-        Self { platter: bytes.clone(), cached: bytes, dirty: BTreeSet::new(), handles: 0 }
+    pub(super) fn with_durable_contents(bytes: Vec<u8>) -> Self {
+        Self { durable: bytes.clone(), cached: bytes, dirty: BTreeSet::new(), handles: 0 }
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
         &self.cached
     }
 
-    pub(super) fn platter(&self) -> &[u8] {
-        &self.platter
+    pub(super) fn durable_bytes(&self) -> &[u8] {
+        &self.durable
     }
 
-    pub(super) fn read(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+    pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let eof = io::ErrorKind::UnexpectedEof;
         let start = usize::try_from(offset).map_err(|_| eof)?;
-        let end = start.checked_add(into.len()).ok_or(eof)?;
-        into.copy_from_slice(self.cached.get(start..end).ok_or(eof)?);
+        let end = start.checked_add(buffer.len()).ok_or(eof)?;
+        buffer.copy_from_slice(self.cached.get(start..end).ok_or(eof)?);
         Ok(())
     }
 
@@ -64,7 +64,7 @@ impl Inode {
         }
         self.cached[start..end].copy_from_slice(bytes);
         if end > start {
-            self.dirty.extend(start / BLOCK..=(end - 1) / BLOCK);
+            self.dirty.extend(start / BLOCK_BYTES..=(end - 1) / BLOCK_BYTES);
         }
     }
 
@@ -74,49 +74,50 @@ impl Inode {
     }
 
     pub(super) fn sync(&mut self) {
-        self.platter.resize(self.cached.len(), 0);
+        self.durable.resize(self.cached.len(), 0);
         for block in std::mem::take(&mut self.dirty) {
-            let range = range_of(block, BLOCK, self.cached.len());
-            self.platter[range.clone()].copy_from_slice(&self.cached[range]);
+            let range = unit_range(block, BLOCK_BYTES, self.cached.len());
+            self.durable[range.clone()].copy_from_slice(&self.cached[range]);
         }
     }
 
-    /// What Linux does with pages whose write failed: they count as clean.
-    pub(super) fn forget_dirty(&mut self) {
+    /// Marks dirty blocks clean without persisting them, as Linux does after a failed fsync.
+    pub(super) fn mark_clean(&mut self) {
         self.dirty.clear();
     }
 
-    pub(super) fn damage(&mut self, offset: u64, mask: u8) -> io::Result<()> {
+    pub(super) fn flip_bits(&mut self, offset: u64, mask: u8) -> io::Result<()> {
         let at = usize::try_from(offset).map_err(|_| io::ErrorKind::NotFound)?;
         *self.cached.get_mut(at).ok_or(io::ErrorKind::NotFound)? ^= mask;
-        if let Some(byte) = self.platter.get_mut(at) {
+        if let Some(byte) = self.durable.get_mut(at) {
             *byte ^= mask;
         }
         Ok(())
     }
 
-    pub(super) fn lose_power(&mut self, random: &mut SplitMix) {
-        if self.platter.len() != self.cached.len() && random.below(2) == 1 {
-            self.platter.resize(self.cached.len(), 0);
+    pub(super) fn lose_power(&mut self, rng: &mut SplitMix) {
+        if self.durable.len() != self.cached.len() && rng.below(2) == 1 {
+            self.durable.resize(self.cached.len(), 0);
         }
         for block in std::mem::take(&mut self.dirty) {
-            let fate = random.below(3);
-            let sectors = random.next();
-            for sector in 0..BLOCK / SECTOR {
-                let kept = fate == 1 || (fate == 2 && sectors >> sector & 1 == 1);
-                let limit = self.cached.len().min(self.platter.len());
-                let range = range_of(block * (BLOCK / SECTOR) + sector, SECTOR, limit);
-                if kept {
-                    self.platter[range.clone()].copy_from_slice(&self.cached[range]);
+            let fate = rng.below(3);
+            let sector_mask = rng.next();
+            for sector in 0..BLOCK_BYTES / SECTOR_BYTES {
+                let survives = fate == 1 || (fate == 2 && sector_mask >> sector & 1 == 1);
+                let limit = self.cached.len().min(self.durable.len());
+                let range =
+                    unit_range(block * (BLOCK_BYTES / SECTOR_BYTES) + sector, SECTOR_BYTES, limit);
+                if survives {
+                    self.durable[range.clone()].copy_from_slice(&self.cached[range]);
                 }
             }
         }
-        self.cached.clone_from(&self.platter);
+        self.cached.clone_from(&self.durable);
     }
 }
 
-/// Bytes of the unit `number` of `size` bytes, cut at `limit`.
-fn range_of(number: usize, size: usize, limit: usize) -> std::ops::Range<usize> {
+/// Returns the byte range of block or sector `number`, each `size` bytes long, clamped to `limit`.
+fn unit_range(number: usize, size: usize, limit: usize) -> std::ops::Range<usize> {
     let start = (number * size).min(limit);
     start..(start + size).min(limit)
 }

@@ -1,4 +1,5 @@
-//! What clients send: frames, JSON, WebSocket bytes, tokens, what they seal for each other; and the operator's file.
+//! Fuzz targets for client input (frames, JSON, WebSocket bytes, tokens, end-to-end encrypted
+//! payloads) and for the config file.
 
 use bytes::Bytes;
 use proto::frame::{
@@ -10,18 +11,20 @@ use proto::spec_json;
 
 pub(super) fn client_frame(data: &[u8]) {
     let Ok(frame) = decode_client_frame(Bytes::copy_from_slice(data)) else { return };
-    let again = decode_client_frame(encode_client_frame(frame.clone())).expect("written by us");
-    assert_eq!(frame, again, "a frame is what it was");
+    let round_tripped =
+        decode_client_frame(encode_client_frame(frame.clone())).expect("encoder output decodes");
+    assert_eq!(frame, round_tripped, "the frame round-trips");
     match frame {
         ClientFrame::Send(send) => {
             let Ok(request) = SendRequest::try_from(send) else { return };
-            let again = SendRequest::try_from(frames::Send::from(request.clone()));
-            assert_eq!(again, Ok(request), "a request is what it was");
+            let round_tripped = SendRequest::try_from(frames::Send::from(request.clone()));
+            assert_eq!(round_tripped, Ok(request), "the request round-trips");
         }
         ClientFrame::ReadHistory(history) => {
             let Ok(request) = HistoryRequest::try_from(history) else { return };
-            let again = HistoryRequest::try_from(frames::ReadHistory::from(request.clone()));
-            assert_eq!(again, Ok(request), "a request is what it was");
+            let round_tripped =
+                HistoryRequest::try_from(frames::ReadHistory::from(request.clone()));
+            assert_eq!(round_tripped, Ok(request), "the request round-trips");
         }
         ClientFrame::ChangeMessage(change) => {
             let _ = ChangeRequest::try_from(change);
@@ -37,13 +40,14 @@ pub(super) fn client_frame(data: &[u8]) {
 
 pub(super) fn server_frame(data: &[u8]) {
     let Ok(Some(frame)) = decode_server_frame(Bytes::copy_from_slice(data)) else { return };
-    let again = decode_server_frame(encode_server_frame(frame.clone())).expect("written by us");
-    assert_eq!(again.as_ref(), Some(&frame), "a frame is what it was");
+    let round_tripped =
+        decode_server_frame(encode_server_frame(frame.clone())).expect("encoder output decodes");
+    assert_eq!(round_tripped.as_ref(), Some(&frame), "the frame round-trips");
     if let ServerFrame::Changes(changes) = frame {
         for change in changes.changes {
-            let Ok(read) = chat::Change::try_from(change) else { continue };
-            let again = chat::Change::try_from(frames::Change::from(&read));
-            assert_eq!(again, Ok(read), "a change is what it was");
+            let Ok(decoded) = chat::Change::try_from(change) else { continue };
+            let round_tripped = chat::Change::try_from(frames::Change::from(&decoded));
+            assert_eq!(round_tripped, Ok(decoded), "the change round-trips");
         }
     }
 }
@@ -60,29 +64,29 @@ pub(super) fn spec_json(data: &[u8]) {
 }
 
 pub(super) fn session_text(data: &[u8]) {
-    node::doors::hear(data, true);
+    node::fuzzing::decode_frame(data, true);
 }
 
 pub(super) fn session_binary(data: &[u8]) {
-    node::doors::hear(data, false);
+    node::fuzzing::decode_frame(data, false);
 }
 
 pub(super) fn websocket(data: &[u8]) {
-    transport::doors::websocket(data);
+    transport::fuzzing::websocket(data);
 }
 
 pub(super) fn web_transport(data: &[u8]) {
-    transport::doors::web_transport(data);
+    transport::fuzzing::web_transport(data);
 }
 
 pub(super) fn token(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data) {
-        node::doors::token(text);
+        node::fuzzing::verify_token(text);
     }
 }
 
-pub(super) fn keys_of_others(data: &[u8]) {
-    client::doors::keys(data);
+pub(super) fn mls_messages(data: &[u8]) {
+    client::fuzzing::process_mls_input(data);
 }
 
 pub(super) fn config(data: &[u8]) {

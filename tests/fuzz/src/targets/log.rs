@@ -1,4 +1,4 @@
-//! What the log holds, and the files that hold the log.
+//! Fuzz targets for the contents of the Raft log and for the journal files that store it.
 
 use bytes::Bytes;
 use proto::cluster::{
@@ -10,9 +10,9 @@ pub(super) fn log_entry(data: &[u8]) {
     let Ok(entry) = proto::decode_entry(Bytes::copy_from_slice(data)) else { return };
     let bytes = proto::encode_entry(entry.at_ms, &entry.commands);
     assert_eq!(
-        proto::decode_entry(bytes).expect("written by us"),
+        proto::decode_entry(bytes).expect("encoder output decodes"),
         entry,
-        "an entry is what it was"
+        "the entry round-trips"
     );
     for command in &entry.commands {
         self::command(command);
@@ -21,42 +21,43 @@ pub(super) fn log_entry(data: &[u8]) {
 
 pub(super) fn command(data: &[u8]) {
     let Ok(command) = proto::decode_command(data) else { return };
-    let again = proto::decode_command(&command.encode()).expect("written by us");
-    assert_eq!(again, command, "a command is what it was");
+    let round_tripped = proto::decode_command(&command.encode()).expect("encoder output decodes");
+    assert_eq!(round_tripped, command, "the command round-trips");
 }
 
 pub(super) fn outcome(data: &[u8]) {
     let Ok(outcome) = proto::decode_outcome(data) else { return };
-    let again = proto::decode_outcome(&proto::encode_outcome(&outcome)).expect("written by us");
-    assert_eq!(again, outcome, "an outcome is what it was");
+    let round_tripped =
+        proto::decode_outcome(&proto::encode_outcome(&outcome)).expect("encoder output decodes");
+    assert_eq!(round_tripped, outcome, "the outcome round-trips");
 }
 
-/// The first byte says which.
+/// The first byte selects a cluster command, config or outcome.
 pub(super) fn cluster(data: &[u8]) {
-    let Some((which, data)) = data.split_first() else { return };
-    match which % 3 {
+    let Some((selector, data)) = data.split_first() else { return };
+    match selector % 3 {
         0 => {
-            let Ok(read) = decode_cluster_command(data) else { return };
-            let bytes = encode_cluster_command(&read.actor, &read.command);
-            assert_eq!(decode_cluster_command(&bytes).expect("written by us"), read);
+            let Ok(decoded) = decode_cluster_command(data) else { return };
+            let bytes = encode_cluster_command(&decoded.actor, &decoded.command);
+            assert_eq!(decode_cluster_command(&bytes).expect("encoder output decodes"), decoded);
         }
         1 => {
-            let Ok(read) = decode_cluster_config(data) else { return };
-            let bytes = encode_cluster_config(&read);
-            assert_eq!(decode_cluster_config(&bytes).expect("written by us"), read);
+            let Ok(decoded) = decode_cluster_config(data) else { return };
+            let bytes = encode_cluster_config(&decoded);
+            assert_eq!(decode_cluster_config(&bytes).expect("encoder output decodes"), decoded);
         }
         _ => {
-            let Ok(read) = decode_cluster_outcome(data) else { return };
-            let bytes = encode_cluster_outcome(&read);
-            assert_eq!(decode_cluster_outcome(&bytes).expect("written by us"), read);
+            let Ok(decoded) = decode_cluster_outcome(data) else { return };
+            let bytes = encode_cluster_outcome(&decoded);
+            assert_eq!(decode_cluster_outcome(&bytes).expect("encoder output decodes"), decoded);
         }
     }
 }
 
 pub(super) fn journal_segment(data: &[u8]) {
-    store::doors::segment(data);
+    store::fuzzing::recover_raw_segment(data);
 }
 
 pub(super) fn journal_records(data: &[u8]) {
-    store::doors::records(data);
+    store::fuzzing::recover_checksummed_records(data);
 }

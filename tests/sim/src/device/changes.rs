@@ -1,190 +1,220 @@
-//! What a device wishes of messages that were said: to edit or delete its own, to react to any. A wish is repeated under
-//! the same id until its answer is definite. What was acknowledged, and what a link was told of, is written down; on a link,
-//! the changes of a conversation are told in their order.
+//! Message operations of a simulated device: it edits or deletes its own messages and reacts to
+//! any.
+//!
+//! An operation is retried under the same change id until the response is definite. Acknowledged
+//! and delivered changes are recorded in the history. Each connection must deliver the changes of a
+//! conversation in order.
 
 use std::collections::BTreeMap;
 
-use chat::{Change, ConversationId, Seq, What};
-use checkers::{C, F, Kind};
+use chat::{Change, ChangeKind, ConversationId, Seq};
+use checkers::{ConversationRef, OpKind, OpValue};
 use proto::frame::ClientFrame;
 use proto::frames::{self, change_message};
 
-use super::{Around, Device};
-use crate::book::{Open, change_of};
-use crate::wire::{MS, Time};
+use super::{Device, DeviceContext};
+use crate::network::{MS, Time};
+use crate::run_log::{OpHandle, summarize_change};
 
-/// A wish that was refused for now is repeated after so long.
-const AGAIN_AFTER: Time = 100 * MS;
-/// So many in a thousand changes are confirmed.
-const CONFIRMS: u64 = 300;
+/// Minimum delay before retrying after a retryable refusal or an unknown outcome.
+const RETRY_DELAY: Time = 100 * MS;
+/// Probability that a device confirms a delivered change.
+const CONFIRM_PER_MILLE: u64 = 300;
 
-/// One at a time.
+/// A device's message operations. At most one is in flight.
 #[derive(Default)]
-pub(super) struct Wishes {
-    made: u64,
-    under_way: Option<Wish>,
-    next: Time,
-    /// The last change of each conversation that the present link was told of.
-    told: BTreeMap<ConversationId, u64>,
+pub(super) struct MessageOps {
+    created: u64,
+    in_flight: Option<PendingMessageOp>,
+    next_at: Time,
+    /// The number of the last change delivered on the current connection, per conversation.
+    last_delivered: BTreeMap<ConversationId, u64>,
 }
 
-struct Wish {
+struct PendingMessageOp {
     id: ConversationId,
-    c: C,
+    conv: ConversationRef,
     seq: u64,
-    change: String,
-    asked: change_message::Wish,
-    /// What it is for the judges.
-    what: checkers::What,
-    h: u64,
-    open: Open,
-    /// The answer of some attempt was lost.
-    unresolved: bool,
-    /// The attempt that waits for its answer.
+    change_id: String,
+    request: change_message::Op,
+    /// The kind of change, for the checkers.
+    kind: checkers::ChangeKind,
+    hash: u64,
+    handle: OpHandle,
+    /// An earlier attempt has an unknown outcome.
+    outcome_unknown: bool,
+    /// The tag of the attempt that is waiting for its response.
     tag: Option<u64>,
-    since: Time,
+    sent_at: Time,
 }
 
-impl Wishes {
+impl MessageOps {
     pub(super) fn is_idle(&self) -> bool {
-        self.under_way.is_none()
+        self.in_flight.is_none()
     }
 
-    pub(super) fn have_waited(&self, now: Time, patience: Time) -> bool {
-        self.under_way
-            .as_ref()
-            .is_some_and(|wish| wish.tag.is_some() && now > wish.since + patience)
+    pub(super) fn has_timed_out(&self, now: Time, timeout: Time) -> bool {
+        self.in_flight.as_ref().is_some_and(|op| op.tag.is_some() && now > op.sent_at + timeout)
     }
 
-    /// The link is gone.
-    pub(super) fn lose(&mut self) {
-        self.told.clear();
-        if let Some(wish) = &mut self.under_way {
-            wish.unresolved |= wish.tag.take().is_some();
+    pub(super) fn on_connection_lost(&mut self) {
+        self.last_delivered.clear();
+        if let Some(op) = &mut self.in_flight {
+            op.outcome_unknown |= op.tag.take().is_some();
         }
     }
 }
 
-/// What comes of a wish, if it is granted.
-fn granted(seq: u64, wish: &change_message::Wish) -> What {
+/// Returns the change that the operation produces if it is accepted.
+fn resulting_change(seq: u64, op: &change_message::Op) -> ChangeKind {
     let seq = Seq(seq);
-    match wish {
-        change_message::Wish::Edit(text) => What::Edited { seq, text: Some(text.clone()) },
-        change_message::Wish::Delete(_) => What::Deleted { seq },
-        change_message::Wish::React(reaction) => What::Reacted { seq, reaction: reaction.clone() },
+    match op {
+        change_message::Op::Edit(text) => ChangeKind::Edited { seq, text: Some(text.clone()) },
+        change_message::Op::Delete(_) => ChangeKind::Deleted { seq },
+        change_message::Op::React(reaction) => {
+            ChangeKind::Reacted { seq, reaction: reaction.clone() }
+        }
     }
 }
 
 impl Device {
-    /// Begins a wish now and then, and repeats one that was not answered.
-    pub(super) fn wish(&mut self, around: &mut Around<'_>) {
-        if around.now < self.wishes.next {
+    /// Starts a new operation at random intervals, and resends one that has no attempt in flight.
+    pub(super) fn drive_message_op(&mut self, ctx: &mut DeviceContext<'_>) {
+        if ctx.now < self.message_ops.next_at {
             return;
         }
-        if self.wishes.under_way.is_none() && around.busy && around.settings.changes_messages {
-            self.wishes.next = around.now + self.dice.within(2, 40) * around.settings.think / 2;
-            self.wishes.under_way = self.draw_wish(around);
+        if self.message_ops.in_flight.is_none()
+            && ctx.workload_active
+            && ctx.settings.changes_messages
+        {
+            self.message_ops.next_at =
+                ctx.now + self.rng.between(2, 40) * ctx.settings.think_time / 2;
+            self.message_ops.in_flight = self.random_message_op(ctx);
         }
-        if self.wishes.under_way.as_ref().is_none_or(|wish| wish.tag.is_some()) {
+        if self.message_ops.in_flight.as_ref().is_none_or(|op| op.tag.is_some()) {
             return;
         }
-        let tag = self.tag();
-        let Some(wish) = &mut self.wishes.under_way else { return };
-        (wish.tag, wish.since) = (Some(tag), around.now);
+        let tag = self.next_tag();
+        let Some(op) = &mut self.message_ops.in_flight else { return };
+        (op.tag, op.sent_at) = (Some(tag), ctx.now);
         let frame = frames::ChangeMessage {
             tag,
-            conversation: bytes::Bytes::copy_from_slice(wish.id.as_bytes()),
-            seq: wish.seq,
-            change_id: wish.change.clone(),
-            wish: Some(wish.asked.clone()),
+            conversation: bytes::Bytes::copy_from_slice(op.id.as_bytes()),
+            seq: op.seq,
+            change_id: op.change_id.clone(),
+            op: Some(op.request.clone()),
         };
-        self.say(around, ClientFrame::ChangeMessage(frame));
+        self.send_frame(ctx, ClientFrame::ChangeMessage(frame));
     }
 
-    fn draw_wish(&mut self, around: &mut Around<'_>) -> Option<Wish> {
-        let spoken: Vec<_> = self.lanes.iter().filter(|lane| lane.last_seq > 0).collect();
-        if spoken.is_empty() {
+    fn random_message_op(&mut self, ctx: &mut DeviceContext<'_>) -> Option<PendingMessageOp> {
+        let used_lanes: Vec<_> = self.lanes.iter().filter(|lane| lane.last_seq > 0).collect();
+        if used_lanes.is_empty() {
             return None;
         }
-        let lane = spoken[self.dice.index(spoken.len())];
-        let (id, c, own) = (lane.id, lane.c, lane.last_seq);
-        self.wishes.made += 1;
-        // No two wishes say the same, but for those that take something back.
-        let name = format!("{}-{}", self.index, self.wishes.made);
-        let (seq, asked) = match self.dice.below(5) {
-            0 => (own, change_message::Wish::Delete(frames::Nothing {})),
-            1 | 2 => (own, change_message::Wish::Edit(format!("edited {name}"))),
+        let lane = used_lanes[self.rng.index(used_lanes.len())];
+        let (id, conv, own_seq) = (lane.id, lane.conv, lane.last_seq);
+        self.message_ops.created += 1;
+        // Makes the content of every edit and of every non-empty reaction unique.
+        let name = format!("{}-{}", self.index, self.message_ops.created);
+        let (seq, request) = match self.rng.below(5) {
+            0 => (own_seq, change_message::Op::Delete(frames::Empty {})),
+            1 | 2 => (own_seq, change_message::Op::Edit(format!("edited {name}"))),
             _ => {
-                let reaction = match self.dice.index(3) {
+                let reaction = match self.rng.index(3) {
                     0 => String::new(),
                     _ => format!("+{name}"),
                 };
-                (1 + self.dice.below(own), change_message::Wish::React(reaction))
+                (1 + self.rng.below(own_seq), change_message::Op::React(reaction))
             }
         };
-        let (_, what, h) = change_of(&self.user, &granted(seq, &asked))?;
-        let f = F::Change { c, d: self.d, h, number: 0, error: None };
-        let open = around.book.invoke(around.now, self.node(), f);
-        let change = format!("w-{name}");
-        let (unresolved, tag, since) = (false, None, 0);
-        Some(Wish { id, c, seq, change, asked, what, h, open, unresolved, tag, since })
+        let (_, kind, hash) = summarize_change(&self.user, &resulting_change(seq, &request))?;
+        let value = OpValue::Change { conv, device: self.device_ref, hash, number: 0, error: None };
+        let handle = ctx.run_log.invoke(ctx.now, self.node(), value);
+        let change_id = format!("w-{name}");
+        let (outcome_unknown, tag, sent_at) = (false, None, 0);
+        Some(PendingMessageOp {
+            id,
+            conv,
+            seq,
+            change_id,
+            request,
+            kind,
+            hash,
+            handle,
+            outcome_unknown,
+            tag,
+            sent_at,
+        })
     }
 
-    pub(super) fn changed(&mut self, changed: frames::Changed, around: &mut Around<'_>) {
-        let now = around.now;
-        let is_asked = |wish: &mut Wish| wish.tag == Some(changed.tag);
-        let Some(mut wish) = self.wishes.under_way.take_if(is_asked) else { return };
-        self.moved = now;
+    pub(super) fn on_changed(&mut self, changed: frames::Changed, ctx: &mut DeviceContext<'_>) {
+        let now = ctx.now;
+        let matches_tag = |op: &mut PendingMessageOp| op.tag == Some(changed.tag);
+        let Some(mut op) = self.message_ops.in_flight.take_if(matches_tag) else { return };
+        self.last_progress = now;
         if let Some(problem) = &changed.problem
             && (problem.unknown || problem.retryable)
         {
-            wish.tag = None;
-            wish.unresolved |= problem.unknown;
-            self.wishes.next = now + AGAIN_AFTER.max(problem.retry_after_ms * MS);
-            self.wishes.under_way = Some(wish);
+            op.tag = None;
+            op.outcome_unknown |= problem.unknown;
+            self.message_ops.next_at = now + RETRY_DELAY.max(problem.retry_after_ms * MS);
+            self.message_ops.in_flight = Some(op);
             return;
         }
         let kind = match changed.problem {
-            None => Kind::Ok,
-            // An attempt without an answer may still come, and then be taken.
-            Some(_) if wish.unresolved => Kind::Info,
-            // Refused for good: somebody was removed, a message was deleted.
-            Some(_) => Kind::Fail,
+            None => OpKind::Ok,
+            // An earlier attempt without a response may still arrive and be accepted.
+            Some(_) if op.outcome_unknown => OpKind::Info,
+            // A permanent refusal: the user was removed, or the message was deleted.
+            Some(_) => OpKind::Fail,
         };
-        let error = changed.problem.map(|problem| around.book.recorder().code(&problem.code));
-        let f = F::Change { c: wish.c, d: self.d, h: wish.h, number: changed.number, error };
-        around.book.complete(now, wish.open, kind, f);
-        if kind == Kind::Ok {
-            around.book.changed(now, (wish.c, wish.seq), wish.what);
+        let error = changed.problem.map(|problem| ctx.run_log.recorder().code(&problem.code));
+        let value = OpValue::Change {
+            conv: op.conv,
+            device: self.device_ref,
+            hash: op.hash,
+            number: changed.number,
+            error,
+        };
+        ctx.run_log.complete(now, op.handle, kind, value);
+        if kind == OpKind::Ok {
+            ctx.run_log.record_acked_change(now, (op.conv, op.seq), op.kind);
         }
     }
 
-    pub(super) fn changes(&mut self, changes: &frames::Changes, around: &mut Around<'_>) {
-        self.moved = around.now;
+    pub(super) fn on_changes(&mut self, changes: &frames::Changes, ctx: &mut DeviceContext<'_>) {
+        self.last_progress = ctx.now;
         for frame in &changes.changes {
             let Ok(change) = Change::try_from(frame.clone()) else {
-                around.book.broken(around.now, "changes: a node tells of one that is none");
+                ctx.run_log
+                    .record_violation(ctx.now, "changes: a node delivered a malformed change");
                 continue;
             };
             let (id, number) = (change.conversation, change.number.0);
-            let told = self.wishes.told.entry(id).or_default();
-            if number <= *told {
-                let what = format!(
-                    "changes: a link of {}/{} was told change {number} of {id} after {told}",
-                    self.user, self.number
+            let last_number = self.message_ops.last_delivered.entry(id).or_default();
+            if number <= *last_number {
+                let violation = format!(
+                    "changes: a connection of {}/{} received change {number} of {id} after \
+                     {last_number}",
+                    self.user, self.device_id
                 );
-                around.book.broken(around.now, what);
+                ctx.run_log.record_violation(ctx.now, violation);
             }
-            *told = number;
-            if let Some((_, _, h)) = change_of(&change.by, &change.what) {
-                let (c, d) = (around.book.conversation(id), self.d);
-                around.book.saw(around.now, self.node(), F::Told { c, d, number, h });
+            *last_number = number;
+            if let Some((_, _, hash)) = summarize_change(&change.by, &change.kind) {
+                let (conv, device_ref) = (ctx.run_log.conversation_ref(id), self.device_ref);
+                ctx.run_log.observe(
+                    ctx.now,
+                    self.node(),
+                    OpValue::DeliverChange { conv, device: device_ref, number, hash },
+                );
             }
-            self.know_members(id, number);
-            if self.dice.happens(CONFIRMS) {
-                let (tag, conversation) = (self.tag(), frame.conversation.clone());
+            self.observe_change(id, number);
+            if self.rng.chance(CONFIRM_PER_MILLE) {
+                let (tag, conversation) = (self.next_tag(), frame.conversation.clone());
                 let frame = frames::ConfirmChanges { tag, conversation, change: number };
-                self.say(around, ClientFrame::ConfirmChanges(frame));
+                self.send_frame(ctx, ClientFrame::ConfirmChanges(frame));
             }
         }
     }

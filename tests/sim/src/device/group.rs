@@ -1,110 +1,119 @@
-//! What the owner of groups does: makes them, and changes who is in them, over REST.
+//! Group administration by a simulated device: the owner creates groups and changes their members
+//! over REST.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chat::{ConversationId, GroupId};
-use checkers::{C, F, Kind, U};
+use checkers::{ConversationRef, OpKind, OpValue, UserRef};
 use serde_json::{Value, json};
 
-use super::{Around, Device, To, user_name};
-use crate::book::Open;
-use crate::server::door::Knock;
-use crate::wire::{SECOND, Time};
+use super::{Device, DeviceContext, Recipient, user_name};
+use crate::network::{SECOND, Time};
+use crate::run_log::OpHandle;
+use crate::server::client_requests::ClientRequest;
 
-/// A request that is not answered by then never will be.
-const PATIENCE: Time = 12 * SECOND;
+const REQUEST_TIMEOUT: Time = 12 * SECOND;
 
-/// What is under way, one thing at a time.
+/// The state of a device's group administration. At most one request is in flight.
 #[derive(Default)]
-pub(crate) struct Desk {
-    asks: u64,
-    under_way: Option<UnderWay>,
-    /// Groups to make.
-    pub(crate) to_make: Vec<String>,
-    /// Groups that exist; who is in them as far as is known.
-    pub(crate) made: BTreeMap<String, BTreeMap<usize, Option<bool>>>,
-    next: Time,
-    /// Changes of members are begun.
-    pub(crate) changes: bool,
+pub(crate) struct GroupAdmin {
+    last_request_id: u64,
+    in_flight: Option<PendingGroupRequest>,
+    /// Groups that are still to be created.
+    pub(crate) to_create: Vec<String>,
+    /// The created groups, and for each user whether they are a member (`None` if unknown).
+    pub(crate) groups: BTreeMap<String, BTreeMap<usize, Option<bool>>>,
+    next_at: Time,
+    /// Whether the device starts membership changes.
+    pub(crate) changes_members: bool,
 }
 
-struct UnderWay {
-    ask: u64,
-    since: Time,
-    open: Open,
-    what: What,
+struct PendingGroupRequest {
+    request_id: u64,
+    sent_at: Time,
+    handle: OpHandle,
+    request: GroupRequest,
 }
 
-enum What {
-    Make { group: String, unresolved: bool },
-    Change { group: String, member: usize, add: bool },
+enum GroupRequest {
+    Create { group: String, is_retry: bool },
+    ChangeMember { group: String, member: usize, add: bool },
 }
 
-impl Desk {
+impl GroupAdmin {
     pub(super) fn is_idle(&self) -> bool {
-        self.under_way.is_none() && self.to_make.is_empty()
+        self.in_flight.is_none() && self.to_create.is_empty()
     }
 }
 
 impl Device {
-    /// Does what is due at the desk.
-    pub(crate) fn administer(&mut self, around: &mut Around<'_>) {
-        if self.token.is_none() || self.link.is_none() {
+    /// Times out the request in flight, or sends the next one if it is due.
+    pub(crate) fn administer_groups(&mut self, ctx: &mut DeviceContext<'_>) {
+        if self.token.is_none() || self.conn.is_none() {
             return;
         }
-        if let Some(waits) = &self.desk.under_way {
-            if around.now > waits.since + PATIENCE {
-                let ask = waits.ask;
-                self.answered(ask, 504, &Bytes::new(), around);
+        if let Some(pending) = &self.group_admin.in_flight {
+            if ctx.now > pending.sent_at + REQUEST_TIMEOUT {
+                let request_id = pending.request_id;
+                self.on_rest_response(request_id, 504, &Bytes::new(), ctx);
             }
             return;
         }
-        if around.now < self.desk.next {
+        if ctx.now < self.group_admin.next_at {
             return;
         }
-        if let Some(group) = self.desk.to_make.pop() {
-            let open = around.book.invoke(around.now, 0, self.made_op(&group, around, None));
-            self.ask(around, What::Make { group, unresolved: false }, open);
-        } else if self.desk.changes && around.busy && !self.desk.made.is_empty() {
-            self.change(around);
+        if let Some(group) = self.group_admin.to_create.pop() {
+            let handle = ctx.run_log.invoke(ctx.now, 0, self.create_op(&group, ctx, None));
+            self.send_group_request(ctx, GroupRequest::Create { group, is_retry: false }, handle);
+        } else if self.group_admin.changes_members
+            && ctx.workload_active
+            && !self.group_admin.groups.is_empty()
+        {
+            self.change_random_member(ctx);
         }
     }
 
-    fn change(&mut self, around: &mut Around<'_>) {
-        self.desk.next = around.now + self.dice.within(SECOND / 5, 2 * SECOND);
-        let groups: Vec<String> = self.desk.made.keys().cloned().collect();
-        let group = self.dice.pick(&groups).clone();
-        let member = 1 + self.dice.index(around.settings.users - 1);
-        let known = self.desk.made[&group].get(&member).copied().flatten();
-        // Whoever comes back may see what was said meanwhile, so somebody goes for good: to them nothing may come.
-        let goes_for_good = around.settings.users > 2 && member == around.settings.users - 1;
+    fn change_random_member(&mut self, ctx: &mut DeviceContext<'_>) {
+        self.group_admin.next_at = ctx.now + self.rng.between(SECOND / 5, 2 * SECOND);
+        let groups: Vec<String> = self.group_admin.groups.keys().cloned().collect();
+        let group = self.rng.pick(&groups).clone();
+        let member = 1 + self.rng.index(ctx.settings.users - 1);
+        let known = self.group_admin.groups[&group].get(&member).copied().flatten();
+        // A member who is added again may see the messages sent meanwhile. So one user is removed
+        // permanently, and must then receive nothing.
+        let stays_removed = ctx.settings.users > 2 && member == ctx.settings.users - 1;
         let add = match known {
-            Some(false) if goes_for_good => return,
-            _ if goes_for_good => false,
-            Some(inside) => !inside,
-            None => self.dice.happens(500),
+            Some(false) if stays_removed => return,
+            _ if stays_removed => false,
+            Some(is_member) => !is_member,
+            None => self.rng.chance(500),
         };
-        let f = self.changed_op(&group, member, add, around, None);
-        let open = around.book.invoke(around.now, 0, f);
-        self.ask(around, What::Change { group, member, add }, open);
+        let op = self.membership_op(&group, member, add, ctx, None);
+        let handle = ctx.run_log.invoke(ctx.now, 0, op);
+        self.send_group_request(ctx, GroupRequest::ChangeMember { group, member, add }, handle);
     }
 
-    fn ask(&mut self, around: &mut Around<'_>, what: What, open: Open) {
-        self.desk.asks += 1;
-        let ask = self.desk.asks;
-        let (method, path, body) = match &what {
-            What::Make { group, .. } => {
-                let members: Vec<String> = (1..around.settings.users).map(user_name).collect();
-                let history = if is_open_to_the_past(group, around) { "all" } else { "since_join" };
+    fn send_group_request(
+        &mut self,
+        ctx: &mut DeviceContext<'_>,
+        request: GroupRequest,
+        handle: OpHandle,
+    ) {
+        self.group_admin.last_request_id += 1;
+        let request_id = self.group_admin.last_request_id;
+        let (method, path, body) = match &request {
+            GroupRequest::Create { group, .. } => {
+                let members: Vec<String> = (1..ctx.settings.users).map(user_name).collect();
+                let history = if shows_full_history(group, ctx) { "all" } else { "since_join" };
                 let body = json!({"groupId": group, "name": group, "members": members, "history": history});
                 ("POST", "/v1/groups".to_owned(), body.to_string())
             }
-            What::Change { group, member, add: true } => {
+            GroupRequest::ChangeMember { group, member, add: true } => {
                 let body = json!({"members": [user_name(*member)]});
                 ("POST", format!("/v1/groups/{group}/members"), body.to_string())
             }
-            What::Change { group, member, add: false } => (
+            GroupRequest::ChangeMember { group, member, add: false } => (
                 "DELETE",
                 format!("/v1/groups/{group}/members/{}", user_name(*member)),
                 String::new(),
@@ -112,102 +121,142 @@ impl Device {
         };
         let token = self.token.clone().unwrap_or_default();
         let node = self.node();
-        self.knock(around, node, Knock::Ask { device: self.index, ask, method, path, token, body });
-        self.desk.under_way = Some(UnderWay { ask, since: around.now, open, what });
+        self.send_request(
+            ctx,
+            node,
+            ClientRequest::Rest { device: self.index, request_id, method, path, token, body },
+        );
+        self.group_admin.in_flight =
+            Some(PendingGroupRequest { request_id, sent_at: ctx.now, handle, request });
     }
 
-    /// An answer over REST. 504 stands for none.
-    pub(super) fn answered(
+    /// Handles a REST response. Status 504 stands for a timeout.
+    pub(super) fn on_rest_response(
         &mut self,
-        ask: u64,
+        request_id: u64,
         status: u16,
         body: &Bytes,
-        around: &mut Around<'_>,
+        ctx: &mut DeviceContext<'_>,
     ) {
-        if self.desk.under_way.as_ref().is_none_or(|waits| waits.ask != ask) {
+        if self
+            .group_admin
+            .in_flight
+            .as_ref()
+            .is_none_or(|pending| pending.request_id != request_id)
+        {
             return;
         }
-        let Some(UnderWay { open, what, .. }) = self.desk.under_way.take() else { return };
-        let now = around.now;
+        let Some(PendingGroupRequest { handle, request, .. }) = self.group_admin.in_flight.take()
+        else {
+            return;
+        };
+        let now = ctx.now;
         let problem: Value = serde_json::from_slice(body).unwrap_or(Value::Null);
         let code = problem["code"].as_str().unwrap_or("none").to_owned();
-        let done = (200..300).contains(&status);
+        let succeeded = (200..300).contains(&status);
         let refused = (400..500).contains(&status) && status != 429;
-        match what {
-            What::Make { group, unresolved } => {
-                if done || (unresolved && code == "name_taken") {
-                    let f = self.made_op(&group, around, None);
-                    around.book.complete(now, open, Kind::Ok, f);
-                    let members = (1..around.settings.users).map(|user| (user, Some(true)));
-                    self.desk.made.insert(group, members.collect());
+        match request {
+            GroupRequest::Create { group, is_retry } => {
+                if succeeded || (is_retry && code == "name_taken") {
+                    let op = self.create_op(&group, ctx, None);
+                    ctx.run_log.complete(now, handle, OpKind::Ok, op);
+                    let members = (1..ctx.settings.users).map(|user| (user, Some(true)));
+                    self.group_admin.groups.insert(group, members.collect());
                 } else {
-                    self.desk.next = now + SECOND / 2;
+                    self.group_admin.next_at = now + SECOND / 2;
                     if refused && code != "no_such_user" {
-                        around.book.broken(now, format!("group {group} could not be made: {code}"));
+                        ctx.run_log
+                            .record_violation(now, format!("cannot create group {group}: {code}"));
                     }
-                    // The same request again, whatever became of this one: the operation stays open.
-                    self.ask(around, What::Make { group, unresolved: true }, open);
+                    // Retry the same request whatever its outcome; the operation stays open in the
+                    // history.
+                    self.send_group_request(
+                        ctx,
+                        GroupRequest::Create { group, is_retry: true },
+                        handle,
+                    );
                 }
             }
-            What::Change { group, member, add } => {
-                let kind = match (done, refused) {
-                    (true, _) => Kind::Ok,
-                    (false, true) => Kind::Fail,
-                    (false, false) => Kind::Info,
+            GroupRequest::ChangeMember { group, member, add } => {
+                let kind = match (succeeded, refused) {
+                    (true, _) => OpKind::Ok,
+                    (false, true) => OpKind::Fail,
+                    (false, false) => OpKind::Info,
                 };
-                let error = (!done).then(|| around.book.recorder().code(&code));
-                let f = self.changed_op(&group, member, add, around, error);
-                around.book.complete(now, open, kind, f);
+                let error = (!succeeded).then(|| ctx.run_log.recorder().code(&code));
+                let op = self.membership_op(&group, member, add, ctx, error);
+                ctx.run_log.complete(now, handle, kind, op);
                 let known = match kind {
-                    Kind::Ok => Some(add),
+                    OpKind::Ok => Some(add),
                     _ => None,
                 };
-                if let Some(members) = self.desk.made.get_mut(&group) {
+                if let Some(members) = self.group_admin.groups.get_mut(&group) {
                     members.insert(member, known);
                 }
             }
         }
     }
 
-    fn made_op(&self, group: &str, around: &Around<'_>, error: Option<checkers::Code>) -> F {
-        let members = (0..around.settings.users).map(|user| number(user, around)).collect();
-        let (c, all) = (conversation(group, around), is_open_to_the_past(group, around));
-        F::Create { c, by: self.d, members, direct: false, all, error }
+    fn create_op(
+        &self,
+        group: &str,
+        ctx: &DeviceContext<'_>,
+        error: Option<checkers::ErrorCodeRef>,
+    ) -> OpValue {
+        let members = (0..ctx.settings.users).map(|user| user_ref(user, ctx)).collect();
+        let (conv, all) = (group_ref(group, ctx), shows_full_history(group, ctx));
+        OpValue::Create {
+            conv,
+            by: self.device_ref,
+            members,
+            direct: false,
+            history_visible: all,
+            error,
+        }
     }
 
-    fn changed_op(
+    fn membership_op(
         &self,
         group: &str,
         member: usize,
         add: bool,
-        around: &Around<'_>,
-        error: Option<checkers::Code>,
-    ) -> F {
-        let member = vec![number(member, around)];
+        ctx: &DeviceContext<'_>,
+        error: Option<checkers::ErrorCodeRef>,
+    ) -> OpValue {
+        let member = vec![user_ref(member, ctx)];
         let (add, remove) = if add { (member, Vec::new()) } else { (Vec::new(), member) };
-        F::Members { c: conversation(group, around), by: self.d, add, remove, at: None, error }
+        OpValue::ChangeMembers {
+            conv: group_ref(group, ctx),
+            by: self.device_ref,
+            add,
+            remove,
+            at_seq: None,
+            error,
+        }
     }
 
-    /// A group exists: lanes to it are open.
+    /// Allows sending to a group, once it exists.
     pub(crate) fn open_lane(&mut self, group: &str) {
         for lane in &mut self.lanes {
-            if matches!(&lane.to, To::Group(name) if name == group) {
-                lane.open = true;
+            if matches!(&lane.to, Recipient::Group(name) if name == group) {
+                lane.is_open = true;
             }
         }
     }
 }
 
-/// Whether members see what was before them. Who was away may read nothing where others read much, which no judge of
-/// reads could tell from a stale one: so where members change, they see all.
-fn is_open_to_the_past(group: &str, around: &Around<'_>) -> bool {
-    group.ends_with('0') || around.settings.changes_members
+/// Returns whether members can read messages from before they joined. This is always so in runs
+/// with membership changes: otherwise a returning member's short read would look like a stale read
+/// to the checkers.
+fn shows_full_history(group: &str, ctx: &DeviceContext<'_>) -> bool {
+    group.ends_with('0') || ctx.settings.changes_members
 }
 
-fn number(user: usize, around: &Around<'_>) -> U {
-    around.book.recorder().user(&user_name(user))
+fn user_ref(user: usize, ctx: &DeviceContext<'_>) -> UserRef {
+    ctx.run_log.recorder().user(&user_name(user))
 }
 
-fn conversation(group: &str, around: &Around<'_>) -> C {
-    around.book.conversation(ConversationId::group(&GroupId::parse(group).expect("a legal name")))
+fn group_ref(group: &str, ctx: &DeviceContext<'_>) -> ConversationRef {
+    ctx.run_log
+        .conversation_ref(ConversationId::group(&GroupId::parse(group).expect("a valid name")))
 }

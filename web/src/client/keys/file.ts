@@ -1,25 +1,26 @@
-// Files of encrypted conversations: each under a key of its own, which stands in the file's address behind the `#`, inside the message.
+// Attachment encryption. Each file has its own key, carried in the URI fragment inside the
+// encrypted message.
 
 import { fromHex, toHex } from '../ids'
 
 const KEY_BYTES = 32
-/** A key seals one file, so that every file may have the same one. */
+/** Each key encrypts only one file, so a fixed nonce is safe. */
 const NONCE = new Uint8Array(12)
 
-/** For one file, as it is told to the members. */
-export function drawFileKey(): string { return toHex(crypto.getRandomValues(new Uint8Array(KEY_BYTES))) }
+/** Generates a key for one file, in hexadecimal. */
+export function generateFileKey(): string { return toHex(crypto.getRandomValues(new Uint8Array(KEY_BYTES))) }
 
-/** The bytes as the cluster gets them: the same each time, so that an upload can go on after a break. */
-export async function lockFile(file: Blob, key: string): Promise<Blob> {
-  const own = await crypto.subtle.importKey('raw', fromHex(key), 'AES-GCM', false, ['encrypt'])
-  return new Blob([await crypto.subtle.encrypt({ name: 'AES-GCM', iv: NONCE }, own, await file.arrayBuffer())])
+/** Encrypts a file deterministically, so that an interrupted upload can resume. */
+export async function encryptFile(file: Blob, key: string): Promise<Blob> {
+  const cryptoKey = await crypto.subtle.importKey('raw', fromHex(key), 'AES-GCM', false, ['encrypt'])
+  return new Blob([await crypto.subtle.encrypt({ name: 'AES-GCM', iv: NONCE }, cryptoKey, await file.arrayBuffer())])
 }
 
-/** The file as its sender had it, when its address has a key. */
-export async function openFile(file: Blob, uri: string): Promise<Blob> {
-  const about = new URLSearchParams(uri.split('#')[1] ?? '')
-  const raw = about.get('key')
+/** Decrypts a file if its URI has a key; otherwise returns it unchanged. */
+export async function decryptFile(file: Blob, uri: string): Promise<Blob> {
+  const metadata = new URLSearchParams(uri.split('#')[1] ?? '')
+  const raw = metadata.get('key')
   if (!raw) return file
   const key = await crypto.subtle.importKey('raw', fromHex(raw), 'AES-GCM', false, ['decrypt'])
-  return new Blob([await crypto.subtle.decrypt({ name: 'AES-GCM', iv: NONCE }, key, await file.arrayBuffer())], { type: about.get('type') ?? '' })
+  return new Blob([await crypto.subtle.decrypt({ name: 'AES-GCM', iv: NONCE }, key, await file.arrayBuffer())], { type: metadata.get('type') ?? '' })
 }

@@ -1,18 +1,22 @@
-// The keys of this device; the library behind them is fetched when it is needed first.
+// End-to-end encryption for this device. The MLS library is loaded on first use.
 
-import { Circle, type Row } from './circle'
-import { numberOf, type Member } from './member'
+import { MlsGroupState, type StoredGroup } from './group-state'
+import { safetyNumber, type DeviceIdentity } from './identity'
 
-export type { Own, Row } from './circle'
-export type { Answer, Ask, Published } from './errand'
-export { drawFileKey, lockFile, openFile } from './file'
+export type { StoredIdentity, StoredGroup } from './group-state'
+export type { KeyResponse, KeyRequest, PublishedPackage } from './requests'
+export { generateFileKey, encryptFile, decryptFile } from './file'
+export { MEMBERSHIP } from './group-state'
 export { Keys } from './keys'
 
 export const loadMls = () => import('./mls')
 
-/** What two people can compare, over another way than this one: of all devices of the two that have the keys. */
-export async function numberBetween(row: Row, me: Member): Promise<string | undefined> {
+/**
+ * Returns the safety number of a direct conversation, to be compared out of band. It covers all
+ * devices of both users that are in the MLS group.
+ */
+export async function directSafetyNumber(row: StoredGroup, me: DeviceIdentity): Promise<string | undefined> {
   const { peer } = row.note
-  const devices = new Circle(row.id, me, loadMls, row).devices().filter(({ user }) => user === me.user || user === peer?.name)
-  return peer?.kind === 'direct' && devices.some(({ user }) => user === peer.name) ? numberOf(devices) : undefined
+  const devices = new MlsGroupState(row.id, me, loadMls, row).devices().filter(({ user }) => user === me.user || user === peer?.name)
+  return peer?.kind === 'direct' && devices.some(({ user }) => user === peer.name) ? safetyNumber(devices) : undefined
 }

@@ -1,337 +1,349 @@
-// End-to-end encryption of one device, without IO: in which conversations it has keys, what has to be asked and done until it has, what it seals
-// and what it can open. MLS does the cryptography; the conversation's own log is the order in which keys change.
+// End-to-end encryption state of one device, without IO: its MLS groups, the key requests they
+// need, and message encryption and decryption. The conversation's log orders key changes.
 //
-// Laws: nothing is sealed for somebody who is no member, and nothing is said in the clear where keys are wanted or may be. What was sealed is sent
-// as it is until it is answered. What changed is in the store before anything sealed leaves, and in one transaction with what was opened.
-// What cannot be opened is a state of that message and stops nothing.
+// Invariants: nothing is encrypted for a non-member, and no plaintext is sent where encryption is
+// requested or may be on. A ciphertext is resent unchanged until the node responds. State changes
+// are persisted before a ciphertext is sent, and in one transaction with decrypted messages. An
+// unreadable message is marked as such and blocks nothing. After an invalid handshake the device
+// replaces the MLS group (decision 55).
 
 import type { ConversationId, Peer } from '../ids'
-import type { Change, Message, Outgoing, Problem, Sealed } from '../records'
-import { Circle, type Mls, type Own, type Row } from './circle'
-import { Errand, type Answer, type Ask } from './errand'
-import type { Member } from './member'
-import type { Offer, Package } from './mls'
+import type { Change, Message, OutgoingMessage, Problem, EncryptedPayload } from '../records'
+import { MlsGroupState, type Mls, type StoredIdentity, type StoredGroup } from './group-state'
+import { PendingKeyWork, type KeyResponse, type KeyRequest } from './requests'
+import type { DeviceIdentity } from './identity'
+import type { VerifiedPackage, OwnKeyPackage } from './mls'
 
-/** A package is replaced when it is so old: well before the 80 days for which it is good. */
-const PACKAGE_MS = 30 * 24 * 3600 * 1000
-/** Packages whose secrets are kept: the present one, and two before it that somebody may have fetched. */
-const PACKAGES_KEPT = 3
+/** A key package is replaced at this age, well within its 80-day lifetime. */
+const PACKAGE_RENEWAL_MS = 30 * 24 * 3600 * 1000
+/**
+ * Secrets are retained for the current package and two earlier ones that others may have fetched.
+ */
+const PACKAGES_RETAINED = 3
 
 export class Keys {
-  #own: Own | undefined
-  #ownChanged = false
-  readonly #circles = new Map<ConversationId, Circle>()
-  readonly #errands = new Map<ConversationId, Errand>()
-  readonly #touched = new Set<ConversationId>()
-  readonly #publishing = new Errand()
-  /** The library is here: nobody waits for it who does not need it. */
+  #identity: StoredIdentity | undefined
+  #identityChanged = false
+  readonly #groups = new Map<ConversationId, MlsGroupState>()
+  readonly #pendingWork = new Map<ConversationId, PendingKeyWork>()
+  readonly #dirty = new Set<ConversationId>()
+  readonly #publishing = new PendingKeyWork()
+  /** The MLS library is loaded. Until then no key package is published, so nothing waits for it. */
   isReady = false
 
-  /** The keys that an earlier life of this device left, or none yet. */
-  constructor(private readonly me: Member, private readonly mls: () => Promise<Mls>, rows: (Row | Own)[]) {
+  /** Restores the state from stored rows, if any. */
+  constructor(private readonly me: DeviceIdentity, private readonly mls: () => Promise<Mls>, rows: (StoredGroup | StoredIdentity)[]) {
     for (const row of rows) {
       if (row.id === '') {
-        this.#own = row as Own
+        this.#identity = row as StoredIdentity
       } else {
-        this.#circles.set(row.id, new Circle(row.id, me, mls, row as Row))
-        this.#errands.set(row.id, new Errand())
+        this.#groups.set(row.id, new MlsGroupState(row.id, me, mls, row as StoredGroup))
+        this.#pendingWork.set(row.id, new PendingKeyWork())
       }
     }
   }
 
-  /** Everything that changed since the last call, to be stored. */
-  changes(): (Row | Own)[] {
-    const rows: (Row | Own)[] = [...this.#touched].map((id) => this.#circle(id).row)
-    if (this.#ownChanged && this.#own) rows.push(this.#own)
-    this.#touched.clear()
-    this.#ownChanged = false
+  /** Returns the rows that changed since the last call, to be persisted. */
+  takeChanges(): (StoredGroup | StoredIdentity)[] {
+    const rows: (StoredGroup | StoredIdentity)[] = [...this.#dirty].map((id) => this.#groupForUpdate(id).row)
+    if (this.#identityChanged && this.#identity) rows.push(this.#identity)
+    this.#dirty.clear()
+    this.#identityChanged = false
     return rows
   }
 
-  #circle(id: ConversationId): Circle {
-    const known = this.#circles.get(id) ?? new Circle(id, this.me, this.mls)
-    this.#circles.set(id, known)
-    this.#touched.add(id)
+  #groupForUpdate(id: ConversationId): MlsGroupState {
+    const known = this.#groups.get(id) ?? new MlsGroupState(id, this.me, this.mls)
+    this.#groups.set(id, known)
+    this.#dirty.add(id)
     return known
   }
 
-  #errand(id: ConversationId): Errand {
-    const known = this.#errands.get(id) ?? new Errand()
-    this.#errands.set(id, known)
+  #workFor(id: ConversationId): PendingKeyWork {
+    const known = this.#pendingWork.get(id) ?? new PendingKeyWork()
+    this.#pendingWork.set(id, known)
     return known
   }
 
-  /** The device's package, a new one when there is none or it is old. */
-  async #package(now: number, used = false): Promise<Package> {
-    const newest = this.#own?.packages.at(-1)
-    if (newest && !used && now < newest.madeAt + PACKAGE_MS) return newest
+  /** Returns the device's key package, generating one if it is missing, old or used. */
+  async #currentPackage(now: number, used = false): Promise<OwnKeyPackage> {
+    const newest = this.#identity?.packages.at(-1)
+    if (newest && !used && now < newest.madeAt + PACKAGE_RENEWAL_MS) return newest
     const mls = await this.mls()
-    const signer = this.#own?.signer ?? (await mls.newSigner())
+    const signer = this.#identity?.signer ?? (await mls.newSigner())
     const made = await mls.newPackage(this.me, signer, now)
-    this.#own = { id: '', signer, packages: [...(this.#own?.packages ?? []), made].slice(-PACKAGES_KEPT), published: false }
-    this.#ownChanged = true
+    this.#identity = { id: '', signer, packages: [...(this.#identity?.packages ?? []), made].slice(-PACKAGES_RETAINED), published: false }
+    this.#identityChanged = true
     return made
   }
 
-  /** The application wants keys there: nothing is said in the clear any more. */
-  async want(id: ConversationId, peer: Peer): Promise<void> {
-    const known = this.#circles.get(id)
+  /** Requests encryption for a conversation: no more plaintext is sent. */
+  async requestEncryption(id: ConversationId, peer: Peer): Promise<void> {
+    const known = this.#groups.get(id)
     if (known?.wanted) return
-    const circle = this.#circle(id)
-    circle.wanted = true
-    await circle.knownAs(peer)
-    this.#errand(id).hurry()
+    const group = this.#groupForUpdate(id)
+    group.wanted = true
+    await group.setPeer(peer)
+    this.#workFor(id).retryNow()
   }
 
-  /** The cluster's list says that these have keys: this device is to read what is said next, whoever speaks first. */
-  async listed(all: { id: ConversationId; peer: Peer }[], now: number): Promise<void> {
+  /**
+   * Starts joining the conversations that the cluster lists as encrypted, so that this device can
+   * read their next message.
+   */
+  async joinListed(all: { id: ConversationId; peer: Peer }[], now: number): Promise<void> {
     for (const { id, peer } of all) {
-      const standing = this.#circles.get(id)?.standing ?? 'unknown'
-      if (standing !== 'unknown' && standing !== 'open') continue
-      const circle = this.#circle(id)
-      await circle.knownAs(peer)
-      circle.told(true)
-      this.#errand(id).wait(now)
+      const membership = this.#groups.get(id)?.membership ?? 'unknown'
+      if (membership !== 'unknown' && membership !== 'open') continue
+      const group = this.#groupForUpdate(id)
+      await group.setPeer(peer)
+      group.setEncrypted(true)
+      this.#workFor(id).waitForWelcome(now)
     }
   }
 
-  /** Somebody asks once more for what was given up. */
-  hurry(id: ConversationId): void { this.#errand(id).hurry() }
+  /** Retries key work that was given up. */
+  retryNow(id: ConversationId): void { this.#workFor(id).retryNow() }
 
-  /** Of what waits that which can be said now, after the changes of keys that have to be said. */
-  async waiting(messages: Outgoing[]): Promise<Outgoing[]> {
-    const now: Outgoing[] = [...this.#circles.values()].flatMap((circle) => circle.step ?? [])
+  /** Returns the pending handshakes, followed by the messages that can be sent now. */
+  async sendable(messages: OutgoingMessage[]): Promise<OutgoingMessage[]> {
+    const now: OutgoingMessage[] = [...this.#groups.values()].flatMap((group) => group.pendingHandshake ?? [])
     for (const message of messages) {
       const { conversation } = message
-      const known = this.#circles.get(conversation)
-      if (!known) await this.#circle(conversation).knownAs(message.peer)
-      if (message.failed || this.maySpeak(conversation)) now.push(message)
-      else this.#errand(conversation)
+      const known = this.#groups.get(conversation)
+      if (!known) await this.#groupForUpdate(conversation).setPeer(message.peer)
+      if (message.failed || this.canSend(conversation)) now.push(message)
+      else this.#workFor(conversation)
     }
     return now
   }
 
-  /** Whether something can be said there now, sealed or not. */
-  maySpeak(id: ConversationId): boolean {
-    const circle = this.#circles.get(id)
-    if (circle?.standing === 'open') return !circle.wanted
-    const errand = this.#errands.get(id)
-    // Whoever was just taken in is to read what is said next.
-    const waits = errand !== undefined && errand.newcomers.size > 0 && !errand.givenUp
-    return circle?.standing === 'inside' && !waits && circle.strangers().length === 0
+  /** Whether a message can be sent now, encrypted or not. */
+  canSend(id: ConversationId): boolean {
+    const group = this.#groups.get(id)
+    if (group?.membership === 'open') return !group.wanted
+    const work = this.#pendingWork.get(id)
+    // Newly added members must be able to read the next message.
+    const isAddingMembers = work !== undefined && work.usersToAdd.size > 0 && !work.givenUp
+    return group?.membership === 'inside' && !isAddingMembers && group.nonMemberLeaves().length === 0
   }
 
-  /** Conversations that are to be encrypted, and nothing comes of it for now. */
-  alone(): ConversationId[] {
-    const isAlone = ([id, circle]: [ConversationId, Circle]) => circle.wanted && circle.standing !== 'inside' && this.#errands.get(id)?.givenUp
-    return [...this.#circles].filter(isAlone).map(([id]) => id)
+  /** Returns the conversations where encryption was requested but is given up for now. */
+  stalledConversations(): ConversationId[] {
+    const isAlone = ([id, group]: [ConversationId, MlsGroupState]) => group.wanted && group.membership !== 'inside' && this.#pendingWork.get(id)?.givenUp
+    return [...this.#groups].filter(isAlone).map(([id]) => id)
   }
 
-  hasKeys(id: ConversationId): boolean { return this.#circles.get(id)?.standing === 'inside' }
+  hasKeys(id: ConversationId): boolean { return this.#groups.get(id)?.membership === 'inside' }
 
-  /** The words as they can be said there: sealed, or nothing where there are no keys. Only where it may speak. */
-  async seal(message: Outgoing): Promise<Sealed | undefined> {
-    return this.hasKeys(message.conversation) ? this.#circle(message.conversation).seal(message) : undefined
+  /** Encrypts a message; returns undefined if the conversation has no keys. Requires `canSend`. */
+  async encrypt(message: OutgoingMessage): Promise<EncryptedPayload | undefined> {
+    return this.hasKeys(message.conversation) ? this.#groupForUpdate(message.conversation).encrypt(message) : undefined
   }
 
-  /** Looks at what came in its turn. */
-  async judge(messages: Message[], now: number): Promise<Message[]> {
-    const judged: Message[] = []
-    for (const message of messages) judged.push(await this.#judge(message, now))
-    return judged
+  /** Processes messages that were delivered in order. */
+  async decryptIncoming(messages: Message[], now: number): Promise<Message[]> {
+    const decrypted: Message[] = []
+    for (const message of messages) decrypted.push(await this.#decryptMessage(message, now))
+    return decrypted
   }
 
-  async #judge(told: Message, now: number): Promise<Message> {
-    const { sealed, ...message } = told
+  async #decryptMessage(incoming: Message, now: number): Promise<Message> {
+    const { sealed, ...message } = incoming
     const id = message.conversation
-    if (!sealed) return this.#clear(message)
-    const circle = this.#circle(id)
-    await circle.knownAs(message.peer.kind === 'direct' && message.sender !== this.me.user ? { kind: 'direct', name: message.sender } : message.peer)
+    if (!sealed) return this.#hideUnexpectedPlaintext(message)
+    const group = this.#groupForUpdate(id)
+    await group.setPeer(message.peer.kind === 'direct' && message.sender !== this.me.user ? { kind: 'direct', name: message.sender } : message.peer)
     const isOwn = message.sender === this.me.user && message.device === this.me.device
-    // What came before, and what this device said itself, is in the store as it reads.
-    if (!circle.hear(message.seq) || (isOwn && !sealed.handshake)) return asTold(told)
+    // Redelivered messages and this device's own are already stored as plaintext.
+    if (!group.markProcessed(message.seq) || (isOwn && !sealed.handshake)) return withoutContent(incoming)
     if (!sealed.handshake) {
-      const opened = await circle.open(message, sealed.epoch, sealed.message ?? new Uint8Array())
-      if (circle.standing !== 'inside') this.#errand(id)
+      const opened = await group.decrypt(message, sealed.epoch, sealed.message ?? new Uint8Array())
+      if (group.membership !== 'inside') this.#workFor(id)
       return { ...message, ...opened }
     }
-    if (await circle.follow(message, sealed, this.#own?.packages ?? [])) await this.#package(now, true)
-    if (circle.standing !== 'inside') this.#errand(id).wait(now)
-    return asTold(told)
+    const result = await group.processHandshake(message, sealed.epoch, sealed.handshake, this.#identity?.packages ?? [])
+    if (result === 'welcomed') await this.#currentPackage(now, true)
+    if (group.membership !== 'inside') this.#workFor(id).waitForWelcome(now)
+    return result === 'invalid' ? { ...withoutContent(incoming), seal: 'invalid' } : withoutContent(incoming)
   }
 
-  /** Pages of history are not in their turn: what can be read of them is in the store already. */
-  read(messages: Message[]): Message[] { return messages.map((message) => (message.sealed ? asTold(message) : this.#clear(message))) }
+  /**
+   * Strips ciphertext from a history page, which is out of order. Whatever is readable is already
+   * stored.
+   */
+  sanitizeHistory(messages: Message[]): Message[] { return messages.map((message) => (message.sealed ? withoutContent(message) : this.#hideUnexpectedPlaintext(message))) }
 
-  /** Nothing is in the clear where there are keys. */
-  #clear(message: Message): Message {
-    const isWrong = !message.deleted && !message.seal && this.#circles.get(message.conversation)?.isSealedAt(message.seq)
+  #hideUnexpectedPlaintext(message: Message): Message {
+    const isWrong = !message.deleted && !message.seal && this.#groups.get(message.conversation)?.isEncryptedAt(message.seq)
     return isWrong ? { ...message, text: '', uris: [], seal: 'clear' } : message
   }
 
-  /** Members came or went; and no text comes with an edit where all texts are sealed. */
-  changed(changes: Change[]): Change[] {
+  /** Applies membership changes, and strips the text from edits of encrypted messages. */
+  processChanges(changes: Change[]): Change[] {
     return changes.map((change) => {
       const { what, conversation, number } = change
-      const circle = this.#circles.get(conversation)
-      if (!circle) return change
-      if (what.kind === 'edited' && circle.isSealedAt(what.seq)) return { ...change, what: { kind: 'edited', seq: what.seq } }
+      const group = this.#groups.get(conversation)
+      if (!group) return change
+      if (what.kind === 'edited' && group.isEncryptedAt(what.seq)) return { ...change, what: { kind: 'edited', seq: what.seq } }
       if (what.kind === 'added' || what.kind === 'removed') {
         const users = what.kind === 'added' ? what.members : [what.member]
-        this.#circle(conversation).membersChanged(users, what.kind === 'added', number)
-        if (what.kind === 'added' && change.by === this.me.user && circle.standing === 'inside') {
-          for (const user of users) this.#errand(conversation).newcomers.add(user)
-        } else if (circle.standing === 'inside') {
-          this.#errand(conversation)
+        this.#groupForUpdate(conversation).applyMembershipChange(users, what.kind === 'added', number)
+        if (what.kind === 'added' && change.by === this.me.user && group.membership === 'inside') {
+          for (const user of users) this.#workFor(conversation).usersToAdd.add(user)
+        } else if (group.membership === 'inside') {
+          this.#workFor(conversation)
         }
       }
       return change
     })
   }
 
-  #stepOf(id: string): Circle | undefined { return [...this.#circles.values()].find((circle) => circle.step?.id === id) }
+  #groupOfHandshake(id: string): MlsGroupState | undefined { return [...this.#groups.values()].find((group) => group.pendingHandshake?.id === id) }
 
-  /** A message of this id was stored. If it was a change of the keys, it is returned as it stands among the messages. */
-  stored(id: string, seq: number, at: number): Message | undefined {
-    const circle = this.#stepOf(id)
-    if (!circle?.peer) return undefined
-    const isFirst = circle.step?.sealed?.epoch === 0
-    this.#circle(circle.id).taken(seq)
-    this.#errand(circle.id).done()
+  /** Handles a stored message. If it was a pending handshake, returns it as a message. */
+  onStored(id: string, seq: number, at: number): Message | undefined {
+    const group = this.#groupOfHandshake(id)
+    if (!group?.peer) return undefined
+    const isFirst = group.pendingHandshake?.sealed?.epoch === 0
+    this.#groupForUpdate(group.id).onHandshakeAccepted(seq)
+    this.#workFor(group.id).complete()
     return {
-      conversation: circle.id, seq, sender: this.me.user, device: this.me.device, peer: circle.peer, messageId: id, at, text: '', uris: [],
+      conversation: group.id, seq, sender: this.me.user, device: this.me.device, peer: group.peer, messageId: id, at, text: '', uris: [],
       replyTo: 0, edits: 0, deleted: false, reactions: [], seal: isFirst ? 'beginning' : 'keys', chain: '',
     }
   }
 
-  /** A message of this id was refused, for its keys or for good. */
-  refused(id: string, conversation: ConversationId | undefined, { code, expected }: Problem, now: number): void {
-    const step = this.#stepOf(id)
+  /** Handles a message that was refused permanently or because of its keys. */
+  onRefused(id: string, conversation: ConversationId | undefined, { code, expected }: Problem, now: number): void {
+    const step = this.#groupOfHandshake(id)
     if (step) {
-      const circle = this.#circle(step.id)
-      circle.lost()
-      const errand = this.#errand(step.id)
-      if (code === 'stale_members') circle.knowsChange(expected)
+      const group = this.#groupForUpdate(step.id)
+      group.discardHandshake()
+      const work = this.#workFor(step.id)
+      if (code === 'stale_members') group.advanceLastChange(expected)
       else if (code === 'stale_epoch') {
-        // Whoever won may have done what this was for.
-        circle.told(true)
-        errand.rekey = false
-        errand.wait(now)
-      } else errand.giveUp(now)
+        // The winning handshake may have done the same work.
+        group.setEncrypted(true)
+        work.needsRekey = false
+        work.waitForWelcome(now)
+      } else work.giveUp(now)
     } else if (conversation) {
-      if (code === 'rekey_due') this.#errand(conversation).rekey = true
-      if (code === 'encrypted_only') this.#circle(conversation).told(true)
-      this.#errand(conversation)
+      if (code === 'rekey_due') this.#workFor(conversation).needsRekey = true
+      if (code === 'encrypted_only') this.#groupForUpdate(conversation).setEncrypted(true)
+      this.#workFor(conversation)
     }
   }
 
-  /** The next question for the cluster, until there is none. */
-  async nextAsk(now: number): Promise<Ask | undefined> {
+  /** Returns the next key request that is due, if any. */
+  async nextRequest(now: number): Promise<KeyRequest | undefined> {
     if (this.isReady && this.#publishing.isDue(now)) {
-      const { bytes } = await this.#package(now)
-      if (!this.#own?.published) {
-        this.#publishing.asked = true
-        return { ask: 'publish', package: bytes }
+      const { bytes } = await this.#currentPackage(now)
+      if (!this.#identity?.published) {
+        this.#publishing.inFlight = true
+        return { kind: 'publish', package: bytes }
       }
     }
-    for (const [id, errand] of this.#errands) {
-      const circle = this.#circles.get(id)
-      // Others take out who lets itself in and was not published.
-      const isEarly = circle?.standing === 'outside' && !this.#own?.published
-      if (!errand.isDue(now) || circle?.isChanging || isEarly) continue
-      const ask = this.#need(id, errand)
-      if (ask) {
-        errand.asked = true
-        errand.asOf = circle?.lastChange ?? 0
-        return ask
+    for (const [id, work] of this.#pendingWork) {
+      const group = this.#groups.get(id)
+      // Publish first: other members remove a device that joins unpublished.
+      const isEarly = group?.membership === 'outside' && !this.#identity?.published
+      if (!work.isDue(now) || group?.hasPendingHandshake || isEarly) continue
+      const request = this.#neededRequest(id, work)
+      if (request) {
+        work.inFlight = true
+        work.changeAtRequest = group?.lastChange ?? 0
+        return request
       }
-      this.#errands.delete(id) // Whatever happens there next makes a new one.
+      this.#pendingWork.delete(id) // Recreated on demand.
     }
     return undefined
   }
 
-  /** When there may be a new question. */
+  /** Returns when the next request may become due. */
   wakeAt(now: number): number {
-    const waiting = [...this.#errands.values(), this.#publishing].filter((errand) => !errand.asked && errand.notBefore > now)
-    return Math.min(Infinity, ...waiting.map((errand) => errand.notBefore))
+    const waiting = [...this.#pendingWork.values(), this.#publishing].filter((work) => !work.inFlight && work.notBefore > now)
+    return Math.min(Infinity, ...waiting.map((work) => work.notBefore))
   }
 
-  #need(id: ConversationId, errand: Errand): Ask | undefined {
-    const circle = this.#circles.get(id)
-    if (!circle) return undefined
-    const { standing, peer } = circle
-    if (standing === 'unknown' || standing === 'outside') return { ask: 'look', id }
+  #neededRequest(id: ConversationId, work: PendingKeyWork): KeyRequest | undefined {
+    const group = this.#groups.get(id)
+    if (!group) return undefined
+    const { membership, peer } = group
+    if (membership === 'outside' && group.needsReset && peer) return { kind: 'roster', id, peer }
+    if (membership === 'unknown' || membership === 'outside') return { kind: 'groupInfo', id }
     if (!peer) return undefined
-    if (standing === 'open') return circle.wanted ? { ask: 'roster', id, peer } : undefined
-    if (!errand.rekey && errand.newcomers.size === 0 && circle.strangers().length === 0) return undefined
-    return { ask: 'roster', id, peer, ...(circle.isSmall ? {} : { of: [...new Set([...errand.newcomers, ...circle.unproven()])] }) }
+    if (membership === 'open') return group.wanted ? { kind: 'roster', id, peer } : undefined
+    if (!work.needsRekey && work.usersToAdd.size === 0 && group.nonMemberLeaves().length === 0) return undefined
+    return { kind: 'roster', id, peer, ...(group.isSmall ? {} : { of: [...new Set([...work.usersToAdd, ...group.unverifiedUsers()])] }) }
   }
 
-  /** The cluster answered, or did not. */
-  async answered(ask: Ask, answer: Answer, now: number): Promise<void> {
-    if (ask.ask === 'publish') {
-      if (answer.told === 'unavailable') return this.#publishing.unanswered(now)
-      this.#publishing.answered()
-      if (this.#own?.packages.at(-1)?.bytes === ask.package) this.#own = { ...this.#own, published: true }
-      this.#ownChanged = true
+  /** Handles the response to a key request, or its failure. */
+  async onResponse(request: KeyRequest, response: KeyResponse, now: number): Promise<void> {
+    if (request.kind === 'publish') {
+      if (response.kind === 'unavailable') return this.#publishing.recordFailure(now)
+      this.#publishing.recordSuccess()
+      if (this.#identity?.packages.at(-1)?.bytes === request.package) this.#identity = { ...this.#identity, published: true }
+      this.#identityChanged = true
       return
     }
-    const errand = this.#errand(ask.id)
-    const circle = this.#circle(ask.id)
-    // Members who came or went meanwhile may not be in the answer as they are.
-    if (answer.told === 'unavailable' || circle.lastChange !== errand.asOf || isShort(ask, answer, circle)) return errand.unanswered(now)
-    errand.answered()
+    const work = this.#workFor(request.id)
+    const group = this.#groupForUpdate(request.id)
+    // The response may not reflect membership changes since the request.
+    if (response.kind === 'unavailable' || group.lastChange !== work.changeAtRequest || isRosterIncomplete(request, response, group)) return work.recordFailure(now)
+    work.recordSuccess()
     try {
-      await this.#act(ask, answer, errand, now)
+      await this.#handleResponse(request, response, work, now)
     } catch (error) {
-      // What came cannot be used: perhaps it can after the next change of the keys.
-      console.warn('synod: keys', error)
-      errand.unanswered(now)
+      // The response is unusable; it may work after the next handshake.
+      console.warn('synod: cannot process a key response', error)
+      work.recordFailure(now)
     }
   }
 
-  async #act(ask: Exclude<Ask, { ask: 'publish' }>, answer: Answer, errand: Errand, now: number): Promise<void> {
-    const circle = this.#circle(ask.id)
-    if (circle.isChanging) return
-    const { standing } = circle
-    if (answer.told === 'refused' || (answer.told === 'open' && standing === 'outside')) {
-      errand.giveUp(now) // Who is out hears of nothing new.
-    } else if (answer.told === 'open') {
-      circle.told(false)
-    } else if (answer.told === 'encrypted' && standing === 'outside') {
-      await circle.join(await this.#package(now), answer.groupInfo)
-    } else if (answer.told === 'encrypted') {
-      circle.told(true)
-      errand.wait(now) // A Welcome may be on its way.
-    } else if (answer.told === 'roster' && ask.ask === 'roster') {
+  async #handleResponse(request: Exclude<KeyRequest, { kind: 'publish' }>, response: KeyResponse, work: PendingKeyWork, now: number): Promise<void> {
+    const group = this.#groupForUpdate(request.id)
+    if (group.hasPendingHandshake) return
+    const { membership } = group
+    if (response.kind === 'refused' || (response.kind === 'notEncrypted' && membership === 'outside')) {
+      work.giveUp(now) // A removed member gets no further updates.
+    } else if (response.kind === 'notEncrypted') {
+      group.setEncrypted(false)
+    } else if (response.kind === 'encrypted' && membership === 'outside') {
+      if (!group.needsReset) await group.join(await this.#currentPackage(now), response.epoch, response.groupInfo)
+    } else if (response.kind === 'encrypted') {
+      group.setEncrypted(true)
+      work.waitForWelcome(now) // A Welcome may be in flight.
+    } else if (response.kind === 'roster' && request.kind === 'roster') {
       const mls = await this.mls()
-      // What somebody publishes in another's name is nobody's.
-      const published = answer.packages.flatMap(({ user, device, bytes }) => {
-        const one = mls.namedIn(bytes)
-        return one?.user === user && one.device === device ? [{ ...one, bytes }] : []
+      // Ignore packages published under another device's name.
+      const published = response.packages.flatMap(({ user, device, bytes }) => {
+        const item = mls.claimedIdentity(bytes)
+        return item?.user === user && item.device === device ? [{ ...item, bytes }] : []
       })
-      circle.toldMembers(answer.members, published, ask.of)
-      // What cannot be used is of a device that nobody can take in; it lets itself in from outside.
-      const read = await Promise.all(published.map(({ bytes }) => mls.readOffer(bytes, now)))
-      const offers = read.filter((one): one is Offer => one !== undefined)
-      const isDue = errand.rekey || errand.newcomers.size > 0 || circle.intruders().length > 0
-      if (standing === 'inside' && isDue) await circle.change(await this.#package(now), offers)
-      else if (standing === 'open' && circle.wanted && !(await circle.found(await this.#package(now), offers))) errand.giveUp(now)
+      group.updateRoster(response.members, published, request.of)
+      // A device with an unusable package cannot be added; it joins by external commit.
+      const read = await Promise.all(published.map(({ bytes }) => mls.verifyPackage(bytes, now)))
+      const offers = read.filter((item): item is VerifiedPackage => item !== undefined)
+      const isDue = work.needsRekey || work.usersToAdd.size > 0 || group.unauthorizedLeaves().length > 0
+      if (membership === 'inside' && isDue) await group.commit(await this.#currentPackage(now), offers)
+      else if (membership === 'outside') await group.reset(await this.#currentPackage(now), offers)
+      else if (membership === 'open' && group.wanted && !(await group.create(await this.#currentPackage(now), offers))) work.giveUp(now)
     }
   }
 }
 
 /**
- * Whether devices of members let themselves in while the cluster was asked, and not for theirs: by this answer nobody can tell them from those that no
- * member published.
+ * Whether members' devices joined during a request that did not cover their users. The response
+ * then cannot distinguish them from unpublished devices.
  */
-function isShort(ask: Ask, answer: Answer, circle: Circle): boolean {
-  if (ask.ask !== 'roster' || answer.told !== 'roster' || !ask.of) return false
-  const { of } = ask
-  return circle.unproven().some((user) => answer.members.includes(user) && !of.includes(user))
+function isRosterIncomplete(request: KeyRequest, response: KeyResponse, group: MlsGroupState): boolean {
+  if (request.kind !== 'roster' || response.kind !== 'roster' || !request.of) return false
+  const { of } = request
+  return group.unverifiedUsers().some((user) => response.members.includes(user) && !of.includes(user))
 }
 
-/** A secret that is not opened here says nothing; what it says may be in the store already. */
-function asTold({ sealed, ...message }: Message): Message {
+/** Returns an encrypted message without content. Its plaintext may already be stored. */
+function withoutContent({ sealed, ...message }: Message): Message {
   return { ...message, text: '', uris: [], replyTo: 0, seal: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys' }
 }

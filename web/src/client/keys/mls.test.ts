@@ -1,4 +1,4 @@
-// The library as we use it, by its own side only: that others understand it is seen beside Rust devices.
+// Tests of the ts-mls wrapper alone. The browser tests cover interoperability with Rust devices.
 
 import { expect, test } from 'vitest'
 import * as mls from './mls'
@@ -6,17 +6,17 @@ import * as mls from './mls'
 const ID = '0a'.repeat(16)
 const NOW = Date.now()
 
-test('a newcomer takes a tree in which a leaf is unmerged at some of the nodes above it', async () => {
+test('a new member accepts a tree with a leaf unmerged at only some ancestors', async () => {
   const packages = await Promise.all(['anna', 'ben', 'cleo', 'dan', 'eve', 'fay', 'gus'].map(async (user, at) => {
     return mls.newPackage({ user, device: at.toString(16).padStart(16, '0') }, await mls.newSigner(), NOW)
   }))
-  const [anna, , , , , , gus] = packages as [mls.Package, mls.Package, mls.Package, mls.Package, mls.Package, mls.Package, mls.Package]
-  const offers = (await Promise.all(packages.map(({ bytes }) => mls.readOffer(bytes, NOW)))) as mls.Offer[]
-  const groups: (mls.Group | undefined)[] = [await mls.found(ID, anna)]
-  /** One of them changes the keys, and all others follow or join. */
+  const [anna, , , , , , gus] = packages as [mls.OwnKeyPackage, mls.OwnKeyPackage, mls.OwnKeyPackage, mls.OwnKeyPackage, mls.OwnKeyPackage, mls.OwnKeyPackage, mls.OwnKeyPackage]
+  const offers = (await Promise.all(packages.map(({ bytes }) => mls.verifyPackage(bytes, NOW)))) as mls.VerifiedPackage[]
+  const groups: (mls.Group | undefined)[] = [await mls.create(ID, anna)]
+  /** One member commits, and all others process the commit or join. */
   const change = async (by: number, gone: number[], newcomers: number[]) => {
-    const { next, commit } = await mls.change(groups[by]!, gone, newcomers.map((at) => offers[at]!))
-    for (const [at, group] of groups.entries()) if (at !== by && group) groups[at] = await mls.follow(group, commit.commit)
+    const { next, commit } = await mls.prepareCommit(groups[by]!, gone, newcomers.map((at) => offers[at]!))
+    for (const [at, group] of groups.entries()) if (at !== by && group) groups[at] = await mls.processCommit(group, commit.commit)
     for (const at of newcomers) groups[at] = await mls.join(ID, commit.welcome, [packages[at]!])
     groups[by] = next
     return commit
@@ -25,9 +25,9 @@ test('a newcomer takes a tree in which a leaf is unmerged at some of the nodes a
   await change(0, [3], [])
   await change(0, [], [5]) // At the leaf that was Dan's, unmerged above it.
   const { groupInfo } = await change(4, [], []) // Eve's half and the root are new; the node below it still has the leaf unmerged.
-  const { next, commit } = await mls.joinFromOutside(ID, groupInfo, gus)
+  const { next, commit } = await mls.joinByExternalCommit(ID, groupInfo, gus)
   for (const group of groups) {
-    const followed = group && (await mls.follow(group, commit.commit))
+    const followed = group && (await mls.processCommit(group, commit.commit))
     if (followed) expect(followed.keySchedule.epochAuthenticator).toEqual(next.keySchedule.epochAuthenticator)
   }
   expect(groups.map((group) => group !== undefined)).toEqual([true, true, true, false, true, true])

@@ -1,0 +1,95 @@
+//! File uploads and downloads. Bodies are streamed and headers are parsed as HTTP and tus define
+//! them, so the types for those only describe them in the OpenAPI document.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::scalars::AssetId;
+
+/// The bytes of a file, or of a part of it.
+#[derive(Debug, ToSchema)]
+#[schema(value_type = String, format = Binary)]
+pub struct FileContent(pub Vec<u8>);
+
+/// A multipart form that contains a file.
+#[derive(Debug, ToSchema)]
+pub struct FileForm {
+    /// The file.
+    #[schema(value_type = String, format = Binary)]
+    pub file: Vec<u8>,
+}
+
+/// A stored file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StoredAsset {
+    /// The file.
+    pub asset_id: AssetId,
+    /// The download path; use it as the `attachmentURI` of a message.
+    #[schema(pattern = "^/v1[.]0/asset/[0-9a-f]{32}$")]
+    pub uri: String,
+    /// The size in bytes.
+    pub size: u64,
+    /// The digest of the content.
+    #[schema(pattern = "^[0-9a-f]{64}$")]
+    pub sha256: String,
+}
+
+/// The headers of a conditional or partial download.
+#[derive(Debug, Clone, IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct DownloadHeaders {
+    /// The range of bytes to return.
+    #[param(rename = "Range", nullable = false)]
+    pub range: Option<String>,
+    /// Ignore `Range` unless the file has this ETag.
+    #[param(rename = "If-Range", nullable = false)]
+    pub if_range: Option<String>,
+    /// Return 304 if the file has one of these ETags.
+    #[param(rename = "If-None-Match", nullable = false)]
+    pub if_none_match: Option<String>,
+}
+
+/// A version of the tus protocol.
+#[derive(Debug, Clone, Copy, Serialize, ToSchema)]
+pub enum TusVersion {
+    /// The only supported version.
+    #[serde(rename = "1.0.0")]
+    V1,
+}
+
+/// The header of every tus request.
+#[derive(Debug, Clone, IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct TusHeaders {
+    /// The protocol version.
+    #[param(rename = "Tus-Resumable", inline)]
+    pub tus_resumable: TusVersion,
+}
+
+/// The headers that create a resumable upload.
+#[derive(Debug, Clone, IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct CreateUploadHeaders {
+    /// The size of the whole file in bytes.
+    #[param(rename = "Upload-Length")]
+    pub upload_length: u64,
+    /// The key `filetype` sets the asset's media type. At most 4096 bytes.
+    #[param(rename = "Upload-Metadata", nullable = false)]
+    pub upload_metadata: Option<String>,
+    /// The checksum of this request's body: `sha1` or `sha256`, a space, and the digest in base64.
+    #[param(rename = "Upload-Checksum", nullable = false)]
+    pub upload_checksum: Option<String>,
+}
+
+/// The headers that append to a resumable upload.
+#[derive(Debug, Clone, IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct AppendUploadHeaders {
+    /// The number of bytes stored so far.
+    #[param(rename = "Upload-Offset")]
+    pub upload_offset: u64,
+    /// The checksum of this request's body: `sha1` or `sha256`, a space, and the digest in base64.
+    #[param(rename = "Upload-Checksum", nullable = false)]
+    pub upload_checksum: Option<String>,
+}

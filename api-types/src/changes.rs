@@ -1,0 +1,156 @@
+//! Edits, deletions, reactions and the other changes of a conversation.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::groups::Role;
+use crate::retention::Retention;
+use crate::scalars::{CanonicalId, ChangeId, ConversationId, DateTime, Name};
+
+/// Edits a message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct EditMessageRequest {
+    /// The new text. At most 65536 bytes.
+    pub message_text: String,
+    /// Idempotency key: requests with the same id are applied once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change_id: Option<ChangeId>,
+}
+
+/// Sets the caller's reaction to a message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SetReactionRequest {
+    /// At most 32 bytes. An empty string removes the reaction.
+    pub reaction: String,
+    /// Idempotency key: requests with the same id are applied once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change_id: Option<ChangeId>,
+}
+
+/// The idempotency key of a request without a body.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(rename_all = "camelCase")]
+pub struct ChangeIdQuery {
+    /// Idempotency key: requests with the same id are applied once.
+    pub change_id: Option<ChangeId>,
+}
+
+/// An edit, deletion or reaction that has been applied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AppliedChange {
+    /// The idempotency key; generated if the request had none.
+    pub change_id: ChangeId,
+    /// The conversation.
+    pub conversation_id: ConversationId,
+    /// The sequence of the affected message.
+    pub sequence: u64,
+    /// The affected message.
+    pub canonical_id: CanonicalId,
+    /// The number of the change within the conversation.
+    #[schema(minimum = 1)]
+    pub change: u64,
+    /// When the change was applied.
+    pub timestamp: DateTime,
+}
+
+/// What a change did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ChangeKind {
+    /// A message was edited.
+    Edited,
+    /// A message was deleted.
+    Deleted,
+    /// A reaction was set or removed.
+    Reacted,
+    /// The group was renamed.
+    Renamed,
+    /// A member's role was changed.
+    Role,
+    /// Members were added.
+    Added,
+    /// A member left or was removed.
+    Removed,
+    /// The retention was changed.
+    Retention,
+}
+
+/// An entry in a conversation's change log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Change {
+    /// The conversation.
+    pub conversation_id: ConversationId,
+    /// The number of the change within the conversation, starting at 1.
+    #[schema(minimum = 1)]
+    pub change: u64,
+    /// What was changed.
+    pub kind: ChangeKind,
+    /// Who made the change.
+    pub by: Name,
+    /// When the change was applied.
+    pub timestamp: DateTime,
+    /// The sequence of the affected message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, nullable = false)]
+    pub sequence: Option<u64>,
+    /// The affected message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub canonical_id: Option<CanonicalId>,
+    /// For kind `edited`; absent if the message has since been deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 65536, nullable = false)]
+    pub message_text: Option<String>,
+    /// For kind `reacted`; empty if the reaction was removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 32, nullable = false)]
+    pub reaction: Option<String>,
+    /// For kind `renamed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 256, nullable = false)]
+    pub name: Option<String>,
+    /// For kinds `role` and `removed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub user_id: Option<Name>,
+    /// For kind `role`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub role: Option<Role>,
+    /// For kind `added`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 1024, nullable = false)]
+    pub members: Option<Vec<Name>>,
+    /// For kind `removed`: the member who became owner as a result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub promoted: Option<Name>,
+    /// For kind `retention`; null if messages are kept forever.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Retention>,
+}
+
+/// Where a page of changes starts.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ChangeCursorQuery {
+    /// Return changes with a number greater than this.
+    #[serde(default, deserialize_with = "crate::query::number")]
+    pub after: Option<u64>,
+}
+
+/// A page of changes, in ascending order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ChangePage {
+    /// The changes.
+    #[schema(max_items = 100)]
+    pub changes: Vec<Change>,
+    /// The `after` of the next page; null at the end.
+    #[schema(minimum = 1, required)]
+    pub next_after: Option<u64>,
+}

@@ -1,0 +1,134 @@
+//! The cluster overview, the replicated settings and the audit log.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{ClusterNode, ShardPlacement};
+
+/// The nodes, shards and operators of a cluster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/cluster/v1", rename_all = "camelCase")]
+pub struct ClusterOverview {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The version of the cluster config.
+    pub epoch: u64,
+    /// Increases when a restore or a recovery may have lost acknowledged writes.
+    pub history_epoch: u64,
+    /// The node that responded.
+    pub answered_by: u64,
+    /// The number of voters that each shard should have.
+    pub replication: u32,
+    /// The voters of the metadata group.
+    pub metadata_voters: Vec<u64>,
+    /// All nodes.
+    pub nodes: Vec<ClusterNode>,
+    /// All shards.
+    pub shards: Vec<ShardPlacement>,
+    /// The names of the operators.
+    pub operators: Vec<String>,
+    /// The number of join tokens that have not been used up.
+    pub open_join_tokens: usize,
+    /// The request fields, as `endpoint.field`, that this node supports and older releases silently
+    /// ignore.
+    #[serde(default)]
+    pub supported_fields: Vec<String>,
+}
+
+/// The replicated settings. Durations are in seconds.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/settings/v1")]
+pub struct ClusterSettings {
+    /// The lifetime of an access token.
+    pub access_token_ttl: u64,
+    /// How long an unused refresh token stays valid.
+    pub refresh_token_ttl: u64,
+    /// How long a node may be unreachable before its replicas are replaced.
+    pub repair_after: u64,
+    /// Whether anyone may create an account.
+    pub open_registration: bool,
+    /// Whether planned moves start automatically.
+    pub rebalance: bool,
+    /// Whether the feature level is raised automatically once all nodes support it.
+    #[serde(default)]
+    pub upgrade_automatic: bool,
+}
+
+/// The settings to change. Durations are in seconds.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ChangeSettingsRequest {
+    /// The lifetime of an access token.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub access_token_ttl: Option<u64>,
+    /// How long an unused refresh token stays valid.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub refresh_token_ttl: Option<u64>,
+    /// How long a node may be unreachable before its replicas are replaced.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub repair_after: Option<u64>,
+    /// Whether anyone may create an account.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub open_registration: Option<bool>,
+    /// Whether planned moves start automatically.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub rebalance: Option<bool>,
+    /// Whether the feature level is raised automatically once all nodes support it.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub upgrade_automatic: Option<bool>,
+    /// Only validate the settings and report the result.
+    // Omitted when false, because older releases reject it as an unknown setting.
+    #[serde(rename = "dryRun", default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+    /// Further settings by name, for a client that leaves validation to the node. The node rejects
+    /// names that it does not know.
+    #[serde(flatten)]
+    pub by_name: BTreeMap<String, serde_json::Value>,
+}
+
+/// The settings after a change.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChangedSettings {
+    /// All settings.
+    #[serde(flatten)]
+    pub settings: ClusterSettings,
+    /// Whether the change was only simulated.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The recorded changes to the cluster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/audit/v1", rename_all = "camelCase")]
+pub struct AuditLog {
+    /// The records, oldest first.
+    pub records: Vec<AuditLogRecord>,
+}
+
+/// One change to the cluster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AuditLogRecord {
+    /// The config epoch after the change.
+    pub epoch: u64,
+    /// The time of the change, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The operator or component that made the change.
+    pub actor: String,
+    /// A description of the change.
+    pub action: String,
+}

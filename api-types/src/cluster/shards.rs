@@ -1,0 +1,218 @@
+//! Shards, their placement and the rebalancing plan.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The slots and voters of a shard.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ShardPlacement {
+    /// The shard's Raft group.
+    pub group: u32,
+    /// The first slot and the slot after the last.
+    pub slots: [u16; 2],
+    /// The voters, the preferred leader first.
+    pub voters: Vec<u64>,
+}
+
+/// A Raft group, as the cluster config and the responding node describe it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ShardInfo {
+    /// The group id; 0 is the metadata group.
+    pub group: u32,
+    /// The first slot and the slot after the last; null for the metadata group.
+    pub slots: Option<[u16; 2]>,
+    /// The voters in the cluster config, the preferred leader first.
+    pub voters: Vec<u64>,
+    /// The target voters of a move in progress.
+    pub moving: Option<Vec<u64>>,
+    /// Whether the planner skips the shard.
+    pub frozen: bool,
+    /// The split in progress.
+    pub splitting: Option<PendingSplit>,
+    /// The shard from which this one was split off.
+    pub parent: Option<u32>,
+    /// The leader, if known.
+    pub leader: Option<u64>,
+    /// The current term.
+    pub term: u64,
+    /// The voters in the group's own Raft membership.
+    pub voters_in_force: Vec<u64>,
+    /// The replicas that do not vote.
+    pub learners: Vec<u64>,
+    /// The index of the last entry that the responding node applied.
+    pub applied: Option<u64>,
+}
+
+/// A shard split in progress.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PendingSplit {
+    /// The new shard.
+    pub to: u32,
+    /// The first slot that moves and the slot after the last.
+    pub slots: [u16; 2],
+}
+
+/// All Raft groups of a cluster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/cluster-shards/v1", rename_all = "camelCase")]
+pub struct ShardList {
+    /// The version of the cluster config.
+    pub epoch: u64,
+    /// The groups, the metadata group first.
+    pub shards: Vec<ShardInfo>,
+}
+
+/// One Raft group.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/shard/v1", rename_all = "camelCase")]
+pub struct ShardResponse {
+    /// The group.
+    #[serde(flatten)]
+    pub shard: ShardInfo,
+    /// After a change, whether it was only simulated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dry_run: Option<bool>,
+}
+
+/// A request to transfer or freeze a shard.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChangeShardRequest {
+    /// The voter that should lead.
+    pub leader: Option<u64>,
+    /// Whether the planner should skip the shard.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub frozen: Option<bool>,
+    /// Only check the request and report its result.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The severity of a Raft group's condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum GroupHealth {
+    /// No action is needed.
+    Good,
+    /// The group is available, but less fault-tolerant or slower than it should be.
+    Degraded,
+    /// The group is unavailable.
+    Down,
+}
+
+impl std::fmt::Display for GroupHealth {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // Writes the name that JSON uses.
+        self.serialize(out)
+    }
+}
+
+/// A diagnosis of a Raft group.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/explanation/v1", rename_all = "camelCase")]
+pub struct ShardExplanation {
+    /// The group id.
+    pub group: u32,
+    /// A stable code for the most serious finding, such as `no_quorum` or `healthy`.
+    pub verdict: String,
+    /// The severity of the verdict.
+    pub health: GroupHealth,
+    /// The observations that support the verdict, one sentence each.
+    pub evidence: Vec<String>,
+    /// What the operator should do next, if anything.
+    pub next: Option<String>,
+    /// The node that responded.
+    pub answered_by: u64,
+}
+
+/// A request to move slots to a new shard; by default the upper half.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SplitShardRequest {
+    /// The first slot to move. Requires `lastSlot`.
+    pub first_slot: Option<u16>,
+    /// The last slot to move, inclusive. Requires `firstSlot`.
+    pub last_slot: Option<u16>,
+    /// Only check the request and report its result.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The result of a split.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/shard-split/v1", rename_all = "camelCase")]
+pub struct ShardSplit {
+    /// The shard that is split.
+    pub group: u32,
+    /// The new shard.
+    pub to: u32,
+    /// The old and the new shard once the split has finished.
+    pub after: [ShardPlacement; 2],
+    /// False if these slots had already been split off.
+    pub changed: bool,
+    /// Whether the change was only simulated.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// A change of a group's voters.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ShardMove {
+    /// The group id.
+    pub group: u32,
+    /// The current voters.
+    pub from: Vec<u64>,
+    /// The target voters.
+    pub to: Vec<u64>,
+}
+
+/// One step of the rebalancing plan.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(untagged)]
+pub enum PlanStep {
+    /// Changes the voters of a group.
+    Move(ShardMove),
+    /// Removes a node that no longer hosts replicas.
+    Remove {
+        /// The node's id.
+        remove: u64,
+    },
+}
+
+/// The moves in progress and all that would follow.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/plan/v1", rename_all = "camelCase")]
+pub struct RebalancePlan {
+    /// The version of the cluster config.
+    pub epoch: u64,
+    /// Whether planned moves start automatically.
+    pub rebalance: bool,
+    /// The moves in progress.
+    pub moving: Vec<ShardMove>,
+    /// The steps that are still planned.
+    pub moves: Vec<PlanStep>,
+}
+
+/// A request to start the next moves.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ApplyPlanRequest {
+    /// Refuse the request if the cluster config has changed since this epoch.
+    pub epoch: Option<u64>,
+}
+
+/// The moves that were started.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/plan-applied/v1", rename_all = "camelCase")]
+pub struct AppliedPlan {
+    /// The version of the cluster config.
+    pub epoch: u64,
+    /// The moves.
+    pub moves: Vec<PlanStep>,
+}

@@ -1,0 +1,154 @@
+//! A node's own status and readiness, served by both the admin API and the operations port.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A node's view of itself and the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/status/v1", rename_all = "camelCase")]
+pub struct NodeStatus {
+    /// The cluster's name.
+    #[serde(default)]
+    pub cluster: String,
+    /// The node's id.
+    pub node: u64,
+    /// The number of client connections.
+    #[serde(default)]
+    pub connections: u64,
+    /// The cluster's feature level, once known.
+    pub level: Option<u32>,
+    /// The node's wall clock time, in Unix milliseconds; 0 if its release does not report it.
+    #[serde(default)]
+    pub now_ms: u64,
+    /// All cluster members, including this node.
+    #[serde(default)]
+    pub nodes: Vec<PeerStatus>,
+    /// The Raft groups that run on this node.
+    pub shards: Vec<ShardStatus>,
+    /// The number of shards that have a single voter although they should have more.
+    #[serde(default)]
+    pub single_voters: usize,
+    /// The command that the operator should run next about those shards.
+    #[serde(default = "add_a_node")]
+    pub single_voters_next: String,
+    /// Corruption and divergence found on this node, one sentence each.
+    #[serde(default)]
+    pub damaged: Vec<String>,
+    /// The condition of the node's disk.
+    #[serde(default)]
+    pub disk: DiskStatus,
+}
+
+fn add_a_node() -> String {
+    "synod node join-token".to_owned()
+}
+
+impl NodeStatus {
+    /// Returns the number of groups that this node leads.
+    #[must_use]
+    pub fn led_group_count(&self) -> usize {
+        self.shards.iter().filter(|shard| shard.effective_leader() == Some(self.node)).count()
+    }
+
+    /// Returns whether this node considers `other` alive.
+    #[must_use]
+    pub fn can_reach(&self, other: u64) -> bool {
+        self.nodes.iter().any(|node| node.id == other && node.alive)
+    }
+}
+
+/// Disk conditions that keep a node from leading.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskStatus {
+    /// Whether free space is low.
+    #[serde(default)]
+    pub low: bool,
+    /// Whether writes are slow.
+    #[serde(default)]
+    pub slow: bool,
+}
+
+/// A cluster member as seen by the reporting node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PeerStatus {
+    /// The node's id.
+    pub id: u64,
+    /// Whether it is reachable; always true for the reporting node.
+    pub alive: bool,
+    /// The address of its client listener.
+    #[serde(default)]
+    pub client: String,
+    /// Whether it is drained or being decommissioned. Only the node itself knows of a drain that
+    /// was requested on its own machine.
+    #[serde(default)]
+    pub draining: bool,
+    /// The recent round-trip time to it, in microseconds; null if not measured.
+    pub round_trip_us: Option<u64>,
+}
+
+/// A Raft group as seen by the reporting node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ShardStatus {
+    /// The group id; 0 is the metadata group.
+    pub group: u32,
+    /// The leader, if known.
+    pub leader: Option<u64>,
+    /// Whether the reporting node reaches a majority of the voters. A leader without one still
+    /// considers itself the leader, but commits nothing.
+    #[serde(default = "assume_quorum")]
+    pub quorum: bool,
+    /// The reporting node's role in the group.
+    pub role: ReplicaRole,
+    /// The current term.
+    pub term: u64,
+    /// The index of the last applied entry.
+    pub applied: u64,
+    /// The index of the last entry in the log.
+    #[serde(default)]
+    pub last: u64,
+}
+
+fn assume_quorum() -> bool {
+    true
+}
+
+impl ShardStatus {
+    /// Returns the leader, if it has a quorum.
+    #[must_use]
+    pub fn effective_leader(&self) -> Option<u64> {
+        self.leader.filter(|_| self.quorum)
+    }
+}
+
+/// A node's role in a Raft group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum ReplicaRole {
+    /// Accepts proposals.
+    Leader,
+    /// Replicates the log and votes.
+    Follower,
+    /// Replicates the log without voting.
+    Learner,
+}
+
+/// Whether a node should receive new clients.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/ready/v1", rename_all = "camelCase")]
+pub struct NodeReadiness {
+    /// Whether the node is ready.
+    pub ready: bool,
+    /// Why it is not, one sentence each.
+    pub reasons: Vec<String>,
+}
+
+/// The response of `GET /readyz` on the client port, which needs no token and so gives no reasons.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/ready/v1")]
+pub struct PublicReadiness {
+    /// Whether the node should receive new clients.
+    pub ready: bool,
+}

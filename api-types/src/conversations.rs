@@ -1,0 +1,87 @@
+//! A user's list of conversations.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::messages::Message;
+use crate::retention::Retention;
+use crate::scalars::{ConversationId, DateTime, Name};
+
+/// Whether a conversation is between two users or in a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ConversationKind {
+    /// Between two users.
+    Direct,
+    /// In a group.
+    Group,
+}
+
+/// A conversation as seen by one of its members.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Conversation {
+    /// The conversation.
+    pub conversation_id: ConversationId,
+    /// Direct or group.
+    pub kind: ConversationKind,
+    /// The other user; direct conversations only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub user_id: Option<Name>,
+    /// Group conversations only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub group_id: Option<Name>,
+    /// The group's display name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 256, nullable = false)]
+    pub name: Option<String>,
+    /// The number of members of the group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub member_count: Option<usize>,
+    /// The sequence of the latest message; 0 if there is none.
+    pub last_sequence: u64,
+    /// The number of the latest change; 0 if there is none.
+    pub last_change: u64,
+    /// When the conversation was last active.
+    pub last_activity: DateTime,
+    /// The latest message that the caller can see.
+    #[schema(required)]
+    pub last_message: Option<Message>,
+    /// The number of messages that the caller has not read.
+    pub unread: u64,
+    /// The caller has received the messages up to this sequence.
+    pub delivered: u64,
+    /// The caller has read the messages up to this sequence.
+    pub read: u64,
+    /// True if end-to-end encrypted; plaintext messages are then rejected.
+    pub encrypted: bool,
+    /// Null if messages are kept forever.
+    #[schema(required)]
+    pub retention: Option<Retention>,
+    /// Messages up to this sequence have expired; 0 if none has.
+    pub expired_up_to: u64,
+}
+
+/// Where a page of conversations starts.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ConversationCursorQuery {
+    /// The `next_after` of the previous page.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    #[param(pattern = "^([0-9]{1,19}-[0-3][0-9a-f]{31})?$")]
+    pub after: Option<String>,
+}
+
+/// A page of conversations, most recently active first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ConversationPage {
+    /// The conversations.
+    #[schema(max_items = 100)]
+    pub conversations: Vec<Conversation>,
+    /// The `after` of the next page; null at the end.
+    #[schema(pattern = "^[0-9]{1,19}-[0-3][0-9a-f]{31}$", required)]
+    pub next_after: Option<String>,
+}

@@ -1,0 +1,73 @@
+//! End-to-end encryption with MLS (RFC 9420).
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::scalars::{Base64, DeviceId};
+
+/// An end-to-end encrypted message or an MLS handshake.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EncryptedContent {
+    /// The epoch in which it was created.
+    pub epoch: u64,
+    /// An MLS PrivateMessage; either this or `handshake` is present.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub message: Option<Base64>,
+    /// A key change that starts the next epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub handshake: Option<Handshake>,
+}
+
+/// A key change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Handshake {
+    /// An MLS PublicMessage; empty in the first handshake of a conversation.
+    pub commit: Base64,
+    /// An MLS Welcome for the devices that are added.
+    pub welcome: Base64,
+    /// The MLS GroupInfo of the new epoch.
+    pub group_info: Base64,
+    /// The latest change reflected in the sender's view of the membership.
+    pub change: u64,
+}
+
+/// A last-resort MLS KeyPackage of at most 2 KiB.
+#[derive(Debug, ToSchema)]
+#[schema(value_type = String, format = Binary, min_length = 1)]
+pub struct KeyPackageBytes(pub Vec<u8>);
+
+/// The key package of one device.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KeyPackage {
+    /// The device.
+    pub device_id: DeviceId,
+    /// An MLS KeyPackage.
+    pub key_package: Base64,
+}
+
+/// A user's key packages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KeyPackageList {
+    /// One for each signed-in device that has uploaded one.
+    #[schema(max_items = 10)]
+    pub key_packages: Vec<KeyPackage>,
+}
+
+/// The encryption state of a conversation as of its latest handshake.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct EncryptionState {
+    /// The current epoch.
+    #[schema(minimum = 1)]
+    pub epoch: u64,
+    /// The sequence of that handshake.
+    #[schema(minimum = 1)]
+    pub sequence: u64,
+    /// The MLS GroupInfo, with which a device can join.
+    pub group_info: Base64,
+}

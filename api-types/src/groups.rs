@@ -1,0 +1,231 @@
+//! Groups, their members and invitations.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::retention::Retention;
+use crate::scalars::{ConversationId, DateTime, InvitationToken, Name};
+
+/// A member's role in a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// May also set roles and the retention.
+    Owner,
+    /// May also add and remove members, and rename the group.
+    Admin,
+    /// May read and send messages.
+    Member,
+}
+
+impl From<chat::Role> for Role {
+    fn from(value: chat::Role) -> Self {
+        match value {
+            chat::Role::Owner => Self::Owner,
+            chat::Role::Admin => Self::Admin,
+            chat::Role::Member => Self::Member,
+        }
+    }
+}
+
+impl From<Role> for chat::Role {
+    fn from(value: Role) -> Self {
+        match value {
+            Role::Owner => Self::Owner,
+            Role::Admin => Self::Admin,
+            Role::Member => Self::Member,
+        }
+    }
+}
+
+/// Which messages new members of a group can read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum HistoryVisibility {
+    /// Those sent after they joined.
+    SinceJoin,
+    /// All of them.
+    All,
+}
+
+impl From<chat::HistoryVisibility> for HistoryVisibility {
+    fn from(value: chat::HistoryVisibility) -> Self {
+        match value {
+            chat::HistoryVisibility::SinceJoin => Self::SinceJoin,
+            chat::HistoryVisibility::All => Self::All,
+        }
+    }
+}
+
+impl From<HistoryVisibility> for chat::HistoryVisibility {
+    fn from(value: HistoryVisibility) -> Self {
+        match value {
+            HistoryVisibility::SinceJoin => Self::SinceJoin,
+            HistoryVisibility::All => Self::All,
+        }
+    }
+}
+
+/// Creates a group, with the caller as its owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CreateGroupRequest {
+    /// Generated if omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_id: Option<Name>,
+    /// The display name. At most 256 bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The other initial members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 1024)]
+    pub members: Option<Vec<Name>>,
+    /// Defaults to `since_join`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "crate::scalars::optional_variant_name")]
+    pub history: Option<HistoryVisibility>,
+}
+
+/// Identifies a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupIds {
+    /// The group.
+    pub group_id: Name,
+    /// The group's conversation.
+    pub conversation_id: ConversationId,
+}
+
+/// A group with its members.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Group {
+    /// The group.
+    pub group_id: Name,
+    /// The group's conversation.
+    pub conversation_id: ConversationId,
+    /// The display name.
+    #[schema(max_length = 256)]
+    pub name: String,
+    /// Which messages new members can read.
+    pub history: HistoryVisibility,
+    /// The current members.
+    #[schema(max_items = 1024)]
+    pub members: Vec<Member>,
+    /// When the group was created.
+    pub created_at: DateTime,
+    /// Null if messages are kept forever.
+    #[schema(required)]
+    pub retention: Option<Retention>,
+}
+
+/// A member of a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Member {
+    /// The user.
+    pub user_id: Name,
+    /// The user's role.
+    pub role: Role,
+}
+
+/// Adds users to a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AddMembersRequest {
+    /// The users to add.
+    #[schema(min_items = 1, max_items = 1024)]
+    pub members: Vec<Name>,
+}
+
+/// Renames a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RenameGroupRequest {
+    /// The new display name. At most 256 bytes.
+    pub name: String,
+}
+
+/// A group after it was renamed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RenamedGroup {
+    /// The group.
+    pub group_id: Name,
+    /// The group's conversation.
+    pub conversation_id: ConversationId,
+    /// The new display name.
+    #[schema(max_length = 256)]
+    pub name: String,
+}
+
+/// Changes a member's role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SetRoleRequest {
+    /// The new role.
+    #[serde(deserialize_with = "crate::scalars::variant_name")]
+    pub role: Role,
+}
+
+/// A user's membership of a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Membership {
+    /// The group.
+    pub group_id: Name,
+    /// The group's conversation.
+    pub conversation_id: ConversationId,
+    /// The member.
+    pub user_id: Name,
+    /// The member's role.
+    pub role: Role,
+}
+
+/// Creates an invitation to a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CreateInvitationRequest {
+    /// Lifetime in seconds; defaults to one week.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 2592000)]
+    pub ttl: Option<u64>,
+}
+
+/// An invitation to a group.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Invitation {
+    /// Any signed-in user who presents this token joins the group.
+    pub token: InvitationToken,
+    /// When the invitation expires.
+    pub expires_at: DateTime,
+}
+
+/// What an invitation leads to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InvitationPreview {
+    /// The group's display name.
+    #[schema(max_length = 256)]
+    pub name: String,
+    /// The user who created the invitation.
+    pub by: Name,
+}
+
+/// Accepts an invitation.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub struct AcceptInvitationRequest {
+    /// The token of the invitation.
+    pub token: InvitationToken,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn enum_fields_accept_only_strings() {
+        assert!(from_value::<SetRoleRequest>(json!({ "role": "owner" })).is_ok());
+        assert!(from_value::<SetRoleRequest>(json!({ "role": { "owner": null } })).is_err());
+        assert!(from_value::<CreateGroupRequest>(json!({ "history": null })).is_ok());
+        assert!(from_value::<CreateGroupRequest>(json!({ "history": { "all": null } })).is_err());
+    }
+}

@@ -1,0 +1,38 @@
+//! Requests, query parameters and responses of the HTTP APIs, shared by the node and its clients.
+//!
+//! The doc comments of these types become the descriptions in the OpenAPI document.
+
+pub mod accounts;
+pub mod assets;
+pub mod changes;
+pub mod cluster;
+pub mod conversations;
+pub mod encryption;
+pub mod groups;
+pub mod messages;
+pub mod problem;
+pub mod push;
+pub mod query;
+pub mod reads;
+pub mod retention;
+pub mod scalars;
+pub mod users;
+pub mod web_transport;
+
+// Schema attributes accept only literals. If one of these fails, update the attributes and doc
+// comments that repeat the limit.
+const _: () = {
+    use chat::limits;
+
+    assert!(limits::ID_BYTES_MAX == 64 && limits::NAME_BYTES_MAX == 256);
+    assert!(limits::MEMBERS_MAX == 1024 && limits::DEVICES_MAX == 10);
+    assert!(limits::TEXT_BYTES_MAX == 65_536 && limits::MESSAGE_ID_BYTES_MAX == 128);
+    assert!(limits::ATTACHMENTS_MAX == 32 && limits::URI_BYTES_MAX == 1024);
+    assert!(limits::MENTIONS_MAX == 64 && limits::CONVERSATIONS_MAX == 10_000);
+    assert!(limits::REACTIONS_MAX == 256 && limits::REACTION_BYTES_MAX == 32);
+    assert!(limits::EDITS_MAX + 1 + limits::REACTIONS_MAX == 321);
+    assert!(limits::RETENTION_SECONDS_MAX == 316_224_000);
+    assert!(limits::HANDSHAKE_BYTES_MAX.div_ceil(3) * 4 == 524_288);
+    assert!(limits::KEY_PACKAGE_BYTES_MAX == 2048);
+    assert!(limits::REGISTRATIONS_MAX == 10 && limits::PUSH_TOKEN_BYTES_MAX == 1024);
+};

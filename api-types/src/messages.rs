@@ -1,0 +1,193 @@
+//! Messages, their history and search. The node writes messages with `proto::spec_json`, which the
+//! real-time protocol uses too.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::changes::Change;
+use crate::encryption::EncryptedContent;
+use crate::scalars::{CanonicalId, ConversationId, DateTime, Name};
+
+/// A message as returned to clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Message {
+    /// The sender.
+    pub sender_id: Name,
+    /// The recipient; direct conversations only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub receiver_id: Option<Name>,
+    /// Group conversations only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub group_id: Option<Name>,
+    /// The id assigned by the sender.
+    #[schema(max_length = 128)]
+    pub message_id: String,
+    /// The sender's timestamp, or the server's if the sender gave none.
+    pub timestamp: String,
+    /// When the server accepted the message.
+    pub server_timestamp: DateTime,
+    /// True if the message has attachments.
+    pub attachment: bool,
+    /// The attachments.
+    #[serde(rename = "attachmentURI")]
+    #[schema(max_items = 32)]
+    pub attachment_uri: Vec<String>,
+    /// The current text.
+    #[schema(max_length = 65536)]
+    pub message_text: String,
+    /// End-to-end encrypted content; `messageText` is then empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub sealed: Option<EncryptedContent>,
+    /// True once the message is durable on a quorum.
+    pub received_server: bool,
+    /// True once every other member has received the message.
+    pub delivered: bool,
+    /// True once every other member has read the message.
+    pub read: bool,
+    /// The conversation.
+    pub conversation_id: ConversationId,
+    /// The position in the conversation.
+    #[schema(minimum = 1)]
+    pub sequence: u64,
+    /// The permanent id.
+    pub canonical_id: CanonicalId,
+    /// The order number assigned by the sender.
+    pub order_number: u64,
+    /// The message that this one replies to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub reply_to: Option<CanonicalId>,
+    /// The first message of the thread.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub thread_id: Option<CanonicalId>,
+    /// The members mentioned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 64, nullable = false)]
+    pub mentions: Option<Vec<Name>>,
+    /// True if the message was edited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub edited: Option<bool>,
+    /// When it was last edited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub edited_at: Option<DateTime>,
+    /// True if the message was deleted and its content erased.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub deleted: Option<bool>,
+    /// The current reactions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 256, nullable = false)]
+    pub reactions: Option<Vec<Reaction>>,
+    /// The changes applied to the message; only when fetching a single message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 321, nullable = false)]
+    pub trail: Option<Vec<Change>>,
+    /// In a group, how many members have received the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub delivered_count: Option<u64>,
+    /// In a group, how many members have read it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub read_count: Option<u64>,
+    /// The members who have received it; only when fetching a single group message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 1024, nullable = false)]
+    pub delivered_to: Option<Vec<Name>>,
+    /// The members who have read it; only when fetching a single group message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 1024, nullable = false)]
+    pub read_by: Option<Vec<Name>>,
+}
+
+/// A user's reaction to a message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Reaction {
+    /// The user who reacted.
+    pub user_id: Name,
+    /// Usually an emoji.
+    #[schema(max_length = 32)]
+    pub reaction: String,
+}
+
+/// A list of messages, in the shape of a real-time frame.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MessageBatch {
+    /// The messages.
+    #[schema(max_items = 100)]
+    pub payload: Vec<Message>,
+}
+
+/// Where a page of history starts. Set at most one parameter, to a `messageId` or a `canonicalId`.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct HistoryCursorQuery {
+    /// Return the messages after this `messageId` or `canonicalId`.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    pub after_id: Option<String>,
+    /// Return the messages just before this one.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    pub before_id: Option<String>,
+    /// Return this message and those on both sides of it.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    pub around_id: Option<String>,
+}
+
+/// A page of a conversation's messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct HistoryPage {
+    /// One batch, or none if the page is empty.
+    #[schema(max_items = 1)]
+    pub messages: Vec<MessageBatch>,
+    /// The `after_id` of the next page; null at the end.
+    #[serde(rename = "next_after_id", skip_serializing_if = "Option::is_none")]
+    pub next_after_id: Option<CanonicalId>,
+    /// The `before_id` of the previous page; null at the start.
+    #[serde(rename = "next_before_id", skip_serializing_if = "Option::is_none")]
+    pub next_before_id: Option<CanonicalId>,
+    /// Messages up to this sequence have expired; absent if none has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, nullable = false)]
+    pub expired_up_to: Option<u64>,
+}
+
+/// What to search for.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct SearchParams {
+    /// Search words, all of which must match; the last may be a prefix. At most 256 bytes.
+    pub q: String,
+    /// The `next_before` of the previous page.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    #[param(pattern = "^([0-9]{1,19}-[0-3][0-9a-f]{31}-[1-9][0-9]{0,18})?$")]
+    pub before: Option<String>,
+}
+
+/// A page of matches, newest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SearchPage {
+    /// One batch, or none if nothing matches.
+    #[schema(max_items = 1)]
+    pub messages: Vec<MessageBatch>,
+    /// The `before` of the next page; null at the end.
+    #[serde(rename = "next_before")]
+    #[schema(pattern = "^[0-9]{1,19}-[0-3][0-9a-f]{31}-[1-9][0-9]{0,18}$", required)]
+    pub next_before: Option<String>,
+    /// The index covers all messages applied on this node up to this time; null until the initial
+    /// indexing is complete.
+    #[schema(required)]
+    pub indexed_through: Option<DateTime>,
+    /// Conversations that were not searched because they are end-to-end encrypted.
+    #[schema(max_items = 10000)]
+    pub left_out: Vec<ConversationId>,
+}

@@ -1,0 +1,88 @@
+//! How long the messages of a conversation are retained.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use chat::limits::RETENTION_SECONDS_MAX;
+use proto::spec_json::DAY_SECONDS;
+use utoipa::openapi::RefOr;
+use utoipa::openapi::schema::{AnyOfBuilder, ObjectBuilder, Schema, SchemaType, Type};
+
+use crate::scalars::ConversationId;
+
+/// Longest retention in days.
+pub const RETENTION_DAYS_MAX: u64 = RETENTION_SECONDS_MAX / DAY_SECONDS;
+
+/// How long messages are retained, in either days or seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Retention {
+    /// Present if the period is a whole number of days.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 3660, nullable = false)]
+    pub days: Option<u64>,
+    /// Present otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 316224000, nullable = false)]
+    pub seconds: Option<u64>,
+}
+
+impl From<chat::Retention> for Retention {
+    fn from(chat::Retention(seconds): chat::Retention) -> Self {
+        match seconds.is_multiple_of(DAY_SECONDS) {
+            true => Self { days: Some(seconds / DAY_SECONDS), seconds: None },
+            false => Self { days: None, seconds: Some(seconds) },
+        }
+    }
+}
+
+/// Sets the retention in either `days` or `seconds`. The other field may be absent or `null`.
+/// `Some(None)` stands for an explicit `null`, which by itself keeps messages forever.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct SetRetentionRequest {
+    /// The period in days.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub days: Option<Option<u64>>,
+    /// The period in seconds.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub seconds: Option<Option<u64>>,
+}
+
+/// Distinguishes a field that is `null` from one that is absent.
+fn present<'de, D: serde::Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D::Error> {
+    Option::deserialize(field).map(Some)
+}
+
+// Not derived, because a derived schema cannot require one of two fields.
+impl utoipa::PartialSchema for SetRetentionRequest {
+    fn schema() -> RefOr<Schema> {
+        let variant = |unit: &str, max: u64, other_unit: &str| {
+            let period = ObjectBuilder::new()
+                .schema_type(SchemaType::from_iter([Type::Integer, Type::Null]))
+                .minimum(Some(1))
+                .maximum(Some(max))
+                .description(Some("Null keeps messages forever."));
+            ObjectBuilder::new()
+                .title(Some(format!("In {unit}")))
+                .property(unit, period)
+                .required(unit)
+                .property(other_unit, ObjectBuilder::new().schema_type(Type::Null))
+        };
+        AnyOfBuilder::new()
+            .item(variant("days", RETENTION_DAYS_MAX, "seconds"))
+            .item(variant("seconds", RETENTION_SECONDS_MAX, "days"))
+            .into()
+    }
+}
+
+impl ToSchema for SetRetentionRequest {}
+
+/// The retention of a conversation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RetentionSetting {
+    /// The conversation.
+    pub conversation_id: ConversationId,
+    /// Null if messages are kept forever.
+    #[schema(required)]
+    pub retention: Option<Retention>,
+}

@@ -1,0 +1,48 @@
+//! Profiles, presence and user settings.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::scalars::{DateTime, Name};
+
+/// A user's public profile.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Profile {
+    /// The user.
+    pub user_id: Name,
+    /// Empty if the user has not set one.
+    #[schema(max_length = 256)]
+    pub display_name: String,
+    /// When the account was created.
+    pub created_at: DateTime,
+}
+
+/// Changes the caller's profile.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SetProfileRequest {
+    /// At most 256 bytes.
+    pub display_name: String,
+}
+
+/// Whether a user is online.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Presence {
+    /// The user.
+    pub user_id: Name,
+    /// True if any of the user's devices is connected.
+    pub online: bool,
+    /// When the user was last connected; null if never.
+    #[schema(required)]
+    pub last_seen: Option<DateTime>,
+}
+
+/// A user's own settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UserSettings {
+    /// If true, other users see messages that you have read only as delivered.
+    pub hide_read: bool,
+}

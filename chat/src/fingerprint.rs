@@ -1,0 +1,34 @@
+//! Message fingerprints: short hashes of message ids, with which a send names its predecessor.
+
+use sha2::{Digest as _, Sha256};
+
+use crate::id::MessageId;
+
+/// The first 6 bytes of the SHA-256 of a message id, big-endian (`docs/reference/protocol.md`,
+/// "Sender order"). 48 bits fit a JavaScript number. Only messages of one device in one
+/// conversation are compared, so another client cannot cause a collision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fingerprint(pub u64);
+
+impl Fingerprint {
+    /// The predecessor of a device's first message in a conversation.
+    pub const NONE: Self = Self(0);
+
+    /// Computes the fingerprint of a message id.
+    pub fn from_id(id: &MessageId) -> Self {
+        let hash = Sha256::digest(id.as_str().as_bytes());
+        Self(hash.iter().take(6).fold(0, |sum, byte| (sum << 8) | u64::from(*byte)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fingerprint_is_sha256_prefix() {
+        // FIPS 180-2, appendix B.1.
+        let id = MessageId::parse("abc").expect("a valid id");
+        assert_eq!(Fingerprint::from_id(&id), Fingerprint(0xba78_16bf_8f01));
+    }
+}

@@ -1,0 +1,81 @@
+//! Payloads of end-to-end encrypted conversations. They are MLS (RFC 9420) messages that the
+//! cluster size-checks and orders but never parses. Keys change in *epochs*, and each epoch is
+//! started by a handshake, which is a message of the conversation.
+
+use crate::number::{ChangeNumber, Epoch};
+use crate::slot::ConversationId;
+
+/// An end-to-end encrypted message or a handshake, with its epoch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EncryptedPayload {
+    /// The epoch in which it was created.
+    pub epoch: Epoch,
+    /// The MLS data.
+    pub content: MlsContent,
+}
+
+/// The MLS data of an [`EncryptedPayload`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MlsContent {
+    /// An application message: an MLS `PrivateMessage`.
+    Message(Vec<u8>),
+    /// A key change from this epoch to the next.
+    Handshake(Handshake),
+}
+
+/// A key change, which starts a new epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Handshake {
+    /// An MLS `PublicMessage` with a commit. Empty if the handshake creates an MLS group: the first
+    /// one of a conversation, or a reset.
+    pub commit: Vec<u8>,
+    /// An MLS `Welcome` for the devices that the handshake adds.
+    pub welcome: Vec<u8>,
+    /// The MLS `GroupInfo` of the new epoch, with the ratchet tree. A device that missed the
+    /// welcome joins with it.
+    pub group_info: Vec<u8>,
+    /// The last change that the author had seen. Members removed by a later change may have the new
+    /// keys.
+    pub change: ChangeNumber,
+}
+
+/// The id of the MLS group that was created in epoch `base` of a conversation: the conversation's
+/// id, followed by `base` as 8 big-endian bytes unless it is 0. Epoch `n` of that group is epoch
+/// `base + n` of the conversation (decision 55).
+pub fn mls_group_id(conversation: ConversationId, base: Epoch) -> Vec<u8> {
+    let mut id = conversation.as_bytes().to_vec();
+    if base > Epoch(0) {
+        id.extend(base.0.to_be_bytes());
+    }
+    id
+}
+
+/// The inverse of [`mls_group_id`]; `None` if `group_id` does not belong to `conversation`.
+pub fn mls_base_epoch(conversation: ConversationId, group_id: &[u8]) -> Option<Epoch> {
+    match group_id.strip_prefix(conversation.as_bytes())? {
+        [] => Some(Epoch(0)),
+        suffix => {
+            Some(Epoch(u64::from_be_bytes(suffix.try_into().ok()?))).filter(|base| base.0 > 0)
+        }
+    }
+}
+
+impl EncryptedPayload {
+    /// Returns the handshake, if the payload is one.
+    pub fn handshake(&self) -> Option<&Handshake> {
+        match &self.content {
+            MlsContent::Handshake(handshake) => Some(handshake),
+            MlsContent::Message(_) => None,
+        }
+    }
+
+    /// Returns the size of the MLS data in bytes.
+    pub fn byte_len(&self) -> usize {
+        match &self.content {
+            MlsContent::Message(message) => message.len(),
+            MlsContent::Handshake(Handshake { commit, welcome, group_info, .. }) => {
+                commit.len() + welcome.len() + group_info.len()
+            }
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! What the administration commands share: creating an admin API client with the operator's token,
+//! and printing its responses. Any node can answer an admin request.
+
+use std::path::{Path, PathBuf};
+
+use api_types::cluster::{ClusterOverview, PlanStep, ShardMove};
+use client::{AdminClient, RestError};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::args::AdminArgs;
+use crate::context;
+use crate::exit::{CommandResult, Exit, Failure, call_failure};
+use crate::operations::REQUEST_TIMEOUT;
+
+impl From<RestError> for Failure {
+    fn from(error: RestError) -> Self {
+        call_failure(&error)
+    }
+}
+
+/// Creates an admin API client that authenticates with the operator's token.
+pub(crate) fn admin_client(admin: &AdminArgs) -> Result<AdminClient, Failure> {
+    let (context, _) = context::resolve(&admin.cluster)?;
+    Ok(AdminClient::new(&context.client_config()?, Some(operator_token(admin)?))?)
+}
+
+/// Creates an admin API client for a request that uses the optional `field`.
+///
+/// A node of an older release ignores unknown fields, so it would, for example, carry out a dry run
+/// for real. The client is therefore pinned to the first node that reports support for the field.
+pub(crate) async fn admin_client_supporting(
+    admin: &AdminArgs,
+    field: Option<&str>,
+) -> Result<AdminClient, Failure> {
+    let cluster = admin_client(admin)?;
+    let Some(field) = field else { return Ok(cluster) };
+    let mut last_error = Failure::unavailable("no node address is configured");
+    for address in cluster.nodes() {
+        let node = cluster.for_node(*address);
+        last_error = match timeout(REQUEST_TIMEOUT, node.overview()).await {
+            Ok(Ok(info)) if supports_field(&info, field) => return Ok(node),
+            Ok(Ok(_)) => {
+                let reason = "runs an older release that would ignore this option";
+                Failure::new(
+                    Exit::Rejected,
+                    format!("the request was not sent: {address} {reason}"),
+                )
+            }
+            Ok(Err(error)) => error.into(),
+            Err(_) => Failure::unavailable(format!("{address} did not respond in time")),
+        };
+    }
+    Err(last_error)
+}
+
+/// Returns whether a node's response to `GET /v1/cluster` lists `field` as supported.
+fn supports_field(cluster: &ClusterOverview, field: &str) -> bool {
+    cluster.supported_fields.iter().any(|name| name == field)
+}
+
+/// Reads the operator's token from `--token-file` or from the context.
+pub(crate) fn operator_token(admin: &AdminArgs) -> Result<String, Failure> {
+    let file = token_file(admin)?;
+    read_token(&file).map_err(|error| {
+        let advice = "become an operator first: synod operator claim";
+        Failure::new(Exit::NotAllowed, format!("{}: {error}; {advice}", file.display()))
+    })
+}
+
+/// Returns whether an operator token file exists.
+pub(crate) fn has_operator_token(admin: &AdminArgs) -> bool {
+    token_file(admin).is_ok_and(|file| file.exists())
+}
+
+/// Returns the file that holds, or will hold, the operator's token.
+pub(crate) fn token_file(admin: &AdminArgs) -> Result<PathBuf, Failure> {
+    match &admin.token_file {
+        Some(file) => Ok(file.clone()),
+        None => context::operator_token_file(&context::selected_name(&admin.cluster)?),
+    }
+}
+
+/// Reads a token file.
+pub(crate) fn read_token(file: &Path) -> std::io::Result<String> {
+    std::fs::read_to_string(file).map(|text| text.trim().to_owned())
+}
+
+/// Prints `response` as JSON with `--json`, and otherwise with `print_text`.
+pub(crate) fn print_response<T: Serialize>(
+    admin: &AdminArgs,
+    response: &T,
+    print_text: impl FnOnce(&T),
+) -> CommandResult {
+    if admin.json {
+        outln!("{}", json!(response));
+    } else {
+        print_text(response);
+    }
+    Ok(Exit::Ok)
+}
+
+/// Prints each field of a response on its own line, except `schema`.
+pub(crate) fn print_fields(response: &impl Serialize) {
+    let response = json!(response);
+    for (name, value) in
+        response.as_object().into_iter().flatten().filter(|(name, _)| *name != "schema")
+    {
+        match value {
+            Value::String(text) => outln!("{name:<20} {text}"),
+            Value::Null => outln!("{name:<20} -"),
+            other => outln!("{name:<20} {other}"),
+        }
+    }
+}
+
+/// Prints one line for each step of a rebalancing plan.
+pub(crate) fn print_steps(steps: &[PlanStep]) {
+    if steps.is_empty() {
+        outln!("  no moves");
+    }
+    for step in steps {
+        match step {
+            PlanStep::Move(ShardMove { group, from, to }) => {
+                outln!("  shard {group}: {} -> {}", join_ids(from), join_ids(to));
+            }
+            PlanStep::Remove { remove: node } => outln!("  remove node {node}"),
+        }
+    }
+}
+
+/// Formats node or group ids as a comma-separated list.
+pub(crate) fn join_ids(ids: &[impl ToString]) -> String {
+    ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_is_unsupported_unless_the_node_lists_it() {
+        let field = "operators.dryRun";
+        let supports = |key: &str, list: &[&str]| {
+            let overview = json!({
+                "cluster": "c", "epoch": 1, "historyEpoch": 0, "answeredBy": 1, "replication": 3,
+                "metadataVoters": [1], "nodes": [], "shards": [], "operators": [],
+                "openJoinTokens": 0, key: list,
+            });
+            supports_field(&serde_json::from_value(overview).expect("an overview"), field)
+        };
+        assert!(supports("supportedFields", &["plan.epoch", field]));
+        assert!(!supports("supportedFields", &["plan.epoch"]));
+        assert!(!supports("operators", &["ada"]));
+    }
+}

@@ -1,0 +1,34 @@
+//! The implementation of each command. Their arguments are declared in `args`.
+
+pub(crate) mod audit;
+pub(crate) mod backup;
+pub(crate) mod bench;
+pub(crate) mod cert;
+pub(crate) mod chat;
+pub(crate) mod completions;
+pub(crate) mod config;
+pub(crate) mod dead_letter;
+pub(crate) mod debug_bundle;
+pub(crate) mod demo;
+pub(crate) mod doctor;
+pub(crate) mod encryption;
+pub(crate) mod history;
+pub(crate) mod init;
+pub(crate) mod inspect;
+pub(crate) mod login;
+pub(crate) mod node;
+pub(crate) mod operator;
+pub(crate) mod rebalance;
+pub(crate) mod recover;
+pub(crate) mod register;
+pub(crate) mod rotate_key;
+pub(crate) mod search;
+pub(crate) mod send;
+pub(crate) mod settings;
+pub(crate) mod shard;
+pub(crate) mod start;
+pub(crate) mod status;
+pub(crate) mod tail;
+pub(crate) mod top;
+pub(crate) mod trace;
+pub(crate) mod upgrade;

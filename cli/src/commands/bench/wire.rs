@@ -1,0 +1,145 @@
+//! Encodes and decodes the client protocol frames that the benchmarks use, with few copies.
+
+use std::{
+    fmt::Write as _,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use prost::Message as _;
+use proto::frames::{
+    ClientFrame, Confirm, Hello, MessageBody, ReadHistory, Send, ServerFrame, client_frame,
+    read_history, send, server_frame,
+};
+use tokio::time::Instant;
+
+/// Hex digits of the timestamp at the start of each message text.
+const TIMESTAMP_DIGITS: usize = 16;
+
+/// The time base of one run. Each message text starts with its scheduled send time relative to it,
+/// so receivers can compute the delivery latency.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RunClock {
+    started: Instant,
+    /// Unix time in milliseconds, the prefix of this run's message IDs.
+    started_ms: u128,
+}
+
+impl RunClock {
+    #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
+    pub(super) fn new() -> RunClock {
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        RunClock { started: Instant::now(), started_ms: since_epoch.as_millis() }
+    }
+
+    /// Returns the message ID for a device's `tag`. IDs ascend like those of the real client, but
+    /// need no system call.
+    fn message_id(self, tag: u64) -> String {
+        format!("{:032x}", (self.started_ms << 80) | u128::from(tag))
+    }
+
+    /// Returns a text of `size` bytes that starts with the scheduled send time `at`.
+    fn stamped_text(self, at: Instant, size: usize) -> String {
+        let nanos = u64::try_from((at - self.started).as_nanos()).unwrap_or(u64::MAX);
+        let mut text = String::with_capacity(size.max(TIMESTAMP_DIGITS));
+        write!(text, "{nanos:0TIMESTAMP_DIGITS$x}").expect("writing to memory cannot fail");
+        let filler = "the quick brown fox jumps over the lazy dog and ";
+        while text.len() < size {
+            let left = size - text.len();
+            text.push_str(&filler[..left.min(filler.len())]);
+        }
+        text
+    }
+
+    /// Returns the scheduled send time in a text, or `None` if it does not start with a timestamp.
+    pub(super) fn parse_timestamp(self, text: &str) -> Option<Instant> {
+        let nanos = u64::from_str_radix(text.get(..TIMESTAMP_DIGITS)?, 16).ok()?;
+        Some(self.started + Duration::from_nanos(nanos))
+    }
+}
+
+fn encode(frame: client_frame::Frame) -> Bytes {
+    ClientFrame { frame: Some(frame) }.encode_to_vec().into()
+}
+
+pub(super) fn hello(token: &str) -> Bytes {
+    let token = token.to_owned();
+    encode(client_frame::Frame::Hello(Hello { token, version: 1, ..Default::default() }))
+}
+
+/// An unacknowledged message, with everything needed to resend it.
+#[derive(Debug, Clone)]
+pub(super) struct PendingSend {
+    pub(super) tag: u64,
+    /// Index into the sending client's conversations.
+    pub(super) target_index: usize,
+    pub(super) to: send::To,
+    /// Order number. 0 lets the node assign one in arrival order.
+    pub(super) order: u64,
+    pub(super) scheduled_at: Instant,
+}
+
+impl PendingSend {
+    pub(super) fn encode(&self, clock: RunClock, size: usize) -> Bytes {
+        encode(client_frame::Frame::Send(Send {
+            tag: self.tag,
+            to: Some(self.to.clone()),
+            order: self.order,
+            predecessor: None,
+            message_id: clock.message_id(self.tag),
+            body: Some(MessageBody {
+                text: clock.stamped_text(self.scheduled_at, size),
+                ..MessageBody::default()
+            }),
+        }))
+    }
+}
+
+pub(super) fn confirm(tag: u64, conversation: Bytes, seq: u64) -> Bytes {
+    encode(client_frame::Frame::Confirm(Confirm { tag, conversation, seq, read: false }))
+}
+
+pub(super) fn read_page(
+    tag: u64,
+    conversation: Bytes,
+    after: u64,
+    limit: u32,
+    consistency: proto::frames::Consistency,
+) -> Bytes {
+    encode(client_frame::Frame::ReadHistory(ReadHistory {
+        tag,
+        of: Some(read_history::Of::Conversation(conversation)),
+        after,
+        limit,
+        consistency: consistency.into(),
+        ..ReadHistory::default()
+    }))
+}
+
+/// Decodes a server frame. Returns `None` for a frame type that this version does not know.
+pub(super) fn decode(frame: Bytes) -> Result<Option<server_frame::Frame>, prost::DecodeError> {
+    Ok(ServerFrame::decode(frame)?.frame)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_has_the_requested_size_and_carries_its_send_time() {
+        let clock = RunClock::new();
+        let at = clock.started + Duration::from_nanos(123_456_789);
+        for size in [16, 17, 300, 5000] {
+            let text = clock.stamped_text(at, size);
+            assert_eq!(text.len(), size);
+            assert_eq!(clock.parse_timestamp(&text), Some(at));
+        }
+        assert_eq!(
+            clock.stamped_text(at, 3).len(),
+            TIMESTAMP_DIGITS,
+            "never shorter than the timestamp"
+        );
+        assert_eq!(clock.parse_timestamp("hello"), None);
+        assert_eq!(clock.parse_timestamp("äääääääääääääääääääääääää"), None);
+    }
+}

@@ -1,0 +1,140 @@
+//! `synod operator claim|invite|ls|rm`: registers and removes the cluster's operators.
+
+use std::path::Path;
+
+use api_types::cluster::{ClaimRequest, OpenedClaim};
+use client::AdminClient;
+use node::{SystemClock, SystemEntropy, identity};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::address::Address;
+use crate::admin::{admin_client, admin_client_supporting, print_response, read_token, token_file};
+use crate::args::{AdminArgs, OperatorCommand};
+use crate::commands::start;
+use crate::context::{self, Context};
+use crate::exit::{CommandResult, Failure};
+use crate::node_clients::{NodeClients, updated_addresses};
+use crate::{operations, random};
+
+/// Length of a generated operator token. Each character carries five random bits.
+const TOKEN_CHARACTERS: usize = 48;
+
+/// Runs `synod operator claim|invite|ls|rm`.
+pub(crate) async fn run(args: OperatorCommand) -> CommandResult {
+    match args {
+        OperatorCommand::Claim { admin, secret, name } => claim(&admin, &secret, &name).await,
+        OperatorCommand::Invite { admin, config: Some(file) } => {
+            invite_with_node_key(&admin, &file).await
+        }
+        OperatorCommand::Invite { admin, config: None } => {
+            let response = admin_client(&admin)?.create_claim().await?;
+            let (context, name) = context::resolve(&admin.cluster)?;
+            print_response(&admin, &response, |response| {
+                outln!("{}", response.secret);
+                let address = context.nodes.first().map_or_else(String::new, Address::to_string);
+                let name = name.as_deref().unwrap_or("CLUSTER");
+                eprintln!("the secret works once, within 24 hours; `synod cert ca` prints ca.pem:");
+                eprintln!(
+                    "   synod operator claim SECRET --name THEIR-NAME --addr {address} --ca ca.pem --ctx {name}"
+                );
+            })
+        }
+        OperatorCommand::Ls(admin) => {
+            let names = admin_client(&admin)?.overview().await?.operators;
+            let output = json!({ "schema": "synod/operators/v1", "operators": names });
+            print_response(&admin, &output, |_| {
+                for name in &names {
+                    outln!("{name}");
+                }
+            })
+        }
+        OperatorCommand::Rm { admin, name, dry_run } => {
+            let cluster =
+                admin_client_supporting(&admin, dry_run.then_some("operators.dryRun")).await?;
+            cluster.remove_operator(&name, dry_run).await?;
+            let schema = "synod/operator-removed/v1";
+            let output = json!({ "schema": schema, "name": name, "dryRun": dry_run });
+            print_response(&admin, &output, |_| match dry_run {
+                true => outln!("{name} can be removed"),
+                false => outln!("{name} is no longer an operator"),
+            })
+        }
+    }
+}
+
+/// The output of `synod operator invite --config`.
+#[derive(Serialize)]
+struct LocalInvitation<'a> {
+    #[serde(flatten)]
+    claim: OpenedClaim,
+    secret: String,
+    ca: &'a Path,
+}
+
+/// Creates a claim secret on the local node configured in `file`. The request is signed with the
+/// node's key, so it needs no operator token.
+async fn invite_with_node_key(admin: &AdminArgs, file: &Path) -> CommandResult {
+    let config = start::load_config(file)?;
+    let signed = identity::sign_claim(&config, &SystemClock, &SystemEntropy);
+    let (secret, signed) = signed.map_err(|error| start::identity_failure(&error))?;
+    let claim = operations::open_claim(&config.listen.operations.into(), &signed).await?;
+    let invitation = LocalInvitation { claim, secret, ca: &config.tls.ca_file };
+    print_response(admin, &invitation, |LocalInvitation { claim, secret, ca }| {
+        outln!("Become an operator with this command. It works once, within 24 hours:");
+        outln!(
+            "   synod operator claim {secret} --name you --addr {} --ca {} --ctx {}",
+            claim.client.as_deref().unwrap_or_default(),
+            ca.display(),
+            claim.cluster
+        );
+    })
+}
+
+/// Exchanges a claim secret for operator rights, with a token that is generated and stored locally.
+async fn claim(admin: &AdminArgs, secret: &str, name: &str) -> CommandResult {
+    let (context, existing_name) = context::resolve(&admin.cluster)?;
+    // With `--addr`, create a context, but only under a name given with `--ctx`, so that no other
+    // context is overwritten by accident.
+    let new_name = admin.cluster.ctx.as_deref().filter(|_| existing_name.is_none());
+    if existing_name.is_none() && new_name.is_none() && admin.token_file.is_none() {
+        let message = "name the new context with --ctx NAME, for example after the cluster";
+        return Err(Failure::usage(message));
+    }
+    // Store the token before sending it, so that a lost response cannot leave an operator without a
+    // token.
+    let file = token_file(admin)?;
+    let token = match read_token(&file) {
+        Ok(token) => token,
+        Err(_) => {
+            let token = random::generate_secret(TOKEN_CHARACTERS);
+            context::write_secret(&file, &token)?;
+            token
+        }
+    };
+    register_operator(&context, secret, name, &token).await?;
+    if let Some(new_name) = new_name {
+        // Save every node that responds, so that later commands can use any of them.
+        let replies = NodeClients::from_args(admin)?.statuses().await?;
+        let nodes = updated_addresses(&context.nodes, replies.iter());
+        context::save(new_name, &Context { nodes, ..context }, None)?;
+    }
+    let output = json!({ "schema": "synod/operator/v1", "name": name, "tokenFile": file });
+    print_response(admin, &output, |_| {
+        outln!("{name} is now an operator; the token is stored in {}", file.display());
+    })
+}
+
+/// Registers `token` as the token of the operator `name`. Idempotent.
+pub(crate) async fn register_operator(
+    context: &Context,
+    secret: &str,
+    name: &str,
+    token: &str,
+) -> Result<(), Failure> {
+    let client = AdminClient::new(&context.client_config()?, None)?;
+    let request =
+        ClaimRequest { secret: secret.to_owned(), name: name.to_owned(), token: token.to_owned() };
+    client.claim(&request).await?;
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! Terminal output: colours, display widths, and sanitising of untrusted text. Colours are off with
+//! `NO_COLOR` and on a dumb terminal.
+
+use std::io::IsTerminal as _;
+
+use unicode_width::UnicodeWidthChar as _;
+
+/// A semantic text style. Only this module maps styles to escape codes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TextStyle {
+    Plain,
+    Strong,
+    Faint,
+    Good,
+    Warning,
+    Bad,
+    Accent,
+}
+
+/// A part of a line with its style.
+pub(crate) type Span = (TextStyle, String);
+
+/// Applies text styles. The field says whether colours are enabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Painter(pub(crate) bool);
+
+impl Painter {
+    /// Enables colours if `terminal` supports them and `NO_COLOR` is unset or empty.
+    pub(crate) fn detect(terminal: &impl std::io::IsTerminal) -> Painter {
+        let allowed = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        Painter(allowed && terminal.is_terminal() && !is_dumb())
+    }
+
+    pub(crate) fn paint(self, style: TextStyle, text: &str) -> String {
+        let code = match style {
+            TextStyle::Plain => "",
+            TextStyle::Strong => "1",
+            TextStyle::Faint => "2",
+            TextStyle::Good => "32",
+            TextStyle::Warning => "33",
+            TextStyle::Bad => "1;31",
+            TextStyle::Accent => "36",
+        };
+        if self.0 && !code.is_empty() {
+            format!("\x1b[{code}m{text}\x1b[0m")
+        } else {
+            text.to_owned()
+        }
+    }
+
+    /// Renders one line. Each span is sanitised and truncated to `width` before it is coloured.
+    pub(crate) fn render_line(self, spans: &[Span], width: usize) -> String {
+        let mut line = String::from(" ");
+        let mut remaining = width.saturating_sub(2);
+        for (style, text) in spans {
+            let text = truncate_to_width(&sanitize(text), remaining);
+            remaining = remaining.saturating_sub(display_width(&text));
+            line.push_str(&self.paint(*style, &text));
+            if remaining == 0 {
+                break;
+            }
+        }
+        line
+    }
+}
+
+/// Returns whether `TERM` names a terminal without cursor movement.
+pub(crate) fn is_dumb() -> bool {
+    std::env::var_os("TERM").is_some_and(|term| term == "dumb")
+}
+
+/// Returns whether stdout is a terminal that can be redrawn.
+pub(crate) fn can_redraw() -> bool {
+    std::io::stdout().is_terminal() && !is_dumb()
+}
+
+/// Returns the terminal's columns and rows, or 80 × 24 if they are unknown.
+pub(crate) fn size() -> (usize, usize) {
+    terminal_size::terminal_size()
+        .map_or((80, 24), |(width, height)| (usize::from(width.0), usize::from(height.0)))
+}
+
+/// Replaces the characters of untrusted text that could control the terminal with spaces.
+pub(crate) fn sanitize(text: &str) -> String {
+    text.chars().map(|c| if is_terminal_control(c) { ' ' } else { c }).collect()
+}
+
+/// Returns whether `c` is a control character or a bidirectional formatting character, which can
+/// reorder the rest of a line.
+pub(crate) fn is_terminal_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Returns the maximum number of columns that `c` occupies. A terminal that draws it narrower only
+/// leaves a gap at the end of the line.
+pub(crate) fn char_width(c: char) -> usize {
+    match c {
+        // Variation selector 16 turns the preceding character into a wider emoji.
+        '\u{fe0f}' => 1,
+        c => c.width().unwrap_or(0),
+    }
+}
+
+/// Returns the maximum number of columns that `text` occupies.
+pub(crate) fn display_width(text: &str) -> usize {
+    text.chars().map(char_width).sum()
+}
+
+/// Truncates `text` to at most `width` columns, marking the cut with an ellipsis.
+pub(crate) fn truncate_to_width(text: &str, width: usize) -> String {
+    if display_width(text) <= width {
+        return text.to_owned();
+    }
+    let mut remaining = width.saturating_sub(1);
+    let fits = |c: &char| {
+        let fits = char_width(*c) <= remaining;
+        remaining = remaining.saturating_sub(char_width(*c));
+        fits
+    };
+    let mut clipped: String = text.chars().take_while(fits).collect();
+    clipped.push('…');
+    clipped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disabled_colours_emit_no_escape_codes() {
+        assert_eq!(Painter(false).paint(TextStyle::Bad, "x"), "x");
+        assert_eq!(Painter(true).paint(TextStyle::Good, "x"), "\x1b[32mx\x1b[0m");
+        assert_eq!(Painter(true).paint(TextStyle::Plain, "x"), "x");
+    }
+
+    #[test]
+    fn untrusted_text_cannot_control_the_terminal() {
+        assert_eq!(sanitize("a\x1b[2Jb\nc"), "a [2Jb c");
+        assert_eq!(
+            sanitize("\u{9b}2J\u{202e}lla"),
+            " 2J lla",
+            "a C1 escape sequence and a bidi override"
+        );
+        assert_eq!(truncate_to_width("abcdef", 4), "abc…");
+        assert_eq!(truncate_to_width("äöü", 3), "äöü");
+    }
+
+    #[test]
+    fn truncation_counts_display_columns() {
+        assert_eq!(
+            (display_width("漢字"), display_width("e\u{301}"), display_width("❤\u{fe0f}")),
+            (4, 1, 2)
+        );
+        assert_eq!(
+            (truncate_to_width("漢字", 4), truncate_to_width("漢字漢", 5)),
+            ("漢字".into(), "漢字…".into())
+        );
+        assert_eq!(truncate_to_width("漢字漢", 4), "漢…", "a wide character is not split");
+        let line = Painter(false)
+            .render_line(&[(TextStyle::Plain, "漢字".into()), (TextStyle::Bad, "abc".into())], 8);
+        assert_eq!(line, " 漢字a…");
+    }
+}

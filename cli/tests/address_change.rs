@@ -1,0 +1,133 @@
+//! Tests nodes that change their addresses through their own configuration files. Peers, the
+//! cluster config, operators and clients must all learn the new addresses from the nodes
+//! themselves.
+
+#![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
+
+use std::net::SocketAddr;
+
+use crate::load::{BackgroundLoad, assert_history};
+use crate::node_clients::{TestCluster, TestNode};
+use crate::synod::{TestHome, eventually, stderr};
+use client::Config;
+use serde_json::Value;
+
+fn client_addresses(cluster: &TestCluster<'_>) -> Vec<SocketAddr> {
+    cluster.nodes.iter().map(|test_node| test_node.client).collect()
+}
+
+/// Stops these nodes gracefully and restarts them together on new ports. The nodes send their
+/// clients the other nodes' current addresses.
+fn relocate(home: &TestHome, cluster: &mut TestCluster<'_>, nodes: &[usize]) {
+    for node in nodes {
+        let test_node = &mut cluster.nodes[node - 1];
+        test_node.terminate();
+        eventually("the node exits", || test_node.has_exited());
+        test_node.change_ports();
+    }
+    start_nodes(home, cluster, nodes);
+}
+
+fn start_nodes(home: &TestHome, cluster: &mut TestCluster<'_>, nodes: &[usize]) {
+    for node in nodes {
+        cluster.nodes[node - 1].start(home, None);
+    }
+    for node in nodes {
+        cluster.nodes[node - 1].wait_until_serving();
+    }
+}
+
+/// Waits until node `queried`, counted from 1, knows the current address of every node and reaches
+/// it.
+fn wait_for_addresses(cluster: &TestCluster<'_>, queried: usize) {
+    eventually("the cluster config has the new addresses", || {
+        let listed = cluster.get_from(queried, &["nodes"]);
+        let nodes = listed["nodes"].as_array().cloned().unwrap_or_default();
+        let is_current = |(node, test_node): (&Value, &TestNode)| {
+            let [client, peer] =
+                [test_node.client, test_node.peer].map(|address| address.to_string());
+            node["client"] == client && node["peer"] == peer && node["alive"] == true
+        };
+        nodes.len() == cluster.nodes.len() && nodes.iter().zip(&cluster.nodes).all(is_current)
+    });
+}
+
+#[test]
+fn clients_follow_a_rolling_address_change() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let load = BackgroundLoad::start(&Config::new(client_addresses(&cluster), ca.clone()));
+    load.wait_for_acks(40);
+    for node in 1..=3 {
+        relocate(&home, &mut cluster, &[node]);
+        wait_for_addresses(&cluster, 1);
+        load.wait_for_acks(40);
+    }
+    let (runtime, sent) = load.stop();
+    assert_history(&runtime, &sent, &client_addresses(&cluster), &ca);
+    let audit = cluster.run_ok(&["audit", "ls", "--addr", "1"]).to_string();
+    assert!((1..=3).all(|node| audit.contains(&format!("node {node}: new addresses"))), "{audit}");
+}
+
+#[test]
+fn clients_of_a_dead_node_fail_over_to_the_new_addresses() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    cluster.wait_for_voters(4);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let load = BackgroundLoad::start(&Config::new(vec![cluster.nodes[0].client], ca.clone()));
+    load.wait_for_acks(40);
+    for node in [2, 3] {
+        relocate(&home, &mut cluster, &[node]);
+        wait_for_addresses(&cluster, 1);
+        load.wait_for_acks(40);
+    }
+    cluster.kill(1);
+    load.wait_for_acks(40);
+    let (runtime, sent) = load.stop();
+    assert_history(&runtime, &sent, &client_addresses(&cluster)[1..], &ca);
+}
+
+#[test]
+fn nodes_that_move_together_find_each_other_through_a_peer() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let load = BackgroundLoad::start(&Config::new(client_addresses(&cluster), ca.clone()));
+    load.wait_for_acks(40);
+    let (runtime, sent) = load.stop();
+
+    // Neither node knows the other's new address, and node 1 knows neither.
+    relocate(&home, &mut cluster, &[2, 3]);
+    wait_for_addresses(&cluster, 1);
+
+    // Now all known addresses are stale, except for the peer that two configuration files name.
+    for node in 1..=3 {
+        cluster.kill(node);
+        cluster.nodes[node - 1].change_ports();
+    }
+    let first = cluster.nodes[0].peer;
+    cluster.nodes[1].add_seed_peer(first);
+    cluster.nodes[2].add_seed_peer(first);
+    start_nodes(&home, &mut cluster, &[1, 2, 3]);
+    wait_for_addresses(&cluster, 3);
+    assert_history(&runtime, &sent, &client_addresses(&cluster), &ca);
+
+    // The operator's context is stale too, until one address is given with `--addr`.
+    eventually("the context is updated", || cluster.try_run(&["status", "--addr", "3"]).is_some());
+    let nodes = home.run(&["node", "ls", "--ctx", "synod"]);
+    assert!(nodes.status.success(), "{}", stderr(&nodes));
+
+    // A context whose own token was not used is not updated: it may belong to another cluster.
+    let contexts = home.dir.path().join("config/synod/contexts");
+    let (other, token) = (contexts.join("other.toml"), contexts.join("synod.operator"));
+    let (ca, token) = (cluster.ca.to_str().expect("plain"), token.to_str().expect("plain"));
+    let text = format!("nodes = [\"127.0.0.1:9\"]\nca = \"{ca}\"\n");
+    std::fs::write(&other, &text).expect("writable");
+    let address = cluster.nodes[2].client.to_string();
+    let connection_args = ["--ctx", "other", "--addr", &address, "--ca", ca, "--token-file", token];
+    let status = [&["status"][..], &connection_args].concat();
+    eventually("the node responds", || home.run(&status).status.success());
+    assert_eq!(std::fs::read_to_string(&other).expect("the file exists"), text);
+}

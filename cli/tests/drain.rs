@@ -1,0 +1,92 @@
+//! Tests that a drained or stopped node moves its clients to other nodes without errors. Three real
+//! nodes run under load, and the receivers get every message once and in order.
+
+#![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
+
+use std::time::{Duration, Instant};
+
+use crate::load::{BackgroundLoad, Receivers, assert_history};
+use crate::node_clients::TestCluster;
+use crate::synod::{TestHome, eventually, fetch_status, http_request, stderr};
+use client::Config;
+use transport::{ClientTls, http};
+
+/// How long a service manager waits before it kills the process.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns a node's number of client connections, or `None` if it does not respond.
+fn connection_count(cluster: &TestCluster<'_>, node: usize) -> Option<u64> {
+    fetch_status(cluster.nodes[node - 1].operations)["connections"].as_u64()
+}
+
+/// Returns the HTTP status of `/readyz` on a node's client port, requested without a token.
+fn readiness(cluster: &TestCluster<'_>, node: usize) -> Option<u16> {
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate");
+    let client = http::Client::new(ClientTls::from_ca_pem(&ca).expect("PEM"));
+    let address = cluster.nodes[node - 1].client;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let request = client.request(http::Method::GET, address, "/readyz", None, None);
+    runtime.expect("a runtime").block_on(request).ok().map(|response| response.status)
+}
+
+#[test]
+fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let all: Vec<_> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    // Every client connects to the first node at first.
+    let config = Config::new(all.clone(), ca.clone());
+    let load = BackgroundLoad::start(&config);
+    let receivers = Receivers::start(&load, &config);
+    eventually("the first node has clients", || connection_count(&cluster, 1) > Some(0));
+
+    cluster.run_ok(&["node", "drain", "1"]);
+    eventually("the clients have left node 1", || connection_count(&cluster, 1) == Some(0));
+    eventually("the clients have moved to other nodes", || {
+        [2, 3].iter().any(|n| connection_count(&cluster, *n) > Some(0))
+    });
+    load.wait_for_acks(100);
+    eventually("a drained node is not ready", || readiness(&cluster, 1) == Some(503));
+    assert!(
+        http_request(cluster.nodes[0].operations, "GET", "/readyz")
+            .contains("this node is draining")
+    );
+    cluster.run_ok(&["node", "undrain", "1"]);
+    eventually("node 1 is ready again", || readiness(&cluster, 1) == Some(200));
+    load.wait_for_acks(20);
+
+    // Drain locally with the node's key, as a pod's preStop hook does. This needs no undrain.
+    let connections_of = |node: &usize| connection_count(&cluster, *node);
+    let busiest = [2, 3].into_iter().max_by_key(connections_of).expect("two nodes");
+    let test_node = &cluster.nodes[busiest - 1];
+    let drained = home.run(&["node", "drain", "--config", test_node.config_path(), "--wait", "2m"]);
+    assert!(drained.status.success(), "{}", stderr(&drained));
+    assert!(
+        stderr(&drained).contains("leads no groups and has no clients"),
+        "{}",
+        stderr(&drained)
+    );
+    assert!(
+        http_request(test_node.operations, "GET", "/readyz")
+            .contains("drained until it starts again")
+    );
+    assert_eq!(cluster.get(&["nodes", &busiest.to_string()])["state"], "ready");
+
+    let mut stop_times = Vec::new();
+    for node in [2, 3] {
+        cluster.nodes[node - 1].terminate();
+        let stopping = Instant::now();
+        eventually("the node stops gracefully", || cluster.nodes[node - 1].has_exited());
+        stop_times.push(stopping.elapsed());
+        load.wait_for_acks(60);
+        cluster.restart(node);
+        load.wait_for_acks(20);
+    }
+    // A brief machine stall delays one of the two stops. Clients that fail to move would delay
+    // both.
+    assert!(stop_times.iter().any(|stop_times| *stop_times < STOP_TIMEOUT), "{stop_times:?}");
+    let (runtime, sent) = load.stop();
+    assert_history(&runtime, &sent, &all, &ca);
+    receivers.assert_delivered(&runtime, &sent);
+}

@@ -1,0 +1,163 @@
+//! Deleted and expired messages on a real node: nothing that is served reveals them, their files
+//! are refused, and their bytes leave the disk. Data of an older format is refused.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use chat::{Body, Chain, Salt, Seq};
+use client::{
+    Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient, login, register,
+};
+use serde_json::Value;
+
+use crate::load::user;
+use crate::node_clients::{TestCluster, TestNode};
+use crate::ports::free;
+use crate::synod::{TEST_TIMEOUT, TestHome, eventually};
+
+const PASSWORD: &str = "correct horse battery";
+/// Together, these messages are several times larger than everything else in the tables.
+const LARGE_MESSAGES: usize = 64;
+const LARGE_BYTES: usize = 30_000;
+
+/// A user with a connection, who also calls the REST API.
+struct TestUser {
+    client: Client,
+    plain: SocketAddr,
+}
+
+impl TestUser {
+    async fn register(config: &Config, plain: SocketAddr, name: &str) -> Self {
+        register(config, &user(name), PASSWORD).await.expect("a new name");
+        let credentials =
+            login(config, &user(name), PASSWORD, "test").await.expect("the user exists");
+        let (client, mut inbox) = Client::connect(config.clone(), credentials).expect("valid");
+        tokio::spawn(async move { while inbox.next().await.is_some() {} });
+        Self { client, plain }
+    }
+
+    /// Status and body of the response.
+    fn call(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+        let (token, length, host) =
+            (self.client.credentials().access_token, body.len(), self.plain);
+        let request = format!(
+            "{method} {path} HTTP/1.0\r\nhost: {host}\r\nauthorization: Bearer {token}\r\n\
+             content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+        );
+        let mut stream = TcpStream::connect(self.plain).expect("the node listens");
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout");
+        stream.write_all(request.as_bytes()).expect("sent");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a response");
+        let (head, body) = response.split_once("\r\n\r\n").expect("HTTP");
+        (head[9..12].parse().expect("a status"), body.to_owned())
+    }
+
+    async fn first_message(&self, peer: &str) -> chat::Message {
+        let (of, consistency) = (Recipient::User(user(peer)), Consistency::Linearizable);
+        let query =
+            HistoryQuery { conversation: of, after: Seq(0), before: None, limit: 1, consistency };
+        let mut page = self.client.history(query).await.expect("a page");
+        proto::frame::message_from_wire(page.messages.remove(0)).expect("a complete message")
+    }
+}
+
+fn files(path: &Path) -> Vec<PathBuf> {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().flat_map(|entry| files(&entry.path())).collect(),
+        Err(_) => vec![path.to_owned()],
+    }
+}
+
+/// Blocks in use, not lengths: the table engine's journal is a sparse file.
+fn allocated_bytes(path: &Path) -> usize {
+    let found = files(path).into_iter().filter_map(|file| file.metadata().ok());
+    usize::try_from(found.map(|file| file.blocks() * 512).sum::<u64>()).expect("a small size")
+}
+
+async fn a_deleted_code_and_its_file_are_out_of_reach(alice: &TestUser, bob: &TestUser) {
+    let (status, uploaded) = alice.call("POST", "/asset", "{}");
+    assert_eq!(status, 201, "{uploaded}");
+    let uploaded: Value = serde_json::from_str(&uploaded).expect("JSON");
+    let uri = uploaded["uri"].as_str().expect("a URI");
+    let attachment_uris = vec![uri.to_owned()];
+    let body = Body { text: "314159".to_owned(), attachment_uris, ..Body::default() };
+    let to = |name| OutgoingMessage::new(Recipient::User(user(name)), body.clone());
+    alice.client.send_message(to("bob")).await.expect("sent");
+    let original = bob.first_message("alice").await;
+    assert_ne!(original.body.salt, Salt::default());
+    assert_eq!(Chain::default().extend(&original), original.chain);
+    assert_eq!(bob.call("GET", uri, "").0, 200);
+
+    let path = format!("/v1/messages/{}", original.canonical_id());
+    for (method, request) in [("PATCH", r#"{"messageText":"edited"}"#), ("DELETE", "")] {
+        let (status, response) = alice.call(method, &path, request);
+        assert!(status < 300, "{response}");
+        let changed = bob.first_message("alice").await;
+        assert_eq!(changed.body.salt, Salt::default(), "{method}");
+        assert_ne!(changed.digest(), original.body.digest(), "{method}");
+        assert_eq!(Chain::default().extend(&changed), original.chain, "{method}");
+    }
+    assert_eq!(bob.call("GET", uri, "").0, 403);
+    for receiver in ["alice", "bob"] {
+        let refused = bob.client.send_message(to(receiver)).await.expect_err("refused");
+        assert!(format!("{refused:?}").contains("asset_not_accessible"), "{refused:?}");
+    }
+}
+
+#[test]
+fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
+    let (home, plain) = (TestHome::new(), free());
+    let node = TestNode::prepare(&home, 1);
+    let file = std::fs::read_to_string(node.config_path()).expect("the configuration file exists");
+    let file = file.replace("[listen]\n", &format!("[listen]\nplain = \"{plain}\"\n"));
+    let file = file.replace("[storage]\n", "[storage]\nerase_within_seconds = 20\n");
+    std::fs::write(node.config_path(), file).expect("writable");
+    let (data, address) = (node.data.clone(), node.client);
+    let mut cluster = TestCluster::bootstrap(&home, node, 1);
+    let config = Config::new(vec![address], std::fs::read(&cluster.ca).expect("the CA"));
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(1).enable_all().build().expect("a runtime");
+    let (alice, conversation) = runtime.block_on(async {
+        let alice = TestUser::register(&config, plain, "alice").await;
+        let bob = TestUser::register(&config, plain, "bob").await;
+        a_deleted_code_and_its_file_are_out_of_reach(&alice, &bob).await;
+        alice.client.send(Recipient::User(user("alice")), "stays").await.expect("sent");
+        for _ in 0..LARGE_MESSAGES {
+            alice
+                .client
+                .send(Recipient::User(user("bob")), "x".repeat(LARGE_BYTES))
+                .await
+                .expect("sent");
+        }
+        let conversation = bob.first_message("alice").await.conversation;
+        bob.client.stop().await;
+        (alice, conversation)
+    });
+    let (tables, half) = (data.join("tables"), LARGE_MESSAGES * LARGE_BYTES / 2);
+    eventually("the messages are in the tables", || allocated_bytes(&tables) > half);
+    let mut segments = files(&data.join("journal"));
+    segments.retain(|file| file.extension().is_some_and(|extension| extension == "segment"));
+    assert!(!segments.is_empty());
+
+    let retention = format!("/v1/conversations/{conversation}/retention");
+    assert_eq!(alice.call("PUT", &retention, r#"{"seconds":1}"#).0, 200);
+    eventually("the tables shrink", || allocated_bytes(&tables) < half);
+    eventually("the journal's files are deleted", || {
+        segments.iter().all(|file| !file.exists() && !file.with_extension("spare").exists())
+    });
+
+    cluster.restart(1);
+    eventually("other messages survive a crash", || {
+        TcpStream::connect(plain).is_ok()
+            && alice.call("GET", "/messages/alice", "").1.contains("stays")
+    });
+
+    cluster.kill(1);
+    std::fs::write(tables.join("tables"), "synod-tables 1 fjall sealed\n").expect("writable");
+    assert_ne!(cluster.start_expecting_exit(1), 0);
+    let log = cluster.nodes[0].log();
+    assert!(log.contains("has format version 1"), "{log}");
+}

@@ -1,0 +1,156 @@
+//! One client cannot take a node down: a real process with 1,024 descriptors and a stderr that is
+//! never read, behind a trusted proxy.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use client::{Client, Config, Recipient, login, register};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::{Value, json};
+
+use crate::load::user;
+use crate::node_clients::{Release, TestCluster, TestNode};
+use crate::ports::free;
+use crate::synod::{TEST_TIMEOUT, TestHome, eventually, http_request};
+
+const PASSWORD: &str = "correct horse battery";
+
+/// A script that runs the binary with low descriptor limits and a pipe without a reader as stderr.
+fn constrained_binary(home: &TestHome) -> PathBuf {
+    let script = home.dir.path().join("constrained");
+    let text = format!(
+        "#!/bin/sh\nulimit -Sn 256 && ulimit -Hn 1024 && mkfifo \"$0.pipe\" &&\n\
+         exec '{}' \"$@\" 2<>\"$0.pipe\"\n",
+        env!("CARGO_BIN_EXE_synod")
+    );
+    std::fs::write(&script, text).expect("writable");
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).expect("ours");
+    script
+}
+
+fn metric(node: &TestNode, series: &str) -> f64 {
+    let page = http_request(node.operations, "GET", "/metrics");
+    let value = page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
+    value.unwrap_or(0.0)
+}
+
+/// Sends the head of a `POST` that announces a body of `length` bytes.
+fn start_post(address: SocketAddr, path: &str, headers: &str, length: usize) -> TcpStream {
+    let mut stream = TcpStream::connect(address).expect("the node listens");
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout");
+    let head = format!(
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n\
+         Content-Length: {length}\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes()).expect("the node reads");
+    stream
+}
+
+fn read_status(stream: &mut TcpStream) -> u16 {
+    let mut line = [0; "HTTP/1.1 200".len()];
+    stream.read_exact(&mut line).expect("the node responds");
+    String::from_utf8_lossy(&line[9..]).parse().expect("a status code")
+}
+
+/// Status and body of a sign-in that a proxy forwards for `client`.
+fn sign_in(address: SocketAddr, client: &str, name: &str, password: &str) -> (u16, Value) {
+    let body = json!({ "userId": name, "password": password }).to_string();
+    let headers = format!("X-Forwarded-For: {client}\r\nContent-Type: application/json");
+    let mut stream = start_post(address, "/v1/sessions", &headers, body.len());
+    stream.write_all(body.as_bytes()).expect("the node reads");
+    let (status, mut rest) = (read_status(&mut stream), String::new());
+    stream.read_to_string(&mut rest).expect("the node responds");
+    let (_, body) = rest.split_once("\r\n\r\n").expect("a head");
+    (status, serde_json::from_str(body).expect("JSON"))
+}
+
+/// While a port has more idle connections than the node has descriptors, an older connection
+/// writes enough to need new journal segments, and a new client signs in.
+fn survives_idle_connections(cluster: &TestCluster<'_>) {
+    let node = &cluster.nodes[0];
+    assert_eq!(metric(node, "process_max_fds") as u64, 1024, "the soft limit is raised");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let config = Config::new(vec![node.client], std::fs::read(&cluster.ca).expect("the CA"));
+    let (alice, bob) = (user("alice"), user("bob"));
+    let (sender, _inbox) = runtime.block_on(async {
+        for name in [&alice, &bob] {
+            register(&config, name, PASSWORD).await.expect("registered");
+        }
+        let credentials = login(&config, &alice, PASSWORD, "test").await.expect("signed in");
+        Client::connect(config.clone(), credentials).expect("a usable configuration")
+    });
+    let send = |text: String| {
+        runtime.block_on(sender.send(Recipient::User(bob.clone()), text)).expect("acknowledged");
+    };
+    send("hello".to_owned());
+    for port in [node.client, node.peer, node.operations] {
+        let connect = |_| TcpStream::connect(port).expect("the node listens");
+        let _idle: Vec<TcpStream> = (0..1500).map(connect).collect();
+        assert!(metric(node, "process_open_fds") < 700.0, "{port} leaves the reserve alone");
+        runtime.block_on(login(&config, &bob, PASSWORD, "test")).expect("a new client gets in");
+        (0..40).for_each(|_| send("x".repeat(60 << 10)));
+    }
+    assert!(metric(node, "synod_connections_refused_total{reason=\"evicted\"}") > 0.0);
+}
+
+/// Each failed handshake on the peer port logs a line, until the pipe and the queue are full.
+fn drops_log_lines(node: &TestNode) {
+    eventually("log lines are dropped", || {
+        for _ in 0..500 {
+            let mut stream = TcpStream::connect(node.peer).expect("the node listens");
+            stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout");
+            let _ = stream.write_all(b"this is not TLS");
+            let _ = stream.read(&mut [0]);
+        }
+        metric(node, "synod_log_lines_dropped_total") > 0.0
+    });
+}
+
+fn shares_uploads(plain: SocketAddr) {
+    let [alice, bob] = ["alice", "bob"].map(|name| {
+        let (_, session) = sign_in(plain, "192.0.2.1", name, PASSWORD);
+        let token = session["accessToken"].as_str().expect("a token");
+        format!("Authorization: Bearer {token}\r\nExpect: 100-continue")
+    });
+    let mut stalled: Vec<_> = (0..64).map(|_| start_post(plain, "/asset", &alice, 1)).collect();
+    let statuses: Vec<u16> = stalled.iter_mut().map(read_status).collect();
+    assert!(statuses.contains(&100) && statuses.contains(&429), "{statuses:?}");
+    assert_eq!(read_status(&mut start_post(plain, "/asset", &bob, 1)), 100);
+}
+
+fn limits_the_forwarded_address(plain: SocketAddr) {
+    let mut attempts = 0;
+    eventually("the attacker has to wait", || {
+        (0..10).any(|_| {
+            attempts += 1;
+            let chain = format!("198.51.100.{}, 203.0.113.66, 127.0.0.9", attempts % 256);
+            sign_in(plain, &chain, "bob", "wrong password").0 == 429
+        })
+    });
+    assert_eq!(sign_in(plain, "192.0.2.1", "bob", PASSWORD).0, 201);
+}
+
+#[test]
+fn constrained_node_serves_others_while_one_client_attacks() {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("always allowed");
+    let (home, plain) = (TestHome::new(), free());
+    let mut node = TestNode::prepare(&home, 1);
+    let listen = format!("[listen]\nplain = \"{plain}\"\ntrusted_proxies = [\"127.0.0.0/8\"]\n");
+    let text = std::fs::read_to_string(node.config_path()).expect("the configuration file exists");
+    std::fs::write(node.config_path(), text.replace("[listen]\n", &listen)).expect("writable");
+    node.release = Release::Other(constrained_binary(&home));
+    let mut cluster = TestCluster::bootstrap(&home, node, 1);
+
+    drops_log_lines(&cluster.nodes[0]);
+    survives_idle_connections(&cluster);
+    shares_uploads(plain);
+    limits_the_forwarded_address(plain);
+
+    let node = &mut cluster.nodes[0];
+    node.terminate();
+    eventually("the full pipe does not keep it from exiting", || node.has_exited());
+    assert_eq!(node.exit_code(), Some(0));
+}

@@ -1,0 +1,240 @@
+//! Tests automatic repair. A node that finds its tables or journal damaged at startup quarantines
+//! them, recovers under its old id or a new one, and reports it. It deletes nothing, and a second
+//! occurrence needs an operator.
+
+#![allow(clippy::disallowed_methods, reason = "it watches and damages real processes in real time")]
+
+use std::path::{Path, PathBuf};
+
+use crate::load::{BackgroundLoad, assert_history};
+use crate::node_clients::{TestCluster, TestNode};
+use crate::synod::{TestHome, eventually, stdout};
+use client::Config;
+
+/// Overwrites every file of at least `bytes_min` bytes below `dir`.
+fn corrupt_files(dir: &Path, bytes_min: usize) {
+    for entry in std::fs::read_dir(dir).expect("readable") {
+        let path = entry.expect("readable").path();
+        if path.is_dir() {
+            corrupt_files(&path, bytes_min);
+            continue;
+        }
+        let bytes = std::fs::metadata(&path).expect("readable").len();
+        let bytes = usize::try_from(bytes).expect("the size fits in a usize");
+        if bytes >= bytes_min {
+            std::fs::write(&path, vec![u8::MAX; bytes]).expect("writable");
+        }
+    }
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("writable");
+    for entry in std::fs::read_dir(from).expect("readable") {
+        let path = entry.expect("readable").path();
+        let to = to.join(path.file_name().expect("an entry has a name"));
+        match path.is_dir() {
+            true => copy_dir(&path, &to),
+            false => drop(std::fs::copy(&path, &to).expect("writable")),
+        }
+    }
+}
+
+/// Returns the quarantined copies of the subdirectory `name` in a data directory.
+fn quarantined(data: &Path, name: &str) -> Vec<PathBuf> {
+    let prefix = format!("{name}.damaged-");
+    let entries = std::fs::read_dir(data).expect("readable");
+    let paths = entries.map(|entry| entry.expect("readable").path());
+    paths.filter(|path| path.to_string_lossy().contains(&prefix)).collect()
+}
+
+/// Waits until node 2 is removed and node 4 has replaced it as a voter.
+fn wait_for_replacement(cluster: &TestCluster<'_>) {
+    eventually("node 2 is removed and node 4 has replaced it", || {
+        let listed = cluster.get(&["nodes"]);
+        let nodes = listed["nodes"].as_array().expect("nodes");
+        let votes = |node: &serde_json::Value| node["votes"].as_array().map(Vec::len);
+        nodes.len() == 3
+            && nodes.iter().all(|node| node["node"] != 2)
+            && nodes.iter().any(|node| node["node"] == 4 && votes(node) == Some(4))
+    });
+}
+
+#[test]
+fn damaged_tables_are_quarantined_rebuilt_and_reported() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
+    load.wait_for_acks(60);
+    cluster.kill(2);
+    let data = cluster.nodes[1].data.clone();
+    // The short file that names the engine and its format stays intact, so the engine itself has to
+    // detect the damage.
+    let tables = data.join("tables");
+    corrupt_files(&tables, 64);
+    load.wait_for_acks(20);
+    cluster.restart(2);
+    load.wait_for_acks(60);
+    let (runtime, sent) = load.stop();
+    assert_history(&runtime, &sent, &all, &ca);
+
+    let copies = quarantined(&data, "tables");
+    assert_eq!(copies.len(), 1, "{copies:?}");
+    let file_count = std::fs::read_dir(&copies[0]).expect("a directory").count();
+    assert!(file_count > 0, "nothing was deleted");
+    let operations = cluster.nodes[1].operations.to_string();
+    let health = || stdout(&home.run(&["health", "--operations", &operations, "--json"]));
+    eventually("health reports the quarantined tables", || health().contains("tables.damaged-"));
+
+    // Damage them again while the first quarantine still exists: an operator must check this disk.
+    cluster.kill(2);
+    corrupt_files(&tables, 0);
+    assert_ne!(cluster.start_expecting_exit(2), 0);
+    assert!(cluster.nodes[1].log().contains("is damaged"), "{}", cluster.nodes[1].log());
+    assert_eq!(quarantined(&data, "tables").len(), 1);
+    std::fs::remove_dir_all(&copies[0]).expect("the quarantine can be removed");
+    cluster.restart(2);
+    assert_history(&runtime, &sent, &all, &ca);
+    std::fs::remove_dir_all(&quarantined(&data, "tables")[0])
+        .expect("the quarantine can be removed");
+    eventually("health no longer reports a quarantine", || !health().contains("tables.damaged-"));
+}
+
+#[test]
+fn node_with_unreadable_rows_stops_for_repair_and_no_send_fails() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    cluster.wait_for_voters(4);
+    let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
+    load.wait_for_acks(20);
+    // This marker is written when any reader finds damage, including the daily scrub.
+    // `node/src/runtime/disk.rs` tests that.
+    let data = cluster.nodes[0].data.clone();
+    std::fs::write(data.join("tables/suspect"), "").expect("writable");
+    eventually("the node exits by itself", || cluster.nodes[0].has_exited());
+    assert_eq!(
+        cluster.nodes[0].exit_code(),
+        Some(1),
+        "exit code 1 makes a service manager restart it"
+    );
+    assert!(cluster.nodes[0].log().contains("Restart it"), "{}", cluster.nodes[0].log());
+    corrupt_files(&data.join("tables"), 64);
+    cluster.restart(1);
+    load.wait_for_acks(20);
+    let (runtime, sent) = load.stop();
+    assert_history(&runtime, &sent, &all, &ca);
+    assert_eq!(quarantined(&data, "tables").len(), 1);
+}
+
+#[test]
+fn node_with_a_damaged_journal_rejoins_under_a_new_id_without_loss() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
+    load.wait_for_acks(60);
+    cluster.kill(2);
+    let data = cluster.nodes[1].data.clone();
+    corrupt_files(&data.join("journal"), 64);
+    load.wait_for_acks(20);
+    cluster.restart(2);
+    wait_for_replacement(&cluster);
+    load.wait_for_acks(60);
+    let (runtime, sent) = load.stop();
+    assert_history(&runtime, &sent, &all, &ca);
+
+    let counts = ["journal", "tables", "identity"].map(|name| quarantined(&data, name).len());
+    assert_eq!(counts, [1, 1, 1], "nothing was deleted");
+    let operations = cluster.nodes[1].operations.to_string();
+    let health = || stdout(&home.run(&["health", "--operations", &operations, "--json"]));
+    eventually("health reports the quarantined journal", || health().contains("journal.damaged-"));
+
+    // Damage it again while the first quarantine still exists: an operator must check this disk.
+    cluster.kill(2);
+    corrupt_files(&data.join("journal"), 64);
+    assert_ne!(cluster.start_expecting_exit(2), 0);
+    let log = cluster.nodes[1].log();
+    assert!(log.contains("is damaged") && log.contains("has already rejoined once"), "{log}");
+    eventually("node 4 is down and has not been replaced", || {
+        cluster.run_ok(&["node", "show", "4"])["state"] == "unreachable"
+    });
+}
+
+#[test]
+fn node_without_its_journal_never_reuses_its_id() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let data = cluster.nodes[1].data.clone();
+    let remove = |dir: &str| std::fs::remove_dir_all(data.join(dir)).expect("the directory exists");
+    cluster.wait_for_voters(4);
+    cluster.kill(2);
+    remove("journal");
+    cluster.restart(2);
+    wait_for_replacement(&cluster);
+
+    // Without its tables as well, the node does not know which peers could readmit it, so it
+    // refuses to start.
+    cluster.kill(2);
+    std::fs::remove_dir_all(&quarantined(&data, "journal")[0])
+        .expect("the quarantine can be removed");
+    remove("journal");
+    remove("tables");
+    for _ in 0..2 {
+        assert_ne!(cluster.start_expecting_exit(2), 0);
+        let log = cluster.nodes[1].log();
+        assert!(log.contains("has lost its Raft log and votes"), "{log}");
+    }
+}
+
+#[test]
+fn copied_or_rolled_back_disk_cannot_act_as_the_original_node() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
+    load.wait_for_acks(60);
+    cluster.kill(2);
+    let data = cluster.nodes[1].data.clone();
+    let [snapshot, copied] = ["kept", "copied"].map(|name| data.with_file_name(name));
+    copy_dir(&data, &snapshot);
+    copy_dir(&data, &copied);
+    cluster.restart(2);
+    load.wait_for_acks(60);
+
+    // Start another machine from the copy while the original node is running.
+    let mut other = TestNode::prepare(&home, 4);
+    std::fs::rename(&copied, &other.data).expect("the target does not exist");
+    other.start(&home, None);
+    eventually("the copy exits by itself", || other.has_exited());
+    assert_ne!(other.exit_code(), Some(0));
+    assert!(other.log().contains("another process is running as this node"), "{}", other.log());
+
+    // By now the peers know the original node's progress. Roll its disk back to the earlier state.
+    cluster.kill(2);
+    std::fs::remove_dir_all(&data).expect("the data directory can be removed");
+    std::fs::rename(&snapshot, &data).expect("the target does not exist");
+    assert_ne!(cluster.start_expecting_exit(2), 0);
+    let log = cluster.nodes[1].log();
+    assert!(log.contains("behind the position it reported earlier"), "{log}");
+    cluster.restart(2);
+    wait_for_replacement(&cluster);
+    load.wait_for_acks(60);
+    let (runtime, sent) = load.stop();
+    assert_history(&runtime, &sent, &all, &ca);
+}
+
+#[test]
+fn node_stops_when_its_journal_directory_is_removed() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 1);
+    let node = &mut cluster.nodes[0];
+    std::fs::remove_dir_all(node.data.join("journal")).expect("the directory exists");
+    eventually("the node exits by itself", || node.has_exited());
+    assert_ne!(node.exit_code(), Some(0));
+    assert!(node.log().contains("journal"), "the log gives the reason: {}", node.log());
+}

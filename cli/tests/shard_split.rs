@@ -1,0 +1,137 @@
+//! Tests splitting shards under load, with real processes, one of which is killed during a split.
+//! No send fails, and every acknowledged message is on every node, once and in order.
+
+#![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
+
+use crate::load::{BackgroundLoad, PAIRS, assert_history, slot_of};
+use crate::node_clients::TestCluster;
+use crate::synod::{TestHome, eventually, stderr};
+use client::Config;
+use serde_json::Value;
+
+/// Returns each shard's id, first slot and exclusive end slot.
+fn slot_ranges(cluster: &TestCluster<'_>) -> Vec<(u64, u64, u64)> {
+    let owned = |shard: &Value| {
+        // Group 0 has no slots.
+        let [start, end] = [0, 1].map(|bound| shard["slots"][bound].as_u64());
+        Some((shard["group"].as_u64()?, start?, end?))
+    };
+    cluster.shards().iter().filter_map(owned).collect()
+}
+
+/// Returns the highest group id that the first node hosts.
+fn highest_hosted_group(cluster: &TestCluster<'_>) -> u64 {
+    let address = cluster.nodes[0].operations.to_string();
+    let listed = cluster.run_until_json(&["shard", "ls", "--operations", &address]);
+    let groups = listed["shards"].as_array().expect("shards").iter();
+    groups.map(|shard| shard["group"].as_u64().expect("a number")).max().expect("some")
+}
+
+/// Returns the shard that owns `slot`, as in [`slot_ranges`].
+fn owning_shard(cluster: &TestCluster<'_>, slot: u16) -> (u64, u64, u64) {
+    let slot = u64::from(slot);
+    let shards = slot_ranges(cluster);
+    *shards
+        .iter()
+        .find(|(_, start, end)| (*start..*end).contains(&slot))
+        .expect("a shard owns the slot")
+}
+
+/// Splits the slot of a pair's conversation off its shard, with all slots above or below it.
+/// Returns the old and the new shard.
+fn split(cluster: &TestCluster<'_>, pair: usize, above: bool) -> (u64, u64) {
+    let slot = slot_of(pair);
+    let (shard, start, end) = owning_shard(cluster, slot);
+    let slots = if above { format!("{slot}-{}", end - 1) } else { format!("{start}-{slot}") };
+    let response = cluster.run_ok(&["shard", "split", &shard.to_string(), "--slots", &slots]);
+    (shard, response["to"].as_u64().expect("a number"))
+}
+
+fn wait_for_leader(cluster: &TestCluster<'_>, shard: u64, queried: usize) {
+    eventually("the new shard exists and has a leader", || {
+        cluster.get_from(queried, &["shards", &shard.to_string()])["leader"].is_number()
+    });
+}
+
+#[test]
+fn shards_split_under_load_and_a_crash_without_failed_sends() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::start(&home, 3);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let addresses: Vec<_> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    let load = BackgroundLoad::start(&Config::new(addresses.clone(), ca.clone()));
+    load.wait_for_acks(40);
+
+    // A dry run shows the result and changes nothing.
+    let before = slot_ranges(&cluster);
+    let dry_run = cluster.run_ok(&["shard", "split", "1", "--dry-run"]);
+    assert_eq!(dry_run["to"], Value::from(5));
+    assert_eq!(dry_run["after"][1]["slots"], serde_json::json!([2048, 4096]));
+    assert_eq!(slot_ranges(&cluster), before);
+    let refused = ["shard", "split", "1", "--slots", "100-200", "--ctx", "synod"];
+    let refused = home.run(&refused);
+    assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
+
+    // Move a pair's conversation to a new shard, and from there to another one.
+    let (old, first) = split(&cluster, 0, true);
+    load.wait_for_acks(20);
+    wait_for_leader(&cluster, first, 1);
+    let (shard, start, end) = owning_shard(&cluster, slot_of(0));
+    assert_eq!(shard, first);
+    // A response can be lost, so repeating a split of the same slots reports the earlier result and
+    // changes nothing.
+    let slots = format!("{start}-{}", end - 1);
+    let again = cluster.run_ok(&["shard", "split", &old.to_string(), "--slots", &slots]);
+    assert_eq!((&again["to"], &again["changed"]), (&first.into(), &false.into()), "{again}");
+    load.wait_for_acks(40);
+    let (again, second) = split(&cluster, 0, false);
+    assert_eq!(again, first, "the second split divides the shard that the first created");
+    load.wait_for_acks(20);
+    wait_for_leader(&cluster, second, 1);
+    assert_eq!(owning_shard(&cluster, slot_of(0)).0, second);
+    assert_eq!(cluster.run_ok(&["shard", "show", &first.to_string()])["parent"], Value::from(old));
+    load.wait_for_acks(40);
+
+    // Without `--slots`, the upper half is split off.
+    let (shard, start, end) = owning_shard(&cluster, 4096);
+    let halved = cluster.run_ok(&["shard", "split", &shard.to_string()]);
+    let upper = serde_json::json!([start + (end - start) / 2, end]);
+    assert_eq!((&halved["after"][1]["slots"], &halved["changed"]), (&upper, &true.into()));
+    wait_for_leader(&cluster, halved["to"].as_u64().expect("a number"), 1);
+
+    // Kill a shard's leader right after requesting a split.
+    let (shard, _, _) = owning_shard(&cluster, slot_of(PAIRS - 1));
+    let leader = cluster.run_ok(&["shard", "show", &shard.to_string()])["leader"].clone();
+    let leader =
+        usize::try_from(leader.as_u64().expect("the shard has a leader")).expect("a small number");
+    let (_, third) = split(&cluster, PAIRS - 1, true);
+    cluster.kill(leader);
+    load.wait_for_acks(40);
+    wait_for_leader(&cluster, third, leader % 3 + 1);
+    load.wait_for_acks(40);
+    cluster.restart(leader);
+    load.wait_for_acks(40);
+
+    let audit = cluster.run_ok(&["audit", "ls"]).to_string();
+    assert!(audit.contains("into shard 5") && audit.contains("split from shard"), "{audit}");
+    // The restarted node lists a shard once it hosts it again.
+    eventually("all eight shards are hosted", || highest_hosted_group(&cluster) == 8);
+    for group in 1..=8 {
+        eventually("every node knows the shard's leader", || {
+            (1..=3).all(|node| {
+                cluster.get_from(node, &["shards", &group.to_string()])["leader"].is_number()
+            })
+        });
+    }
+    let (runtime, sent) = load.stop();
+    let acknowledged: usize = sent.iter().map(|sent| sent.receipts.len()).sum();
+    assert!(acknowledged > 250, "{acknowledged} were sent");
+    assert_history(&runtime, &sent, &addresses, &ca);
+
+    // The splits survive a restart of every node.
+    for node in 1..=3 {
+        cluster.restart(node);
+    }
+    assert_eq!(slot_ranges(&cluster).len(), 8);
+    assert_eq!(owning_shard(&cluster, slot_of(0)).0, second);
+}

@@ -1,0 +1,119 @@
+//! Client for the admin API under `/v1/cluster`.
+//!
+//! Any node answers cluster-wide requests, so the nodes are tried in turn. For node-local
+//! endpoints, select the node with [`AdminClient::for_node`].
+
+mod endpoints;
+
+use std::net::SocketAddr;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use transport::http::Method;
+
+use crate::rest::{RestClient, encode_segment};
+use crate::{Config, RestError};
+
+/// A client for the admin API, authenticated by an operator token. Paths are given as unencoded
+/// segments under `/v1/cluster`.
+#[derive(Debug, Clone)]
+pub struct AdminClient {
+    rest: RestClient,
+    token: Option<String>,
+}
+
+impl AdminClient {
+    /// Creates a client that sends `token` as its bearer token. Without one, only unauthenticated
+    /// requests succeed, such as claiming a new cluster.
+    ///
+    /// # Errors
+    /// [`RestError::InvalidConfig`] if no node is configured or the CA certificates are invalid.
+    pub fn new(config: &Config, token: Option<String>) -> Result<AdminClient, RestError> {
+        Ok(AdminClient { rest: RestClient::new(config)?, token })
+    }
+
+    /// Returns the configured node addresses.
+    pub fn nodes(&self) -> &[SocketAddr] {
+        self.rest.nodes()
+    }
+
+    /// Returns a client with the same token that contacts only `node`. Both share a connection
+    /// pool, which keeps idle connections for a few seconds.
+    #[must_use]
+    pub fn for_node(&self, node: SocketAddr) -> AdminClient {
+        AdminClient { rest: self.rest.for_node(node), token: self.token.clone() }
+    }
+
+    /// Sends a GET request and returns the JSON response.
+    ///
+    /// # Errors
+    /// [`RestError`] if the request is refused, no node responds in time, or the response is not
+    /// a `T`.
+    pub async fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T, RestError> {
+        self.request(Method::GET, path, None).await
+    }
+
+    /// Sends a GET request and returns the response as text, for example a node's metrics.
+    ///
+    /// # Errors
+    /// [`RestError`] if the request is refused, no node responds in time, or the response is not
+    /// UTF-8.
+    pub async fn fetch_text(&self, path: &[&str]) -> Result<String, RestError> {
+        self.rest.fetch_text(&admin_path(path), self.token.as_deref()).await
+    }
+
+    /// Sends a POST request and returns the JSON response. The request is retried: repeating an
+    /// admin change either has no effect or is refused.
+    ///
+    /// # Errors
+    /// [`RestError`] if the request fails. A refusal that follows a lost response is reported as
+    /// [`RestError::Unknown`], because the earlier attempt may have succeeded and caused it.
+    pub async fn post<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        body: &impl Serialize,
+    ) -> Result<T, RestError> {
+        self.request(Method::POST, path, Some(serde_json::json!(body))).await
+    }
+
+    /// Sends a PATCH request and returns the JSON response.
+    ///
+    /// # Errors
+    /// As for [`AdminClient::post`].
+    pub async fn patch<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        body: &impl Serialize,
+    ) -> Result<T, RestError> {
+        self.request(Method::PATCH, path, Some(serde_json::json!(body))).await
+    }
+
+    async fn delete(&self, path: &[&str], dry_run: bool) -> Result<(), RestError> {
+        let query = if dry_run { "?dryRun=true" } else { "" };
+        let path = admin_path(path) + query;
+        self.rest.request_json(Method::DELETE, &path, self.token.as_deref(), None).await.map(drop)
+    }
+
+    async fn request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &[&str],
+        body: Option<Value>,
+    ) -> Result<T, RestError> {
+        let path = admin_path(path);
+        let response = self.rest.request_json(method, &path, self.token.as_deref(), body).await?;
+        serde_json::from_value(response)
+            .map_err(|error| RestError::InvalidResponse(error.to_string()))
+    }
+}
+
+/// Percent-encodes the segments and appends them to `/v1/cluster`.
+fn admin_path(path: &[&str]) -> String {
+    let mut full_path = "/v1/cluster".to_owned();
+    for part in path {
+        full_path.push('/');
+        full_path.push_str(&encode_segment(part));
+    }
+    full_path
+}

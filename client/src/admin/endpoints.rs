@@ -1,0 +1,215 @@
+//! One typed method for each endpoint of the admin API.
+
+use api_types::cluster::{
+    AppliedPlan, ApplyPlanRequest, AuditLog, BackupStarted, CaRotationResponse, CertificateList,
+    ChangeSettingsRequest, ChangeShardRequest, ChangedSettings, ClaimRequest, ClaimResponse,
+    ClaimSecret, ClusterNodeList, ClusterNodeResponse, ClusterOverview, ClusterSettings,
+    CreateJoinTokenRequest, DeadLetterList, DryRunRequest, JoinTokenResponse, NodeBackups,
+    NodeReadiness, NodeStateChange, NodeStatus, NodeTrace, RaiseLevelRequest, RaisedLevel,
+    RebalancePlan, RenewCertificatesRequest, RequestedRenewals, ReserveRelease, RotateCaRequest,
+    RotateTokenKeyRequest, SetNodeStateRequest, ShardExplanation, ShardList, ShardResponse,
+    ShardSplit, SplitShardRequest, TokenKeyList, UpgradeStatus,
+};
+use serde_json::Map;
+
+use super::AdminClient;
+use crate::RestError;
+
+/// The endpoints. Reads fail like [`AdminClient::get`], and changes like [`AdminClient::post`].
+impl AdminClient {
+    /// Returns the nodes, shards and operators of the cluster.
+    pub async fn overview(&self) -> Result<ClusterOverview, RestError> {
+        self.get(&[]).await
+    }
+
+    /// Returns the responding node's view of the cluster.
+    pub async fn status(&self) -> Result<NodeStatus, RestError> {
+        self.get(&["status"]).await
+    }
+
+    /// Returns whether the responding node is ready for clients.
+    pub async fn readiness(&self) -> Result<NodeReadiness, RestError> {
+        self.get(&["ready"]).await
+    }
+
+    /// Registers an operator with a claim secret. Needs no access token.
+    pub async fn claim(&self, request: &ClaimRequest) -> Result<ClaimResponse, RestError> {
+        self.post(&["claim"], request).await
+    }
+
+    /// Creates a secret with which another operator can register.
+    pub async fn create_claim(&self) -> Result<ClaimSecret, RestError> {
+        self.post(&["claims"], &Map::new()).await
+    }
+
+    /// Creates a token with which nodes can join.
+    pub async fn create_join_token(
+        &self,
+        request: &CreateJoinTokenRequest,
+    ) -> Result<JoinTokenResponse, RestError> {
+        self.post(&["join-tokens"], request).await
+    }
+
+    /// Lists all nodes.
+    pub async fn list_nodes(&self) -> Result<ClusterNodeList, RestError> {
+        self.get(&["nodes"]).await
+    }
+
+    /// Returns one node.
+    pub async fn node(&self, node: u64) -> Result<ClusterNodeResponse, RestError> {
+        self.get(&["nodes", &node.to_string()]).await
+    }
+
+    /// Drains or decommissions a node, or undoes either.
+    pub async fn set_node_state(
+        &self,
+        node: u64,
+        request: &SetNodeStateRequest,
+    ) -> Result<NodeStateChange, RestError> {
+        self.post(&["nodes", &node.to_string(), "state"], request).await
+    }
+
+    /// Lets a node that is low on disk space use half of its reserve.
+    pub async fn release_reserve(
+        &self,
+        node: u64,
+        request: &DryRunRequest,
+    ) -> Result<ReserveRelease, RestError> {
+        self.post(&["nodes", &node.to_string(), "reserve"], request).await
+    }
+
+    /// Lists all Raft groups.
+    pub async fn list_shards(&self) -> Result<ShardList, RestError> {
+        self.get(&["shards"]).await
+    }
+
+    /// Returns one Raft group.
+    pub async fn shard(&self, group: u32) -> Result<ShardResponse, RestError> {
+        self.get(&["shards", &group.to_string()]).await
+    }
+
+    /// Sets the preferred leader of a shard, or freezes it.
+    pub async fn change_shard(
+        &self,
+        group: u32,
+        request: &ChangeShardRequest,
+    ) -> Result<ShardResponse, RestError> {
+        self.patch(&["shards", &group.to_string()], request).await
+    }
+
+    /// Diagnoses a Raft group.
+    pub async fn explain_shard(&self, group: u32) -> Result<ShardExplanation, RestError> {
+        self.get(&["shards", &group.to_string(), "explanation"]).await
+    }
+
+    /// Moves slots to a new shard.
+    pub async fn split_shard(
+        &self,
+        group: u32,
+        request: &SplitShardRequest,
+    ) -> Result<ShardSplit, RestError> {
+        self.post(&["shards", &group.to_string(), "split"], request).await
+    }
+
+    /// Returns the moves in progress and all that would follow.
+    pub async fn plan(&self) -> Result<RebalancePlan, RestError> {
+        self.get(&["plan"]).await
+    }
+
+    /// Starts the next moves, even if rebalancing is paused.
+    pub async fn apply_plan(&self, request: &ApplyPlanRequest) -> Result<AppliedPlan, RestError> {
+        self.post(&["plan"], request).await
+    }
+
+    /// Returns the feature level and the levels that the nodes support.
+    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, RestError> {
+        self.get(&["upgrade"]).await
+    }
+
+    /// Raises the feature level. This cannot be undone.
+    pub async fn raise_level(&self, request: &RaiseLevelRequest) -> Result<RaisedLevel, RestError> {
+        self.post(&["upgrade"], request).await
+    }
+
+    /// Returns the replicated settings.
+    pub async fn settings(&self) -> Result<ClusterSettings, RestError> {
+        self.get(&["settings"]).await
+    }
+
+    /// Changes replicated settings.
+    pub async fn change_settings(
+        &self,
+        request: &ChangeSettingsRequest,
+    ) -> Result<ChangedSettings, RestError> {
+        self.patch(&["settings"], request).await
+    }
+
+    /// Returns the audit log.
+    pub async fn audit_log(&self) -> Result<AuditLog, RestError> {
+        self.get(&["audit"]).await
+    }
+
+    /// Lists the node certificates and the CA.
+    pub async fn certificates(&self) -> Result<CertificateList, RestError> {
+        self.get(&["certificates"]).await
+    }
+
+    /// Requests new node certificates.
+    pub async fn renew_certificates(
+        &self,
+        request: &RenewCertificatesRequest,
+    ) -> Result<RequestedRenewals, RestError> {
+        self.post(&["certificates"], request).await
+    }
+
+    /// Starts to replace the CA.
+    pub async fn rotate_ca(
+        &self,
+        request: &RotateCaRequest,
+    ) -> Result<CaRotationResponse, RestError> {
+        self.post(&["authority"], request).await
+    }
+
+    /// Generates a new token signing key.
+    pub async fn rotate_token_key(
+        &self,
+        request: &RotateTokenKeyRequest,
+    ) -> Result<TokenKeyList, RestError> {
+        self.post(&["token-keys"], request).await
+    }
+
+    /// Returns the stages that a message passed on the responding node.
+    pub async fn trace(&self, id: &str) -> Result<NodeTrace, RestError> {
+        self.get(&["trace", id]).await
+    }
+
+    /// Lists the push notifications that could not be delivered.
+    pub async fn dead_letters(&self) -> Result<DeadLetterList, RestError> {
+        self.get(&["dead-letters"]).await
+    }
+
+    /// Queues a dead letter again.
+    pub async fn retry_dead_letter(&self, id: &str) -> Result<(), RestError> {
+        self.post(&["dead-letters", id, "retry"], &Map::new()).await
+    }
+
+    /// Lists the responding node's backups.
+    pub async fn backups(&self) -> Result<NodeBackups, RestError> {
+        self.get(&["backups"]).await
+    }
+
+    /// Starts a backup on the responding node.
+    pub async fn start_backup(&self) -> Result<BackupStarted, RestError> {
+        self.post(&["backups"], &Map::new()).await
+    }
+
+    /// Discards a dead letter.
+    pub async fn discard_dead_letter(&self, id: &str) -> Result<(), RestError> {
+        self.delete(&["dead-letters", id], false).await
+    }
+
+    /// Revokes an operator's rights. With `dry_run`, only checks that this is possible.
+    pub async fn remove_operator(&self, name: &str, dry_run: bool) -> Result<(), RestError> {
+        self.delete(&["operators", name], dry_run).await
+    }
+}

@@ -1,0 +1,286 @@
+//! Sends this device's delivery and read confirmations to the cluster.
+//!
+//! Confirmations are cumulative, so only the highest is sent, with one in flight per conversation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chat::{ConversationId, Seq};
+use proto::frames;
+
+use super::action::{Completion, Ticket};
+use super::backoff::Jitter;
+use super::limits::CONFIRM_TICKETS_MAX;
+use crate::store::Record;
+use crate::{Cursors, RequestError};
+
+/// Confirms all messages up to `seq` as delivered and, if `read` is set, as read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Confirmation {
+    pub(crate) seq: Seq,
+    pub(crate) read: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ConfirmationTracker {
+    conversations: BTreeMap<ConversationId, ConfirmState>,
+    /// Conversations that may have a confirmation to send.
+    dirty: BTreeSet<ConversationId>,
+    retries: BTreeSet<(Duration, ConversationId)>,
+    deadlines: BTreeSet<(Duration, Ticket, ConversationId)>,
+    /// Conversations whose cursors have not been passed to the store yet.
+    unpersisted: BTreeSet<ConversationId>,
+}
+
+/// The confirmation state of one conversation.
+#[derive(Debug, Default)]
+struct ConfirmState {
+    /// The cursors that the application has confirmed.
+    target: Cursors,
+    /// The cursors that the cluster has acknowledged.
+    confirmed: Cursors,
+    in_flight: Option<Confirmation>,
+    paused: bool,
+    attempts: u32,
+    waiters: Vec<Waiter>,
+}
+
+/// An application request that is waiting for its confirmation to be acknowledged.
+#[derive(Debug, Clone, Copy)]
+struct Waiter {
+    ticket: Ticket,
+    deadline: Duration,
+    confirmation: Confirmation,
+}
+
+impl ConfirmationTracker {
+    /// Restores the cursors of a previous run.
+    pub(super) fn restore(&mut self, id: ConversationId, target: Cursors, confirmed: Cursors) {
+        let state = self.conversations.entry(id).or_default();
+        (state.target, state.confirmed) = (target, confirmed);
+        self.dirty.insert(id);
+    }
+
+    /// Returns store records for the cursors that changed since the last call.
+    pub(super) fn take_records(&mut self) -> Vec<Record> {
+        let unpersisted = std::mem::take(&mut self.unpersisted).into_iter();
+        let records = unpersisted.filter_map(|conversation| {
+            let state = self.conversations.get(&conversation)?;
+            let (target, confirmed) = (state.target, state.confirmed);
+            Some(Record::Cursors { conversation, local: target, confirmed })
+        });
+        records.collect()
+    }
+
+    /// Whether there may be a confirmation to send.
+    pub(super) fn has_pending(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    /// Resets a conversation whose history was rewritten. Its waiters are completed by their
+    /// deadline at the latest.
+    pub(super) fn reset(&mut self, conversation: ConversationId) {
+        if let Some(state) = self.conversations.get_mut(&conversation) {
+            (state.target, state.confirmed) = (Cursors::default(), Cursors::default());
+            state.in_flight = None;
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.deadlines.len() >= CONFIRM_TICKETS_MAX
+    }
+
+    /// Queues a confirmation. Returns the completions of waiters that are already satisfied.
+    pub(super) fn confirm(
+        &mut self,
+        conversation: ConversationId,
+        confirmation: Confirmation,
+        ticket: Option<(Ticket, Duration)>,
+    ) -> Vec<Completion> {
+        let state = self.conversations.entry(conversation).or_default();
+        state.advance(confirmation);
+        self.unpersisted.insert(conversation);
+        if let Some((ticket, deadline)) = ticket {
+            state.waiters.push(Waiter { ticket, deadline, confirmation });
+            self.deadlines.insert((deadline, ticket, conversation));
+        }
+        self.dirty.insert(conversation);
+        self.complete_acknowledged(conversation)
+    }
+
+    /// Returns the delivery cursor, including confirmations that are not acknowledged yet.
+    pub(super) fn delivered(&self, conversation: ConversationId) -> Seq {
+        self.conversations
+            .get(&conversation)
+            .map(|state| state.target.delivered)
+            .unwrap_or_default()
+    }
+
+    /// Returns the next confirmation to send and marks it as in flight.
+    pub(super) fn poll_request(&mut self) -> Option<(ConversationId, Confirmation)> {
+        while let Some(id) = self.dirty.pop_first() {
+            let state = self.conversations.get_mut(&id).expect("conversations are never removed");
+            if let Some(confirmation) = state.next_confirmation() {
+                state.in_flight = Some(confirmation);
+                state.attempts += 1;
+                return Some((id, confirmation));
+            }
+        }
+        None
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        now: Duration,
+        conversation: ConversationId,
+        response: &frames::Confirmed,
+        jitter: &mut Jitter,
+    ) -> Vec<Completion> {
+        let Some(state) = self.conversations.get_mut(&conversation) else { return Vec::new() };
+        let Some(in_flight) = state.in_flight.take() else { return Vec::new() };
+        self.unpersisted.insert(conversation);
+        match &response.problem {
+            Some(problem) if problem.retryable || problem.unknown => {
+                let retry_after = Duration::from_millis(problem.retry_after_ms);
+                let until = now + jitter.backoff(state.attempts, retry_after);
+                state.paused = true;
+                self.retries.insert((until, conversation));
+                Vec::new()
+            }
+            Some(problem) => {
+                let refused = state.on_refused(in_flight);
+                self.dirty.insert(conversation);
+                let error = RequestError::Refused(problem.clone());
+                self.complete(conversation, &refused, |_| Err(error.clone()))
+            }
+            None => {
+                state.attempts = 0;
+                let cursors = &mut state.confirmed;
+                cursors.delivered = cursors.delivered.max(Seq(response.delivered));
+                cursors.read = cursors.read.max(Seq(response.read));
+                // Otherwise a node that acknowledges less than was requested would cause endless
+                // retries.
+                cursors.advance(in_flight);
+                self.dirty.insert(conversation);
+                self.complete_acknowledged(conversation)
+            }
+        }
+    }
+
+    pub(super) fn requeue_in_flight(&mut self) {
+        for (id, state) in &mut self.conversations {
+            if state.in_flight.take().is_some() {
+                self.dirty.insert(*id);
+            }
+        }
+    }
+
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        let retry = self.retries.first().map(|(at, _)| *at);
+        let deadline = self.deadlines.first().map(|(at, _, _)| *at);
+        [retry, deadline].into_iter().flatten().min()
+    }
+
+    pub(super) fn expire(&mut self, now: Duration) -> Vec<Completion> {
+        while let Some((at, id)) = self.retries.first().copied().filter(|(at, _)| *at <= now) {
+            self.retries.remove(&(at, id));
+            self.conversations.get_mut(&id).expect("conversations are never removed").paused =
+                false;
+            self.dirty.insert(id);
+        }
+        let mut completions = Vec::new();
+        while let Some((at, ticket, id)) =
+            self.deadlines.first().copied().filter(|(at, _, _)| *at <= now)
+        {
+            let state = self.conversations.get_mut(&id).expect("conversations are never removed");
+            let expired = state.waiters.extract_if(.., |waiter| waiter.ticket == ticket).collect();
+            let expired: Vec<Waiter> = expired;
+            assert_eq!(expired.len(), 1, "the deadline at {at:?} belongs to exactly one waiter");
+            completions.extend(self.complete(id, &expired, |_| Err(RequestError::Timeout)));
+        }
+        completions
+    }
+
+    pub(super) fn stop(&mut self) -> Vec<Completion> {
+        let mut completions = Vec::new();
+        for (_, ticket, id) in std::mem::take(&mut self.deadlines) {
+            self.conversations
+                .get_mut(&id)
+                .expect("conversations are never removed")
+                .waiters
+                .clear();
+            completions.push(Completion::Confirmed(ticket, Err(RequestError::Stopped)));
+        }
+        completions
+    }
+
+    fn complete_acknowledged(&mut self, conversation: ConversationId) -> Vec<Completion> {
+        let state = self
+            .conversations
+            .get_mut(&conversation)
+            .expect("the caller passes a tracked conversation");
+        let confirmed = state.confirmed;
+        let done = state.waiters.extract_if(.., |waiter| confirmed.covers(waiter.confirmation));
+        let done: Vec<Waiter> = done.collect();
+        self.complete(conversation, &done, |_| Ok(confirmed))
+    }
+
+    fn complete(
+        &mut self,
+        conversation: ConversationId,
+        done: &[Waiter],
+        result: impl Fn(&Waiter) -> Result<Cursors, RequestError>,
+    ) -> Vec<Completion> {
+        let completions = done.iter().map(|waiter| {
+            self.deadlines.remove(&(waiter.deadline, waiter.ticket, conversation));
+            Completion::Confirmed(waiter.ticket, result(waiter))
+        });
+        completions.collect()
+    }
+}
+
+impl ConfirmState {
+    fn advance(&mut self, confirmation: Confirmation) {
+        self.target.advance(confirmation);
+    }
+
+    fn next_confirmation(&self) -> Option<Confirmation> {
+        if self.in_flight.is_some() || self.paused {
+            None
+        } else if self.target.read > self.confirmed.read {
+            Some(Confirmation { seq: self.target.read, read: true })
+        } else if self.target.delivered > self.confirmed.delivered {
+            Some(Confirmation { seq: self.target.delivered, read: false })
+        } else {
+            None
+        }
+    }
+
+    /// Handles a permanent refusal. Returns the waiters that asked for at least as much; the
+    /// confirmations of the others are sent again.
+    fn on_refused(&mut self, in_flight: Confirmation) -> Vec<Waiter> {
+        let refused = |waiter: &mut Waiter| {
+            waiter.confirmation.seq >= in_flight.seq && waiter.confirmation.read == in_flight.read
+        };
+        let refused = self.waiters.extract_if(.., refused).collect();
+        self.target = self.confirmed;
+        for waiter in &self.waiters {
+            self.target.advance(waiter.confirmation);
+        }
+        refused
+    }
+}
+
+impl Cursors {
+    fn advance(&mut self, confirmation: Confirmation) {
+        self.delivered = self.delivered.max(confirmation.seq);
+        if confirmation.read {
+            self.read = self.read.max(confirmation.seq);
+        }
+    }
+
+    fn covers(&self, confirmation: Confirmation) -> bool {
+        let cursor = if confirmation.read { self.read } else { self.delivered };
+        cursor >= confirmation.seq
+    }
+}

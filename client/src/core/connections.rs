@@ -1,0 +1,479 @@
+//! Connection management: node selection, failure detection and failover.
+//!
+//! There are at most three connections: the active one, which carries all requests, a candidate to
+//! replace it, and a second candidate if the first is slow to respond.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use chat::ConversationId;
+
+use super::action::Ticket;
+use super::limits::{
+    CONNECT_TIMEOUT, DISCOVERED_NODES_MAX, FAILOVER_BACKOFF_MAX, FAILOVER_BACKOFF_MIN, PING_AFTER,
+    SILENCE_TIMEOUT, STALL_TIMEOUT, THROTTLE_MAX, WELCOME_TIMEOUT,
+};
+
+/// Identifies a connection. Never reused.
+pub(crate) type ConnectionId = u64;
+
+/// The purpose of a tagged request, used to route its response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    Send(Ticket),
+    Confirm(ConversationId),
+    ConfirmChanges(ConversationId),
+    Read(Ticket),
+    FillGap(ConversationId),
+    /// A request of the history check, with its id.
+    CheckHistory(u64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConnectionPhase {
+    /// The transport is being established.
+    Dialling,
+    /// The client has sent `Hello` and is waiting for `Welcome`.
+    Authenticating,
+    /// The node has sent `Welcome`.
+    Established,
+}
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) id: ConnectionId,
+    node: SocketAddr,
+    pub(super) phase: ConnectionPhase,
+    /// When the dial was started or, later, when `Hello` was sent.
+    pub(super) phase_started_at: Duration,
+    /// The fastest response so far, which is an upper bound of the round-trip time.
+    min_rtt: Duration,
+    /// When the last frame arrived, or when the connection stopped being idle.
+    last_heard: Duration,
+    /// Whether a ping has been sent since then.
+    pinged: bool,
+    /// One side does not read until this time, so silence and missing responses before it do not
+    /// count against the node.
+    grace_until: Duration,
+    /// Unanswered requests by tag, with their send time. Tags increase, so the first is the oldest.
+    in_flight: BTreeMap<u64, (RequestKind, Duration)>,
+}
+
+/// What the core must do next about its connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConnectionAction {
+    Dial,
+    Ping(ConnectionId),
+    /// Close a connection that was not established in time.
+    Abandon(ConnectionId),
+}
+
+#[derive(Debug)]
+pub(super) struct ConnectionSet {
+    /// The addresses from the configuration, which are never dropped.
+    configured: Vec<SocketAddr>,
+    /// The addresses from `GoAway` frames, newest first.
+    redirects: Vec<SocketAddr>,
+    /// The cluster's nodes, as last advertised.
+    advertised: Vec<SocketAddr>,
+    /// All of the above without duplicates, in dialling order.
+    nodes: Vec<SocketAddr>,
+    /// The index in `nodes` of the next node to dial.
+    next_node: usize,
+    connections: Vec<Connection>,
+    /// The connection that carries all requests.
+    active: Option<ConnectionId>,
+    next_id: ConnectionId,
+    /// Failed connection attempts since the last `Welcome`.
+    failures: u32,
+    /// The end of the reconnect backoff.
+    next_dial_at: Duration,
+    /// Whether the client is looking for another node although the current one responds.
+    failing_over: bool,
+    next_failover_at: Duration,
+    failover_backoff: Duration,
+}
+
+impl ConnectionSet {
+    pub(super) fn new(configured: Vec<SocketAddr>) -> ConnectionSet {
+        assert!(!configured.is_empty(), "the client checks that a node is configured");
+        ConnectionSet {
+            nodes: configured.clone(),
+            configured,
+            redirects: Vec::new(),
+            advertised: Vec::new(),
+            next_node: 0,
+            connections: Vec::new(),
+            active: None,
+            next_id: 1,
+            failures: 0,
+            next_dial_at: Duration::ZERO,
+            failing_over: false,
+            next_failover_at: Duration::ZERO,
+            failover_backoff: FAILOVER_BACKOFF_MIN,
+        }
+    }
+
+    pub(super) fn active(&mut self) -> Option<&mut Connection> {
+        let id = self.active?;
+        self.get(id)
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.active.is_some()
+    }
+
+    pub(super) fn active_id(&self) -> Option<ConnectionId> {
+        self.active
+    }
+
+    pub(super) fn get(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+        self.connections.iter_mut().find(|conn| conn.id == id)
+    }
+
+    /// The connections on which a token has been sent.
+    pub(super) fn hello_sent(&self) -> Vec<ConnectionId> {
+        self.connections
+            .iter()
+            .filter(|conn| conn.phase != ConnectionPhase::Dialling)
+            .map(|conn| conn.id)
+            .collect()
+    }
+
+    /// Adds a connection to the next node in the rotation, preferring one that has no connection
+    /// yet.
+    pub(super) fn dial(&mut self, now: Duration) -> (ConnectionId, SocketAddr) {
+        assert!(self.connections.len() < 3, "at most one active connection and two candidates");
+        for _ in 0..self.nodes.len() {
+            if self.connections.iter().all(|conn| conn.node != self.nodes[self.next_node]) {
+                break;
+            }
+            self.next_node = (self.next_node + 1) % self.nodes.len();
+        }
+        let (id, node) = (self.next_id, self.nodes[self.next_node]);
+        self.next_id += 1;
+        self.next_node = (self.next_node + 1) % self.nodes.len();
+        self.connections.push(Connection {
+            id,
+            node,
+            phase: ConnectionPhase::Dialling,
+            phase_started_at: now,
+            min_rtt: Duration::ZERO,
+            last_heard: now,
+            pinged: false,
+            grace_until: Duration::ZERO,
+            in_flight: BTreeMap::new(),
+        });
+        (id, node)
+    }
+
+    /// Makes a welcomed connection the active one. Returns the others, which must be closed.
+    pub(super) fn promote(&mut self, now: Duration, id: ConnectionId) -> Vec<ConnectionId> {
+        let others = self.keep_only(id);
+        let conn = self.get(id).expect("the connection has just received a frame");
+        conn.phase = ConnectionPhase::Established;
+        conn.last_heard = now;
+        conn.min_rtt = now.saturating_sub(conn.phase_started_at);
+        self.active = Some(id);
+        self.failures = 0;
+        self.failing_over = false;
+        others
+    }
+
+    /// Cancels a failover that silence caused, if `id` is the active connection. Returns the
+    /// candidates, which must be closed.
+    pub(super) fn on_activity(&mut self, id: ConnectionId) -> Vec<ConnectionId> {
+        if self.active != Some(id) || self.failing_over {
+            return Vec::new();
+        }
+        self.keep_only(id)
+    }
+
+    fn keep_only(&mut self, id: ConnectionId) -> Vec<ConnectionId> {
+        self.connections.extract_if(.., |conn| conn.id != id).map(|conn| conn.id).collect()
+    }
+
+    /// Removes a connection. Returns true if it was the active one.
+    pub(super) fn remove(&mut self, now: Duration, id: ConnectionId, delay: Duration) -> bool {
+        let before = self.connections.len();
+        self.connections.retain(|conn| conn.id != id);
+        if self.connections.len() == before {
+            return false;
+        }
+        let was_active = self.active == Some(id);
+        if was_active {
+            self.active = None;
+        } else {
+            self.failures = self.failures.saturating_add(1);
+        }
+        // Try every node once before backing off.
+        let round_over = self.failures as usize >= self.nodes.len();
+        self.next_dial_at = if round_over { now + delay } else { now };
+        was_active
+    }
+
+    /// Whether there is no active connection and a round over all nodes has just failed.
+    pub(super) fn tried_all(&self) -> bool {
+        let node_count = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
+        self.active.is_none() && self.failures > 0 && self.failures.is_multiple_of(node_count)
+    }
+
+    /// Returns the number of consecutive failed rounds over all nodes.
+    pub(super) fn rounds_failed(&self) -> u32 {
+        self.failures / u32::try_from(self.nodes.len()).unwrap_or(u32::MAX)
+    }
+
+    pub(super) fn clear(&mut self) -> Vec<ConnectionId> {
+        self.active = None;
+        self.connections.drain(..).map(|conn| conn.id).collect()
+    }
+
+    /// Starts a failover away from a node that responds but makes no progress. Rate limited.
+    pub(super) fn fail_over(&mut self, now: Duration) {
+        if self.active.is_some()
+            && !self.failing_over
+            && self.nodes.len() > 1
+            && now >= self.next_failover_at
+        {
+            self.failing_over = true;
+            self.next_failover_at = now + self.failover_backoff;
+            self.failover_backoff = (self.failover_backoff * 2).min(FAILOVER_BACKOFF_MAX);
+        }
+    }
+
+    /// Starts a failover because the current node sent `GoAway`.
+    pub(super) fn on_go_away(&mut self) {
+        self.failing_over = true;
+    }
+
+    /// Puts the addresses from a `GoAway` frame at the front of the dialling order.
+    pub(super) fn add_redirects(&mut self, redirects: Vec<SocketAddr>) {
+        let earlier = std::mem::take(&mut self.redirects);
+        self.redirects = deduplicate(redirects.into_iter().chain(earlier));
+        self.redirects.truncate(DISCOVERED_NODES_MAX);
+        self.rebuild_dial_order();
+        self.next_node = 0;
+    }
+
+    /// Sets the cluster's nodes to the current node plus `others`. Returns whether the set changed.
+    pub(super) fn set_advertised(&mut self, others: Vec<SocketAddr>) -> bool {
+        let current = self.active().map(|conn| conn.node);
+        let first = others.iter().copied().find(|node| self.configured.contains(node));
+        let mut advertised = deduplicate(current.into_iter().chain(others));
+        advertised.truncate(DISCOVERED_NODES_MAX);
+        let as_set = |nodes: &[SocketAddr]| nodes.iter().copied().collect::<BTreeSet<_>>();
+        let changed = as_set(&advertised) != as_set(&self.advertised);
+        if changed {
+            self.advertised = advertised;
+            self.rebuild_dial_order();
+        }
+        // A node varies which node it lists first, to spread its clients. If they all moved on to
+        // the next node in their own list, they would overload it.
+        let index_of = |address| self.nodes.iter().position(|node| Some(*node) == address);
+        let after_current = index_of(current).map(|at| (at + 1) % self.nodes.len());
+        self.next_node =
+            index_of(first).filter(|_| current.is_some()).or(after_current).unwrap_or(0);
+        changed
+    }
+
+    /// Rebuilds the dialling order. Configured nodes precede advertised ones as long as one of them
+    /// is in the cluster, because they may be reachable where the others are not.
+    fn rebuild_dial_order(&mut self) {
+        let prefer_configured = self.advertised.iter().any(|node| self.configured.contains(node));
+        let (next, last) = match prefer_configured {
+            true => (&self.configured, &self.advertised),
+            false => (&self.advertised, &self.configured),
+        };
+        self.nodes = deduplicate(self.redirects.iter().chain(next).chain(last).copied());
+    }
+
+    /// Returns the discovered addresses, to be persisted for the next run.
+    pub(super) fn discovered(&self) -> Vec<SocketAddr> {
+        let mut nodes = deduplicate(self.redirects.iter().chain(&self.advertised).copied());
+        nodes.truncate(DISCOVERED_NODES_MAX);
+        nodes
+    }
+
+    /// Returns all nodes that may be dialled, in order of preference.
+    pub(super) fn nodes(&self) -> &[SocketAddr] {
+        &self.nodes
+    }
+
+    /// Resets the failover backoff, after the current node has made progress.
+    pub(super) fn reset_failover_backoff(&mut self) {
+        self.failover_backoff = FAILOVER_BACKOFF_MIN;
+    }
+
+    /// Returns the next action that is due. Call it until it returns `None`.
+    pub(super) fn poll_action(
+        &mut self,
+        now: Duration,
+        may_dial: bool,
+    ) -> Option<ConnectionAction> {
+        let late = |conn: &Connection| {
+            conn.phase != ConnectionPhase::Established
+                && now >= conn.phase_started_at + CONNECT_TIMEOUT
+        };
+        if let Some(conn) = self.connections.iter().find(|conn| late(conn)) {
+            return Some(ConnectionAction::Abandon(conn.id));
+        }
+        if self
+            .active
+            .is_some_and(|id| self.get(id).expect("the active connection exists").is_stalled(now))
+        {
+            self.fail_over(now);
+        }
+        let failing_over = self.failing_over;
+        let wants_another = match self.connections.as_slice() {
+            [] => now >= self.next_dial_at,
+            [only] => {
+                let may_leave =
+                    only.phase == ConnectionPhase::Established && now >= self.next_dial_at;
+                only.is_silent(now) || (failing_over && may_leave)
+            }
+            _ => self.second_candidate_at().is_some_and(|at| now >= at),
+        };
+        if wants_another && may_dial {
+            return Some(ConnectionAction::Dial);
+        }
+        let active = self.active()?;
+        if active.wants_ping(now) {
+            active.pinged = true;
+            return Some(ConnectionAction::Ping(active.id));
+        }
+        None
+    }
+
+    /// Returns when to dial a second candidate because the first is too slow. The first may be
+    /// dead, or may have just started and still be catching up. It stays open.
+    fn second_candidate_at(&self) -> Option<Duration> {
+        let [active, candidate] = self.connections.as_slice() else { return None };
+        let timeout = match candidate.phase {
+            _ if self.active != Some(active.id) || self.nodes.len() < 3 => return None,
+            // TCP, TLS and the HTTP upgrade take one round trip each.
+            ConnectionPhase::Dialling => SILENCE_TIMEOUT + active.min_rtt * 4,
+            ConnectionPhase::Authenticating | ConnectionPhase::Established => {
+                WELCOME_TIMEOUT + active.min_rtt * 2
+            }
+        };
+        Some(self.next_dial_at.max(candidate.phase_started_at + timeout))
+    }
+
+    /// Returns the time by which [`ConnectionSet::poll_action`] must be called.
+    pub(super) fn timeout(&self, may_dial: bool, congested: bool) -> Option<Duration> {
+        if self.connections.is_empty() {
+            return may_dial.then_some(self.next_dial_at);
+        }
+        let may_add_candidate = self.connections.len() == 1 && may_dial;
+        let wants_candidate = may_add_candidate && self.failing_over && self.active.is_some();
+        let times = self.connections.iter().flat_map(|conn| match conn.phase {
+            ConnectionPhase::Established if congested || conn.in_flight.is_empty() => {
+                [None, None, None]
+            }
+            ConnectionPhase::Established => [
+                (!conn.pinged).then_some(conn.quiet_since() + PING_AFTER),
+                may_add_candidate.then_some(conn.silence_deadline()),
+                (may_add_candidate && !self.failing_over && self.nodes.len() > 1)
+                    .then(|| conn.stall_deadline().map(|at| at.max(self.next_failover_at)))
+                    .flatten(),
+            ],
+            ConnectionPhase::Dialling | ConnectionPhase::Authenticating => [
+                Some(conn.phase_started_at + CONNECT_TIMEOUT),
+                may_add_candidate.then_some(conn.silence_deadline()),
+                None,
+            ],
+        });
+        let second_candidate = self.second_candidate_at().filter(|_| may_dial);
+        times
+            .flatten()
+            .chain(wants_candidate.then_some(self.next_dial_at))
+            .chain(second_candidate)
+            .min()
+    }
+}
+
+fn deduplicate(nodes: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+    let mut seen = BTreeSet::new();
+    nodes.filter(|node| seen.insert(*node)).collect()
+}
+
+impl Connection {
+    /// Enters the `Authenticating` phase. The connect timeout restarts, to allow for high latency.
+    pub(super) fn start_authenticating(&mut self, now: Duration) {
+        self.phase = ConnectionPhase::Authenticating;
+        self.phase_started_at = now;
+        self.mark_heard(now);
+    }
+
+    /// Restarts the silence timer.
+    pub(super) fn mark_heard(&mut self, now: Duration) {
+        self.last_heard = now;
+        self.pinged = false;
+    }
+
+    /// Discounts the silence so far, because the client itself has not been reading.
+    pub(super) fn mark_backpressured(&mut self, now: Duration) {
+        self.mark_heard(now);
+        self.grace_until = self.grace_until.max(now);
+    }
+
+    /// Suspends failure detection while the node throttles this user and does not read.
+    pub(super) fn mark_throttled(&mut self, now: Duration, duration: Duration) {
+        self.grace_until = now + duration.min(THROTTLE_MAX);
+    }
+
+    /// Returns the start of the silence that counts against the node.
+    fn quiet_since(&self) -> Duration {
+        self.last_heard.max(self.grace_until)
+    }
+
+    /// Records a request as in flight.
+    pub(super) fn add_request(&mut self, now: Duration, tag: u64, kind: RequestKind) {
+        if self.in_flight.is_empty() {
+            self.mark_heard(now);
+        }
+        self.in_flight.insert(tag, (kind, now));
+    }
+
+    /// Removes the request whose response has just arrived, and updates the round-trip estimate.
+    pub(super) fn take_request(&mut self, tag: u64) -> Option<RequestKind> {
+        let (kind, sent_at) = self.in_flight.remove(&tag)?;
+        self.min_rtt = self.min_rtt.min(self.last_heard.saturating_sub(sent_at));
+        Some(kind)
+    }
+
+    /// Returns since when the oldest request has been waiting, not counting grace periods.
+    fn oldest_request_at(&self) -> Option<Duration> {
+        self.in_flight.values().map(|(_, at)| (*at).max(self.grace_until)).next()
+    }
+
+    fn wants_ping(&self, now: Duration) -> bool {
+        !self.in_flight.is_empty() && !self.pinged && now >= self.quiet_since() + PING_AFTER
+    }
+
+    /// Whether the connection has been silent for too long while connecting or with requests in
+    /// flight.
+    fn is_silent(&self, now: Duration) -> bool {
+        (self.phase != ConnectionPhase::Established || !self.in_flight.is_empty())
+            && now >= self.silence_deadline()
+    }
+
+    fn silence_deadline(&self) -> Duration {
+        let since = if self.phase == ConnectionPhase::Established {
+            self.quiet_since()
+        } else {
+            self.phase_started_at
+        };
+        since + SILENCE_TIMEOUT + self.min_rtt * 2
+    }
+
+    /// Whether a request has gone unanswered for too long, even if other frames arrive.
+    fn is_stalled(&self, now: Duration) -> bool {
+        self.stall_deadline().is_some_and(|at| now >= at)
+    }
+
+    fn stall_deadline(&self) -> Option<Duration> {
+        self.oldest_request_at().map(|at| at + STALL_TIMEOUT + self.min_rtt * 2)
+    }
+}

@@ -1,0 +1,560 @@
+//! Connects the core to the device's MLS keys.
+//!
+//! In an encrypted conversation, outgoing messages are encrypted just before they are written, and
+//! incoming ones are decrypted before they are delivered. The REST requests that key management
+//! needs become actions, and its handshakes go to the front of the conversation's send queue.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chat::{ConversationId, Seq, Timestamp, UserId};
+use proto::ProblemCode;
+use proto::frame::{SendRequest, SendTarget, ServerFrame};
+use proto::frames::{self, Problem, change_kind, sealed::Content};
+
+use super::{Action, Completion, Core, Ticket};
+use crate::encryption_status::{self, EncryptionStatus};
+use crate::keys::{DeviceIdentity, HandshakeRefusal, KeyRequest, KeyResponse, Keyring, KeysError};
+use crate::store::Record;
+use crate::{ClientEvent, EncryptError, SendError, SendReceipt, UnreadableReason};
+
+/// The first ticket for handshakes. They have no waiting caller and are not in the store's outbox.
+const HANDSHAKE_TICKET_BASE: Ticket = 1 << 62;
+/// Maximum number of concurrent key requests, so that a device with hundreds of conversations does
+/// not flood the cluster when it reconnects.
+const KEY_REQUESTS_MAX: usize = 4;
+/// How often to check that the key package is fresh. A connection can outlive a key package.
+const KEY_PACKAGE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, Default)]
+pub(super) struct EncryptionState {
+    keys: Option<Keyring>,
+    /// Whether the connection has delivered its backlog. Keys that are still missing must then be
+    /// requested.
+    caught_up: bool,
+    /// When the keys were last polled for work.
+    last_polled: Duration,
+    /// The local time of the last `Welcome`, and the cluster time that it reported.
+    cluster_time: Option<(Duration, Timestamp)>,
+    /// When to check the key package next.
+    next_package_check: Option<Duration>,
+    last_handshake: Ticket,
+    handshakes: BTreeMap<Ticket, ConversationId>,
+    last_request_id: u64,
+    requests: BTreeMap<u64, KeyRequest>,
+    /// Pending requests of the application to encrypt a conversation.
+    waiters: BTreeMap<Ticket, ConversationId>,
+    /// How many items at the front of the incoming queue have been processed.
+    processed: usize,
+    /// Incoming messages that were decrypted before, and whose plaintext is in the store.
+    already_decrypted: Vec<(ConversationId, Seq)>,
+}
+
+/// Whether the ticket belongs to an MLS handshake, not to an application message.
+pub(super) fn is_handshake(ticket: Ticket) -> bool {
+    ticket >= HANDSHAKE_TICKET_BASE
+}
+
+impl EncryptionState {
+    /// Whether application messages can be sent to the conversation now.
+    pub(super) fn can_send(&self, conversation: ConversationId) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.can_send(conversation))
+    }
+
+    /// Notes that the first item of the incoming queue was removed.
+    pub(super) fn on_incoming_popped(&mut self) {
+        self.processed = self.processed.saturating_sub(1);
+    }
+
+    /// Returns when the keys may have new work.
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        let keys = self.keys.as_ref().filter(|_| self.caught_up)?;
+        keys.next_deadline(self.last_polled).into_iter().chain(self.next_package_check).min()
+    }
+
+    pub(super) fn on_connection_lost(&mut self) {
+        self.caught_up = false;
+    }
+}
+
+impl Core {
+    /// Enables end-to-end encryption with the device's keys.
+    pub(crate) fn install_keys(&mut self, keys: Keyring) {
+        self.encryption.keys = Some(keys);
+        for (conversation, to) in self.outbox.recipients() {
+            self.track_conversation(conversation, &to);
+        }
+    }
+
+    /// Runs `operation` on the keys, if there are any. An error is only logged, because the state
+    /// of the affected message or request already reflects it.
+    fn with_keys<T>(
+        &mut self,
+        operation: impl FnOnce(&mut Keyring) -> Result<T, KeysError>,
+    ) -> Option<T> {
+        let result = operation(self.encryption.keys.as_mut()?);
+        result
+            .inspect_err(
+                |error| tracing::warn!(%error, "end-to-end encryption: key operation failed"),
+            )
+            .ok()
+    }
+
+    /// Tells the keys that a message is about to be sent to the conversation.
+    pub(super) fn track_conversation(&mut self, conversation: ConversationId, to: &SendTarget) {
+        self.with_keys(|keys| keys.track(conversation, to));
+    }
+
+    /// Starts encrypting a conversation. The ticket completes when the device has its keys or gives
+    /// up.
+    pub(crate) fn encrypt(
+        &mut self,
+        now: Duration,
+        ticket: Ticket,
+        conversation: ConversationId,
+        to: &SendTarget,
+    ) {
+        if self.stopped || self.encryption.keys.is_none() {
+            let error = if self.stopped { EncryptError::Stopped } else { EncryptError::NoKeys };
+            return self.complete(Completion::Encrypted(ticket, Err(error)));
+        }
+        self.with_keys(|keys| keys.require_encryption(conversation, to));
+        self.encryption.waiters.insert(ticket, conversation);
+        self.persistence.needs_sync = true;
+        self.flush(now);
+    }
+
+    /// Returns whether the conversation is encrypted, or `None` if that is unknown, in which case
+    /// the cluster is asked. A device without the keys starts joining the MLS group.
+    pub(crate) fn is_encrypted(
+        &mut self,
+        now: Duration,
+        conversation: ConversationId,
+        to: &SendTarget,
+    ) -> Option<bool> {
+        self.track_conversation(conversation, to);
+        self.flush(now);
+        self.encryption.keys.as_ref().map_or(Some(false), |keys| keys.is_encrypted(conversation))
+    }
+
+    /// Returns the safety number that two users compare to verify each other's devices.
+    pub(crate) fn safety_number(
+        &self,
+        conversation: ConversationId,
+        other: &UserId,
+    ) -> Option<String> {
+        self.encryption.keys.as_ref()?.safety_number(conversation, other)
+    }
+
+    /// Adds the devices of `users` to the MLS group, if this device is in it.
+    pub(crate) fn share_keys(
+        &mut self,
+        now: Duration,
+        conversation: ConversationId,
+        users: &[UserId],
+    ) {
+        if let Some(keys) = self.encryption.keys.as_mut().filter(|keys| keys.has_keys(conversation))
+        {
+            keys.add_members(conversation, users);
+            self.flush(now);
+        }
+    }
+
+    /// Joins the MLS group of a group that the user has joined, if it is encrypted, without waiting
+    /// for a message to send.
+    pub(crate) fn join_if_encrypted(
+        &mut self,
+        now: Duration,
+        conversation: ConversationId,
+        to: &SendTarget,
+    ) {
+        self.with_keys(|keys| keys.schedule_now(conversation, to));
+        self.flush(now);
+    }
+
+    /// Marks a conversation as encrypted if a history page has encrypted messages. They are only
+    /// decrypted when they are delivered in order.
+    pub(super) fn note_encrypted_history(&mut self, now: Duration, page: &frames::HistoryPage) {
+        let is_encrypted = |message: &&frames::Message| {
+            message.body.as_ref().is_some_and(|body| body.sealed.is_some())
+        };
+        let encrypted = page.messages.iter().find(is_encrypted);
+        let id =
+            encrypted.and_then(|message| ConversationId::from_bytes(&message.conversation).ok());
+        if let Some(id) = id {
+            self.with_keys(|keys| keys.note_encrypted_history(now, id));
+        }
+    }
+
+    /// Limits a confirmation in an encrypted conversation to the messages that were received in
+    /// order. Later ones are not decrypted yet, and the cluster does not redeliver confirmed
+    /// messages.
+    pub(super) fn clamp_to_decrypted(&self, conversation: ConversationId, seq: Seq) -> Seq {
+        let keys = self.encryption.keys.as_ref();
+        if keys.and_then(|keys| keys.is_encrypted(conversation)) != Some(true) {
+            return seq;
+        }
+        match self.delivery.received(conversation) {
+            Some(received) => seq.min(received),
+            // The node has nothing to deliver in this conversation.
+            None if self.encryption.caught_up => seq,
+            None => Seq(0),
+        }
+    }
+
+    /// Records the cluster's time from a `Welcome`, and checks the key package against it.
+    pub(super) fn set_cluster_time(&mut self, now: Duration, at: Timestamp) {
+        self.encryption.cluster_time = Some((now, at));
+        self.check_key_package(now);
+    }
+
+    fn check_key_package(&mut self, now: Duration) {
+        let Some((synced_at, at)) = self.encryption.cluster_time else { return };
+        let since_ms = u64::try_from(now.saturating_sub(synced_at).as_millis()).unwrap_or(u64::MAX);
+        self.with_keys(|keys| keys.renew_package_if_due(Timestamp(at.0.saturating_add(since_ms))));
+        self.encryption.next_package_check = Some(now + KEY_PACKAGE_CHECK_INTERVAL);
+    }
+
+    pub(super) fn on_caught_up(&mut self) {
+        self.encryption.caught_up = true;
+    }
+
+    /// Discards the keys of a conversation whose history was rewritten.
+    pub(super) fn discard_keys(&mut self, conversation: ConversationId) {
+        if let Some(keys) = &mut self.encryption.keys {
+            keys.on_history_rewritten(conversation);
+        }
+    }
+
+    /// Queues pending handshakes and key requests, completes finished encryption requests, and
+    /// resumes send queues that were waiting for keys.
+    pub(super) fn drive_keys(&mut self, now: Duration) {
+        if self.encryption.next_package_check.is_some_and(|at| at <= now) {
+            self.check_key_package(now);
+        }
+        let Some(keys) = &mut self.encryption.keys else { return };
+        self.encryption.last_polled = now;
+        self.outbox.awaiting_keys().iter().for_each(|conversation| keys.schedule(*conversation));
+        while let Some((conversation, message_id, body)) = keys.next_handshake() {
+            self.encryption.last_handshake += 1;
+            let ticket = HANDSHAKE_TICKET_BASE + self.encryption.last_handshake;
+            let request = SendRequest {
+                tag: 0,
+                to: keys.recipient(conversation),
+                order: None,
+                predecessor: None,
+                message_id,
+                body,
+            };
+            self.encryption.handshakes.insert(ticket, conversation);
+            self.outbox.push_front(ticket, conversation, request);
+            // A handshake cannot be recreated, so its resulting state must be durable before it is
+            // sent.
+            self.persistence.needs_sync = true;
+        }
+        while self.encryption.caught_up && self.encryption.requests.len() < KEY_REQUESTS_MAX {
+            let Some(key_request) = keys.next_request(now) else { break };
+            self.encryption.last_request_id += 1;
+            self.encryption.requests.insert(self.encryption.last_request_id, key_request.clone());
+            self.actions
+                .push_back(Action::RequestKeys(self.encryption.last_request_id, key_request));
+        }
+        self.encryption.waiters.retain(|ticket, conversation| {
+            let result = match (keys.has_keys(*conversation), keys.has_given_up(*conversation)) {
+                (true, _) => Ok(()),
+                (false, true) => Err(EncryptError::NoRecipients),
+                (false, false) => return true,
+            };
+            self.actions.push_back(Action::Complete(Completion::Encrypted(*ticket, result)));
+            false
+        });
+        let encryption = &self.encryption;
+        self.outbox.resume_ready(|conversation| encryption.can_send(conversation));
+    }
+
+    /// Handles the result of a key request.
+    pub(crate) fn on_key_response(&mut self, now: Duration, request: u64, response: KeyResponse) {
+        if let Some(request) = self.encryption.requests.remove(&request) {
+            self.with_keys(|keys| keys.handle_response(now, &request, response));
+            self.flush(now);
+        }
+    }
+
+    /// Encrypts a request if its conversation requires that. Returns `None` if encryption failed,
+    /// in which case the send is retried later.
+    pub(super) fn encrypt_request(
+        &mut self,
+        now: Duration,
+        ticket: Ticket,
+        mut request: SendRequest,
+    ) -> Option<SendRequest> {
+        let conversation = self.outbox.conversation_of(ticket)?;
+        if self.encryption.keys.is_none() || is_handshake(ticket) {
+            return Some(request);
+        }
+        let body = std::mem::take(&mut request.body);
+        let encrypted =
+            self.with_keys(|keys| keys.encrypt(conversation, ticket, &request.message_id, body));
+        if let Some(body) = encrypted {
+            // A message key is single-use, and a message that was sent as plaintext must be retried
+            // as plaintext. So this must be durable before it is sent.
+            self.persistence.needs_sync = true;
+            return Some(SendRequest { body, ..request });
+        }
+        let detail = "cannot encrypt the message with this device's keys".to_owned();
+        let problem = Problem { detail, retryable: true, ..Problem::default() };
+        let completion = self.outbox.on_problem(now, ticket, problem, &mut self.jitter);
+        self.complete_all(completion.into_iter().collect());
+        None
+    }
+
+    /// Updates the keys after a refused send. If the keys were the cause, returns a retryable
+    /// problem, so that the message is encrypted again. Otherwise returns `problem` unchanged.
+    pub(super) fn handle_key_refusal(&mut self, ticket: Ticket, problem: Problem) -> Problem {
+        let (Some(code), Some(conversation)) =
+            (problem.known_code(), self.outbox.conversation_of(ticket))
+        else {
+            return problem;
+        };
+        let Some(keys) = self.encryption.keys.as_mut().filter(|_| !is_handshake(ticket)) else {
+            return problem;
+        };
+        match code {
+            ProblemCode::StaleEpoch => {}
+            ProblemCode::RekeyDue => keys.request_rekey(conversation),
+            ProblemCode::EncryptedOnly => drop(keys.mark_encrypted(conversation)),
+            _ => return problem,
+        }
+        keys.discard_ciphertext(conversation, ticket);
+        Problem { retryable: true, ..problem }
+    }
+
+    /// Handles the result of a handshake. Returns false if the completion is not for a handshake.
+    pub(super) fn try_complete_handshake(
+        &mut self,
+        now: Duration,
+        completion: &Completion,
+    ) -> bool {
+        let Completion::Sent(ticket, result) = completion else { return false };
+        let Some(conversation) = self.encryption.handshakes.remove(ticket) else { return false };
+        match result {
+            Ok(receipt) => {
+                self.with_keys(|keys| keys.on_handshake_accepted(conversation, receipt.seq.0));
+                let message = self.own_handshake_message(receipt);
+                self.record(Record::Message(Box::new(message)));
+            }
+            Err(SendError::Refused(problem)) => {
+                let refusal = match problem.known_code() {
+                    Some(ProblemCode::StaleEpoch) => HandshakeRefusal::StaleEpoch,
+                    Some(ProblemCode::StaleMembers) => {
+                        HandshakeRefusal::StaleMembers(problem.expected)
+                    }
+                    _ => HandshakeRefusal::Permanent,
+                };
+                self.with_keys(|keys| keys.on_handshake_refused(now, conversation, refusal));
+            }
+            // The next run sends it again.
+            Err(_) => {}
+        }
+        true
+    }
+
+    /// Builds the placeholder that represents this device's handshake in the stored history.
+    fn own_handshake_message(&self, receipt: &SendReceipt) -> frames::Message {
+        let credentials = self.session.credentials();
+        let to = self.encryption.keys.as_ref().map(|keys| keys.recipient(receipt.conversation));
+        let (receiver, group) = match to {
+            Some(SendTarget::Receiver(user)) => (user.as_str().to_owned(), String::new()),
+            Some(SendTarget::Group(group)) => (String::new(), group.as_str().to_owned()),
+            _ => (String::new(), String::new()),
+        };
+        frames::Message {
+            conversation: bytes::Bytes::copy_from_slice(receipt.conversation.as_bytes()),
+            seq: receipt.seq.0,
+            sender: credentials.user.as_str().to_owned(),
+            device: credentials.device.0,
+            receiver,
+            group,
+            order: receipt.order.0,
+            message_id: receipt.message_id.as_str().to_owned(),
+            at_ms: receipt.at.0,
+            body: Some(encryption_status::processed_handshake_body(0)),
+            ..frames::Message::default()
+        }
+    }
+
+    /// Drops the cached ciphertext of a completed send and returns its MLS epoch, if it was
+    /// encrypted.
+    pub(super) fn take_send_epoch(
+        &mut self,
+        ticket: Ticket,
+        conversation: ConversationId,
+    ) -> Option<u64> {
+        self.encryption.keys.as_mut()?.finish_send(conversation, ticket)
+    }
+
+    /// Strips decryption markers, which only this device may set, from a node's frame. Also hides
+    /// plaintext messages in encrypted conversations.
+    pub(crate) fn sanitize_frame(&self, frame: &mut ServerFrame) {
+        encryption_status::sanitize_frame(frame);
+        let messages = match frame {
+            ServerFrame::Deliver(deliver) => &mut deliver.messages,
+            ServerFrame::HistoryPage(page) => &mut page.messages,
+            _ => return,
+        };
+        let Some(keys) = &self.encryption.keys else { return };
+        messages.iter_mut().for_each(|message| hide_unexpected_plaintext(keys, message));
+    }
+
+    /// Decrypts the items that arrived since the last call.
+    pub(super) fn decrypt_incoming(&mut self, now: Duration) {
+        let first = std::mem::replace(&mut self.encryption.processed, self.incoming.len());
+        let Some(keys) = &mut self.encryption.keys else { return };
+        for item in self.incoming.range_mut(first.min(self.incoming.len())..) {
+            match item {
+                ClientEvent::Message(message) => match decrypt_message(keys, now, message) {
+                    DecryptOutcome::Plaintext => {}
+                    DecryptOutcome::NewBody(body) => {
+                        message.body = Some(*body);
+                        self.persistence.records.push(Record::Message(Box::new(message.clone())));
+                    }
+                    DecryptOutcome::AlreadyDecrypted(conversation) => {
+                        self.encryption.already_decrypted.push((conversation, Seq(message.seq)));
+                    }
+                },
+                ClientEvent::Change(change) => process_change(keys, change),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the incoming messages that a previous run decrypted. The driver reads their
+    /// plaintext from the store.
+    pub(crate) fn take_already_decrypted(&mut self) -> Vec<(ConversationId, Seq)> {
+        std::mem::take(&mut self.encryption.already_decrypted)
+    }
+
+    /// Replaces the bodies of undecrypted incoming messages with their stored versions.
+    pub(crate) fn restore_plaintext(&mut self, stored: &[frames::Message]) {
+        for item in &mut self.incoming {
+            let ClientEvent::Message(message) = item else { continue };
+            if EncryptionStatus::of(message)
+                == EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
+            {
+                let same = |candidate: &&frames::Message| {
+                    candidate.conversation == message.conversation && candidate.seq == message.seq
+                };
+                if let Some(stored) = stored.iter().find(same) {
+                    message.body.clone_from(&stored.body);
+                }
+            }
+        }
+    }
+
+    /// Returns store records for the secrets that changed since the last call.
+    pub(super) fn take_secret_records(&mut self) -> Vec<Record> {
+        let changes = self.with_keys(Keyring::take_changes).unwrap_or_default();
+        let records = changes.into_iter().map(|change| Record::Secret {
+            conversation: change.conversation,
+            name: change.name,
+            value: change.value,
+        });
+        records.collect()
+    }
+}
+
+enum DecryptOutcome {
+    /// An unencrypted message where that is allowed.
+    Plaintext,
+    /// The plaintext, or a marker for a handshake or an unreadable message.
+    NewBody(Box<frames::MessageBody>),
+    /// The message was processed before, and the result is in the store.
+    AlreadyDecrypted(ConversationId),
+}
+
+fn decrypt_message(keys: &mut Keyring, now: Duration, message: &frames::Message) -> DecryptOutcome {
+    let id = ConversationId::from_bytes(&message.conversation);
+    let (Ok(id), Some(body)) = (id, &message.body) else { return DecryptOutcome::Plaintext };
+    let Some(sealed) = &body.sealed else {
+        return match is_unexpected_plaintext(keys, id, message) {
+            true => DecryptOutcome::NewBody(
+                encryption_status::unreadable_body(0, UnreadableReason::UnexpectedPlaintext).into(),
+            ),
+            false => DecryptOutcome::Plaintext,
+        };
+    };
+    if !keys.mark_processed(id, message.seq) {
+        return DecryptOutcome::AlreadyDecrypted(id);
+    }
+    let epoch = sealed.epoch;
+    let ciphertext = match &sealed.content {
+        Some(Content::Handshake(handshake)) => {
+            let handshake = chat::Handshake {
+                commit: handshake.commit.to_vec(),
+                welcome: handshake.welcome.to_vec(),
+                group_info: handshake.group_info.to_vec(),
+                change: chat::ChangeNumber(handshake.change),
+            };
+            if let Err(error) = keys.apply_handshake(now, id, message.seq, epoch, &handshake) {
+                tracing::warn!(%error, sender = message.sender, "cannot apply a handshake");
+                if matches!(error, KeysError::InvalidInput(_)) {
+                    let invalid = encryption_status::unreadable_body(
+                        epoch,
+                        UnreadableReason::InvalidHandshake,
+                    );
+                    return DecryptOutcome::NewBody(invalid.into());
+                }
+            }
+            return DecryptOutcome::NewBody(
+                encryption_status::processed_handshake_body(epoch).into(),
+            );
+        }
+        Some(Content::Message(bytes)) => bytes,
+        None => {
+            return DecryptOutcome::NewBody(
+                encryption_status::unreadable_body(epoch, UnreadableReason::AuthenticationFailed)
+                    .into(),
+            );
+        }
+    };
+    let sender = UserId::parse(&message.sender).ok();
+    let sender = sender.map(|user| DeviceIdentity { user, device: chat::DeviceId(message.device) });
+    let decrypted = sender
+        .ok_or(UnreadableReason::AuthenticationFailed)
+        .and_then(|sender| keys.decrypt(id, &sender, &message.message_id, epoch, ciphertext));
+    DecryptOutcome::NewBody(match decrypted {
+        Ok(body) => encryption_status::decrypted_body(epoch, body.into()).into(),
+        Err(reason) => encryption_status::unreadable_body(epoch, reason).into(),
+    })
+}
+
+fn is_unexpected_plaintext(keys: &Keyring, id: ConversationId, message: &frames::Message) -> bool {
+    let is_deleted = message.state.as_ref().is_some_and(|state| state.deleted);
+    !is_deleted
+        && EncryptionStatus::of(message) == EncryptionStatus::Plaintext
+        && keys.is_encrypted_at(id, message.seq)
+}
+
+fn hide_unexpected_plaintext(keys: &Keyring, message: &mut frames::Message) {
+    let id = ConversationId::from_bytes(&message.conversation);
+    if id.is_ok_and(|id| is_unexpected_plaintext(keys, id, message)) {
+        message.body =
+            Some(encryption_status::unreadable_body(0, UnreadableReason::UnexpectedPlaintext));
+    }
+}
+
+/// Passes a membership change to the keys, and strips the plaintext from an edit of an encrypted
+/// message.
+fn process_change(keys: &mut Keyring, change: &mut frames::Change) {
+    let Ok(id) = ConversationId::from_bytes(&change.conversation) else { return };
+    let (users, are_members) = match change.kind.as_mut().and_then(|what| what.kind.as_mut()) {
+        Some(change_kind::Kind::Edited(edited)) if keys.is_encrypted_at(id, edited.seq) => {
+            edited.text = None;
+            return;
+        }
+        Some(change_kind::Kind::Added(added)) => (added.members.as_slice(), true),
+        Some(change_kind::Kind::Removed(removed)) => (std::slice::from_ref(&removed.member), false),
+        _ => return,
+    };
+    keys.on_members_changed(id, users, are_members, change.number);
+}

@@ -1,0 +1,381 @@
+//! The send queue of one conversation. Decides which message to write next, and with which order
+//! number and predecessor.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use chat::{ConversationId, Fingerprint, Order};
+use proto::ProblemCode;
+use proto::frame::SendRequest;
+use proto::frames::{Problem, Stored};
+use transport::connection::ATTEMPT_LIFETIME_MAX;
+
+use super::Ticket;
+use crate::SendError;
+use crate::core::encryption::is_handshake;
+use crate::core::limits::PIPELINE_MAX;
+use crate::store::Record;
+
+/// A message in the outbox.
+#[derive(Debug)]
+pub(super) struct PendingSend {
+    pub(super) ticket: Ticket,
+    pub(super) request: SendRequest,
+    pub(super) state: SendState,
+    /// The number of attempts that were written.
+    pub(super) attempts: u32,
+    /// The number of attempts that may have been stored.
+    pub(super) unresolved: u32,
+    /// When the outcome of an attempt was last lost.
+    pub(super) lost_at: Option<Duration>,
+    /// The error of the last attempt.
+    pub(super) last_problem: Option<Problem>,
+    /// The caller has already received a timeout. The message only remains to keep later ones in
+    /// order.
+    pub(super) timed_out: bool,
+    /// The generation of the queue's numbering that its order number belongs to.
+    generation: u64,
+    /// The order number that was last passed to the store.
+    persisted_order: Option<Order>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SendState {
+    /// Waiting to be written.
+    Ready,
+    /// Written to the active connection and not answered yet.
+    InFlight,
+    /// Refused because an earlier message is missing. Written again after that one.
+    Blocked,
+}
+
+impl PendingSend {
+    pub(super) fn new(ticket: Ticket, request: SendRequest) -> PendingSend {
+        assert!(request.order.is_none(), "the queue assigns order numbers");
+        PendingSend {
+            ticket,
+            request,
+            state: SendState::Ready,
+            attempts: 0,
+            unresolved: 0,
+            lost_at: None,
+            last_problem: None,
+            timed_out: false,
+            generation: 0,
+            persisted_order: None,
+        }
+    }
+
+    /// Whether an earlier attempt may still be accepted, although the last one was refused with
+    /// `code`.
+    pub(super) fn may_still_succeed(&self, now: Duration, code: Option<ProblemCode>) -> bool {
+        self.lost_at.is_some_and(|at| now < at + ATTEMPT_LIFETIME_MAX)
+            && code.is_none_or(is_reversible)
+    }
+}
+
+/// Whether a refusal depends on state that other users can change back.
+fn is_reversible(code: ProblemCode) -> bool {
+    matches!(
+        code,
+        ProblemCode::NotAMember
+            | ProblemCode::NotAllowed
+            | ProblemCode::NoSuchConversation
+            | ProblemCode::NoSuchMessage
+            | ProblemCode::AssetNotAccessible
+            | ProblemCode::TooManyConversations
+    )
+}
+
+/// Returns the error for a message that timed out and is certainly not stored.
+pub(super) fn timeout_error(send: &PendingSend) -> SendError {
+    match &send.last_problem {
+        Some(problem) => SendError::Unavailable(problem.clone()),
+        None => SendError::Unreachable,
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SendQueue {
+    /// In send order.
+    pub(super) sends: VecDeque<PendingSend>,
+    /// The order number for the next unnumbered message, or `None` if it is unknown.
+    next_order: Option<u64>,
+    /// The highest order number that is known to be stored. Responses can arrive in any order, so
+    /// numbering continues above it.
+    highest_order: u64,
+    /// This device's last stored message, as far as is known. A wrong guess is refused, and the
+    /// refusal corrects it.
+    last_stored: Fingerprint,
+    /// Incremented whenever the numbering is invalidated.
+    generation: u64,
+    /// The end of the backoff. Nothing is written before.
+    pub(super) retry_at: Option<Duration>,
+    /// `next_order` and `highest_order` as last passed to the store.
+    persisted: (Option<u64>, u64),
+}
+
+impl SendQueue {
+    /// Continues the numbering of a previous run.
+    pub(super) fn restore_numbering(&mut self, next_order: Option<u64>, highest_order: u64) {
+        (self.next_order, self.highest_order) = (next_order, highest_order);
+        self.persisted = (next_order, highest_order);
+    }
+
+    /// Resets the numbering after a history rewrite, which may have lost stored messages.
+    pub(super) fn reset_numbering(&mut self) {
+        self.invalidate_numbering();
+        self.highest_order = 0;
+    }
+
+    /// Restores the order number of the message that was pushed last. It is reused only if the
+    /// numbering is still known.
+    pub(super) fn restore_order(&mut self, order: Option<Order>) {
+        let numbering_known = self.next_order.is_some();
+        let index = self.sends.len().checked_sub(1).expect("a message was just pushed");
+        self.sends[index].persisted_order = order;
+        self.sends[index].request.order = order.filter(|_| numbering_known);
+        self.assert_orders_increase(index);
+    }
+
+    /// Appends store records for the order numbers that changed since the last call.
+    pub(super) fn collect_records(
+        &mut self,
+        conversation: ConversationId,
+        records: &mut Vec<Record>,
+    ) {
+        let (next, highest_order) = (self.next_order, self.highest_order);
+        if self.persisted != (next, highest_order) {
+            self.persisted = (next, highest_order);
+            records.push(Record::OrderCounter { conversation, next, highest: highest_order });
+        }
+        // A number from an earlier generation is never written again, regardless of its attempt's
+        // outcome.
+        let generation = self.generation;
+        let current_order =
+            |send: &PendingSend| send.request.order.filter(|_| send.generation == generation);
+        let changed = |send: &&mut PendingSend| send.persisted_order != current_order(send);
+        // Clear the old numbers first, so that no two messages share one in between.
+        for send in
+            self.sends.iter_mut().filter(changed).filter(|send| send.persisted_order.is_some())
+        {
+            send.persisted_order = None;
+            records.push(Record::OrderAssigned { ticket: send.ticket, order: None });
+        }
+        for send in self.sends.iter_mut().filter(changed) {
+            send.persisted_order = current_order(send);
+            records
+                .push(Record::OrderAssigned { ticket: send.ticket, order: send.persisted_order });
+        }
+    }
+
+    /// Returns the next message that may be written, with its order number and predecessor set. If
+    /// `can_send` is false, only handshakes qualify.
+    pub(super) fn next_to_write(&mut self, can_send: bool) -> Option<&mut PendingSend> {
+        if self.retry_at.is_some() {
+            return None;
+        }
+        // A handshake waits until no message is in flight.
+        let ready =
+            |send: &PendingSend| is_handshake(send.ticket) && send.state != SendState::InFlight;
+        if self.sends.front().is_some_and(ready)
+            && self.sends.iter().any(|send| send.state == SendState::InFlight)
+        {
+            return None;
+        }
+        self.unblock_head();
+        self.check_unnumbered_head();
+        let generation = self.generation;
+        for index in 0..self.sends.len().min(PIPELINE_MAX) {
+            let send = &mut self.sends[index];
+            match send.state {
+                // It was numbered in an earlier generation, so later messages wait for its
+                // response.
+                SendState::InFlight if send.generation != generation => return None,
+                SendState::InFlight => {}
+                SendState::Blocked => return None,
+                SendState::Ready if !can_send && !is_handshake(send.ticket) => return None,
+                SendState::Ready => {
+                    if send.generation != generation {
+                        // Its number, if any, is from an earlier generation.
+                        send.request.order = None;
+                    }
+                    send.generation = generation;
+                    match &mut self.next_order {
+                        // A retry keeps its number.
+                        Some(_) if send.request.order.is_some() => {}
+                        Some(next) => {
+                            send.request.order = Some(Order(*next));
+                            *next += 1;
+                        }
+                        None if index > 0 => return None,
+                        None => assert!(
+                            send.request.order.is_none(),
+                            "without a known numbering no message has a number"
+                        ),
+                    }
+                    self.assert_orders_increase(index);
+                    self.unblock_after(index);
+                    self.sends[index].request.predecessor = Some(self.predecessor(index));
+                    return Some(&mut self.sends[index]);
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the fingerprint of the message that the one at `index` must directly follow.
+    fn predecessor(&self, index: usize) -> Fingerprint {
+        let Some(before) = index.checked_sub(1) else { return self.last_stored };
+        let (before, request) = (&self.sends[before].request, &self.sends[index].request);
+        match (before.order, request.order) {
+            // The messages in between were acknowledged first.
+            (Some(before), Some(order)) if before.next() < order => self.last_stored,
+            _ => Fingerprint::from_id(&before.message_id),
+        }
+    }
+
+    /// Handles a refusal because the device's last stored message is `last`, not the named
+    /// predecessor.
+    pub(super) fn on_wrong_predecessor(&mut self, ticket: Ticket, last: Fingerprint) {
+        self.last_stored = last;
+        match self.sends.front_mut().filter(|head| head.ticket == ticket) {
+            // Its order number, if it has one, was right: that is checked first.
+            Some(head) => head.state = SendState::Ready,
+            None => self.on_out_of_order(ticket),
+        }
+    }
+
+    /// Asserts that order numbers increase. Otherwise messages would be stored out of order.
+    fn assert_orders_increase(&self, index: usize) {
+        let Some(before) = index.checked_sub(1) else { return };
+        let (before, send) = (&self.sends[before], &self.sends[index]);
+        if let (Some(before), Some(order)) = (before.request.order, send.request.order) {
+            assert!(before < order, "order numbers must increase, but {before} precedes {order}");
+        }
+    }
+
+    /// Unblocks the first message. Nothing precedes it, so if it was refused as out of order, the
+    /// numbering is wrong.
+    fn unblock_head(&mut self) {
+        if self.sends.front().is_some_and(|send| send.state == SendState::Blocked) {
+            self.sends[0].state = SendState::Ready;
+            self.invalidate_numbering();
+        }
+    }
+
+    /// Invalidates the numbering if the first message has no number but the second has one. That
+    /// happens when a late response to a later message establishes the numbering. Any number for
+    /// the first message would be too high, so it must be deduplicated by id.
+    fn check_unnumbered_head(&mut self) {
+        let (Some(head), Some(second)) = (self.sends.front(), self.sends.get(1)) else { return };
+        let is_numbered =
+            |send: &PendingSend| send.generation == self.generation && send.request.order.is_some();
+        let is_unnumbered = head.state == SendState::Ready && !is_numbered(head);
+        if self.next_order.is_some() && is_unnumbered && is_numbered(second) {
+            self.invalidate_numbering();
+        }
+    }
+
+    /// Unblocks the messages behind the one that is being written.
+    fn unblock_after(&mut self, index: usize) {
+        for send in
+            self.sends.iter_mut().skip(index + 1).filter(|send| send.state == SendState::Blocked)
+        {
+            send.state = SendState::Ready;
+        }
+    }
+
+    /// Handles a refusal because an earlier message is missing.
+    pub(super) fn on_out_of_order(&mut self, ticket: Ticket) {
+        let index = self.position(ticket).expect("the message is in the queue");
+        let generation = self.generation;
+        let earlier_in_flight =
+            self.sends.iter().take(index).any(|send| send.state == SendState::InFlight);
+        let send = &mut self.sends[index];
+        if send.generation != generation {
+            send.state = SendState::Ready;
+        } else if earlier_in_flight {
+            send.state = SendState::Blocked;
+        } else if index == 0 {
+            send.state = SendState::Ready;
+            self.invalidate_numbering();
+        } else {
+            // An earlier message is waiting to be retried, and this one will follow it.
+            send.state = SendState::Ready;
+        }
+    }
+
+    /// Marks the next order number as unknown. Messages in flight keep their numbers until they are
+    /// answered.
+    pub(super) fn invalidate_numbering(&mut self) {
+        self.next_order = None;
+        self.generation += 1;
+        for send in self.sends.iter_mut().filter(|send| send.state != SendState::InFlight) {
+            send.state = SendState::Ready;
+            send.request.order = None;
+        }
+    }
+
+    /// Whether all errors so far are specific to the node (it reached no leader, or lost the
+    /// outcome), so that another node can be tried at once.
+    pub(super) fn has_only_node_errors(&self) -> bool {
+        let mut problems = self.sends.iter().filter_map(|send| send.last_problem.as_ref());
+        problems.all(|problem| {
+            let code = problem.known_code();
+            matches!(code, Some(ProblemCode::Unavailable | ProblemCode::UnknownOutcome))
+        })
+    }
+
+    /// Marks all messages as ready to be written again.
+    pub(super) fn requeue_in_flight(&mut self, now: Duration) {
+        let (generation, numbering_known) = (self.generation, self.next_order.is_some());
+        for send in self.sends.iter_mut() {
+            if std::mem::replace(&mut send.state, SendState::Ready) == SendState::InFlight {
+                send.lost_at = Some(now);
+            }
+            if send.generation != generation || !numbering_known {
+                send.request.order = None;
+            }
+        }
+    }
+
+    /// Removes a stored message. Its order number establishes the numbering.
+    pub(super) fn on_stored(&mut self, ticket: Ticket, stored: &Stored) -> PendingSend {
+        let (send, order) = (self.remove(ticket), stored.order);
+        if self.next_order.is_none() && send.request.order.is_none() && !stored.duplicate {
+            // The cluster has just assigned this number, so it is the latest, even if a lost
+            // history had a higher one.
+            self.highest_order = order;
+        }
+        // Responses from an earlier generation and to duplicates can carry lower numbers than those
+        // seen before, so keep the maximum.
+        self.highest_order = self.highest_order.max(order);
+        if order == self.highest_order {
+            self.last_stored = Fingerprint::from_id(&send.request.message_id);
+        }
+        self.next_order = self.next_order.max(Some(self.highest_order + 1));
+        self.unblock_all();
+        send
+    }
+
+    /// Unblocks all messages, which may have been waiting for the one that was just stored.
+    fn unblock_all(&mut self) {
+        for send in self.sends.iter_mut().filter(|send| send.state == SendState::Blocked) {
+            send.state = SendState::Ready;
+        }
+    }
+
+    pub(super) fn remove(&mut self, ticket: Ticket) -> PendingSend {
+        let index = self.position(ticket).expect("the message is in the queue");
+        self.sends.remove(index).expect("the index was just found")
+    }
+
+    pub(super) fn find_mut(&mut self, ticket: Ticket) -> Option<&mut PendingSend> {
+        self.sends.iter_mut().find(|send| send.ticket == ticket)
+    }
+
+    fn position(&self, ticket: Ticket) -> Option<usize> {
+        self.sends.iter().position(|send| send.ticket == ticket)
+    }
+}

@@ -1,0 +1,182 @@
+//! The core's interface to the store: restoring state, emitting records, and recovering from a
+//! rewritten history.
+//!
+//! The core does no IO. The driver commits the records of each iteration in one transaction before
+//! it performs that iteration's actions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chat::{ConversationId, Seq};
+
+use super::limits::CONFIRM_INTERVAL;
+use super::{Action, AddressSource, Core};
+use crate::ClientEvent;
+use crate::store::{ChainHead, Record, StoredState};
+
+/// The core's pending output to the store, and related state.
+#[derive(Debug, Default)]
+pub(super) struct Persistence {
+    /// Whether the client has a store.
+    pub(super) enabled: bool,
+    pub(super) records: Vec<Record>,
+    /// Whether the pending records must be fsynced before the pending actions are performed.
+    pub(super) needs_sync: bool,
+    /// No confirmation is sent before this time.
+    next_confirm_at: Duration,
+    /// Conversations that were discarded on this connection. A new connection must deliver their
+    /// messages again.
+    invalidated: BTreeSet<ConversationId>,
+}
+
+impl Core {
+    /// Restores the state of a previous run and enables persistence.
+    pub(crate) fn restore(&mut self, state: StoredState) {
+        self.update_nodes(state.nodes, AddressSource::NodeList);
+        // Enabled only now, so that the restored nodes are not recorded again.
+        self.persistence.enabled = true;
+        self.resume_token = state.resume_token;
+        self.outbox.restore(state.outbox, &state.conversations);
+        for stored in state.conversations {
+            self.confirmations.restore(stored.conversation, stored.local, stored.confirmed);
+            self.delivery.restore(stored.conversation, stored.local.delivered, stored.status);
+            self.changes.restore(
+                stored.conversation,
+                stored.changes_local,
+                stored.changes_confirmed,
+            );
+        }
+    }
+
+    /// Returns the records since the last call, and whether they must be fsynced before any action
+    /// is performed.
+    pub(crate) fn take_records(&mut self) -> (Vec<Record>, bool) {
+        if !self.persistence.enabled {
+            return (Vec::new(), false);
+        }
+        let mut records = std::mem::take(&mut self.persistence.records);
+        records.extend(self.outbox.take_records());
+        records.extend(self.confirmations.take_records());
+        records.extend(self.changes.take_records());
+        records.extend(self.take_secret_records());
+        (records, std::mem::take(&mut self.persistence.needs_sync))
+    }
+
+    pub(super) fn record(&mut self, record: Record) {
+        if self.persistence.enabled {
+            self.persistence.records.push(record);
+        }
+    }
+
+    /// Handles the result of [`Action::ReadHeads`].
+    pub(crate) fn on_heads(&mut self, now: Duration, heads: Vec<ChainHead>) {
+        self.history_check.on_heads(heads);
+        self.flush(now);
+    }
+
+    /// Handles the store's report that a received message contradicts a stored one.
+    pub(crate) fn on_contradiction(&mut self, now: Duration, conversation: ConversationId) {
+        if !self.persistence.invalidated.contains(&conversation) {
+            self.invalidate_conversation(conversation);
+        }
+        self.reconnect_if_invalidated(now);
+    }
+
+    /// Called for a new connection, which delivers everything after the cluster's own cursors.
+    pub(super) fn clear_invalidated(&mut self) {
+        self.persistence.invalidated.clear();
+    }
+
+    /// Starts checking the stored history, after a connection could not be resumed.
+    pub(super) fn start_history_check(&mut self) {
+        if self.persistence.enabled && self.history_check.start() {
+            self.actions.push_back(Action::ReadHeads);
+        }
+    }
+
+    /// Handles the end of a comparison. `diverged` is the conversation if its history differs.
+    pub(super) fn on_history_checked(&mut self, now: Duration, diverged: Option<ConversationId>) {
+        if let Some(conversation) = diverged {
+            self.invalidate_conversation(conversation);
+        }
+        self.reconnect_if_invalidated(now);
+    }
+
+    fn invalidate_conversation(&mut self, conversation: ConversationId) {
+        self.record(Record::ResetConversation(conversation));
+        self.delivery.reset(conversation);
+        self.confirmations.reset(conversation);
+        self.changes.reset(conversation);
+        self.outbox.reset_numbering(conversation);
+        self.history_check.refill(conversation);
+        self.discard_keys(conversation);
+        self.incoming.push_back(ClientEvent::HistoryRewritten { conversation });
+        self.persistence.invalidated.insert(conversation);
+    }
+
+    /// Reconnects once the history check is complete, if a conversation was discarded. The new
+    /// connection redelivers the messages that were wrongly dropped as duplicates.
+    fn reconnect_if_invalidated(&mut self, now: Duration) {
+        if self.persistence.invalidated.is_empty() || !self.history_check.is_verified() {
+            return;
+        }
+        if let Some(active) = self.connections.active_id() {
+            self.actions.push_back(Action::Close(active));
+            self.on_connection_lost(
+                now,
+                active,
+                "reconnecting because a conversation's history was rewritten".to_owned(),
+            );
+        }
+    }
+
+    /// Returns whether confirmations may be sent now. With a store, rounds are rate limited and
+    /// each is preceded by an fsync.
+    pub(super) fn try_start_confirm_round(&mut self, now: Duration) -> bool {
+        if !self.persistence.enabled {
+            return true;
+        }
+        let pending = self.confirmations.has_pending() || self.changes.has_pending();
+        if !pending || self.confirmations_suspended() || now < self.persistence.next_confirm_at {
+            return false;
+        }
+        self.persistence.next_confirm_at = now + CONFIRM_INTERVAL;
+        self.persistence.needs_sync = true;
+        true
+    }
+
+    /// Returns when the next round of confirmations is due, if only the rate limit delays it.
+    pub(super) fn confirm_timeout(&self) -> Option<Duration> {
+        let pending = self.confirmations.has_pending() || self.changes.has_pending();
+        let blocked = !self.persistence.enabled
+            || self.confirmations_suspended()
+            || !self.connections.is_connected();
+        (pending && !blocked).then_some(self.persistence.next_confirm_at)
+    }
+
+    /// Whether confirmations are suspended because the stored history may be stale, so that new
+    /// messages may have been dropped as duplicates.
+    pub(super) fn confirmations_suspended(&self) -> bool {
+        !self.persistence.invalidated.is_empty() || !self.history_check.is_verified()
+    }
+
+    /// Records that the messages up to `up_to` have expired.
+    pub(super) fn record_expired(&mut self, conversation: &[u8], up_to: u64) {
+        if up_to == 0 {
+            return;
+        }
+        if let Ok(conversation) = ConversationId::from_bytes(conversation) {
+            self.record(Record::Expired { conversation, up_to: Seq(up_to) });
+        }
+    }
+
+    /// Stops the client after a store error. Pending writes are dropped, because their records are
+    /// not durable.
+    pub(crate) fn on_store_failed(&mut self, reason: String) {
+        if !self.stopped {
+            self.incoming.push_back(ClientEvent::StoreFailed { reason });
+        }
+        self.stop();
+        self.actions.retain(|action| !matches!(action, Action::Write(..)));
+    }
+}

@@ -1,0 +1,727 @@
+//! Per-conversation MLS state of this device: creating and joining the group, committing, applying
+//! other members' commits, and encrypting and decrypting messages.
+//!
+//! The conversation's log orders all handshakes. The cluster accepts the first handshake of each
+//! epoch and refuses the others, so a commit of this device stays pending until it is known to have
+//! been accepted or refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use chat::{
+    AssetId, Body, ChangeNumber, ConversationId, EncryptedPayload, Epoch, Handshake, MessageId,
+    MlsContent, UserId,
+};
+use openmls::prelude::{KeyPackage, LeafNodeIndex};
+use proto::frame::SendTarget;
+
+use super::device::LocalDevice;
+use super::group::{CommitBundle, DecryptedMessage, OpenMlsGroup, PAST_EPOCHS};
+use super::key_store::{KeyStore, SecretChanges, SecretMap};
+use super::metadata::{
+    GroupMetadata, HandshakeKind, MembershipState, PendingHandshake, RetiredGroup,
+};
+use super::{DeviceIdentity, KeysError, digests};
+use crate::UnreadableReason;
+
+/// Up to this many members, every commit first checks which devices are still signed in. That costs
+/// one request per member.
+const SMALL_GROUP_MEMBERS_MAX: usize = 32;
+
+const METADATA_ENTRY: &str = "note";
+const PENDING_HANDSHAKE_ENTRY: &str = "step";
+/// Prefix of the key store entries that map a device's identity to the signature key in its
+/// published key package.
+const PUBLISHED_PREFIX: &str = "published/";
+
+/// This device's view of one conversation's MLS group, including the case that there is no group or
+/// the device is not in it.
+pub(super) struct MlsGroupState {
+    id: ConversationId,
+    key_store: KeyStore,
+    group: Option<OpenMlsGroup>,
+    metadata: GroupMetadata,
+}
+
+impl MlsGroupState {
+    pub(super) fn restore(
+        id: ConversationId,
+        values: SecretMap,
+    ) -> Result<MlsGroupState, KeysError> {
+        let key_store = KeyStore::restore(values);
+        let metadata: GroupMetadata = match key_store.entry(METADATA_ENTRY) {
+            Some(stored) => serde_json::from_slice(&stored).map_err(KeysError::corrupt)?,
+            None => GroupMetadata::default(),
+        };
+        let mut state = MlsGroupState {
+            id,
+            group: OpenMlsGroup::load(&key_store, id, metadata.base)?,
+            key_store,
+            metadata,
+        };
+        if state.metadata.pending_handshake.as_ref().is_some_and(|pending| pending.superseded) {
+            // A superseded handshake is not resent after a restart, so no response will arrive.
+            state.metadata.pending_handshake = None;
+        }
+        Ok(state)
+    }
+
+    /// Marks the encrypted message at `seq` as processed. Returns false if it had been processed
+    /// before.
+    pub(super) fn mark_processed(&mut self, seq: u64) -> bool {
+        let is_new = seq > self.metadata.processed_seq;
+        self.metadata.processed_seq = self.metadata.processed_seq.max(seq);
+        is_new
+    }
+
+    /// Discards all MLS state because the conversation's history was rewritten. Retains only the
+    /// recipient and whether the application requested encryption.
+    pub(super) fn discard_history(&mut self) {
+        let (requested, recipient) =
+            (self.metadata.encryption_requested, self.metadata.recipient.take());
+        self.delete_group();
+        self.drop_retired(u64::MAX);
+        self.key_store.remove_entry(PENDING_HANDSHAKE_ENTRY);
+        self.metadata = GroupMetadata {
+            encryption_requested: requested,
+            recipient,
+            ..GroupMetadata::default()
+        };
+    }
+
+    pub(super) fn membership(&self) -> MembershipState {
+        self.metadata.membership
+    }
+
+    /// Records whether the cluster reports the conversation as encrypted. A conversation never goes
+    /// back to unencrypted.
+    pub(super) fn set_encrypted(&mut self, encrypted: bool) {
+        self.metadata.membership = match (self.metadata.membership, encrypted) {
+            (MembershipState::Unknown, false) => MembershipState::NotEncrypted,
+            (MembershipState::Unknown | MembershipState::NotEncrypted, true) => {
+                MembershipState::NotJoined
+            }
+            (current, _) => current,
+        };
+    }
+
+    pub(super) fn request_encryption(&mut self) {
+        self.metadata.encryption_requested = true;
+    }
+
+    pub(super) fn is_encryption_requested(&self) -> bool {
+        self.metadata.encryption_requested
+    }
+
+    /// Records the user or group by which the conversation is addressed.
+    pub(super) fn set_recipient(&mut self, to: &SendTarget) {
+        self.metadata.set_recipient(to);
+    }
+
+    pub(super) fn recipient(&self) -> Option<SendTarget> {
+        self.metadata.recipient()
+    }
+
+    /// Replaces the member list, and the published signature keys of the users for which
+    /// `was_requested` is true. Forgets the keys of former members.
+    pub(super) fn update_roster(
+        &mut self,
+        members: &BTreeSet<UserId>,
+        was_requested: impl Fn(&UserId) -> bool,
+        published: BTreeMap<DeviceIdentity, Vec<u8>>,
+    ) {
+        self.metadata.members = members.iter().map(|user| user.as_str().to_owned()).collect();
+        let known = self.key_store.entry_names_under(PUBLISHED_PREFIX);
+        let known = known.iter().filter_map(|identity| DeviceIdentity::parse(identity));
+        for old in
+            known.filter(|member| was_requested(&member.user) || !members.contains(&member.user))
+        {
+            self.key_store.remove_entry(&published_entry_name(&old));
+        }
+        for (member, key) in published {
+            self.key_store.put_entry(&published_entry_name(&member), key);
+        }
+    }
+
+    /// Returns the number of the latest known membership change.
+    pub(super) fn last_change(&self) -> u64 {
+        self.metadata.last_change
+    }
+
+    /// Advances the latest known membership change. A roster requested from now on reflects at
+    /// least this change.
+    pub(super) fn advance_last_change(&mut self, change: ChangeNumber) {
+        self.metadata.last_change = self.metadata.last_change.max(change.0);
+    }
+
+    /// Applies a membership change: `users` were added (`are_members`) or removed.
+    pub(super) fn apply_membership_change(
+        &mut self,
+        users: &[String],
+        are_members: bool,
+        change: u64,
+    ) {
+        self.metadata.apply_membership_change(users, are_members, change);
+    }
+
+    fn is_member(&self, device: &LocalDevice, user: &UserId) -> bool {
+        let own = device.identity();
+        own.user == *user
+            || own.is_direct_with(user, self.id)
+            || self.metadata.members.contains(user.as_str())
+    }
+
+    /// Returns the leaves whose credential does not name a known member of the conversation.
+    pub(super) fn non_member_leaves(&self, device: &LocalDevice) -> Vec<LeafNodeIndex> {
+        let members = self.group.as_ref().map(OpenMlsGroup::leaves).unwrap_or_default();
+        let is_non_member = |identity: &Option<DeviceIdentity>| {
+            identity.as_ref().is_none_or(|identity| !self.is_member(device, &identity.user))
+        };
+        members
+            .into_iter()
+            .filter(|(_, identity, _)| is_non_member(identity))
+            .map(|(index, _, _)| index)
+            .collect()
+    }
+
+    /// Returns whether `key` is this device's own, or the one that the device `identity` is known
+    /// to have published. A leaf's credential alone proves nothing: the member that adds a leaf can
+    /// put any identity in it.
+    fn is_published(&self, device: &LocalDevice, identity: &DeviceIdentity, key: &[u8]) -> bool {
+        key == device.public_key()
+            || self
+                .key_store
+                .entry(&published_entry_name(identity))
+                .is_some_and(|known| known == key)
+    }
+
+    /// Returns the users named by leaves that do not match a known published key package.
+    pub(super) fn unverified_users(&self, device: &LocalDevice) -> BTreeSet<UserId> {
+        let devices = self.devices().into_iter();
+        let unverified =
+            devices.filter(|(identity, key)| !self.is_published(device, identity, key));
+        unverified.map(|(identity, _)| identity.user).collect()
+    }
+
+    /// Returns the leaves to remove: those that no member published. Only meaningful after the key
+    /// packages of all [`MlsGroupState::unverified_users`] have been fetched.
+    pub(super) fn unauthorized_leaves(&self, device: &LocalDevice) -> Vec<LeafNodeIndex> {
+        let members = self.group.as_ref().map(OpenMlsGroup::leaves).unwrap_or_default();
+        let belongs = |identity: &DeviceIdentity, key: &[u8]| {
+            self.is_member(device, &identity.user) && self.is_published(device, identity, key)
+        };
+        let is_unauthorized = |identity: &Option<DeviceIdentity>, key: &[u8]| {
+            identity.as_ref().is_none_or(|identity| !belongs(identity, key))
+        };
+        let unauthorized =
+            members.into_iter().filter(|(_, identity, key)| is_unauthorized(identity, key));
+        unauthorized.map(|(index, _, _)| index).collect()
+    }
+
+    /// Returns the devices in the group with their signature keys. Empty unless this device is a
+    /// member.
+    pub(super) fn devices(&self) -> Vec<(DeviceIdentity, Vec<u8>)> {
+        let joined =
+            self.group.as_ref().filter(|_| self.metadata.membership == MembershipState::Joined);
+        let members = joined.map(OpenMlsGroup::leaves).unwrap_or_default();
+        members.into_iter().filter_map(|(_, identity, key)| Some((identity?, key))).collect()
+    }
+
+    /// Returns the handshake that this device must send, and resend, until the cluster responds.
+    pub(super) fn pending_handshake(&self) -> Result<Option<(MessageId, Body)>, KeysError> {
+        let Some(pending) = &self.metadata.pending_handshake else { return Ok(None) };
+        let bytes = self
+            .key_store
+            .entry(PENDING_HANDSHAKE_ENTRY)
+            .ok_or_else(|| KeysError::corrupt("the body of the pending handshake is missing"))?;
+        let body = proto::frame::decode_body(Bytes::from(bytes)).map_err(KeysError::corrupt)?;
+        let id = MessageId::parse(&pending.message_id).map_err(KeysError::corrupt)?;
+        Ok(Some((id, body)))
+    }
+
+    pub(super) fn has_pending_handshake(&self) -> bool {
+        self.metadata.pending_handshake.is_some()
+    }
+
+    /// Prepares the handshake that creates the conversation's first group, for this device and
+    /// `others`. Returns false, and prepares nothing, if there are other members but none of them
+    /// has a usable key package.
+    pub(super) fn create(
+        &mut self,
+        device: &LocalDevice,
+        others: Vec<KeyPackage>,
+    ) -> Result<bool, KeysError> {
+        assert!(
+            self.metadata.pending_handshake.is_none()
+                && self.metadata.membership != MembershipState::Joined,
+            "the device must be outside the group, with no pending handshake"
+        );
+        let others = self.packages_to_add(device, others);
+        let own = device.identity().user.as_str();
+        let is_own =
+            |package: &KeyPackage| user_of(package).is_some_and(|user| user.as_str() == own);
+        if self.metadata.members.iter().any(|user| user != own) && others.iter().all(is_own) {
+            return Ok(false);
+        }
+        self.create_group(device, 0, others).map(|()| true)
+    }
+
+    /// Whether the conversation's group is invalid and has to be replaced.
+    pub(super) fn needs_reset(&self) -> bool {
+        self.metadata.reset_in.is_some()
+    }
+
+    /// Proposes a new group for these devices and this one, if a reset is needed.
+    pub(super) fn reset(
+        &mut self,
+        device: &LocalDevice,
+        others: Vec<KeyPackage>,
+    ) -> Result<(), KeysError> {
+        let Some(epoch) = self.metadata.reset_in.take() else { return Ok(()) };
+        let others = self.packages_to_add(device, others);
+        self.create_group(device, epoch, others)
+    }
+
+    fn create_group(
+        &mut self,
+        device: &LocalDevice,
+        epoch: u64,
+        others: Vec<KeyPackage>,
+    ) -> Result<(), KeysError> {
+        self.delete_group();
+        let mut group = OpenMlsGroup::create(&self.key_store, device, self.id, epoch)?;
+        let mut commit = group.prepare_commit(&self.key_store, device, Vec::new(), others)?;
+        // No other device can process this commit: they all join through the Welcome.
+        commit.commit.clear();
+        self.group = Some(group);
+        self.queue_handshake(HandshakeKind::Create, epoch, commit)
+    }
+
+    /// Retains the key packages of members' devices that are not in the group yet, without
+    /// duplicates.
+    fn packages_to_add(&self, device: &LocalDevice, packages: Vec<KeyPackage>) -> Vec<KeyPackage> {
+        let members = self.group.as_ref().map(OpenMlsGroup::leaves).unwrap_or_default();
+        let mut present: BTreeSet<Vec<u8>> = members.into_iter().map(|(_, _, key)| key).collect();
+        present.insert(device.public_key().to_vec());
+        let belongs = |package: &KeyPackage| {
+            user_of(package).is_some_and(|user| self.is_member(device, &user))
+        };
+        let mut is_new = |package: &KeyPackage| {
+            present.insert(package.leaf_node().signature_key().as_slice().to_vec())
+        };
+        packages.into_iter().filter(|package| belongs(package) && is_new(package)).collect()
+    }
+
+    /// Prepares an external commit from the cluster's GroupInfo of `epoch`. If that is unusable,
+    /// a reset is needed instead.
+    pub(super) fn join(
+        &mut self,
+        device: &LocalDevice,
+        epoch: u64,
+        group_info: &[u8],
+    ) -> Result<(), KeysError> {
+        assert!(
+            self.metadata.pending_handshake.is_none()
+                && self.metadata.membership != MembershipState::Joined,
+            "the device must be outside the group, with no pending handshake"
+        );
+        self.delete_group();
+        // The leaves of the joined tree are unverified. With an empty member list, the device
+        // fetches the roster and key packages as soon as it has joined.
+        self.metadata.members.clear();
+        match OpenMlsGroup::join_by_external_commit(&self.key_store, device, self.id, group_info) {
+            Ok((group, commit)) if group.epoch().checked_sub(1) == Some(epoch) => {
+                self.group = Some(group);
+                self.queue_handshake(HandshakeKind::ExternalJoin, epoch, commit)
+            }
+            Ok(_) | Err(_) => {
+                self.delete_group();
+                self.metadata.reset_in = Some(epoch);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns whether the group is small enough to fetch every member's key packages before each
+    /// commit, which removes devices that have signed out. In larger groups each leaf is verified
+    /// only once.
+    pub(super) fn is_small(&self) -> bool {
+        self.metadata.members.len() <= SMALL_GROUP_MEMBERS_MAX
+    }
+
+    /// Prepares a commit that updates this device's leaf, removes unauthorized leaves, and adds the
+    /// new devices among `packages`.
+    pub(super) fn prepare_commit(
+        &mut self,
+        device: &LocalDevice,
+        packages: Vec<KeyPackage>,
+    ) -> Result<(), KeysError> {
+        assert!(
+            self.metadata.pending_handshake.is_none()
+                && self.metadata.membership == MembershipState::Joined,
+            "the device must be in the group, with no pending handshake"
+        );
+        let removals = self.unauthorized_leaves(device);
+        let additions = self.packages_to_add(device, packages);
+        let group = self.group.as_mut().expect("a member device has a group");
+        let commit = group.prepare_commit(&self.key_store, device, removals, additions)?;
+        let epoch = group.epoch();
+        self.queue_handshake(HandshakeKind::Commit, epoch, commit)
+    }
+
+    fn queue_handshake(
+        &mut self,
+        kind: HandshakeKind,
+        epoch: u64,
+        commit: CommitBundle,
+    ) -> Result<(), KeysError> {
+        let CommitBundle { commit, welcome, group_info } = commit;
+        // The GroupInfo is signed again for every attempt, so each attempt gets its own message id.
+        let message_id = digests::derive_message_id(&group_info);
+        let change = ChangeNumber(self.metadata.last_change);
+        let content = MlsContent::Handshake(Handshake { commit, welcome, group_info, change });
+        let sealed = EncryptedPayload { epoch: Epoch(epoch), content };
+        let body = Body { encrypted: Some(sealed.into()), ..Body::default() };
+        self.key_store.put_entry(PENDING_HANDSHAKE_ENTRY, proto::frame::encode_body(body).to_vec());
+        self.metadata.pending_handshake =
+            Some(PendingHandshake { kind, epoch, message_id, superseded: false });
+        Ok(())
+    }
+
+    /// Merges the pending commit after the cluster accepted it, at `seq` if that is known.
+    pub(super) fn handshake_accepted(&mut self, seq: Option<u64>) -> Result<(), KeysError> {
+        self.record_handshake_seq(seq);
+        let Some(pending) = self.metadata.pending_handshake.take() else { return Ok(()) };
+        self.key_store.remove_entry(PENDING_HANDSHAKE_ENTRY);
+        let Some(group) = self.group.as_mut().filter(|_| !pending.superseded) else {
+            return Ok(());
+        };
+        group.merge_pending_commit(&self.key_store)?;
+        let epoch = group.epoch();
+        if self.metadata.membership != MembershipState::Joined {
+            (self.metadata.membership, self.metadata.since) = (MembershipState::Joined, epoch);
+        }
+        self.metadata.reset_in = None;
+        self.drop_retired(epoch);
+        Ok(())
+    }
+
+    /// Discards the pending handshake after the cluster definitely refused it. `encrypted` says
+    /// whether the refusal shows that the conversation is encrypted.
+    pub(super) fn handshake_refused(&mut self, encrypted: bool) -> Result<(), KeysError> {
+        let refused = self.metadata.pending_handshake.take();
+        self.key_store.remove_entry(PENDING_HANDSHAKE_ENTRY);
+        self.set_encrypted(encrypted);
+        match refused {
+            Some(pending) if !pending.superseded => self.discard_commit(pending.kind),
+            _ => Ok(()),
+        }
+    }
+
+    fn discard_commit(&mut self, kind: HandshakeKind) -> Result<(), KeysError> {
+        match (kind, &mut self.group) {
+            (HandshakeKind::Commit, Some(group)) => group.clear_pending_commit(&self.key_store)?,
+            // The state prepared for creating or joining a group never became valid.
+            _ => self.delete_group(),
+        }
+        Ok(())
+    }
+
+    fn delete_group(&mut self) {
+        self.group = None;
+        self.key_store.clear_mls_values();
+    }
+
+    fn leave(&mut self) {
+        self.metadata.membership = MembershipState::NotJoined;
+        self.delete_group();
+    }
+
+    /// Leaves the current group, and archives its keys for messages that are still in flight.
+    fn retire(&mut self) {
+        if let Some(group) = &self.group {
+            let retired = RetiredGroup {
+                base: group.base(),
+                since: self.metadata.since,
+                until: group.epoch(),
+            };
+            self.key_store.archive(&retired.archive_prefix(), self.key_store.mls_values());
+            self.metadata.retired.push(retired);
+        }
+        self.leave();
+    }
+
+    /// Deletes the retired groups whose messages the cluster no longer accepts in `epoch`.
+    fn drop_retired(&mut self, epoch: u64) {
+        let is_over = |old: &mut RetiredGroup| old.until < epoch.saturating_sub(PAST_EPOCHS as u64);
+        for old in self.metadata.retired.extract_if(.., is_over) {
+            self.key_store.archive(&old.archive_prefix(), SecretMap::new());
+        }
+    }
+
+    fn record_handshake_seq(&mut self, seq: Option<u64>) {
+        let earliest = [self.metadata.encrypted_from, seq].into_iter().flatten().min();
+        self.metadata.encrypted_from = earliest;
+    }
+
+    /// Infers the outcome of this device's pending handshake from the next log entry, which was
+    /// made in `epoch`.
+    fn resolve_pending_handshake(
+        &mut self,
+        epoch: u64,
+        is_handshake: bool,
+    ) -> Result<(), KeysError> {
+        let Some(pending) =
+            self.metadata.pending_handshake.clone().filter(|pending| !pending.superseded)
+        else {
+            return Ok(());
+        };
+        if epoch > pending.epoch {
+            // This device's handshake must have started that epoch: any other would have appeared
+            // earlier in the log.
+            return self.handshake_accepted(None);
+        }
+        if is_handshake && epoch == pending.epoch {
+            self.metadata.pending_handshake =
+                Some(PendingHandshake { superseded: true, ..pending.clone() });
+            self.discard_commit(pending.kind)?;
+        }
+        Ok(())
+    }
+
+    /// Processes another device's handshake, in log order.
+    ///
+    /// # Errors
+    /// [`KeysError::InvalidInput`] if the handshake is invalid. The group then needs a reset.
+    pub(super) fn process_handshake(
+        &mut self,
+        device: &mut LocalDevice,
+        seq: u64,
+        epoch: u64,
+        handshake: &Handshake,
+    ) -> Result<(), KeysError> {
+        self.record_handshake_seq(Some(seq));
+        self.resolve_pending_handshake(epoch, true)?;
+        let next = epoch.saturating_add(1);
+        self.drop_retired(next);
+        let applied = self.apply_handshake(device, epoch, handshake);
+        self.metadata.reset_in = matches!(applied, Err(KeysError::InvalidInput(_))).then_some(next);
+        applied
+    }
+
+    fn apply_handshake(
+        &mut self,
+        device: &mut LocalDevice,
+        epoch: u64,
+        handshake: &Handshake,
+    ) -> Result<(), KeysError> {
+        if let (MembershipState::Joined, Some(group)) = (self.metadata.membership, &mut self.group)
+        {
+            let current = group.epoch();
+            if epoch < current {
+                return Ok(());
+            }
+            if epoch > current || handshake.commit.is_empty() {
+                // This device missed a handshake, or this one is a reset.
+                self.retire();
+            } else {
+                let still_member = group
+                    .process_commit(&self.key_store, &handshake.commit)
+                    .and_then(|still_member| {
+                        if still_member {
+                            group.verify_group_info(
+                                &self.key_store,
+                                device,
+                                &handshake.group_info,
+                            )?;
+                        }
+                        Ok(still_member)
+                    });
+                match still_member {
+                    Ok(true) => return Ok(()),
+                    Ok(false) => self.leave(),
+                    Err(error) => {
+                        self.retire();
+                        return Err(error);
+                    }
+                }
+            }
+        }
+        self.metadata.membership = MembershipState::NotJoined;
+        // With a pending handshake of its own, the device is about to join at a later epoch.
+        let is_joining =
+            self.metadata.pending_handshake.as_ref().is_some_and(|pending| !pending.superseded);
+        if !is_joining && self.try_join_by_welcome(device, epoch, handshake) {
+            // The Welcome consumed the key package, so create a new one.
+            return device.renew_package();
+        }
+        // A device outside the group can only check that the GroupInfo allows joining.
+        OpenMlsGroup::join_by_external_commit(
+            &KeyStore::default(),
+            device,
+            self.id,
+            &handshake.group_info,
+        )
+        .map(drop)
+    }
+
+    /// Joins by the handshake's Welcome. False if that is for other devices, or invalid.
+    fn try_join_by_welcome(
+        &mut self,
+        device: &LocalDevice,
+        epoch: u64,
+        handshake: &Handshake,
+    ) -> bool {
+        self.delete_group();
+        self.key_store.import_mls_values(&device.key_store);
+        let joined = OpenMlsGroup::join_by_welcome(&self.key_store, self.id, &handshake.welcome);
+        self.key_store.remove_imported_values(&device.key_store);
+        self.group = joined.ok().flatten().filter(|group| {
+            group.epoch().checked_sub(1) == Some(epoch)
+                && group.verify_group_info(&self.key_store, device, &handshake.group_info).is_ok()
+        });
+        match &self.group {
+            Some(group) => {
+                (self.metadata.membership, self.metadata.since) =
+                    (MembershipState::Joined, group.epoch())
+            }
+            None => self.delete_group(),
+        }
+        self.group.is_some()
+    }
+
+    /// Encrypts `body`. The message id is authenticated data, so the cluster cannot present the
+    /// ciphertext under another id.
+    pub(super) fn encrypt(
+        &mut self,
+        device: &LocalDevice,
+        message_id: &MessageId,
+        body: Body,
+    ) -> Result<Body, KeysError> {
+        assert_eq!(
+            self.metadata.membership,
+            MembershipState::Joined,
+            "the device must be in the group to encrypt"
+        );
+        // Asset paths stay in plaintext, because the cluster controls who may download an asset.
+        let assets = body.attachment_uris.iter().filter_map(|uri| asset_path(uri));
+        let plaintext = Body {
+            client_timestamp: body.client_timestamp.clone(),
+            attachment_uris: assets.map(str::to_owned).collect(),
+            ..Body::default()
+        };
+        let content = proto::frame::encode_body(body);
+        let group = self.group.as_mut().expect("a member device has a group");
+        let epoch = Epoch(group.epoch());
+        let aad = message_id.as_str().as_bytes();
+        let message = group.encrypt(&self.key_store, device, aad, &content)?;
+        let sealed = EncryptedPayload { epoch, content: MlsContent::Message(message) };
+        let attachment = !plaintext.attachment_uris.is_empty();
+        Ok(Body { attachment, encrypted: Some(sealed.into()), ..plaintext })
+    }
+
+    /// Decrypts a message, and verifies that it was encrypted by `sender` under `message_id`, as
+    /// the cluster claims.
+    pub(super) fn decrypt(
+        &mut self,
+        sender: &DeviceIdentity,
+        message_id: &str,
+        epoch: u64,
+        ciphertext: &[u8],
+    ) -> Result<Body, UnreadableReason> {
+        self.resolve_pending_handshake(epoch, false)
+            .map_err(|_| UnreadableReason::AuthenticationFailed)?;
+        let has_epoch = |old: &RetiredGroup| (old.since..=old.until).contains(&epoch);
+        let decrypted = match self.metadata.retired.iter().copied().find(has_epoch) {
+            Some(retired) => self
+                .decrypt_with_retired(retired, ciphertext)
+                .map_err(|_| UnreadableReason::AuthenticationFailed)?,
+            None => self.decrypt_with_current(epoch, ciphertext)?,
+        };
+        if decrypted.sender != *sender || decrypted.aad != message_id.as_bytes() {
+            return Err(UnreadableReason::AuthenticationFailed);
+        }
+        let body = proto::frame::decode_body(Bytes::from(decrypted.content));
+        // Encrypted content nested inside the decrypted body is ignored.
+        body.map(|body| Body { encrypted: None, ..body })
+            .map_err(|_| UnreadableReason::AuthenticationFailed)
+    }
+
+    fn decrypt_with_retired(
+        &mut self,
+        retired: RetiredGroup,
+        ciphertext: &[u8],
+    ) -> Result<DecryptedMessage, KeysError> {
+        let key_store = self.key_store.load_archive(&retired.archive_prefix());
+        let group = OpenMlsGroup::load(&key_store, self.id, retired.base)?;
+        let mut group = group.ok_or_else(|| KeysError::corrupt("a retired group is missing"))?;
+        let decrypted = group.decrypt(&key_store, ciphertext)?;
+        self.key_store.archive(&retired.archive_prefix(), key_store.mls_values());
+        Ok(decrypted)
+    }
+
+    fn decrypt_with_current(
+        &mut self,
+        epoch: u64,
+        ciphertext: &[u8],
+    ) -> Result<DecryptedMessage, UnreadableReason> {
+        let group = match (&mut self.group, self.metadata.membership) {
+            (Some(group), MembershipState::Joined) if epoch >= self.metadata.since => group,
+            (_, MembershipState::Joined) => return Err(UnreadableReason::BeforeJoining),
+            _ => {
+                self.set_encrypted(true);
+                return Err(UnreadableReason::BeforeJoining);
+            }
+        };
+        if epoch > group.epoch() {
+            // Handshakes were skipped, or expired while this device was offline.
+            self.leave();
+            return Err(UnreadableReason::KeysUnavailable);
+        }
+        let is_old = epoch + PAST_EPOCHS as u64 <= group.epoch().saturating_sub(1);
+        group.decrypt(&self.key_store, ciphertext).map_err(|_| match is_old {
+            true => UnreadableReason::KeysUnavailable,
+            false => UnreadableReason::AuthenticationFailed,
+        })
+    }
+
+    /// Returns whether the message at `seq` must be encrypted, because it follows a handshake.
+    pub(super) fn is_encrypted_at(&self, seq: u64) -> bool {
+        self.metadata.encrypted_from.is_some_and(|from| seq > from)
+    }
+
+    /// Returns a key store entry. Used for the wire form of a message that is not yet acknowledged.
+    pub(super) fn entry(&self, name: &str) -> Option<Vec<u8>> {
+        self.key_store.entry(name)
+    }
+
+    pub(super) fn set_entry(&mut self, name: &str, value: Option<Vec<u8>>) {
+        match value {
+            Some(value) => self.key_store.put_entry(name, value),
+            None => self.key_store.remove_entry(name),
+        }
+    }
+
+    /// Returns the key store changes since the last call, including the metadata.
+    pub(super) fn take_changes(&mut self) -> Result<SecretChanges, KeysError> {
+        self.metadata.base = self.group.as_ref().map_or(0, OpenMlsGroup::base);
+        let metadata = serde_json::to_vec(&self.metadata).map_err(KeysError::failed)?;
+        self.key_store.put_entry(METADATA_ENTRY, metadata);
+        Ok(self.key_store.take_changes())
+    }
+}
+
+/// Returns the path of a cluster asset without query and fragment, which only members may see.
+/// `None` for any other URI.
+fn asset_path(uri: &str) -> Option<&str> {
+    let path = uri.split(['?', '#']).next()?;
+    AssetId::from_path(path)?.ok().map(|_| path)
+}
+
+fn published_entry_name(identity: &DeviceIdentity) -> String {
+    format!("{PUBLISHED_PREFIX}{}/{}", identity.user, identity.device)
+}
+
+fn user_of(package: &KeyPackage) -> Option<UserId> {
+    super::group::credential_identity(package.leaf_node().credential()).map(|member| member.user)
+}

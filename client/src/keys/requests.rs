@@ -1,0 +1,340 @@
+//! Schedules the REST requests that MLS needs before the device can send in a conversation, and
+//! handles their responses.
+//!
+//! Each conversation has at most one request in flight. Failed requests are retried with
+//! exponential backoff.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chat::{ConversationId, UserId};
+use proto::frame::SendTarget;
+
+use super::device::{claimed_identity, parse_key_package};
+use super::group_state::MlsGroupState;
+use super::metadata::MembershipState;
+use super::{DeviceIdentity, Keyring, KeysError};
+
+/// How long a device outside a group waits before it joins by an external commit. A Welcome may be
+/// in flight, and would also let it decrypt the messages sent in the meantime.
+const WELCOME_TIMEOUT: Duration = Duration::from_millis(500);
+/// Delay after the first failed request. Doubles up to [`BACKOFF_MAX`].
+const BACKOFF_INITIAL: Duration = Duration::from_millis(100);
+/// Longest retry delay. A leader election takes a second or two.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Retry delay after a refusal. The cause can disappear without a notification: another member may
+/// add a device that supports encryption, or this user may become an admin.
+const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// A request for MLS data, sent over REST instead of the client's connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum KeyRequest {
+    /// Publishes this key package, so that other devices can add this one to groups.
+    PublishPackage(Vec<u8>),
+    /// Fetches the conversation's epoch and GroupInfo, if it is encrypted.
+    FetchGroupInfo(ConversationId),
+    /// Fetches the conversation's members and the key packages of the selected ones.
+    FetchRoster(ConversationId, Option<SendTarget>, PackageSelection),
+}
+
+/// The members whose key packages a roster request fetches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PackageSelection {
+    AllMembers,
+    Users(BTreeSet<UserId>),
+}
+
+impl PackageSelection {
+    fn includes(&self, user: &UserId) -> bool {
+        match self {
+            PackageSelection::AllMembers => true,
+            PackageSelection::Users(users) => users.contains(user),
+        }
+    }
+}
+
+/// The result of a [`KeyRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum KeyResponse {
+    Published,
+    /// The conversation is not encrypted, or this user has no access to its group.
+    NotEncrypted,
+    /// The conversation is encrypted. An external commit starts from this GroupInfo.
+    Encrypted {
+        epoch: u64,
+        group_info: Vec<u8>,
+    },
+    Roster {
+        members: BTreeSet<UserId>,
+        /// Each key package with the device that published it.
+        packages: Vec<(DeviceIdentity, Vec<u8>)>,
+    },
+    /// The cluster definitely refused the request.
+    Refused,
+    /// The request failed temporarily.
+    Unavailable,
+}
+
+/// Outstanding key work of one conversation, or of publishing the key package, with its retry
+/// state.
+#[derive(Debug, Default)]
+pub(super) struct PendingKeyWork {
+    /// The cluster refuses messages until the next commit.
+    pub(super) needs_rekey: bool,
+    /// Users whose devices must be added to the group.
+    pub(super) users_to_add: BTreeSet<UserId>,
+    /// The cluster refused, or no other member supports encryption. The work is retried after
+    /// [`REFUSED_RETRY_DELAY`].
+    pub(super) given_up: bool,
+    in_flight: bool,
+    /// The latest membership change known when the request was sent.
+    change_at_request: u64,
+    attempts: u32,
+    not_before: Duration,
+}
+
+impl PendingKeyWork {
+    /// Delays the next request, because a Welcome or another device's commit may make it
+    /// unnecessary.
+    pub(super) fn defer(&mut self, now: Duration) {
+        self.not_before = self.not_before.max(now + WELCOME_TIMEOUT);
+        self.given_up = false;
+    }
+
+    /// Clears the work after this device's handshake was accepted.
+    pub(super) fn complete(&mut self) {
+        *self = PendingKeyWork {
+            in_flight: self.in_flight,
+            change_at_request: self.change_at_request,
+            ..PendingKeyWork::default()
+        };
+    }
+
+    fn is_due(&self, now: Duration) -> bool {
+        !self.in_flight && self.not_before <= now
+    }
+
+    pub(super) fn give_up(&mut self, now: Duration) {
+        (self.given_up, self.not_before) = (true, now + REFUSED_RETRY_DELAY);
+    }
+
+    /// Makes the work due immediately, even after a refusal.
+    pub(super) fn retry_now(&mut self) {
+        (self.given_up, self.not_before) = (false, Duration::ZERO);
+    }
+
+    fn record_success(&mut self) {
+        (self.in_flight, self.attempts) = (false, 0);
+    }
+
+    fn record_failure(&mut self, now: Duration) {
+        self.in_flight = false;
+        let delay = BACKOFF_INITIAL * 2_u32.saturating_pow(self.attempts.min(16));
+        self.not_before = now + delay.min(BACKOFF_MAX);
+        self.attempts += 1;
+    }
+}
+
+impl Keyring {
+    /// Returns the next request that is due, and marks it as in flight.
+    pub(crate) fn next_request(&mut self, now: Duration) -> Option<KeyRequest> {
+        let package = self.device.key_package();
+        if self.publish_work.is_due(now) && package != self.published_package.as_deref() {
+            self.publish_work.in_flight = true;
+            return package.map(|package| KeyRequest::PublishPackage(package.to_vec()));
+        }
+        let due = self.pending_work.iter().filter(|(_, work)| work.is_due(now));
+        let due: Vec<ConversationId> = due.map(|(id, _)| *id).collect();
+        for id in due {
+            if self.groups.get(&id).is_some_and(|state| state.has_pending_handshake()) {
+                continue;
+            }
+            match self.needed_request(id) {
+                Some(request) => {
+                    let as_of = self.groups.get(&id).map_or(0, MlsGroupState::last_change);
+                    let work = self.pending_work.entry(id).or_default();
+                    (work.in_flight, work.change_at_request) = (true, as_of);
+                    return Some(request);
+                }
+                // Nothing to do. The next activity in the conversation creates a new entry.
+                None => drop(self.pending_work.remove(&id)),
+            }
+        }
+        None
+    }
+
+    /// Returns the next time at which [`Keyring::next_request`] may return a request.
+    pub(crate) fn next_deadline(&self, now: Duration) -> Option<Duration> {
+        let all_work = self.pending_work.values().chain([&self.publish_work]);
+        let waiting = all_work.filter(|work| !work.in_flight && work.not_before > now);
+        waiting.map(|work| work.not_before).min()
+    }
+
+    fn needed_request(&self, id: ConversationId) -> Option<KeyRequest> {
+        let (state, work) = (self.groups.get(&id)?, self.pending_work.get(&id)?);
+        match state.membership() {
+            MembershipState::NotJoined if state.needs_reset() => {
+                Some(KeyRequest::FetchRoster(id, state.recipient(), PackageSelection::AllMembers))
+            }
+            MembershipState::Unknown | MembershipState::NotJoined => {
+                Some(KeyRequest::FetchGroupInfo(id))
+            }
+            MembershipState::NotEncrypted => state.is_encryption_requested().then(|| {
+                KeyRequest::FetchRoster(id, state.recipient(), PackageSelection::AllMembers)
+            }),
+            MembershipState::Joined => {
+                let has_non_members = !state.non_member_leaves(&self.device).is_empty();
+                let due = work.needs_rekey || has_non_members || !work.users_to_add.is_empty();
+                let packages = || match state.is_small() {
+                    true => PackageSelection::AllMembers,
+                    false => PackageSelection::Users(
+                        &work.users_to_add | &state.unverified_users(&self.device),
+                    ),
+                };
+                due.then(|| KeyRequest::FetchRoster(id, state.recipient(), packages()))
+            }
+        }
+    }
+
+    /// Handles the result of a request returned by [`Keyring::next_request`].
+    pub(crate) fn handle_response(
+        &mut self,
+        now: Duration,
+        request: &KeyRequest,
+        response: KeyResponse,
+    ) -> Result<(), KeysError> {
+        let (KeyRequest::FetchGroupInfo(id) | KeyRequest::FetchRoster(id, ..)) = request else {
+            match (request, response) {
+                (
+                    KeyRequest::PublishPackage(package),
+                    KeyResponse::Published | KeyResponse::Refused,
+                ) => {
+                    self.published_package = Some(package.clone());
+                    self.publish_work.record_success();
+                }
+                _ => self.publish_work.record_failure(now),
+            }
+            return Ok(());
+        };
+        let last_change = self.groups.get(id).map_or(0, MlsGroupState::last_change);
+        let is_incomplete = self.is_roster_incomplete(request, &response);
+        let work = self.pending_work.entry(*id).or_default();
+        // If the membership changed while the request was in flight, the response may be stale.
+        if response == KeyResponse::Unavailable
+            || last_change != work.change_at_request
+            || is_incomplete
+        {
+            work.record_failure(now);
+            return Ok(());
+        }
+        work.record_success();
+        let result = match (request, response) {
+            (
+                KeyRequest::FetchRoster(_, _, selection),
+                KeyResponse::Roster { members, packages },
+            ) => self.handle_roster(now, *id, selection, &members, &packages),
+            (_, response) => self.handle_group_info(now, *id, response),
+        };
+        if self.groups.get(id).is_some_and(|state| state.has_pending_handshake()) {
+            self.unsent_handshakes.insert(*id);
+        }
+        if result.is_err() {
+            // The response is unusable. Retry, since it may be usable after the next commit.
+            self.pending_work.entry(*id).or_default().record_failure(now);
+        }
+        result
+    }
+
+    /// Returns whether a roster lacks the key packages of a member with an unverified leaf. That
+    /// happens when a device joins by external commit while the request is in flight. Such a roster
+    /// cannot distinguish that device from an impostor.
+    fn is_roster_incomplete(&self, request: &KeyRequest, response: &KeyResponse) -> bool {
+        let (KeyRequest::FetchRoster(id, _, selection), KeyResponse::Roster { members, .. }) =
+            (request, response)
+        else {
+            return false;
+        };
+        let unverified = self.groups.get(id).map(|state| state.unverified_users(&self.device));
+        let mut unverified = unverified.into_iter().flatten();
+        unverified.any(|user| members.contains(&user) && !selection.includes(&user))
+    }
+
+    fn handle_group_info(
+        &mut self,
+        now: Duration,
+        id: ConversationId,
+        response: KeyResponse,
+    ) -> Result<(), KeysError> {
+        self.group_mut(id)?;
+        let state = self.groups.get_mut(&id).expect("inserted above");
+        let work = self.pending_work.entry(id).or_default();
+        let device = &self.device;
+        match (response, state.membership()) {
+            // The conversation is known to be encrypted, so this user has lost access to it.
+            (KeyResponse::NotEncrypted, MembershipState::NotJoined) | (KeyResponse::Refused, _) => {
+                work.give_up(now)
+            }
+            (KeyResponse::NotEncrypted, _) => state.set_encrypted(false),
+            (KeyResponse::Encrypted { .. }, MembershipState::Joined) => {}
+            (KeyResponse::Encrypted { .. }, _)
+                if state.has_pending_handshake() || state.needs_reset() => {}
+            (
+                KeyResponse::Encrypted { .. },
+                MembershipState::Unknown | MembershipState::NotEncrypted,
+            ) => {
+                state.set_encrypted(true);
+                // A Welcome may be in flight.
+                work.defer(now);
+            }
+            (KeyResponse::Encrypted { epoch, group_info }, MembershipState::NotJoined) => {
+                state.join(device, epoch, &group_info)?;
+            }
+            (KeyResponse::Published | KeyResponse::Roster { .. } | KeyResponse::Unavailable, _) => {
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the roster, then prepares the handshake that is needed, if any: a commit that adds
+    /// members' devices and removes unauthorized leaves, a reset, or the first group.
+    fn handle_roster(
+        &mut self,
+        now: Duration,
+        id: ConversationId,
+        selection: &PackageSelection,
+        members: &BTreeSet<UserId>,
+        packages: &[(DeviceIdentity, Vec<u8>)],
+    ) -> Result<(), KeysError> {
+        self.group_mut(id)?;
+        let state = self.groups.get_mut(&id).expect("inserted above");
+        let work = self.pending_work.entry(id).or_default();
+        let device = &self.device;
+        let (mut published, mut valid_packages) = (BTreeMap::new(), Vec::new());
+        for (publisher, package) in packages {
+            // Ignore a key package whose credential names a device other than its publisher.
+            let Some((identity, key)) =
+                claimed_identity(package).filter(|(identity, _)| identity == publisher)
+            else {
+                continue;
+            };
+            published.insert(identity, key);
+            // A device with an invalid key package cannot be added. It joins by an external commit.
+            valid_packages.extend(parse_key_package(device.key_store.provider(), package).ok());
+        }
+        state.update_roster(members, |user| selection.includes(user), published);
+        let is_due = work.needs_rekey || !work.users_to_add.is_empty();
+        match state.membership() {
+            MembershipState::Joined if is_due || !state.unauthorized_leaves(device).is_empty() => {
+                state.prepare_commit(device, valid_packages)
+            }
+            MembershipState::NotJoined => state.reset(device, valid_packages),
+            MembershipState::NotEncrypted if state.is_encryption_requested() => {
+                if !state.create(device, valid_packages)? {
+                    work.give_up(now);
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The public API of a client with a [`Store`]: an outbox that survives restarts, and history that
+//! can be read offline.
+//!
+//! The stored data can also be read without a client, through [`Store`] itself.
+
+use std::sync::Arc;
+
+use chat::{ConversationId, Seq};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::client::{Client, LoadedStore, SendFuture};
+use crate::connector::{Connector, NetworkConnector};
+use crate::rest::RestClient;
+use crate::store::{
+    OutboxMessage, RefusedMessage, Store, StoreError, StoreOwner, StoredConversation, StoredPage,
+    StoredState,
+};
+use crate::task::StoreQuery;
+use crate::{Config, Credentials, Inbox, OutgoingMessage, RequestError, RestError, SendError};
+
+/// A client with a store could not be started.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The configuration is invalid.
+    #[error(transparent)]
+    Config(#[from] RestError),
+    /// The store cannot be used.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Loads the device's keys from its stored secrets. Returns none without the REST API, which key
+/// management needs.
+#[cfg(feature = "mls")]
+fn load_keys(
+    owner: StoreOwner,
+    mut state: StoredState,
+    has_rest_api: bool,
+) -> Result<(Option<crate::keys::Keyring>, StoredState), StoreError> {
+    use crate::keys::{DeviceIdentity, Keyring};
+    let secrets = std::mem::take(&mut state.secrets);
+    if !has_rest_api {
+        return Ok((None, state));
+    }
+    let member = DeviceIdentity { user: owner.user, device: owner.device };
+    let keys = Keyring::restore(member, secrets).map_err(|e| StoreError::Corrupt(e.to_string()))?;
+    Ok((Some(keys), state))
+}
+
+impl Client {
+    /// Starts a client that persists its state in `store`. It sends what is left in the outbox and
+    /// receives what it missed.
+    ///
+    /// Returns as soon as the store has been read, even if no node is reachable. Must be called
+    /// within a Tokio runtime.
+    ///
+    /// # Errors
+    /// A [`StartError`] if the configuration or the store cannot be used. Nothing was changed.
+    pub fn connect_with_store(
+        config: Config,
+        credentials: Credentials,
+        store: Box<dyn Store>,
+    ) -> Result<(Client, Inbox), StartError> {
+        let rest = Arc::new(RestClient::new(&config)?);
+        let network = Arc::new(NetworkConnector::new(&config, &rest));
+        Client::start_with_store(&config, credentials, network, Some(rest), store)
+    }
+
+    /// Like [`Client::connect_with_store`], but opens connections through a custom [`Connector`].
+    /// Such a client supports neither the REST API nor end-to-end encryption.
+    ///
+    /// # Errors
+    /// A [`StartError`] if the configuration or the store cannot be used. Nothing was changed.
+    pub fn connect_with_connector_and_store(
+        config: &Config,
+        credentials: Credentials,
+        connector: Arc<dyn Connector>,
+        store: Box<dyn Store>,
+    ) -> Result<(Client, Inbox), StartError> {
+        if config.nodes.is_empty() {
+            return Err(
+                RestError::InvalidConfig("no node addresses are configured".to_owned()).into()
+            );
+        }
+        Client::start_with_store(config, credentials, connector, None, store)
+    }
+
+    fn start_with_store(
+        config: &Config,
+        credentials: Credentials,
+        connector: Arc<dyn Connector>,
+        rest: Option<Arc<RestClient>>,
+        mut store: Box<dyn Store>,
+    ) -> Result<(Client, Inbox), StartError> {
+        let owner = StoreOwner { user: credentials.user.clone(), device: credentials.device };
+        let state: StoredState = store.load(&owner)?;
+        #[cfg(feature = "mls")]
+        let (keys, state) = load_keys(owner, state, rest.is_some())?;
+        let loaded = LoadedStore {
+            store,
+            state,
+            #[cfg(feature = "mls")]
+            keys,
+        };
+        Ok(Client::start(config, credentials, connector, rest, Some(loaded)))
+    }
+
+    /// Adds a message to the outbox and waits until it is durable on this device.
+    ///
+    /// From then on the message is sent exactly once and in order, as soon as a node accepts it,
+    /// even after a restart. The returned future resolves with the result of the send.
+    ///
+    /// # Errors
+    /// - [`SendError::OutboxFull`] if 4,096 messages are already pending. The message was not
+    ///   added.
+    /// - [`SendError::Stopped`] if the client has stopped or has no store. The message was not
+    ///   added.
+    /// - [`SendError::Unknown`] if the store failed. The message may be in the outbox after a
+    ///   restart.
+    pub async fn enqueue(&self, message: OutgoingMessage) -> Result<SendFuture, SendError> {
+        if !self.has_store {
+            return Err(SendError::Stopped);
+        }
+        let (durable, is_durable) = oneshot::channel();
+        let future = self.queue_send(message, Some(durable))?;
+        match is_durable.await {
+            Ok(()) => Ok(future),
+            // The send completed instead: the outbox was full, the client stopped, or the store
+            // failed.
+            Err(_) => match future.await {
+                Err(SendError::Pending) | Ok(_) => Err(SendError::Unknown),
+                Err(error) => Err(error),
+            },
+        }
+    }
+
+    /// Returns the messages in the stored outbox, in send order.
+    ///
+    /// # Errors
+    /// [`RequestError::Stopped`] if the client has stopped, has no store or cannot read it, or
+    /// [`RequestError::Busy`].
+    pub async fn pending_sends(&self) -> Result<Vec<OutboxMessage>, RequestError> {
+        self.query_store(|store| store.pending()).await
+    }
+
+    /// Returns the stored messages that the cluster refused permanently, oldest first.
+    ///
+    /// # Errors
+    /// The same as for [`Client::pending_sends`].
+    pub async fn refused_sends(&self) -> Result<Vec<RefusedMessage>, RequestError> {
+        self.query_store(|store| store.refusals()).await
+    }
+
+    /// Returns the conversations in the device's store, most recently active first. Works offline.
+    ///
+    /// # Errors
+    /// The same as for [`Client::pending_sends`].
+    pub async fn stored_conversations(&self) -> Result<Vec<StoredConversation>, RequestError> {
+        self.query_store(|store| store.conversations()).await
+    }
+
+    /// Returns the newest `limit` messages of a conversation from the device's store, in ascending
+    /// order. With `before`, only messages with a lower seq are considered. Works offline.
+    ///
+    /// # Errors
+    /// The same as for [`Client::pending_sends`].
+    pub async fn stored_history(
+        &self,
+        conversation: ConversationId,
+        before: Option<Seq>,
+        limit: usize,
+    ) -> Result<StoredPage, RequestError> {
+        self.query_store(move |store| store.history(conversation, before, limit)).await
+    }
+
+    async fn query_store<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut dyn Store) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let (reply, response) = oneshot::channel();
+        let query = move |store: &mut dyn Store| {
+            // The caller may have stopped waiting.
+            let _ = reply.send(read(store));
+        };
+        self.submit_store_query(StoreQuery(Box::new(query)))?;
+        match response.await {
+            Ok(Ok(response)) => Ok(response),
+            // If reading fails, the next write will fail too and stop the client.
+            Ok(Err(_)) | Err(_) => Err(RequestError::Stopped),
+        }
+    }
+
+    fn submit_store_query(&self, query: StoreQuery) -> Result<(), RequestError> {
+        self.commands.try_send(crate::task::Command::QueryStore(query)).map_err(|error| match error
+        {
+            mpsc::error::TrySendError::Full(_) => RequestError::Busy,
+            mpsc::error::TrySendError::Closed(_) => RequestError::Stopped,
+        })
+    }
+}

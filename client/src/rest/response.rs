@@ -1,0 +1,157 @@
+//! Parses REST response bodies and problem documents (RFC 9457).
+
+use api_types::groups;
+use bytes::Bytes;
+use chat::{ConversationId, DeviceId, GroupId, Timestamp, UserId};
+use proto::frames::Problem;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use transport::http::Response;
+
+use crate::{Credentials, GroupIds, RestError};
+
+/// A lenient form of [`api_types::accounts::SessionTokens`]; see [`parse_credentials`].
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SessionResponse {
+    user_id: Option<String>,
+    device_id: Option<String>,
+    access_token: String,
+    refresh_token: String,
+    expires_at: Option<Value>,
+}
+
+/// A lenient form of [`api_types::problem::Problem`], because an error may come from a proxy.
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct ProblemBody {
+    code: String,
+    title: String,
+    detail: String,
+    retryable: bool,
+    retry_after_ms: u64,
+    expected: u64,
+}
+
+/// Returns the body of a 2xx response. Any other status becomes [`RestError::Refused`].
+pub(super) fn success_body(response: Response) -> Result<Bytes, RestError> {
+    if (200..300).contains(&response.status) {
+        return Ok(response.body);
+    }
+    Err(RestError::Refused { status: response.status, problem: parse_problem(&response) })
+}
+
+/// Summarizes an error response in one line.
+pub(super) fn error_summary(response: &Response) -> String {
+    let problem = parse_problem(response);
+    format!("{}: {}", problem.code, problem.detail)
+}
+
+fn parse_problem(response: &Response) -> Problem {
+    let document: ProblemBody = serde_json::from_slice(&response.body).unwrap_or_default();
+    let code = match document.code.is_empty() {
+        true => format!("http_{}", response.status),
+        false => document.code,
+    };
+    Problem {
+        unknown: code == proto::ProblemCode::UnknownOutcome.as_str(),
+        code,
+        detail: if document.detail.is_empty() { document.title } else { document.detail },
+        retryable: document.retryable,
+        retry_after_ms: document.retry_after_ms,
+        expected: document.expected,
+    }
+}
+
+/// Parses the JSON body of a successful response.
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RestError> {
+    serde_json::from_slice(body).map_err(invalid_response)
+}
+
+/// Parses the response to a login or refresh. A refresh may omit the user and device, which are
+/// then taken from `old`.
+pub(super) fn parse_credentials(
+    body: &[u8],
+    old: Option<&Credentials>,
+) -> Result<Credentials, RestError> {
+    let session: SessionResponse = parse(body)?;
+    let user = match (session.user_id, old) {
+        (Some(user), _) => UserId::parse(&user).map_err(invalid_response)?,
+        (None, Some(old)) => old.user.clone(),
+        (None, None) => return Err(invalid_response("missing field `userId`")),
+    };
+    let device = match (session.device_id, old) {
+        (Some(device), _) => device.parse::<DeviceId>().map_err(invalid_response)?,
+        (None, Some(old)) => old.device,
+        (None, None) => return Err(invalid_response("missing field `deviceId`")),
+    };
+    Ok(Credentials {
+        user,
+        device,
+        access_token: session.access_token,
+        refresh_token: session.refresh_token,
+        expires_at: session.expires_at.as_ref().and_then(parse_timestamp),
+    })
+}
+
+pub(super) fn parse_group(body: &[u8]) -> Result<GroupIds, RestError> {
+    let group: groups::GroupIds = parse(body)?;
+    Ok(GroupIds {
+        group: GroupId::parse(&group.group_id).map_err(invalid_response)?,
+        conversation: group.conversation_id.parse::<ConversationId>().map_err(invalid_response)?,
+    })
+}
+
+pub(super) fn parse_invitation(body: &[u8]) -> Result<String, RestError> {
+    let invitation: groups::Invitation = parse(body)?;
+    Ok(invitation.token.0)
+}
+
+/// Parses an RFC 3339 string, or a number of milliseconds since the Unix epoch.
+fn parse_timestamp(value: &Value) -> Option<Timestamp> {
+    match value {
+        Value::String(text) => proto::spec_json::parse_rfc3339(text),
+        Value::Number(number) => number.as_u64().map(Timestamp),
+        _ => None,
+    }
+}
+
+pub(super) fn invalid_response(error: impl std::fmt::Display) -> RestError {
+    RestError::InvalidResponse(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn http_response(status: u16, body: &'static str) -> Response {
+        Response { status, headers: Default::default(), body: Bytes::from_static(body.as_bytes()) }
+    }
+
+    #[test]
+    fn refresh_response_inherits_user_and_device() {
+        let body = br#"{"userId":"alice","deviceId":"00000000000000ff","accessToken":"a",
+            "refreshToken":"r","expiresAt":"2024-02-29T12:34:56.007Z","more":1}"#;
+        let first = parse_credentials(body, None).expect("intact");
+        assert_eq!(first.device, DeviceId(255));
+        assert_eq!(first.expires_at, Some(Timestamp(1_709_210_096_007)));
+        let next = br#"{"accessToken":"b","refreshToken":"s","expiresAt":1709210096007}"#;
+        let next = parse_credentials(next, Some(&first)).expect("intact");
+        let expected = Credentials { access_token: "b".into(), refresh_token: "s".into(), ..first };
+        assert_eq!(next, expected);
+        assert!(parse_credentials(br#"{"accessToken":"b","refreshToken":"s"}"#, None).is_err());
+        assert!(!format!("{next:?}").contains("refresh"), "Debug output must not contain tokens");
+    }
+
+    #[test]
+    fn error_response_is_a_refusal_even_without_a_problem_document() {
+        let error = success_body(http_response(409, r#"{"code":"name_taken","detail":"taken"}"#));
+        let error = error.expect_err("refused");
+        assert_eq!(error.code(), Some(proto::ProblemCode::NameTaken));
+        let error = success_body(http_response(502, "<html>")).expect_err("refused");
+        assert_eq!(error.code(), None);
+        assert!(error.to_string().contains("http_502"), "{error}");
+        assert!(success_body(http_response(204, "")).is_ok());
+    }
+}

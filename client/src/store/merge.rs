@@ -1,0 +1,142 @@
+//! Merge rules shared by all stores: how a stored message is combined with another copy of it, or
+//! with a change.
+
+use chat::DeviceId;
+use proto::frame::SendTarget;
+use proto::frames::{self, MessageState, change_kind::Kind};
+
+use super::{OutboxMessage, StoreOwner};
+use crate::{EncryptionStatus, SendReceipt, encryption_status};
+
+/// Builds the history entry for an acknowledged outbox message. Its chain value stays empty until a
+/// node delivers the message.
+pub(super) fn sent_message(
+    owner: &StoreOwner,
+    send: OutboxMessage,
+    receipt: &SendReceipt,
+    epoch: Option<u64>,
+) -> frames::Message {
+    let (receiver, group) = match &send.request.to {
+        SendTarget::Receiver(user) => (user.as_str().to_owned(), String::new()),
+        SendTarget::Group(group) => (String::new(), group.as_str().to_owned()),
+        SendTarget::Conversation(_) => (String::new(), String::new()),
+    };
+    let DeviceId(device) = owner.device;
+    let body = frames::Send::from(send.request).body.unwrap_or_default();
+    let body = match epoch {
+        Some(epoch) => encryption_status::decrypted_body(epoch, body),
+        None => body,
+    };
+    frames::Message {
+        conversation: bytes::Bytes::copy_from_slice(receipt.conversation.as_bytes()),
+        seq: receipt.seq.0,
+        sender: owner.user.as_str().to_owned(),
+        device,
+        receiver,
+        group,
+        order: receipt.order.0,
+        message_id: receipt.message_id.as_str().to_owned(),
+        at_ms: receipt.at.0,
+        body: Some(body),
+        chain: bytes::Bytes::new(),
+        state: None,
+        salt: bytes::Bytes::new(),
+    }
+}
+
+/// Merges two copies of the message at one seq. Returns `None` if they conflict.
+pub(super) fn merge_copies(
+    stored: frames::Message,
+    received: &frames::Message,
+) -> Option<frames::Message> {
+    let same = match (stored.chain.is_empty(), received.chain.is_empty()) {
+        (false, false) => stored.chain == received.chain,
+        _ => stored.message_id == received.message_id && stored.device == received.device,
+    };
+    let (mut newer, older) = match (same, version_key(received) < version_key(&stored)) {
+        (false, _) => return None,
+        (true, true) => (stored, received.clone()),
+        (true, false) => (received.clone(), stored),
+    };
+    // A message can be decrypted only once, and nodes have only the ciphertext. Retain the
+    // decrypted body unless the message was deleted.
+    let is_deleted = newer.state.as_ref().is_some_and(|state| state.deleted);
+    if !is_deleted
+        && encryption_status::processing_rank(&older) > encryption_status::processing_rank(&newer)
+    {
+        newer.body = older.body;
+    }
+    Some(newer)
+}
+
+/// Returns a key that increases as a message is updated. A copy from a lagging replica or an old
+/// page compares lower.
+fn version_key(message: &frames::Message) -> (bool, bool, u32, u64) {
+    let has_chain = !message.chain.is_empty();
+    let Some(state) = &message.state else { return (has_chain, false, 0, 0) };
+    let last = state.reactions.iter().map(|reaction| reaction.change).max().unwrap_or(0);
+    (has_chain, state.deleted, state.edits, last)
+}
+
+/// Returns the seq of the message that a change applies to, if any.
+pub(super) fn target_seq(change: &frames::Change) -> Option<u64> {
+    match change.kind.as_ref()?.kind.as_ref()? {
+        Kind::Edited(edited) => Some(edited.seq),
+        Kind::Deleted(seq) => Some(*seq),
+        Kind::Reacted(reacted) => Some(reacted.seq),
+        Kind::Renamed(_)
+        | Kind::RoleSet(_)
+        | Kind::Added(_)
+        | Kind::Removed(_)
+        | Kind::RetentionSet(_) => None,
+    }
+}
+
+/// Applies an edit, deletion or reaction. A change that the message already reflects has no effect.
+pub(super) fn apply_change(message: &mut frames::Message, change: &frames::Change) {
+    let Some(what) = change.kind.as_ref().and_then(|what| what.kind.as_ref()) else { return };
+    let is_encrypted = EncryptionStatus::of(message) != EncryptionStatus::Plaintext;
+    let state = message.state.get_or_insert_with(MessageState::default);
+    match what {
+        // Timestamps are monotonic within a conversation, so an earlier edit is stale.
+        Kind::Edited(_) if state.deleted || state.edited_at_ms > change.at_ms => {}
+        // Edits are plaintext, so they must not alter an encrypted message.
+        Kind::Edited(_) if is_encrypted => {}
+        Kind::Edited(edited) => {
+            state.edits += u32::from(state.edited_at_ms < change.at_ms);
+            state.edited_at_ms = change.at_ms;
+            // The text is missing if the message has since been deleted. A later change reports
+            // that.
+            if let (Some(text), Some(body)) = (&edited.text, &mut message.body) {
+                body.text.clone_from(text);
+            }
+            message.salt.clear();
+        }
+        Kind::Deleted(_) => {
+            state.deleted = true;
+            state.reactions.clear();
+            message.body = Some(frames::MessageBody::default());
+            message.salt.clear();
+        }
+        Kind::Reacted(reacted) => apply_reaction(state, change, &reacted.reaction),
+        Kind::Renamed(_)
+        | Kind::RoleSet(_)
+        | Kind::Added(_)
+        | Kind::Removed(_)
+        | Kind::RetentionSet(_) => {}
+    }
+}
+
+fn apply_reaction(state: &mut MessageState, change: &frames::Change, text: &str) {
+    let is_newer = |reaction: &frames::Reaction| {
+        reaction.user == change.by && reaction.change >= change.number
+    };
+    if state.deleted || state.reactions.iter().any(is_newer) {
+        return;
+    }
+    state.reactions.retain(|reaction| reaction.user != change.by);
+    if !text.is_empty() {
+        let (user, text) = (change.by.clone(), text.to_owned());
+        state.reactions.push(frames::Reaction { user, text, change: change.number });
+    }
+}

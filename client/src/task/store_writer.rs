@@ -1,0 +1,170 @@
+//! Batches the client task's access to the store.
+//!
+//! All records of one loop iteration are written in one transaction, before that iteration's
+//! actions run and before its events reach the application. Store calls run on Tokio's blocking
+//! pool.
+
+use chat::ConversationId;
+use proto::frame::ServerFrame;
+use proto::frames;
+use tokio::sync::oneshot;
+
+use crate::ClientEvent;
+use crate::store::{ChainHead, CommitMode, Record, Store, StoreError};
+
+/// A read to run against the store. The closure sends the result to the caller.
+pub(crate) struct StoreQuery(pub(crate) QueryFn);
+
+type QueryFn = Box<dyn FnOnce(&mut dyn Store) + Send>;
+
+impl std::fmt::Debug for StoreQuery {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("StoreQuery")
+    }
+}
+
+/// The core's records of one loop iteration, and whether they need an fsync.
+#[derive(Debug, Default)]
+pub(super) struct WriteBatch {
+    pub(super) records: Vec<Record>,
+    pub(super) durable: bool,
+}
+
+/// Owns the client's store, if it has one.
+#[derive(Default)]
+pub(super) struct StoreWriter {
+    /// Taken while a blocking task uses it.
+    store: Option<Box<dyn Store>>,
+    enabled: bool,
+    /// Records of what was received from nodes in this iteration.
+    received: Vec<Record>,
+    /// Whether there are commits that no durable commit has followed yet.
+    has_unsynced_commits: bool,
+    queries: Vec<StoreQuery>,
+    /// Callers that wait for their message to become durable.
+    durability_waiters: Vec<oneshot::Sender<()>>,
+}
+
+impl StoreWriter {
+    pub(super) fn new(store: Option<Box<dyn Store>>) -> StoreWriter {
+        StoreWriter { enabled: store.is_some(), store, ..StoreWriter::default() }
+    }
+
+    /// Buffers the messages and changes in a frame. They are valid even if the connection then
+    /// fails, and storing them twice is harmless.
+    pub(super) fn record_frame(&mut self, frame: &ServerFrame) {
+        if !self.enabled {
+            return;
+        }
+        let message = |message: &frames::Message| Record::Message(Box::new(message.clone()));
+        match frame {
+            ServerFrame::Deliver(deliver) => {
+                self.received.extend(deliver.messages.iter().map(message))
+            }
+            ServerFrame::HistoryPage(page) => {
+                self.received.extend(page.messages.iter().map(message))
+            }
+            ServerFrame::Changes(changes) => {
+                let change = |change: &frames::Change| Record::Change(Box::new(change.clone()));
+                self.received.extend(changes.changes.iter().map(change));
+            }
+            _ => {}
+        }
+    }
+
+    /// Buffers a delivery status event before it goes to the application. Ignores other events.
+    pub(super) fn record_event(&mut self, event: &ClientEvent) {
+        if let (true, ClientEvent::DeliveryStatus { conversation, delivered, read }) =
+            (self.enabled, event)
+        {
+            let (conversation, delivered, read) = (*conversation, *delivered, *read);
+            self.received.push(Record::DeliveryStatus { conversation, delivered, read });
+        }
+    }
+
+    pub(super) fn enqueue_query(&mut self, query: StoreQuery) {
+        // Without a store, the query is dropped and the caller sees its channel close.
+        if self.enabled {
+            self.queries.push(query);
+        }
+    }
+
+    /// Signals `waiter` once everything recorded so far is durable.
+    pub(super) fn notify_when_durable(&mut self, waiter: oneshot::Sender<()>) {
+        self.durability_waiters.push(waiter);
+    }
+
+    /// Commits the buffered records and `batch`, then runs the queued queries and signals the
+    /// waiters. Returns the conversations in which a received message conflicts with a stored one.
+    pub(super) async fn write(
+        &mut self,
+        batch: WriteBatch,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        if !self.enabled {
+            return Ok(Vec::new());
+        }
+        // Received records go first, because the core's records may reset their conversation.
+        let mut records = std::mem::take(&mut self.received);
+        records.extend(batch.records);
+        let durable = batch.durable && (self.has_unsynced_commits || !records.is_empty());
+        let queries = std::mem::take(&mut self.queries);
+        let mut conflicts = Vec::new();
+        if durable || !records.is_empty() || !queries.is_empty() {
+            let writes = durable || !records.is_empty();
+            let mode = if durable { CommitMode::Durable } else { CommitMode::Buffered };
+            let work = move |store: &mut dyn Store| {
+                let written = match writes {
+                    true => store.commit(&records, mode),
+                    false => Ok(Vec::new()),
+                };
+                queries.into_iter().for_each(|query| query.0(store));
+                written
+            };
+            let written = self.run_blocking(work).await;
+            if written.is_err() {
+                // Dropping the senders reports the failure to the waiters.
+                self.durability_waiters.clear();
+            }
+            conflicts = written?;
+            self.has_unsynced_commits = !durable && (writes || self.has_unsynced_commits);
+        }
+        for waiter in self.durability_waiters.drain(..) {
+            // A send error means that the caller has stopped waiting.
+            let _ = waiter.send(());
+        }
+        Ok(conflicts)
+    }
+
+    /// Returns the stored message at `seq`, if any.
+    #[cfg(feature = "mls")]
+    pub(super) async fn message(
+        &mut self,
+        conversation: ConversationId,
+        seq: chat::Seq,
+    ) -> Option<frames::Message> {
+        let before = Some(seq.next());
+        let page = self.run_blocking(move |store| store.history(conversation, before, 1)).await;
+        // Ignore read errors: a broken store also fails the next write, which stops the client.
+        page.ok()?.messages.pop().filter(|stored| stored.seq == seq.0)
+    }
+
+    pub(super) async fn chain_heads(&mut self) -> Result<Vec<ChainHead>, StoreError> {
+        self.run_blocking(|store| store.chain_heads()).await
+    }
+
+    async fn run_blocking<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut dyn Store) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let store_lost =
+            || StoreError::Failed("a store operation panicked or was cancelled".to_owned());
+        let mut store = self.store.take().ok_or_else(store_lost)?;
+        let handle = tokio::task::spawn_blocking(move || {
+            let result = work(store.as_mut());
+            (store, result)
+        });
+        let (store, result) = handle.await.map_err(|_| store_lost())?;
+        self.store = Some(store);
+        result
+    }
+}

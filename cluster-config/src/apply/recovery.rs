@@ -1,0 +1,34 @@
+//! Applies `Recover`, which continues a cluster from a single node after a permanent loss of
+//! quorum. The state machine cannot tell what data was lost with the other nodes; the operator
+//! accepts that loss by confirming with the cluster's name.
+
+use crate::{ClusterConfig, Event, NodeId, NodeState, Refusal};
+
+/// Removes all other nodes and makes the survivor ready and the only voter of every group. The
+/// removed ids are not reused. Entries that the survivor's logs lack are lost, so the history epoch
+/// is incremented.
+pub(super) fn recover(
+    config: &mut ClusterConfig,
+    survivor: NodeId,
+) -> Result<Option<Event>, Refusal> {
+    if !config.nodes.contains_key(&survivor) {
+        return Err(Refusal::NoSuchNode(survivor));
+    }
+    let newest = config.nodes.keys().next_back().copied().unwrap_or_default();
+    config.last_node = config.last_node.max(newest);
+    let lost: Vec<NodeId> = config.nodes.keys().copied().filter(|id| *id != survivor).collect();
+    for id in &lost {
+        config.nodes.remove(id);
+        super::certificates::remove_node(config, *id);
+    }
+    config.nodes.get_mut(&survivor).expect("checked above").state = NodeState::Ready;
+    config.voters = vec![survivor];
+    config.voters_moving = None;
+    for shard in config.shards.values_mut() {
+        shard.replicas = vec![survivor];
+        shard.moving = None;
+        shard.moves += 1;
+    }
+    config.history_epoch += 1;
+    Ok(Some(Event::Recovered { survivor, lost }))
+}

@@ -1,0 +1,110 @@
+//! Adds nodes that start with an empty disk and a join token: all but the first node after
+//! `synod init`, replacements (which get a new id), and nodes that grow the cluster.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::error::{ErrorContext as _, HarnessError};
+use super::{Cluster, files, shell};
+
+impl Cluster {
+    /// Runs `synod init` for node 1 and configures the other nodes to join with its token. Starts
+    /// no node.
+    pub(super) fn bootstrap_with_init(&mut self) -> Result<(), HarnessError> {
+        let file = files::write_bootstrap_config(&self.plan, &self.run_dir, 1, &self.data_dir(1))?;
+        let (file, others) = (file.display().to_string(), (self.node_count() - 1).to_string());
+        let synod = self.plan.synod.display().to_string();
+        let output =
+            shell::run(&synod, &["init", "--config", &file, "--others", &others, "--json"])?;
+        let init_output: Value =
+            serde_json::from_str(&output).context("parsing the output of synod init")?;
+        let text = |field: &str| init_output[field].as_str().unwrap_or_default().to_owned();
+        let ca_path = self.run_dir.join("ca.pem");
+        fs::copy(text("ca"), &ca_path).context(ca_path.display())?;
+        self.ca = fs::read(&ca_path).context(ca_path.display())?;
+        self.claim_secret = text("claim");
+        for node in self.all_nodes().into_iter().skip(1) {
+            files::write_joiner_config(&self.plan, &self.run_dir, node, &self.data_dir(node))?;
+            self.node_mut(node).set_join_token(text("joinToken"));
+        }
+        Ok(())
+    }
+
+    /// Returns the cluster-assigned id that node number `node` has or last had.
+    #[must_use]
+    pub(crate) fn node_id(&self, node: u8) -> u64 {
+        self.ids.latest_id(node)
+    }
+
+    /// Returns whether no voter move is in progress or planned.
+    pub(crate) fn rebalance_idle(&mut self) -> Result<bool, HarnessError> {
+        let plan = self.admin(&["rebalance", "status"])?;
+        let is_empty = |name: &str| plan[name].as_array().is_none_or(Vec::is_empty);
+        Ok(is_empty("moving") && is_empty("moves"))
+    }
+
+    /// Returns whether the cluster lists exactly the expected number of nodes, all are ready, and
+    /// no rebalancing is pending.
+    pub(crate) fn check_healthy(&mut self) -> Result<bool, HarnessError> {
+        let listed = self.admin(&["node", "ls"])?;
+        let nodes = listed["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let ready = nodes.iter().filter(|node| node["state"] == "ready").count();
+        Ok(ready == nodes.len()
+            && ready == usize::from(self.node_count())
+            && self.rebalance_idle()?)
+    }
+
+    /// Kills a node, wipes its data and starts it as a new node, with the token that the admin
+    /// command `args` returns. Does not wait for the join.
+    pub(crate) fn wipe_and_rejoin(&mut self, node: u8, args: &[&str]) -> Result<(), HarnessError> {
+        self.kill(node)?;
+        let token = self.create_token(args)?;
+        self.join_with_empty_disk(node, token)
+    }
+
+    /// Runs the admin command `args` and returns the token in its output.
+    pub(crate) fn create_token(&mut self, args: &[&str]) -> Result<String, HarnessError> {
+        let output = self.admin(args)?;
+        let token = output["token"].as_str().map(str::to_owned);
+        token.ok_or_else(|| HarnessError::new(format!("the output has no token: {output}")))
+    }
+
+    /// Creates the next node that the plan reserves for growth and returns its number. It still has
+    /// to join.
+    pub(crate) fn add_planned_node(&mut self) -> Result<u8, HarnessError> {
+        let remaining = self.plan.joining_nodes.checked_sub(1);
+        let remaining =
+            remaining.ok_or_else(|| HarnessError::new("the plan has no more nodes to add"))?;
+        let node = self.node_count() + 1;
+        self.create_node(node)?;
+        (self.plan.nodes, self.plan.joining_nodes) = (node, remaining);
+        Ok(node)
+    }
+
+    /// Wipes a node's data and starts it with a join token. Does not wait for the join.
+    pub(crate) fn join_with_empty_disk(
+        &mut self,
+        node: u8,
+        token: String,
+    ) -> Result<(), HarnessError> {
+        let data = self.data_dir(node);
+        self.node_mut(node).disk.mount()?;
+        shell::run("rm", &["-rf", &*data.to_string_lossy()])?;
+        files::write_joiner_config(&self.plan, &self.run_dir, node, &data)?;
+        self.node_mut(node).set_join_token(token);
+        self.start(node)
+    }
+
+    /// Returns whether a majority of the nodes other than `node` list `id` as a member. The node
+    /// itself is not asked, because it keeps its old cluster config if it was removed while
+    /// partitioned.
+    pub(crate) fn is_known(&self, id: u64, node: u8) -> bool {
+        let probe = self.probe();
+        let others = self.all_nodes().into_iter().filter(|other| *other != node);
+        let statuses = others.filter_map(|other| probe.status(other).ok());
+        let listed_by =
+            statuses.filter(|status| status.nodes.iter().any(|peer| peer.id == id)).count();
+        listed_by * 2 > usize::from(self.node_count() - 1)
+    }
+}

@@ -1,0 +1,300 @@
+//! Queries nodes through their operations port. Requests are made from inside the node's own
+//! network namespace, so partitions do not affect them.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use super::error::{ErrorContext as _, HarnessError};
+use super::plan::{Host, OPERATIONS_PORT};
+use crate::net::Namespace;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Large enough for the metrics page, which is the largest response.
+const RESPONSE_BYTES_MAX: u64 = 8 << 20;
+/// The metric that counts the Raft snapshots that a node has received.
+pub(crate) const SNAPSHOTS_RECEIVED: &str = "raft_snapshots_received_total";
+
+/// The response of a node's `/status` endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct NodeStatus {
+    /// The node's id.
+    pub node: u64,
+    /// The number of open client connections.
+    #[serde(default)]
+    pub connections: u64,
+    /// The node's view of the cluster's members.
+    #[serde(default)]
+    pub nodes: Vec<PeerStatus>,
+    /// The node's Raft groups.
+    pub shards: Vec<ShardStatus>,
+}
+
+/// One node's view of another.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct PeerStatus {
+    /// The other node's id.
+    pub id: u64,
+    /// Whether it was reachable recently.
+    pub alive: bool,
+}
+
+/// One node's view of a Raft group.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct ShardStatus {
+    /// The group id. Group 0 is the metadata group.
+    pub group: u32,
+    /// The leader's id, if known.
+    pub leader: Option<u64>,
+    /// The current term.
+    pub term: u64,
+    /// The last applied index.
+    pub applied: u64,
+    /// The last log index.
+    #[serde(default)]
+    pub last: u64,
+}
+
+/// Queries the nodes' status. Cheap to clone, and usable while faults are active.
+#[derive(Debug, Clone)]
+pub struct ClusterProbe {
+    pub(super) namespaces: BTreeMap<u8, Namespace>,
+    pub(super) ids: NodeIdMap,
+}
+
+/// Maps cluster-assigned node ids to the harness's node numbers. A node that rejoins with an empty
+/// disk keeps its number but gets a new id. Clones share the map.
+#[derive(Debug, Clone, Default)]
+pub(super) struct NodeIdMap(Arc<Mutex<BTreeMap<u64, u8>>>);
+
+impl NodeIdMap {
+    fn insert(&self, id: u64, node: u8) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id, node);
+    }
+
+    /// Returns the node number for `id`. An unknown id maps to itself, as for the initial nodes.
+    fn node_number(&self, id: u64) -> Option<u8> {
+        let ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        ids.get(&id).copied().or_else(|| u8::try_from(id).ok())
+    }
+
+    /// Returns the latest id of node number `node`.
+    pub(super) fn latest_id(&self, node: u8) -> u64 {
+        let ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = ids.iter().rev().find(|(_, number)| **number == node);
+        last.map_or(node.into(), |(id, _)| *id)
+    }
+}
+
+impl ClusterProbe {
+    /// Returns a node's status.
+    ///
+    /// # Errors
+    /// If the node does not respond within two seconds, or the response is not a valid status.
+    pub fn status(&self, node: u8) -> Result<NodeStatus, HarnessError> {
+        let (code, body) = self.request(node, "/status")?;
+        if code != 200 {
+            return Err(HarnessError::new(format!("n{node} responded with HTTP status {code}")));
+        }
+        let status: NodeStatus =
+            serde_json::from_slice(&body).context(format_args!("parsing the status of n{node}"))?;
+        self.ids.insert(status.node, node);
+        Ok(status)
+    }
+
+    /// Returns whether the node's readiness check passes.
+    #[must_use]
+    pub fn is_ready(&self, node: u8) -> bool {
+        matches!(self.request(node, "/readyz"), Ok((200, _)))
+    }
+
+    /// Returns whether the node's liveness check passes.
+    #[must_use]
+    pub fn is_alive(&self, node: u8) -> bool {
+        matches!(self.request(node, "/livez"), Ok((200, _)))
+    }
+
+    /// Returns a node's metrics in the Prometheus text format.
+    ///
+    /// # Errors
+    /// If the node does not respond.
+    pub fn metrics(&self, node: u8) -> Result<String, HarnessError> {
+        let (_, body) = self.request(node, "/metrics")?;
+        Ok(String::from_utf8_lossy(&body).into_owned())
+    }
+
+    /// Returns each group's leader and term, according to the nodes that claim leadership. The
+    /// higher term wins.
+    #[must_use]
+    pub fn leaders(&self) -> BTreeMap<u32, (u8, u64)> {
+        let nodes: Vec<u8> = self.namespaces.keys().copied().collect();
+        let statuses: Vec<NodeStatus> =
+            nodes.iter().filter_map(|node| self.status(*node).ok()).collect();
+        claimed_leaders(&statuses, |id| self.ids.node_number(id))
+    }
+
+    /// Returns each group's leader and term as reported by a majority of nodes. Omits groups
+    /// without such a majority.
+    #[must_use]
+    pub fn majority_leaders(&self) -> BTreeMap<u32, (u8, u64)> {
+        let nodes: Vec<u8> = self.namespaces.keys().copied().collect();
+        let statuses: Vec<NodeStatus> =
+            nodes.iter().filter_map(|node| self.status(*node).ok()).collect();
+        majority_leaders(&statuses, nodes.len(), |id| self.ids.node_number(id))
+    }
+
+    /// Returns whether `node` considers `other` alive, or `None` if it does not respond or list
+    /// `other`.
+    #[must_use]
+    pub fn considers_alive(&self, node: u8, other: u8) -> Option<bool> {
+        let (status, other) = (self.status(node).ok()?, self.ids.latest_id(other));
+        status.nodes.iter().find(|peer| peer.id == other).map(|peer| peer.alive)
+    }
+
+    fn request(&self, node: u8, path: &str) -> Result<(u16, Vec<u8>), HarnessError> {
+        let namespace = self
+            .namespaces
+            .get(&node)
+            .ok_or_else(|| HarnessError::new(format!("unknown node n{node}")))?;
+        let address = Host::Node(node).socket_addr(OPERATIONS_PORT);
+        namespace
+            .run_inside(|| http_get(address, path))?
+            .context(format_args!("requesting {path} from n{node}"))
+    }
+}
+
+/// Fetches `path` from an operations port and returns the status code and body. Uses HTTP/1.0, so
+/// the body is not chunked and ends when the connection closes.
+pub(crate) fn http_get(address: SocketAddr, path: &str) -> io::Result<(u16, Vec<u8>)> {
+    let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+    write!(stream, "GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n")?;
+    let mut response = Vec::new();
+    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
+    parse_response(&response).ok_or_else(|| io::Error::other("the response is not valid HTTP"))
+}
+
+/// Sums a counter over all its labels on a metrics page.
+pub(crate) fn sum_counter(page: &str, name: &str) -> f64 {
+    let samples = page.lines().filter_map(|line| line.strip_prefix(name));
+    let samples = samples.filter(|rest| rest.starts_with([' ', '{']));
+    samples.filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
+}
+
+/// Returns, for each group, the node that claims leadership in the highest term.
+fn claimed_leaders(
+    statuses: &[NodeStatus],
+    node_number: impl Fn(u64) -> Option<u8>,
+) -> BTreeMap<u32, (u8, u64)> {
+    let mut leaders: BTreeMap<u32, (u8, u64)> = BTreeMap::new();
+    for status in statuses {
+        for shard in status.shards.iter().filter(|shard| shard.leader == Some(status.node)) {
+            let Some(node) = node_number(status.node) else { continue };
+            let known = leaders.entry(shard.group).or_insert((node, shard.term));
+            if shard.term > known.1 {
+                *known = (node, shard.term);
+            }
+        }
+    }
+    leaders
+}
+
+/// Returns the leaders and terms that more than half of all `nodes` report.
+fn majority_leaders(
+    statuses: &[NodeStatus],
+    nodes: usize,
+    node_number: impl Fn(u64) -> Option<u8>,
+) -> BTreeMap<u32, (u8, u64)> {
+    let mut votes: BTreeMap<(u32, u8, u64), usize> = BTreeMap::new();
+    for shard in statuses.iter().flat_map(|status| &status.shards) {
+        let Some(leader) = shard.leader.and_then(&node_number) else { continue };
+        *votes.entry((shard.group, leader, shard.term)).or_default() += 1;
+    }
+    let majority = votes.into_iter().filter(|(_, count)| count * 2 > nodes);
+    majority.map(|((group, leader, term), _)| (group, (leader, term))).collect()
+}
+
+/// Splits a complete HTTP response into status code and body.
+fn parse_response(response: &[u8]) -> Option<(u16, Vec<u8>)> {
+    let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
+    let head = std::str::from_utf8(&response[..end]).ok()?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, response[end + 4..].to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sum_counter_adds_labels_and_ignores_longer_names() {
+        let page = "# TYPE a_total counter\na_total{group=\"1\"} 2\na_total{group=\"2\"} 3.5\na_total_more 9\n";
+        assert_eq!([sum_counter(page, "a_total"), sum_counter(page, "b_total")], [5.5, 0.0]);
+    }
+
+    #[test]
+    fn parses_complete_response_and_rejects_garbage() {
+        let response = b"HTTP/1.0 503 Service Unavailable\r\ncontent-length: 2\r\n\r\nno";
+        assert_eq!(parse_response(response), Some((503, b"no".to_vec())));
+        assert_eq!(parse_response(b"HTTP/1.0 200 OK\r\n"), None);
+        assert_eq!(parse_response(b"\xff\r\n\r\n"), None);
+    }
+
+    #[test]
+    fn majority_counts_unresponsive_nodes_in_the_total() {
+        let status_naming = |node, leader, term| NodeStatus {
+            node,
+            connections: 0,
+            nodes: vec![],
+            shards: vec![ShardStatus { group: 3, leader, term, applied: 1, last: 1 }],
+        };
+        let majority_leaders = |statuses: &[NodeStatus], nodes| {
+            super::majority_leaders(statuses, nodes, |id| NodeIdMap::default().node_number(id))
+        };
+        let (two, three) = (status_naming(2, Some(2), 6), status_naming(3, Some(2), 6));
+        let statuses = [status_naming(1, Some(1), 5), two.clone(), three];
+        assert_eq!(majority_leaders(&statuses, 3), BTreeMap::from([(3, (2, 6))]));
+        assert_eq!(majority_leaders(&statuses, 5), BTreeMap::new());
+        assert_eq!(
+            majority_leaders(&[status_naming(1, Some(1), 5), two.clone()], 3),
+            BTreeMap::new()
+        );
+        assert_eq!(majority_leaders(&[status_naming(1, None, 6), two], 3), BTreeMap::new());
+    }
+
+    #[test]
+    fn leader_claim_with_higher_term_wins() {
+        let self_leader_status = |node, term| NodeStatus {
+            node,
+            connections: 0,
+            nodes: vec![],
+            shards: vec![
+                ShardStatus { group: 3, leader: Some(node), term, applied: 1, last: 1 },
+                ShardStatus { group: 4, leader: Some(9), term, applied: 1, last: 1 },
+            ],
+        };
+        for statuses in [
+            [self_leader_status(1, 5), self_leader_status(2, 6)],
+            [self_leader_status(2, 6), self_leader_status(1, 5)],
+        ] {
+            let found = claimed_leaders(&statuses, |id| NodeIdMap::default().node_number(id));
+            assert_eq!(found, BTreeMap::from([(3, (2, 6))]));
+        }
+    }
+
+    #[test]
+    fn rejoined_node_keeps_its_number_under_a_new_id() {
+        let ids = NodeIdMap::default();
+        assert_eq!((ids.node_number(3), ids.latest_id(3)), (Some(3), 3));
+        ids.insert(3, 3);
+        ids.insert(6, 3);
+        assert_eq!(
+            (ids.node_number(3), ids.node_number(6), ids.latest_id(3), ids.latest_id(2)),
+            (Some(3), Some(3), 6, 2)
+        );
+    }
+}

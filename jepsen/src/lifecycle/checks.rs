@@ -1,0 +1,82 @@
+//! Checks on the cluster's observable state between lifecycle steps.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::local_cluster::LocalCluster;
+use crate::cluster::SNAPSHOTS_RECEIVED;
+use crate::cluster::time::sleep;
+
+/// `synod health` must respond within this time, even during a partition.
+const HEALTH_LATENCY_MAX: Duration = Duration::from_secs(1);
+/// Long enough for CPU time, which is counted in 10 ms units, to be accurate.
+const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(20);
+
+/// Checks that, on both sides of the partition, `synod health` reports `node` as unreachable within
+/// a second and `synod shard explain` reports the effect on a shard.
+pub(super) fn check_partition_reported(cluster: &LocalCluster, node: u64) -> Result<(), String> {
+    let other = cluster
+        .node_ids()
+        .into_iter()
+        .find(|other| *other != node)
+        .ok_or("the cluster has only one node")?;
+    for (via, expected) in [(other, "degraded"), (node, "down")] {
+        let describe = |what| format!("node {node} is isolated, but on node {via} {what}");
+        let started = Instant::now();
+        let health = cluster.admin_on_node(via, &["health"])?;
+        if started.elapsed() > HEALTH_LATENCY_MAX {
+            return Err(describe(format!("health took {:?}", started.elapsed())));
+        }
+        let expected_reason = format!("node {node} is running, but unreachable");
+        if health["health"] != "degraded"
+            || !health["reasons"].to_string().contains(&expected_reason)
+        {
+            return Err(describe(format!("health reports {health}")));
+        }
+        // Retry once, because the first sample may coincide with a leadership transfer.
+        let explain = || cluster.admin_on_node(via, &["shard", "explain", "2"]);
+        if explain()?["health"] != expected {
+            let explained = explain()?;
+            if explained["health"] != expected {
+                return Err(describe(format!("shard explain reports {explained}")));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits until `node` has applied everything that any other node had applied at the time of the
+/// call.
+pub(super) fn wait_until_caught_up(cluster: &LocalCluster, node: u64) -> Result<(), String> {
+    let mut targets = Vec::new();
+    for other in cluster.node_ids().into_iter().filter(|other| *other != node) {
+        targets.extend(cluster.applied_indexes(other)?);
+    }
+    cluster.wait_until("the node has caught up", |cluster| {
+        let applied = cluster.applied_indexes(node)?;
+        Ok(targets.iter().all(|(group, index)| applied.get(group) >= Some(index)))
+    })
+}
+
+/// Checks that a restarted node caught up from the log, without a snapshot.
+pub(super) fn check_no_snapshot_received(cluster: &LocalCluster, node: u64) -> Result<(), String> {
+    match cluster.counter_value(node, SNAPSHOTS_RECEIVED)? as u64 {
+        0 => Ok(()),
+        count => Err(format!("node {node} received {count} snapshots after its restart")),
+    }
+}
+
+/// Measures the nodes' CPU use for a while and returns the highest, as a fraction of a core.
+pub(super) fn max_cpu_usage(cluster: &LocalCluster) -> Result<f64, String> {
+    let seconds = || -> Result<Vec<f64>, String> {
+        let nodes = cluster.node_ids().into_iter();
+        nodes.map(|node| cluster.counter_value(node, "process_cpu_seconds_total")).collect()
+    };
+    let (started, before) = (Instant::now(), seconds()?);
+    sleep(IDLE_MEASUREMENT_TIME);
+    let (elapsed, after) = (started.elapsed(), seconds()?);
+    let max_seconds =
+        after.iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
+    Ok(max_seconds / elapsed.as_secs_f64())
+}

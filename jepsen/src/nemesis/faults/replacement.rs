@@ -1,0 +1,112 @@
+//! Permanently removes a node and joins a new one with an empty disk in its place.
+//!
+//! A disk is wiped only while the cluster is healthy, because two nodes may hold the only copies of
+//! a shard's data.
+
+use std::time::Duration;
+
+use crate::cluster::{Cluster, HarnessError, poll_until};
+use crate::nemesis::schedule::{FaultImpact, FaultSpec};
+use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
+use crate::rng::SeededRng;
+
+/// Time allowed for the latest new node to receive its voters.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How the old node leaves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::nemesis) enum Departure {
+    /// Its disk is lost, and it is replaced with `synod node replace`.
+    DiskLost,
+    /// It is decommissioned, and a new node joins once it has been removed.
+    Decommissioned,
+}
+
+/// Replaces one node with a new one.
+#[derive(Debug)]
+pub(in crate::nemesis) struct ReplacementFault {
+    name: &'static str,
+    departure: Departure,
+    /// The node number and the old node's id.
+    removed: Option<(u8, u64)>,
+}
+
+impl ReplacementFault {
+    pub(in crate::nemesis) fn new(name: &'static str, departure: Departure) -> Self {
+        Self { name, departure, removed: None }
+    }
+}
+
+impl Fault for ReplacementFault {
+    fn spec(&self) -> FaultSpec {
+        FaultSpec { name: self.name, impact: FaultImpact::Exclusive, targets_leader: false }
+    }
+
+    fn install(
+        &mut self,
+        cluster: &mut Cluster,
+        rng: &mut SeededRng,
+        scope: &FaultScope,
+    ) -> Result<InstalledFault, SkippedFault> {
+        let node = super::pick_victim(cluster, rng, scope)?;
+        if !wait_until_healthy(cluster) {
+            return Err(SkippedFault::new("the cluster is not healthy"));
+        }
+        let id = cluster.node_id(node);
+        let id_arg = id.to_string();
+        match self.departure {
+            Departure::DiskLost => cluster.wipe_and_rejoin(node, &["node", "replace", &id_arg])?,
+            Departure::Decommissioned => drop(cluster.admin(&["node", "decommission", &id_arg])?),
+        }
+        self.removed = Some((node, id));
+        Ok(InstalledFault::new(format!("n{node}, which was node {id}")))
+    }
+
+    fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
+        let (node, id) = self.removed.ok_or("not installed")?;
+        match self.departure {
+            Departure::DiskLost => match cluster.probe().status(node) {
+                Ok(status) if status.node != id => {
+                    Ok(format!("n{node} is node {} now", status.node))
+                }
+                _ => Err(format!("no new node has joined as n{node} yet")),
+            },
+            Departure::Decommissioned => match cluster.is_known(id, node) {
+                false => Ok(format!("node {id} has been removed")),
+                true => Err(format!("node {id} is still a member")),
+            },
+        }
+    }
+
+    fn heal(&mut self, cluster: &mut Cluster) -> Result<(), HarnessError> {
+        let Some((node, id)) = self.removed.take() else { return Ok(()) };
+        match self.departure {
+            Departure::DiskLost => {}
+            Departure::Decommissioned => {
+                // Cancel the decommission if it has not finished. It may finish at any moment, so
+                // check again afterwards.
+                let undo = ["node", "decommission", &id.to_string(), "--undo"];
+                let undone = match cluster.is_known(id, node) {
+                    true => cluster.admin(&undo).map(drop),
+                    false => Ok(()),
+                };
+                if cluster.is_known(id, node) {
+                    undone?;
+                } else {
+                    cluster.wipe_and_rejoin(node, &["node", "join-token"])?;
+                }
+            }
+        }
+        // The next fault may destroy another replica, so wait. Continue even if another fault keeps
+        // the cluster unhealthy.
+        wait_until_healthy(cluster);
+        Ok(())
+    }
+}
+
+/// Waits until all nodes are ready and rebalancing is done. Returns `false` on timeout.
+pub(super) fn wait_until_healthy(cluster: &mut Cluster) -> bool {
+    let is_healthy = || cluster.check_healthy().is_ok_and(|is_healthy| is_healthy).then_some(());
+    poll_until(HEALTHY_TIMEOUT, POLL_INTERVAL, is_healthy).is_some()
+}

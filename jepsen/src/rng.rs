@@ -1,0 +1,70 @@
+//! A seeded pseudo-random number generator for reproducible runs.
+
+use std::time::Duration;
+
+/// A SplitMix64 generator, which yields the same sequence on every machine.
+#[derive(Debug, Clone)]
+pub struct SeededRng(u64);
+
+impl SeededRng {
+    /// Creates a generator. Different values of `stream` give different sequences for the same
+    /// seed.
+    #[must_use]
+    pub fn new(seed: u64, stream: u64) -> Self {
+        let mut rng = Self(seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        rng.next_u64();
+        rng
+    }
+
+    /// Returns the next 64 random bits.
+    pub fn next_u64(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^ (z >> 31)
+    }
+
+    /// Returns a number in `0..bound`, with negligible modulo bias. `bound` must not be 0.
+    pub fn below(&mut self, bound: u64) -> u64 {
+        self.next_u64() % bound
+    }
+
+    /// Returns an index in `0..length`. `length` must not be 0.
+    pub fn index(&mut self, length: usize) -> usize {
+        usize::try_from(self.below(length as u64)).expect("a value below a length fits in a usize")
+    }
+
+    /// Returns a random element of `items`, which must not be empty.
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.index(items.len())]
+    }
+
+    /// Returns `true` with a probability of `per_mille` in 1,000.
+    pub fn chance(&mut self, per_mille: u64) -> bool {
+        self.below(1000) < per_mille
+    }
+
+    /// Returns a duration of `low_ms..=high_ms` whole milliseconds.
+    pub fn duration_between(&mut self, low_ms: u64, high_ms: u64) -> Duration {
+        Duration::from_millis(low_ms + self.below(high_ms.saturating_sub(low_ms) + 1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sequence_is_determined_by_seed_and_stream() {
+        let first: Vec<u64> = std::iter::repeat_with({
+            let mut rng = SeededRng::new(7, 1);
+            move || rng.next_u64()
+        })
+        .take(8)
+        .collect();
+        let (mut same, mut other) = (SeededRng::new(7, 1), SeededRng::new(7, 2));
+        assert!(first.iter().all(|value| *value == same.next_u64()));
+        assert!(first.iter().any(|value| *value != other.next_u64()));
+    }
+}

@@ -1,0 +1,280 @@
+//! The admin API: inspects and changes the cluster, served under `/v1/cluster` by every node's
+//! client listener.
+//!
+//! Operators authenticate with a token whose hash is stored in the metadata group. The first
+//! operator registers a token with a claim secret printed at bootstrap. The join and claim
+//! endpoints take a secret instead of a token. User tokens are not accepted here, and operator
+//! tokens are not accepted elsewhere.
+//!
+//! Every change to the cluster is a command to the metadata group, which validates it and records
+//! the operator in the audit log. Actions on one node's disk and on dead letters are recorded in a
+//! node's log output instead.
+
+mod admission;
+mod backups;
+mod certificates;
+mod dead_letters;
+mod disks;
+mod message_trace;
+mod openapi;
+mod outcomes;
+mod overview;
+mod placement;
+mod split;
+mod token_keys;
+mod upgrade;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::FromRequestParts;
+use axum::http::header;
+use axum::http::request::Parts as RequestParts;
+use axum::middleware;
+use axum::routing::{MethodRouter, delete, get, patch, post};
+use cluster_config::{ClusterConfig, Command, Outcome, Refusal};
+use proto::{Problem, ProblemCode};
+use raft::Raft;
+use tokio::runtime::Handle;
+
+pub(crate) use openapi::openapi;
+
+use crate::admin::operations::OperationsState;
+use crate::api::problems::{self, ApiError};
+use crate::api::{ApiState, throttle};
+use crate::auth::rate_limits::RequestClass;
+use crate::backup::BackupService;
+use crate::control::identity::sha256_fingerprint;
+use crate::runtime::background;
+use crate::runtime::stats::EndpointMetrics;
+use crate::shard::meta::MetaClient;
+use crate::shard::peers::PeerClient;
+use crate::shard::trace::MessageTracer;
+
+/// Request fields, as `endpoint.field`, that older builds silently ignore; such a node would carry
+/// out a dry run for real. Before sending one, a client checks that the node lists it in
+/// `GET /v1/cluster`.
+const SUPPORTED_FIELDS: [&str; 6] = [
+    "authority.dryRun",
+    "join-tokens.dryRun",
+    "operators.dryRun",
+    "plan.epoch",
+    "reserve.dryRun",
+    "shards.dryRun",
+];
+
+/// Most attempts of a command that is conditional on the config epoch. During a rebalance the epoch
+/// changes several times a second.
+const EPOCH_ATTEMPTS_MAX: usize = 16;
+
+/// State shared by the admin API handlers.
+pub(crate) struct AdminState {
+    /// State shared with the client API.
+    pub(crate) api: Arc<ApiState>,
+    /// Client of the metadata group.
+    pub(crate) meta: MetaClient,
+    /// Reports the liveness and condition of the other nodes.
+    pub(crate) peers: PeerClient,
+    /// This node's backups.
+    pub(crate) backups: BackupService,
+    /// When messages passed each stage on this node.
+    pub(crate) trace: MessageTracer,
+    /// The Raft groups running on this node.
+    pub(crate) raft: Raft,
+    /// Status and metrics of this node, as served on the operations port.
+    pub(crate) operations: OperationsState,
+}
+
+/// The route table of the admin API: method, path and handler.
+fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminState>>)> {
+    vec![
+        ("POST", "/v1/cluster/join", post(admission::join)),
+        ("POST", "/v1/cluster/claim", post(admission::claim)),
+        ("POST", "/v1/cluster/join-tokens", post(admission::create_join_token)),
+        ("POST", "/v1/cluster/claims", post(admission::create_claim)),
+        ("DELETE", "/v1/cluster/operators/{name}", delete(admission::remove_operator)),
+        ("GET", "/v1/cluster", get(overview::cluster)),
+        ("GET", "/v1/cluster/status", get(overview::status)),
+        ("GET", "/v1/cluster/ready", get(overview::ready)),
+        ("GET", "/v1/cluster/metrics", get(overview::metrics)),
+        ("GET", "/v1/cluster/nodes", get(overview::nodes)),
+        ("GET", "/v1/cluster/nodes/{node}", get(overview::node)),
+        ("POST", "/v1/cluster/nodes/{node}/state", post(placement::set_state)),
+        ("POST", "/v1/cluster/nodes/{node}/reserve", post(disks::release_reserve)),
+        ("GET", "/v1/cluster/shards", get(placement::shards)),
+        ("GET", "/v1/cluster/shards/{group}", get(placement::shard)),
+        ("PATCH", "/v1/cluster/shards/{group}", patch(placement::change_shard)),
+        ("GET", "/v1/cluster/shards/{group}/explanation", get(placement::explain_shard)),
+        ("POST", "/v1/cluster/shards/{group}/split", post(split::split_shard)),
+        ("GET", "/v1/cluster/plan", get(placement::show_plan)),
+        ("POST", "/v1/cluster/plan", post(placement::apply_plan)),
+        ("GET", "/v1/cluster/upgrade", get(upgrade::show)),
+        ("POST", "/v1/cluster/upgrade", post(upgrade::raise_level)),
+        ("GET", "/v1/cluster/settings", get(overview::settings)),
+        ("PATCH", "/v1/cluster/settings", patch(overview::change_settings)),
+        ("GET", "/v1/cluster/audit", get(overview::audit)),
+        ("GET", "/v1/cluster/certificates", get(certificates::list)),
+        ("POST", "/v1/cluster/certificates", post(certificates::renew)),
+        ("POST", "/v1/cluster/authority", post(certificates::rotate)),
+        ("POST", "/v1/cluster/token-keys", post(token_keys::rotate)),
+        ("GET", "/v1/cluster/trace/{id}", get(message_trace::show)),
+        ("GET", "/v1/cluster/dead-letters", get(dead_letters::list)),
+        ("DELETE", "/v1/cluster/dead-letters/{letter}", delete(dead_letters::discard)),
+        ("POST", "/v1/cluster/dead-letters/{letter}/retry", post(dead_letters::retry)),
+        ("GET", "/v1/cluster/backups", get(backups::list)),
+        ("POST", "/v1/cluster/backups", post(backups::start)),
+    ]
+}
+
+/// Returns the method and path of every endpoint, for tests and documents that must cover all of
+/// them.
+pub(crate) fn methods_and_paths() -> Vec<(&'static str, &'static str)> {
+    routes().into_iter().map(|(method, path, _)| (method, path)).collect()
+}
+
+/// Builds the admin API router, to be merged with the client API's.
+///
+/// Unlike client requests, admin requests do not run on the low-priority background runtime but on
+/// the runtime that calls this function, so that operators can still reach an overloaded node.
+pub(crate) fn router(admin: Arc<AdminState>) -> Router {
+    let in_foreground =
+        middleware::from_fn_with_state(Handle::current(), background::run_in_foreground);
+    routes()
+        .into_iter()
+        .fold(Router::new(), |router, (method, path, handler)| {
+            let class = if method == "GET" { RequestClass::Read } else { RequestClass::Write };
+            let metrics = Arc::new(EndpointMetrics::new(&format!("{method} {path}")));
+            let throttle_state = (Arc::clone(&admin.api), class, metrics);
+            let throttle_layer =
+                middleware::from_fn_with_state(throttle_state, throttle::limit_request);
+            router
+                .route(path, handler.route_layer(in_foreground.clone()).route_layer(throttle_layer))
+        })
+        .method_not_allowed_fallback(crate::api::method_not_allowed)
+        .with_state(admin)
+}
+
+/// Extracts the name of the authenticated operator.
+pub(crate) struct Operator(pub(crate) String);
+
+impl FromRequestParts<Arc<AdminState>> for Operator {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(
+        request: &mut RequestParts,
+        admin: &Arc<AdminState>,
+    ) -> Result<Self, ApiError> {
+        let authorization = request.headers.get(header::AUTHORIZATION);
+        let authorization = authorization.and_then(|value| value.to_str().ok()?.split_once(' '));
+        let token = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let config = admin.meta.config();
+        // Compare hashes, so that timing reveals nothing about the token.
+        let found = token.and_then(|(_, token)| {
+            config.admission.operator(sha256_fingerprint(token.trim().as_bytes()))
+        });
+        match found {
+            Some(operator) => {
+                // No user id contains a space.
+                let account = format!("operator {}", operator.name);
+                crate::api::caller::mark_connection_authenticated(&request.extensions, &account);
+                Ok(Self(operator.name.clone()))
+            }
+            None => {
+                let detail =
+                    "an operator token is required; create one with `synod operator claim`";
+                Err(Problem::new(ProblemCode::Unauthenticated, detail).into())
+            }
+        }
+    }
+}
+
+impl AdminState {
+    /// Checks a secret against the cluster config before anything is proposed. Even a refused
+    /// command takes an entry in the metadata log, which unauthenticated clients must not be able
+    /// to fill. If the local config does not satisfy `is_known`, checks once more after a
+    /// linearizable read.
+    async fn require_known_secret(
+        &self,
+        is_known: impl Fn(&ClusterConfig) -> bool,
+        refusal: &Refusal,
+    ) -> Result<(), ApiError> {
+        if is_known(&self.meta.config()) {
+            return Ok(());
+        }
+        self.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
+        if is_known(&self.meta.config()) {
+            Ok(())
+        } else {
+            Err(outcomes::refusal_problem(refusal).into())
+        }
+    }
+
+    /// Proposes `command` on behalf of `actor` and returns the resulting config epoch. A refusal is
+    /// returned as a problem.
+    async fn execute(&self, actor: &str, command: &Command) -> Result<u64, ApiError> {
+        let outcome = self.meta.propose(actor, command).await;
+        match outcome.map_err(|error| problems::from_route(&error))? {
+            Outcome::Accepted { epoch } | Outcome::Unchanged { epoch } => Ok(epoch),
+            Outcome::Refused(refusal) => Err(outcomes::refusal_problem(&refusal).into()),
+        }
+    }
+
+    /// Executes `command` on behalf of `actor`, or with `dry_run` simulates it on `config`. Returns
+    /// the resulting config.
+    async fn execute_or_simulate(
+        &self,
+        actor: &str,
+        config: &ClusterConfig,
+        command: &Command,
+        dry_run: bool,
+    ) -> Result<Arc<ClusterConfig>, ApiError> {
+        if dry_run {
+            let now_ms = self.api.clock.now().0;
+            return Ok(Arc::new(outcomes::simulate_at(config, now_ms, command)?));
+        }
+        self.execute(actor, command).await?;
+        Ok(self.meta.config())
+    }
+
+    /// Like [`Self::execute_or_simulate`] for several commands in order. Stops at the first
+    /// failure.
+    async fn execute_or_simulate_all(
+        &self,
+        actor: &str,
+        mut config: Arc<ClusterConfig>,
+        commands: Vec<Command>,
+        dry_run: bool,
+    ) -> Result<Arc<ClusterConfig>, ApiError> {
+        for (done, command) in commands.iter().enumerate() {
+            let changed = self.execute_or_simulate(actor, &config, command, dry_run).await;
+            let done = if dry_run { 0 } else { done };
+            config = changed.map_err(|error| outcomes::partial_failure(error, done))?;
+        }
+        Ok(config)
+    }
+
+    /// Executes a command that `build` derives from the latest config and that is conditional on
+    /// its epoch. If the config changed in between, rebuilds the command and retries, which is safe
+    /// because the operator's request was not based on a particular epoch. Returns the resulting
+    /// config.
+    async fn execute_on_latest(
+        &self,
+        actor: &str,
+        build: impl Fn(&ClusterConfig) -> Result<Command, Problem> + Send,
+    ) -> Result<Arc<ClusterConfig>, ApiError> {
+        let mut attempts = 0;
+        loop {
+            let config = placement::latest_config(self).await?;
+            let command = build(&config)?;
+            attempts += 1;
+            let outcome = self.meta.propose(actor, &command).await;
+            match outcome.map_err(|error| problems::from_route(&error))? {
+                Outcome::Accepted { .. } | Outcome::Unchanged { .. } => {
+                    return Ok(self.meta.config());
+                }
+                Outcome::Refused(Refusal::StalePlan { .. }) if attempts < EPOCH_ATTEMPTS_MAX => {}
+                Outcome::Refused(refusal) => return Err(outcomes::refusal_problem(&refusal).into()),
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Admin endpoints for dead letters, the push notifications that could not be delivered.
+//!
+//! Retrying or discarding one is a command to the recipient's shard. The operator's name is
+//! recorded in the log output of the node that handled the request.
+
+use std::sync::Arc;
+
+use api_types::cluster::DeadLetterList;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::{Outcome, PushCommand, Refusal, UserCommand};
+use cluster_config::FeatureLevel;
+use futures::future::join_all;
+use proto::{Problem, ProblemCode};
+
+use super::upgrade::require_level;
+use super::{AdminState, ApiState, Operator};
+use crate::api::extract::PathParam;
+use crate::api::problems::{self, ApiError};
+use crate::api::proposals::require_accepted;
+use crate::delivery::push::{self, DeadLetterId};
+
+/// List dead letters
+///
+/// Lists the dead letters of the whole cluster.
+#[utoipa::path(
+    get, path = "/v1/cluster/dead-letters",
+    operation_id = "listDeadLetters",
+    responses((status = 200, description = "OK", body = DeadLetterList)),
+)]
+pub(super) async fn list(
+    State(admin): State<Arc<AdminState>>,
+    Operator(_): Operator,
+) -> Result<Json<DeadLetterList>, ApiError> {
+    let config = admin.meta.config();
+    let shards = config.shards.iter().map(|(group, shard)| (group.0, shard.slots.start));
+    let shards: Vec<(u32, u16)> = shards.collect();
+    Ok(Json(collect_letters(&admin.api, &shards).await?))
+}
+
+/// Collects the dead letters of all `shards`, each given as its group id and one of its slots.
+async fn collect_letters(api: &ApiState, shards: &[(u32, u16)]) -> Result<DeadLetterList, Problem> {
+    // Catch up with each shard's leader. Where that fails, the local data may be stale.
+    let reads = join_all(shards.iter().map(|(_, slot)| api.router.linearize(*slot))).await;
+    let unresponsive = shards.iter().zip(reads).filter(|(_, read)| read.is_err());
+    let unresponsive: Vec<u32> = unresponsive.map(|((group, _), _)| *group).collect();
+    let replica = Arc::clone(&api.replica);
+    let scan = api.background.run(async move { push::list_dead_letters(&*replica).await });
+    let (letters, more) = scan.await.map_err(|error| problems::from_store(&error))?;
+    Ok(DeadLetterList { letters, more, unresponsive_shards: unresponsive })
+}
+
+/// Retry a dead letter
+///
+/// Queues the notification again under a new number.
+#[utoipa::path(
+    post, path = "/v1/cluster/dead-letters/{letter}/retry",
+    operation_id = "retryDeadLetter",
+    params(("letter" = String, Path, description = "The dead letter's id")),
+    responses((status = 204, description = "Done")),
+)]
+pub(super) async fn retry(
+    State(admin): State<Arc<AdminState>>,
+    Operator(operator_name): Operator,
+    PathParam(letter): PathParam,
+) -> Result<StatusCode, ApiError> {
+    tracing::info!(operator = %operator_name, %letter, "operator is retrying a dead letter");
+    resolve_letter(&admin.api, &letter, |number| PushCommand::RetryDeadLetter { number }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Discard a dead letter
+///
+/// Discards a dead letter.
+#[utoipa::path(
+    delete, path = "/v1/cluster/dead-letters/{letter}",
+    operation_id = "discardDeadLetter",
+    params(("letter" = String, Path, description = "The dead letter's id")),
+    responses((status = 204, description = "Done")),
+)]
+pub(super) async fn discard(
+    State(admin): State<Arc<AdminState>>,
+    Operator(operator_name): Operator,
+    PathParam(letter): PathParam,
+) -> Result<StatusCode, ApiError> {
+    require_level(
+        &admin.meta.config(),
+        FeatureLevel::DISCARD_DEAD_LETTERS,
+        "discarding a dead letter",
+    )?;
+    tracing::info!(operator = %operator_name, %letter, "operator is discarding a dead letter");
+    resolve_letter(&admin.api, &letter, |number| PushCommand::DiscardDeadLetter { number }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Proposes the command that retries or discards `letter`; `command` builds it from the letter's
+/// number.
+async fn resolve_letter(
+    api: &ApiState,
+    letter: &str,
+    command: fn(u64) -> PushCommand,
+) -> Result<(), Problem> {
+    let not_found = || {
+        let detail = "no such dead letter; list them with `synod dead-letter ls`";
+        Problem::new(ProblemCode::NotFound, detail)
+    };
+    let letter = DeadLetterId::parse(letter).ok_or_else(not_found)?;
+    api.router.linearize(letter.slot).await.map_err(|error| problems::from_route(&error))?;
+    let user = push::find_recipient(&*api.replica, letter);
+    let user = user.map_err(|error| problems::from_store(&error))?.ok_or_else(not_found)?;
+    let command = UserCommand::Push { push: letter.push, command: command(letter.number) };
+    let proposed = api.propose_to_user(&user, &command).await?;
+    match proposed.outcome {
+        // The letter existed before the first attempt, so that attempt succeeded and its response
+        // was lost.
+        Outcome::Refused(Refusal::NoSuchRegistration) if proposed.retried => Ok(()),
+        Outcome::Refused(Refusal::NoSuchRegistration) => Err(not_found()),
+        Outcome::Refused(Refusal::OutOfOrder { .. }) => {
+            let detail =
+                "too many notifications are pending for this registration; fix the receiver first";
+            Err(Problem::new(ProblemCode::ClusterRefused, detail))
+        }
+        outcome => require_accepted(&outcome),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use chat::{ConversationId, PushId, PushTarget, Seq};
+
+    use super::*;
+    use crate::api::fake::{FakeCluster, InjectedFault, fake_node, user};
+
+    /// Group id and first slot of two shards.
+    const SHARDS: [(u32, u16); 2] = [(1, 0), (2, 8192)];
+
+    /// Creates user `name` with a dead letter for a message from `from`, and returns the letter's
+    /// id.
+    fn create_dead_letter(fake: &FakeCluster, from: &str, name: &str) -> String {
+        fake.create_user(name, 2);
+        let recipient = user(name);
+        let conversation = ConversationId::direct(&user(from), &recipient);
+        let to = chat::LinkTarget::Peer(user(from));
+        let link = UserCommand::Link { conversation, to, joined: chat::ChangeNumber(0) };
+        let target =
+            PushTarget::Webhook { url: "https://example.org/".to_owned(), secret: [7; 32] };
+        let pushes = [
+            PushCommand::Add { device: chat::DeviceId(2), target },
+            PushCommand::Notify { after: 0, items: vec![(conversation, Seq(1))] },
+            PushCommand::GiveUp { number: 1, attempts: 4, reason: "answered 503".to_owned() },
+        ];
+        let push = PushId(7);
+        let pushes = pushes.into_iter().map(|command| UserCommand::Push { push, command });
+        for command in [link].into_iter().chain(pushes) {
+            require_accepted(&fake.apply_user(&recipient, &command))
+                .expect("the command is accepted");
+        }
+        DeadLetterId { slot: recipient.slot(), push, number: 1 }.to_string()
+    }
+
+    #[tokio::test]
+    async fn retry_and_discard_apply_once_despite_a_lost_response() {
+        let commands: [fn(u64) -> PushCommand; 2] = [
+            |number| PushCommand::RetryDeadLetter { number },
+            |number| PushCommand::DiscardDeadLetter { number },
+        ];
+        for command in commands {
+            let (fake, api) = fake_node();
+            let letter = create_dead_letter(&fake, "anna", "ben");
+            let response = collect_letters(&api, &SHARDS).await.expect("readable");
+            assert_eq!(response.letters[0].id, letter, "{response:?}");
+            assert_eq!((response.more, response.unresponsive_shards), (false, vec![]));
+            fake.faults.lock().push_back(InjectedFault::ResponseLost);
+            resolve_letter(&api, &letter, command).await.expect("the first attempt succeeded");
+            let response = collect_letters(&api, &SHARDS).await.expect("readable");
+            assert_eq!(response.letters, []);
+            let again = resolve_letter(&api, &letter, command)
+                .await
+                .expect_err("the letter no longer exists");
+            assert_eq!(again.code, ProblemCode::NotFound);
+        }
+    }
+
+    #[tokio::test]
+    async fn malformed_letter_id_is_not_found() {
+        let (_, api) = fake_node();
+        for name in ["", "7", "7-0000000000000007", "16384-0000000000000007-1", "7-seven-1"] {
+            let result =
+                resolve_letter(&api, name, |number| PushCommand::RetryDeadLetter { number }).await;
+            assert_eq!(result.expect_err(name).code, ProblemCode::NotFound);
+        }
+    }
+
+    #[tokio::test]
+    async fn unreachable_shards_are_reported_with_local_results() {
+        let (fake, api) = fake_node();
+        create_dead_letter(&fake, "anna", "ben");
+        fake.partitioned.store(true, Ordering::Relaxed);
+        let response = collect_letters(&api, &SHARDS).await.expect("readable");
+        assert_eq!(response.unresponsive_shards, [1, 2], "{response:?}");
+        assert_eq!(response.letters.len(), 1, "{response:?}");
+    }
+
+    #[tokio::test]
+    async fn listing_is_truncated_at_1000_letters() {
+        let (fake, api) = fake_node();
+        for number in 0..=1000 {
+            create_dead_letter(&fake, "anna", &format!("ben{number}"));
+        }
+        let response = collect_letters(&api, &SHARDS).await.expect("readable");
+        assert_eq!((response.letters.len(), response.more), (1000, true));
+    }
+}

@@ -1,0 +1,303 @@
+//! The operations port: a plain HTTP server for operators and their tools, on loopback by default.
+//!
+//! * `GET /metrics`: metrics in the Prometheus text format.
+//! * `GET /livez`: liveness probe.
+//! * `GET /readyz`: readiness probe. Succeeds if clients are served and every local group knows a
+//!   leader and has applied an entry.
+//! * `GET /status`: this node's view of the cluster.
+//! * `POST /fault`: partitions this node from others, for demos and tests. The config file must
+//!   enable it.
+//! * `POST /compare`: compares the replicas of every group that this node leads. Results appear in
+//!   `/status` and the log.
+//! * `POST /reload`: reloads the config file.
+//! * `POST /claim`: opens an operator claim that is signed with this node's key.
+//! * `POST /drain`: moves leaderships and client connections to other nodes.
+//! * `POST /backup`, `GET /backups`: starts a backup on this node; lists its backups.
+//!
+//! Every route that is not in `OPEN_PATHS` needs a credential. The client listener does not expose
+//! these routes, and no response names a user. The admin API on the client port builds its node
+//! reports with the functions of this module, so the two always agree.
+
+mod backups;
+mod credentials;
+mod metrics;
+mod process;
+mod reload;
+mod sampled;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use api_types::cluster::{
+    DiskStatus, NodeReadiness, NodeStatus, OperationsError, Partition, PeerStatus, ShardStatus,
+};
+use axum::extract::{Json, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post};
+use tokio::net::TcpListener;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use transport::BoundedListener;
+
+pub(crate) use metrics::{MetricsHandle, run_upkeep};
+
+use crate::backup::BackupService;
+use crate::control::digest::Divergence;
+use crate::runtime::reload::ConfigReloader;
+use crate::shard::meta::MetaClient;
+
+/// Maximum number of connections. A further one evicts the oldest connection of the busiest
+/// address.
+const CONNECTIONS_MAX: usize = 32;
+
+/// Whether this node accepts clients. It only moves to later variants.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServingState {
+    /// The node is starting and accepts no clients yet.
+    #[default]
+    Starting,
+    /// The node accepts clients on all its addresses.
+    Serving,
+    /// The node is about to be stopped. It keeps clients only while no other node is reachable.
+    Drained,
+    /// The node is stopping and redirects its clients to other nodes.
+    Stopping,
+}
+
+/// The interface through which the operations port and the admin API inspect and control a node.
+pub(crate) trait AdminBackend: Send + Sync + 'static {
+    fn node_id(&self) -> u64;
+    /// Returns the wall-clock time in Unix milliseconds.
+    fn now_ms(&self) -> u64;
+    fn cluster_name(&self) -> String;
+    /// Returns the cluster's feature level, or `None` until the cluster config is known.
+    fn feature_level(&self) -> Option<u32> {
+        None
+    }
+    /// Returns how many groups this node should run, or `None` until the cluster config is known.
+    fn expected_groups(&self) -> Option<usize>;
+    /// Returns the status of each group that runs on this node.
+    fn shards(&self) -> Vec<ShardStatus>;
+    /// Returns how many shards have a single voter although they should have more, and the command
+    /// that the operator should run next.
+    fn single_voters(&self) -> (usize, String) {
+        (0, String::new())
+    }
+    /// Returns the status of every node, including this one.
+    fn peers(&self) -> Vec<PeerStatus>;
+    fn serving_state(&self) -> ServingState;
+    /// Whether the cluster marks this node as draining, for maintenance or before its removal.
+    fn is_draining(&self) -> bool {
+        false
+    }
+    /// Returns the number of client sessions on this node.
+    fn session_count(&self) -> usize;
+    /// Describes each case of corruption or divergence found on this node, in one sentence each.
+    fn damage_reports(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Returns the groups whose replicas are known to differ.
+    fn divergences(&self) -> Vec<Divergence> {
+        Vec::new()
+    }
+    /// Requests a replica comparison for every group that this node leads.
+    fn request_comparison(&self) {}
+    /// Partitions this node from `nodes` in both directions; an empty set heals the partition.
+    /// Returns `None` if fault injection is disabled.
+    fn partition_from(&self, nodes: BTreeSet<u64>) -> Option<()>;
+    /// Returns the label and the expiry time, in Unix seconds, of each of this node's certificates.
+    fn certificate_expiries(&self) -> Vec<(&'static str, u64)>;
+    fn journal_stats(&self) -> store::JournalStats;
+    /// Returns the config reloader, or `None` if the node was started without a config file.
+    fn reloader(&self) -> Option<Arc<ConfigReloader>> {
+        None
+    }
+    /// Returns the backup service, or `None` until the cluster config is known.
+    fn backups(&self) -> Option<BackupService>;
+    /// Returns the path of the node's identity key.
+    fn key_file(&self) -> Option<&Path> {
+        None
+    }
+    /// Returns a client for the metadata group, or `None` until the cluster config is known.
+    fn meta_client(&self) -> Option<MetaClient> {
+        None
+    }
+    /// Moves leaderships and client connections to other nodes until the process exits. Does
+    /// nothing unless the node is serving.
+    fn drain(&self) {}
+}
+
+/// Handler state of the operations port, which the admin API shares.
+#[derive(Clone)]
+pub(crate) struct OperationsState {
+    pub(crate) node: Arc<dyn AdminBackend>,
+    metrics: MetricsHandle,
+    started_at: Instant,
+}
+
+impl OperationsState {
+    /// Creates the state. The uptime metric counts from this call.
+    pub(crate) fn new(node: Arc<dyn AdminBackend>, metrics: MetricsHandle) -> Self {
+        Self { node, metrics, started_at: Instant::now() }
+    }
+
+    /// Renders the recorded and the sampled metrics in the Prometheus text format.
+    pub(crate) fn scrape(&self) -> Response {
+        let mut text = self.metrics.render();
+        let uptime = self.started_at.elapsed().as_secs_f64();
+        text.push_str(&sampled::render(&sampled::samples(&*self.node, uptime)));
+        ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+    }
+}
+
+/// The routes that need no bearer token: metrics and health, for scrapers and probes, and `/claim`,
+/// whose body is signed with the node's key. A new route is protected unless it is added here.
+const OPEN_PATHS: [&str; 5] = ["/metrics", "/livez", "/readyz", "/status", "/claim"];
+
+/// The route table of the operations port: method, path and handler.
+fn routes() -> [(&'static str, &'static str, MethodRouter<OperationsState>); 11] {
+    [
+        (
+            "GET",
+            "/metrics",
+            get(|State(state): State<OperationsState>| async move { state.scrape() }),
+        ),
+        ("GET", "/livez", get(|| async { "alive\n" })),
+        ("GET", "/readyz", get(readyz)),
+        ("GET", "/status", get(status)),
+        ("POST", "/fault", post(fault)),
+        ("POST", "/compare", post(compare)),
+        ("POST", "/reload", post(reload::reload)),
+        ("POST", "/claim", post(credentials::claim)),
+        ("POST", "/drain", post(credentials::drain)),
+        ("GET", "/backups", get(backups::list)),
+        ("POST", "/backup", post(backups::start)),
+    ]
+}
+
+/// Returns the method and path of every route, for tests and documents that must cover them all.
+pub(crate) fn endpoints() -> Vec<(&'static str, &'static str)> {
+    routes().into_iter().map(|(method, path, _)| (method, path)).collect()
+}
+
+/// Serves the operations port on `listener` until `stop` is cancelled.
+pub(crate) async fn serve(listener: TcpListener, state: OperationsState, stop: CancellationToken) {
+    let server = axum::serve(BoundedListener::new(listener, CONNECTIONS_MAX), router(state));
+    if let Err(error) = server.with_graceful_shutdown(stop.cancelled_owned()).await {
+        tracing::error!(%error, "operations port failed");
+    }
+}
+
+fn router(state: OperationsState) -> axum::Router {
+    let auth_layer =
+        axum::middleware::from_fn_with_state(state.clone(), credentials::require_credential);
+    routes()
+        .into_iter()
+        .fold(axum::Router::new(), |router, (_, path, handler)| match OPEN_PATHS.contains(&path) {
+            true => router.route(path, handler),
+            false => router.route(path, handler.route_layer(auth_layer.clone())),
+        })
+        .with_state(state)
+}
+
+/// `GET /readyz`. The status code carries the result because probes ignore the body.
+async fn readyz(State(state): State<OperationsState>) -> Response {
+    let ready = readiness(&*state.node);
+    let status = if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(ready)).into_response()
+}
+
+/// Returns whether the node is ready, and the reasons if it is not.
+pub(crate) fn readiness(node: &dyn AdminBackend) -> NodeReadiness {
+    let reasons = not_ready_reasons(node);
+    NodeReadiness { ready: reasons.is_empty(), reasons }
+}
+
+/// Returns the reasons why the node is not ready, in one sentence each.
+fn not_ready_reasons(node: &dyn AdminBackend) -> Vec<String> {
+    let (mut reasons, shards) = (Vec::new(), node.shards());
+    match node.serving_state() {
+        ServingState::Serving => {}
+        ServingState::Starting => reasons.push("clients are not served yet".to_owned()),
+        ServingState::Drained => {
+            reasons.push("this node is drained until it starts again".to_owned())
+        }
+        ServingState::Stopping => {
+            reasons.push("this node is stopping and redirects its clients".to_owned())
+        }
+    }
+    if node.is_draining() {
+        reasons.push("this node is draining or being decommissioned".to_owned());
+    }
+    match node.expected_groups() {
+        None => reasons.push("the cluster config is not known yet".to_owned()),
+        Some(expected) if shards.len() < expected => {
+            reasons.push(format!("only {} of {expected} groups are running", shards.len()));
+        }
+        Some(_) => {}
+    }
+    for shard in shards {
+        if shard.leader.is_none() {
+            reasons.push(format!("group {} has no known leader", shard.group));
+        } else if shard.applied == 0 {
+            reasons.push(format!("group {} has applied nothing yet", shard.group));
+        }
+    }
+    reasons
+}
+
+async fn status(State(state): State<OperationsState>) -> Response {
+    Json(node_status(&*state.node)).into_response()
+}
+
+/// Returns the node's view of the cluster.
+pub(crate) fn node_status(node: &dyn AdminBackend) -> NodeStatus {
+    let store::JournalStats { disk_low: low, disk_slow: slow, .. } = node.journal_stats();
+    let (single_voters, single_voters_next) = node.single_voters();
+    NodeStatus {
+        cluster: node.cluster_name(),
+        node: node.node_id(),
+        connections: node.session_count() as u64,
+        level: node.feature_level(),
+        now_ms: node.now_ms(),
+        nodes: node.peers(),
+        shards: node.shards(),
+        single_voters,
+        single_voters_next,
+        damaged: node.damage_reports(),
+        disk: DiskStatus { low, slow },
+    }
+}
+
+/// `POST /compare`. Responds at once: the comparison is rate limited and reports its result later.
+async fn compare(State(state): State<OperationsState>) -> StatusCode {
+    state.node.request_comparison();
+    StatusCode::ACCEPTED
+}
+
+async fn fault(State(state): State<OperationsState>, body: axum::body::Bytes) -> Response {
+    let fault: Partition = match serde_json::from_slice(&body) {
+        Ok(fault) => fault,
+        Err(error) => {
+            return problem(StatusCode::BAD_REQUEST, "invalid_request", &error.to_string());
+        }
+    };
+    match state.node.partition_from(fault.cut.clone()) {
+        Some(()) => Json(fault).into_response(),
+        None => {
+            let detail =
+                "fault injection is disabled; set faults.enabled in this node's config file";
+            problem(StatusCode::FORBIDDEN, "not_allowed", detail)
+        }
+    }
+}
+
+fn problem(status: StatusCode, code: &str, detail: &str) -> Response {
+    (status, Json(OperationsError { code: code.to_owned(), detail: detail.to_owned() }))
+        .into_response()
+}
+
+#[cfg(test)]
+mod tests;

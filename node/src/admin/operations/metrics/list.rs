@@ -1,0 +1,342 @@
+//! The list of all metrics that a node exports.
+//!
+//! A test checks that the list matches the source code in both directions and generates
+//! `docs/reference/metrics.md` from it. Dashboards and alerts may only use listed metrics.
+//!
+//! Names use base units, and counters end in `_total`. The cardinality of each label is bounded at
+//! startup: no label holds a user, device, conversation or address.
+
+/// The Prometheus metric type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MetricKind {
+    /// Increases monotonically from 0 at process start.
+    Counter,
+    /// A current value.
+    Gauge,
+    /// Counts observations per bucket.
+    Histogram,
+}
+
+impl MetricKind {
+    /// Returns the type name in the Prometheus text format.
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
+        }
+    }
+}
+
+/// The description of one metric.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Metric {
+    pub(crate) name: &'static str,
+    pub(crate) kind: MetricKind,
+    /// One sentence of help text.
+    pub(crate) help: &'static str,
+    /// The name of each label and a description of its possible values.
+    pub(crate) labels: &'static [(&'static str, &'static str)],
+}
+
+impl Metric {
+    const fn with_labels(mut self, labels: &'static [(&'static str, &'static str)]) -> Self {
+        self.labels = labels;
+        self
+    }
+}
+
+const fn metric(name: &'static str, kind: MetricKind, help: &'static str) -> Metric {
+    Metric { name, kind, help, labels: &[] }
+}
+
+const fn counter(name: &'static str, help: &'static str) -> Metric {
+    metric(name, MetricKind::Counter, help)
+}
+
+const fn gauge(name: &'static str, help: &'static str) -> Metric {
+    metric(name, MetricKind::Gauge, help)
+}
+
+const fn histogram(name: &'static str, help: &'static str) -> Metric {
+    metric(name, MetricKind::Histogram, help)
+}
+
+const TRANSPORT_LABEL: (&str, &str) = ("kind", "`quic`, `websocket`, `webtransport`, `memory`");
+const PUSH_KIND_LABEL: (&str, &str) = ("kind", "`webhook`, `webpush`, `apns`, `fcm`");
+
+/// A section of the generated metrics page.
+pub(crate) struct Section {
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only read by the test that generates the metrics page")
+    )]
+    pub(crate) title: &'static str,
+    pub(crate) metrics: &'static [Metric],
+}
+
+/// All sections: first along the path of a message, then the node and its process.
+pub(crate) const SECTIONS: &[Section] = &[
+    Section { title: "Connections and requests", metrics: CONNECTIONS },
+    Section { title: "Sessions and delivery", metrics: SESSIONS },
+    Section { title: "Raft groups", metrics: RAFT },
+    Section { title: "Storage", metrics: STORAGE },
+    Section { title: "Assets, push, backups and search", metrics: BACKGROUND },
+    Section { title: "Node status", metrics: NODE },
+    Section { title: "Process resources", metrics: PROCESS },
+];
+
+const CONNECTIONS: &[Metric] = &[
+    gauge("synod_connections", "Open client connections.").with_labels(&[TRANSPORT_LABEL]),
+    counter("synod_connections_total", "Client connections opened.")
+        .with_labels(&[TRANSPORT_LABEL]),
+    counter(
+        "synod_connections_refused_total",
+        "Connections refused or evicted because a cap was reached.",
+    )
+    .with_labels(&[("reason", "`total`, `address`, `handshakes`, `evicted`")]),
+    counter("synod_requests_total", "REST API requests, by route and status class.").with_labels(
+        &[
+            ("route", "HTTP method and path pattern, from a fixed list"),
+            ("status", "`1xx` to `5xx`"),
+        ],
+    ),
+    counter(
+        "synod_throttled_total",
+        "Operations throttled because the sender exceeded its fair share.",
+    )
+    .with_labels(&[(
+        "subject",
+        "`user`; for an IP address `rejected_requests` or `failed_passwords`",
+    )]),
+    histogram("synod_request_seconds", "Time from the request headers to the response headers."),
+    counter("synod_problems_total", "Requests answered with an error (RFC 9457 problem).")
+        .with_labels(&[("code", "the error codes in docs/reference/protocol.md")]),
+];
+
+const SESSIONS: &[Metric] = &[
+    gauge("synod_sessions", "Device sessions on this node."),
+    counter("synod_sends_total", "Messages submitted over this node's connections, by outcome.").with_labels(&[(
+        "outcome",
+        "`accepted`, `duplicate`, `refused`, `conflict`, `overloaded`, `unavailable`, `unknown`, `stopped`, `not_proposed`",
+    )]),
+    counter("synod_messages_sent_total", "Messages submitted over this node's connections that were stored."),
+    histogram("synod_ack_seconds", "Time from receiving a message frame to the outcome that is acknowledged."),
+    counter("synod_messages_delivered_total", "Messages written to this node's client connections."),
+    counter("synod_fanout_events_total", "Events that this node's replicas applied and fanned out.")
+        .with_labels(&[("kind", "`message`, `change`, `cursors`, `members`, `user`")]),
+    counter(
+        "synod_hints_dropped_total",
+        "Delivery hints dropped because a session's mailbox was full; the session reads \
+         history instead.",
+    ),
+    counter(
+        "synod_conversations_unlisted_total",
+        "Conversations that did not fit into a member's conversation list; the member is not \
+         notified of them.",
+    ),
+];
+
+const RAFT: &[Metric] = &[
+    counter("raft_proposals_total", "Commands proposed on this node, by result.").with_labels(&[(
+        "result",
+        "`applied`, `not_leader`, `overloaded`, `unavailable`, `unknown`, `stopped`",
+    )]),
+    counter(
+        "raft_entries_total",
+        "Log entries submitted to the Raft engine by leaders on this node.",
+    ),
+    histogram("raft_entry_commands", "Commands batched into one log entry."),
+    histogram(
+        "raft_commit_seconds",
+        "Time from submitting an entry to its outcome, including replication, disk writes on \
+         a quorum and apply.",
+    ),
+    histogram(
+        "raft_apply_seconds",
+        "Time to apply one batch of committed entries to the state machine.",
+    ),
+    histogram("raft_apply_entries", "Entries per applied batch."),
+    histogram("raft_read_round_readers", "Linearizable reads served by one heartbeat round."),
+    gauge("raft_groups_led", "Groups that this node leads."),
+    counter("raft_role_changes_total", "Times a replica on this node gained or lost leadership."),
+    counter("raft_leader_changes_total", "Leader changes seen by replicas on this node."),
+    counter(
+        "raft_membership_changes_total",
+        "Membership change steps made by groups that this node leads.",
+    ),
+    counter("raft_campaigns_total", "Elections started by this node."),
+    counter("raft_transfers_total", "Leadership transfers from this node to others."),
+    counter(
+        "raft_snapshots_total",
+        "Snapshots taken, by flushing the tables so that the log can be purged.",
+    ),
+    counter(
+        "raft_snapshots_sent_total",
+        "Snapshots sent to other nodes, including incomplete transfers.",
+    ),
+    counter(
+        "raft_snapshot_parts_repeated_total",
+        "Snapshot parts resent because a connection failed.",
+    ),
+    counter("raft_snapshots_received_total", "Snapshots received and installed."),
+    counter(
+        "raft_states_rebuilt_total",
+        "Replica states that were lost on this node and rebuilt from another node.",
+    ),
+    gauge("synod_groups", "Raft groups on this node, by its role in them.")
+        .with_labels(&[("role", "`leader`, `follower`, `learner`")]),
+    gauge("synod_groups_expected", "Groups that this node should run."),
+    gauge(
+        "synod_groups_diverged",
+        "Groups whose replicas are known to this node to have diverged.",
+    ),
+    gauge("synod_groups_without_leader", "Groups on this node without a leader that has a quorum."),
+    gauge("synod_apply_lag_entries", "Log entries not yet applied, in the group that lags most."),
+];
+
+const STORAGE: &[Metric] = &[
+    histogram(
+        "synod_disk_sync_seconds",
+        "Duration of one fdatasync of the journal or an asset file.",
+    ),
+    counter("synod_journal_batches_total", "Journal batches written, with one fsync each."),
+    counter("synod_journal_operations_total", "Operations made durable by journal batches."),
+    counter("synod_journal_bytes_total", "Bytes of batches written to the journal."),
+    gauge("synod_journal_queued_bytes", "Bytes submitted to the journal and not yet durable."),
+    gauge("synod_journal_live_bytes", "Bytes of journal entries that are still needed."),
+    gauge("synod_journal_segments", "Segment files of the journal."),
+    gauge("synod_journal_full", "1 while the journal refuses new entries for lack of space."),
+    gauge("synod_data_bytes", "Disk space used in the data directory, measured every 10 s or, with many files, less often.")
+        .with_labels(&[("part", "`journal`, `tables`, `assets`, `search`, `backups`")]),
+    gauge("synod_disk_free_bytes", "Free bytes on the disk that holds the data directory."),
+    gauge(
+        "synod_disk_low",
+        "1 while free disk space is below the reserve (5% of the disk, 512 MiB to 4 GiB); the \
+         node gives up its leaderships.",
+    ),
+    gauge(
+        "synod_disk_slow",
+        "1 while the journal's disk is slow; the node gives up its leaderships until the disk \
+         has been fast for at least 30 s.",
+    ),
+    histogram("synod_tables_drain_seconds", "Time to move all buffered rows into the table engine."),
+    histogram("synod_tables_flush_seconds", "Duration of one fsync of the tables."),
+];
+
+const BACKGROUND: &[Metric] = &[
+    counter(
+        "synod_assets_stored_total",
+        "Assets stored on this node's disk, both uploads and copies.",
+    ),
+    counter("synod_asset_bytes_stored_total", "Bytes of assets stored on this node's disk."),
+    counter(
+        "synod_asset_bytes_read_total",
+        "Bytes of assets read from this disk: downloads, copies, scrubs.",
+    ),
+    counter(
+        "synod_asset_repairs_total",
+        "Attempts to repair an asset that was missing or corrupt on this node, by result.",
+    )
+    .with_labels(&[("repaired", "`yes`, `no`")]),
+    counter("synod_assets_expired_total", "Assets deleted because no message refers to them."),
+    counter("synod_object_store_failures_total", "Failed transfers to or from the object store.")
+        .with_labels(&[("kind", "`put`, `read`")]),
+    counter("synod_pushes_total", "Push notification attempts.")
+        .with_labels(&[PUSH_KIND_LABEL, ("outcome", "`accepted`, `gone`, `failed`")]),
+    counter("synod_backups_total", "Backups completed by this node."),
+    counter("synod_backup_failures_total", "Backups that this node started and did not complete."),
+    counter("synod_backup_bytes_total", "Bytes of new chunks written by backups."),
+    counter(
+        "synod_backup_chunks_reread_total",
+        "Asset chunks of earlier backups that were read again for verification.",
+    ),
+    counter(
+        "synod_backup_assets_damaged_total",
+        "Assets that were backed up again because verification found a corrupt chunk.",
+    ),
+    gauge(
+        "synod_backup_newest_timestamp_seconds",
+        "Start time of the newest backup, in Unix seconds.",
+    ),
+    gauge(
+        "synod_backup_copied_timestamp_seconds",
+        "Start time of the newest backup that was also copied to the object store, in Unix \
+         seconds.",
+    ),
+    gauge(
+        "synod_backup_log_timestamp_seconds",
+        "Time up to which the log is archived beside the backups, in Unix seconds.",
+    ),
+    histogram(
+        "synod_backup_seconds",
+        "Duration of one backup, including the removal of old backups.",
+    ),
+    gauge(
+        "synod_compaction_timestamp_seconds",
+        "Messages deleted or expired before this time are gone from this node's files.",
+    ),
+    counter("synod_scrub_rounds_total", "Completed scrub passes over all rows of this node."),
+    counter("synod_scrub_rows_total", "Rows checked by scrubbing."),
+    counter("synod_scrub_journal_rounds_total", "Completed scrub passes over the journal."),
+    counter("synod_scrub_journal_bytes_total", "Journal bytes read by scrubbing."),
+    counter(
+        "synod_scrub_problems_total",
+        "Slots and journal segments in which scrubbing found a problem.",
+    ),
+    counter("synod_scrub_repaired_total", "Corrupt journal segments that are no longer needed."),
+    counter(
+        "synod_digest_comparisons_total",
+        "Replica comparisons of groups that this node leads.",
+    )
+    .with_labels(&[("outcome", "`same`, `partial`, `inconclusive`, `differ`")]),
+    counter("synod_digest_bytes_total", "Bytes of rows read to compute state digests."),
+    counter(
+        "synod_push_dead_letters_total",
+        "Push notifications that were given up and became dead letters.",
+    )
+    .with_labels(&[PUSH_KIND_LABEL]),
+    gauge(
+        "synod_search_documents",
+        "Documents in the search index: one per message and one per conversation.",
+    ),
+    gauge("synod_search_lag_seconds", "How far the search index lags behind the applied state."),
+];
+
+const NODE: &[Metric] = &[
+    gauge("synod_build_info", "Always 1; the label holds the version.")
+        .with_labels(&[("version", "one value")]),
+    gauge("synod_node_info", "Always 1; the labels hold the cluster name and the node id.")
+        .with_labels(&[("cluster", "one value"), ("node", "one value")]),
+    gauge("synod_ready", "1 while this node answers /readyz with 200."),
+    counter("synod_log_lines_dropped_total", "Log lines dropped because stderr could not keep up."),
+    gauge("synod_uptime_seconds", "Time since the operations port started."),
+    gauge("synod_clock_timestamp_seconds", "The node's system clock, in Unix seconds."),
+    gauge(
+        "synod_certificate_expires_timestamp_seconds",
+        "Expiry time of the certificate, in Unix seconds.",
+    )
+    .with_labels(&[("certificate", "`ca`, `client`, `peer`, `public`")]),
+    gauge("synod_peer_up", "1 while the peer is reachable.").with_labels(&[("peer", "node id")]),
+    gauge(
+        "synod_peer_round_trip_seconds",
+        "The shortest of the last three round trips to the peer.",
+    )
+    .with_labels(&[("peer", "node id")]),
+    gauge("synod_peer_connection_up", "1 while the connection to the peer is up.")
+        .with_labels(&[("lane", "`raft`, `forward`, `bulk`"), ("peer", "node id")]),
+];
+
+const PROCESS: &[Metric] = &[
+    counter("process_cpu_seconds_total", "User and system CPU time."),
+    gauge("process_resident_memory_bytes", "Resident memory."),
+    gauge("process_open_fds", "Open file descriptors."),
+    gauge("process_max_fds", "Maximum number of open file descriptors."),
+    gauge("process_threads", "Threads."),
+    gauge("process_start_time_seconds", "Start time of the process, in Unix seconds."),
+];
+
+/// Iterates over all metrics in list order.
+pub(crate) fn all() -> impl Iterator<Item = &'static Metric> {
+    SECTIONS.iter().flat_map(|section| section.metrics)
+}

@@ -1,0 +1,227 @@
+//! The REST API for accounts, sessions, groups, history and presence.
+//!
+//! Each request is authenticated once, and its session is checked every time against the local
+//! replica of the user's shard. Every error, including an unknown route or method, is an RFC 9457
+//! problem. Handlers only turn requests into commands and reads; the business rules are in the
+//! `chat` crate.
+
+mod accounts;
+mod api_docs;
+mod assets;
+pub(crate) mod caller;
+mod changes;
+mod conversations;
+mod cors;
+mod encryption;
+pub(crate) mod extract;
+#[cfg(test)]
+pub(crate) mod fake;
+mod groups;
+mod invitations;
+mod messages;
+pub(crate) mod problems;
+pub(crate) mod proposals;
+mod push_registrations;
+mod retention;
+mod route;
+mod search;
+mod sessions;
+mod settings;
+pub(crate) mod throttle;
+mod uploads;
+mod users;
+mod web_app;
+pub(crate) mod web_transport;
+
+use std::sync::{Arc, LazyLock};
+
+use axum::Router;
+use axum::handler::Handler;
+use axum::http::Uri;
+use axum::middleware;
+use cluster_config::Settings;
+use proto::{Problem, ProblemCode};
+use utoipa_axum::routes;
+
+pub(crate) use self::api_docs::ExtraPaths;
+pub(crate) use self::caller::bearer_token;
+use self::problems::ApiError;
+use self::route::Route;
+use self::web_transport::WebTransportInfo;
+use crate::assets::AssetService;
+use crate::auth::authenticator::Authenticator;
+use crate::auth::passwords::PasswordService;
+use crate::auth::rate_limits::{RateLimits, RequestClass};
+use crate::auth::tokens::TokenService;
+use crate::delivery::fanout::SessionRegistry;
+use crate::delivery::presence::Presence;
+use crate::delivery::push::VapidKeySource;
+use crate::delivery::resume::RecentChanges;
+use crate::runtime::background::{self, BackgroundRuntime};
+use crate::runtime::clock::{Clock, Entropy};
+use crate::runtime::config::SupportedTargets;
+use crate::runtime::pool::AccountLocks;
+use crate::runtime::stats::EndpointMetrics;
+use crate::search::Search;
+use crate::shard::config_watch::FeatureLevelSource;
+use crate::shard::conversation_lists::ConversationLists;
+use crate::shard::history::{HistoryReader, Replica};
+use crate::shard::router;
+
+/// Returns the replicated cluster settings as currently known to this node.
+pub(crate) type SettingsSource = Arc<dyn Fn() -> Settings + Send + Sync>;
+
+/// The handles that the REST handlers use.
+pub(crate) struct ApiState {
+    /// This node's id.
+    pub(crate) node: u64,
+    /// Low-priority runtime on which requests are handled.
+    pub(crate) background: BackgroundRuntime,
+    /// Routes commands and linearizable reads to the shards.
+    pub(crate) router: router::Router,
+    /// Read access to the state applied on this node.
+    pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) history: HistoryReader,
+    pub(crate) lists: Arc<ConversationLists>,
+    /// [`ConversationLists::scan_locks`], for handlers that scan a list themselves.
+    pub(crate) list_scan_locks: Arc<AccountLocks>,
+    pub(crate) assets: AssetService,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) tokens: TokenService,
+    pub(crate) passwords: PasswordService,
+    /// Rate limits and fair shares.
+    pub(crate) limits: Arc<RateLimits>,
+    /// The sessions connected to this node.
+    pub(crate) session_registry: SessionRegistry,
+    pub(crate) presence: Presence,
+    /// Tracks which conversations changed recently.
+    pub(crate) recent_activity: RecentChanges,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+    /// The kinds of push target that this node is configured for.
+    pub(crate) push_kinds: SupportedTargets,
+    /// The key that identifies the cluster to Web Push services (VAPID).
+    pub(crate) push_key: VapidKeySource,
+    /// Full-text search; `None` if disabled in the node's config.
+    pub(crate) search: Option<Search>,
+    /// The cluster's feature level, which limits the commands that may be proposed.
+    pub(crate) feature_level: FeatureLevelSource,
+    /// The replicated cluster settings.
+    pub(crate) settings: SettingsSource,
+    /// What browsers need to connect over WebTransport.
+    pub(crate) web_transport: WebTransportInfo,
+}
+
+/// The route table of the REST API. Methods and paths come from the `#[utoipa::path]` attribute of
+/// each handler, so a route cannot be undocumented.
+static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    vec![
+        Route::new(routes!(accounts::register)).with_class(RequestClass::Register),
+        Route::new(routes!(accounts::login)).with_class(RequestClass::SignIn),
+        Route::new(routes!(accounts::refresh)),
+        Route::new(routes!(accounts::logout)),
+        Route::new(routes!(sessions::list)),
+        Route::new(routes!(encryption::upload_key_package)),
+        Route::new(routes!(sessions::revoke)),
+        Route::new(routes!(sessions::change_password)).with_class(RequestClass::SignIn),
+        Route::new(routes!(users::set_profile)),
+        Route::new(routes!(users::profile)),
+        Route::new(routes!(encryption::list_key_packages)),
+        Route::new(routes!(groups::create)),
+        Route::new(routes!(settings::show)),
+        Route::new(routes!(settings::set)),
+        Route::new(routes!(groups::show)),
+        Route::new(routes!(groups::rename)),
+        Route::new(routes!(groups::set_role)),
+        Route::new(routes!(groups::add)),
+        Route::new(routes!(groups::remove)),
+        Route::new(routes!(invitations::create)),
+        Route::new(routes!(invitations::show)),
+        Route::new(routes!(invitations::accept)),
+        Route::new(routes!(retention::set_for_group)),
+        Route::new(routes!(retention::set_for_conversation)),
+        Route::new(routes!(encryption::group_info)),
+        Route::new(routes!(messages::list)),
+        Route::new(routes!(messages::show)),
+        Route::new(routes!(changes::edit)),
+        Route::new(routes!(changes::delete)),
+        Route::new(routes!(changes::react)),
+        Route::new(routes!(changes::unreact)),
+        Route::new(routes!(changes::list)),
+        Route::new(routes!(assets::upload)).with_class(RequestClass::Upload),
+        Route::new(routes!(uploads::options)),
+        Route::new(routes!(uploads::create)).with_class(RequestClass::Upload),
+        Route::new(routes!(uploads::progress)),
+        Route::new(routes!(uploads::append)).with_class(RequestClass::Upload),
+        Route::new(routes!(uploads::cancel)),
+        Route::new(routes!(assets::download)),
+        Route::new(routes!(assets::download_by_uri)),
+        Route::new(routes!(conversations::list)),
+        Route::new(routes!(search::search_all)).with_class(RequestClass::Write),
+        Route::new(routes!(search::search_conversation)).with_class(RequestClass::Write),
+        Route::new(routes!(users::presence)),
+        Route::new(routes!(push_registrations::add)),
+        Route::new(routes!(push_registrations::list)),
+        Route::new(routes!(push_registrations::remove)),
+        Route::new(routes!(push_registrations::replay)),
+        Route::new(routes!(web_transport::show)),
+        Route::new(routes!(api_docs::handlers::openapi)),
+        Route::new(routes!(api_docs::handlers::asyncapi)),
+        Route::new(routes!(api_docs::handlers::docs_page)),
+    ]
+});
+
+/// Returns the method and path of every endpoint, for tests and documents that must cover all of
+/// them.
+pub(crate) fn methods_and_paths() -> Vec<(&'static str, &'static str)> {
+    ROUTES.iter().map(|route| (route.method, route.path.as_str())).collect()
+}
+
+/// Builds the router for the REST API and the web application. The client listener adds `/chat`.
+pub(crate) fn router(state: Arc<ApiState>) -> Router {
+    // This layer is inside the rate limiter, so a rate-limited request never queues on the
+    // background runtime, and the measured latency includes the time spent in that queue.
+    let in_background =
+        middleware::from_fn_with_state(state.background.clone(), background::run_in_background);
+    let api = ROUTES.iter().fold(Router::new(), |router, route| {
+        let metrics = EndpointMetrics::new(&format!("{} {}", route.method, route.path));
+        let throttle_state = (Arc::clone(&state), route.class, Arc::new(metrics));
+        let throttle_layer =
+            middleware::from_fn_with_state(throttle_state, throttle::limit_request);
+        router.route(
+            &route.path,
+            route.handler.clone().route_layer(in_background.clone()).route_layer(throttle_layer),
+        )
+    });
+    // All static files are counted as one endpoint.
+    let throttle_state =
+        (Arc::clone(&state), RequestClass::Read, Arc::new(EndpointMetrics::new("GET /")));
+    let unmatched_layer =
+        middleware::from_fn_with_state(Arc::clone(&state), throttle::limit_unmatched);
+    web_app::routes()
+        .into_iter()
+        .fold(api, |router, (path, handler)| {
+            let throttle_layer =
+                middleware::from_fn_with_state(throttle_state.clone(), throttle::limit_request);
+            router.route(&path, handler.route_layer(throttle_layer))
+        })
+        .method_not_allowed_fallback(method_not_allowed.layer(unmatched_layer.clone()))
+        .fallback(not_found.layer(unmatched_layer))
+        .layer(middleware::from_fn(cors::allow_any_origin))
+        .with_state(state)
+}
+
+pub(crate) async fn method_not_allowed() -> ApiError {
+    ApiError(Problem::from_code(ProblemCode::MethodNotAllowed))
+}
+
+async fn not_found(uri: Uri) -> ApiError {
+    let detail = match uri.path().ends_with('/') {
+        true => "no such path; remove the trailing slash",
+        false => "no such path",
+    };
+    ApiError(Problem::new(ProblemCode::NotFound, detail))
+}
+
+#[cfg(test)]
+mod tests;

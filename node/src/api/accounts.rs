@@ -1,0 +1,331 @@
+//! Account endpoints: registration, sign-in, token refresh and sign-out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_types::accounts::{
+    LoginRequest, RefreshRequest, RegisterRequest, RegisteredUser, SessionTokens,
+};
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::{AccountOrigin, DeviceId, Outcome, Refusal, Timestamp, UserCommand, UserId};
+use proto::{Problem, ProblemCode};
+use tokio::time::Instant;
+
+use super::ApiState;
+use super::caller::{Caller, ClientIp};
+use super::extract::{ApiJson, invalid_field, parse_user_id};
+use super::problems::{self, ApiError};
+use super::proposals::require_accepted;
+use super::sessions::last_seen;
+use crate::auth::passwords::{self, PASSWORD_BYTES_MAX};
+use crate::auth::rate_limits::{AttemptOrigin, address_digest};
+use crate::auth::tokens::{AccessToken, Identity, REFRESH_RETRY_WINDOW, RefreshToken, TokenError};
+
+/// Create an account.
+///
+/// Fails with `not_allowed` if the cluster's operators have closed registration.
+#[utoipa::path(
+    post,
+    path = "/v1/users",
+    operation_id = "createUser",
+    tag = "Accounts",
+    security(()),
+    request_body = RegisterRequest,
+    responses((status = 201, description = "Account created.", body = RegisteredUser)),
+    extensions(("x-problem-codes" = json!(["name_taken", "not_allowed"]))),
+)]
+pub(super) async fn register(
+    State(state): State<Arc<ApiState>>,
+    ClientIp(address): ClientIp,
+    ApiJson(request): ApiJson<RegisterRequest>,
+) -> Result<(StatusCode, Json<RegisteredUser>), ApiError> {
+    let user = parse_user_id("userId", &request.user_id)?;
+    let password = parse_new_password("password", &request.password)?;
+    if !(state.settings)().open_registration {
+        let detail = "registration is closed; contact the operators of this cluster";
+        return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
+    }
+    // Names are never released, so a name that is taken on the local replica is taken for good.
+    // Reject it before paying for a password hash.
+    if state.replica.user(&user).map_err(|error| problems::from_store(&error))?.is_some() {
+        return Err(Problem::from_code(ProblemCode::NameTaken).into());
+    }
+    let mut salt = [0; 16];
+    state.entropy.fill(&mut salt);
+    let hashed = state.passwords.hash(address, password, salt).await;
+    let password_hash = hashed.map_err(Problem::from)?;
+    let command = UserCommand::Create {
+        password_hash: password_hash.clone(),
+        origin: AccountOrigin::Password,
+    };
+    let proposed = state.propose_to_user(&user, &command).await?;
+    let taken = proposed.outcome == Outcome::Refused(Refusal::NameTaken);
+    if !(taken && proposed.retried && state.has_password_hash(&user, &password_hash).await?) {
+        require_accepted(&proposed.outcome)?;
+    }
+    Ok((StatusCode::CREATED, Json(RegisteredUser { user_id: (&user).into() })))
+}
+
+/// Sign in on a new device.
+///
+/// Repeated wrong passwords for an account delay further attempts from the same IP address, with
+/// exponential backoff. Many failures from different addresses also delay all addresses that have
+/// not signed in to the account before. If the user already has ten sessions, the least recently
+/// seen one is ended.
+#[utoipa::path(
+    post,
+    path = "/v1/sessions",
+    operation_id = "createSession",
+    tag = "Sessions",
+    security(()),
+    request_body = LoginRequest,
+    responses((status = 201, description = "The new session.", body = SessionTokens)),
+    extensions(("x-problem-codes" = json!(["wrong_credentials"]))),
+)]
+pub(super) async fn login(
+    State(state): State<Arc<ApiState>>,
+    ClientIp(address): ClientIp,
+    ApiJson(request): ApiJson<LoginRequest>,
+) -> Result<(StatusCode, Json<SessionTokens>), ApiError> {
+    let password = parse_password("password", &request.password)?;
+    let device_name = request.device_name.unwrap_or_default();
+    let wrong_credentials = || Problem::from_code(ProblemCode::WrongCredentials);
+    let user = UserId::parse(&request.user_id).map_err(|_| wrong_credentials())?;
+    // Check the address first, so that a throttled client causes no work on other nodes.
+    state.limits.check_password_rate(Instant::now(), address).map_err(Problem::from)?;
+    // Always do a linearizable read and one hash, so that timing does not reveal whether the user
+    // exists.
+    state.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+    let account = state.replica.user(&user).map_err(|error| problems::from_store(&error))?;
+    let digest = address_digest(&user, address);
+    let is_known_address =
+        account.as_ref().is_some_and(|account| account.known_addresses.contains(&digest));
+    let origin =
+        if is_known_address { AttemptOrigin::KnownAddress } else { AttemptOrigin::UnknownAddress };
+    let stored_hash = account.map(|account| account.password_hash);
+    state
+        .limits
+        .begin_password_attempt(Instant::now(), &user, address, origin)
+        .map_err(Problem::from)?;
+    let verified = state.passwords.verify(address, password, stored_hash.clone()).await;
+    state.limits.finish_password_attempt(Instant::now(), &user, address, origin, verified.ok());
+    if !verified.map_err(Problem::from)? {
+        return Err(wrong_credentials().into());
+    }
+    let identity = Identity { user, device: state.generate_device_id() };
+    let refresh = RefreshToken::generate(&*state.entropy, identity.clone());
+    let command = UserCommand::OpenSession {
+        password_hash: stored_hash.unwrap_or_default(),
+        address: digest,
+        device: identity.device,
+        name: device_name,
+        refresh_digest: refresh.digest(),
+        start_seqs: state.lists.initial_cursors(&identity.user).await?,
+    };
+    state.open_session(&identity.user, &command).await?;
+    Ok((StatusCode::CREATED, Json(state.session_tokens(&refresh)?)))
+}
+
+/// Exchange a refresh token for new tokens.
+///
+/// A refresh token can be used once. Repeating the request within a minute, for example after a
+/// lost response, returns the same new refresh token. Presenting a used token later than that, or
+/// after its successor has been used, ends the session. The session also ends if the device has
+/// been inactive for too long (90 days by default).
+#[utoipa::path(
+    post,
+    path = "/v1/sessions/refresh",
+    operation_id = "refreshSession",
+    tag = "Sessions",
+    security(()),
+    request_body = RefreshRequest,
+    responses(
+        (status = 200, description = "The session with its new tokens.", body = SessionTokens),
+    ),
+    extensions(("x-problem-codes" = json!(["stale_refresh"]))),
+)]
+pub(super) async fn refresh(
+    State(state): State<Arc<ApiState>>,
+    ApiJson(request): ApiJson<RefreshRequest>,
+) -> Result<Json<SessionTokens>, ApiError> {
+    let presented = request.refresh_token;
+    let stale = || Problem::from_code(ProblemCode::StaleRefresh);
+    let old = RefreshToken::parse(&presented).ok_or_else(stale)?;
+    let Identity { user, device } = old.identity.clone();
+    let genuine = state.tokens.is_genuine(&old, &presented);
+    if state.is_session_expired(&old.identity).await? {
+        if genuine {
+            state.propose_to_user(&user, &UserCommand::EndSession { device }).await?;
+        }
+        return Err(stale().into());
+    }
+    // A forged token must neither end the session nor reach the log. A token whose key was retired
+    // looks the same as a forged one, so compare it with the stored digest.
+    let stored_digest = match genuine {
+        true => None,
+        false => Some(state.stored_refresh_digest(&old.identity).await?.ok_or_else(stale)?),
+    };
+    let now = state.clock.now().0;
+    let window_ms = u64::try_from(REFRESH_RETRY_WINDOW.as_millis()).expect("a minute");
+    // This may be a retry after a lost response. That response was then derived in the previous
+    // window, or in the next one if the other node's clock is ahead.
+    for at in [now, now.saturating_sub(window_ms), now + window_ms] {
+        let new = state
+            .tokens
+            .next_refresh_token(&old.identity, &presented, Timestamp(at))
+            .map_err(problems::from_token)?;
+        if stored_digest
+            .is_some_and(|stored_digest| ![old.digest(), new.digest()].contains(&stored_digest))
+        {
+            continue;
+        }
+        let command = UserCommand::RefreshSession { device, old: old.digest(), new: new.digest() };
+        match state.propose_to_user(&user, &command).await?.outcome {
+            Outcome::Refused(Refusal::StaleRefresh) if genuine => {}
+            Outcome::Refused(
+                Refusal::StaleRefresh | Refusal::NoSuchDevice | Refusal::NoSuchUser,
+            ) => return Err(stale().into()),
+            outcome => {
+                require_accepted(&outcome)?;
+                // A refresh counts as activity, so a device that never opens a connection does not
+                // expire.
+                state.presence.record_connected(&new.identity).await;
+                return Ok(Json(state.session_tokens(&new)?));
+            }
+        }
+    }
+    if !genuine {
+        return Err(stale().into());
+    }
+    // A token that was already replaced is being reused. The client and a thief cannot be told
+    // apart, so end the session.
+    tracing::warn!(%user, %device, "refresh token was reused; ending the session");
+    state.propose_to_user(&user, &UserCommand::EndSession { device }).await?;
+    Err(stale().into())
+}
+
+/// Sign out the current device.
+///
+/// Closes the device's connections on all nodes.
+#[utoipa::path(
+    delete,
+    path = "/v1/sessions/current",
+    operation_id = "deleteCurrentSession",
+    tag = "Sessions",
+    responses((status = 204, description = "Session ended.")),
+)]
+pub(super) async fn logout(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+) -> Result<StatusCode, ApiError> {
+    state.end_session(&caller.user, caller.device).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns the access token lifetime for `device`: `ttl` reduced by up to a quarter.
+///
+/// The jitter keeps devices that got their tokens at the same moment from refreshing in lockstep.
+/// It is fixed per device because programs that share a session must refresh together: presenting a
+/// refresh token long after its first use ends the session.
+fn jittered_ttl(ttl: Duration, device: DeviceId) -> Duration {
+    let [lowest, ..] = device.0.to_le_bytes();
+    ttl - ttl * u32::from(lowest) / 1024
+}
+
+/// Normalises the new password in `field` and checks it against the password rules.
+pub(super) fn parse_new_password(field: &str, password: &str) -> Result<String, Problem> {
+    let password = parse_password(field, password)?;
+    passwords::check_new(&password).map_err(|error| invalid_field(field, error))?;
+    Ok(password)
+}
+
+/// Checks the length of the password in `field` and normalises it.
+pub(super) fn parse_password(field: &str, password: &str) -> Result<String, Problem> {
+    match password.len() {
+        0 => Err(invalid_field(field, "must not be empty")),
+        1..=PASSWORD_BYTES_MAX => Ok(passwords::normalize(password)),
+        _ => Err(invalid_field(field, format!("must be at most {PASSWORD_BYTES_MAX} bytes"))),
+    }
+}
+
+impl ApiState {
+    /// Generates a random 64-bit device id. Never returns 0, which means "no device".
+    fn generate_device_id(&self) -> DeviceId {
+        DeviceId(self.entropy.next_u64().max(1))
+    }
+
+    /// Returns whether the account has this salted hash, which proves that this request created it.
+    async fn has_password_hash(&self, user: &UserId, hash: &str) -> Result<bool, Problem> {
+        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+        let account = self.replica.user(user).map_err(|error| problems::from_store(&error))?;
+        Ok(account.is_some_and(|account| account.password_hash == hash))
+    }
+
+    /// Returns whether the device has been inactive for longer than the refresh token lifetime. The
+    /// local replica may be stale, so a positive result is confirmed with a linearizable read.
+    async fn is_session_expired(&self, identity: &Identity) -> Result<bool, Problem> {
+        if !self.is_session_expired_locally(identity)? {
+            return Ok(false);
+        }
+        self.router
+            .linearize(identity.user.slot())
+            .await
+            .map_err(|error| problems::from_route(&error))?;
+        self.is_session_expired_locally(identity)
+    }
+
+    /// Returns the digest of the device's current refresh token, or `None` if it has no session.
+    async fn stored_refresh_digest(
+        &self,
+        identity: &Identity,
+    ) -> Result<Option<chat::Digest>, Problem> {
+        self.router
+            .linearize(identity.user.slot())
+            .await
+            .map_err(|error| problems::from_route(&error))?;
+        let device = self.replica.device(&identity.user, identity.device);
+        let device = device.map_err(|error| problems::from_store(&error))?;
+        Ok(device.map(|device| device.refresh_digest))
+    }
+
+    fn is_session_expired_locally(&self, identity: &Identity) -> Result<bool, Problem> {
+        let store_error = |error| problems::from_store(&error);
+        let Some(device) =
+            self.replica.device(&identity.user, identity.device).map_err(store_error)?
+        else {
+            return Ok(false);
+        };
+        let account = self.replica.user(&identity.user).map_err(store_error)?;
+        let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
+        let since = last_seen(&seen, identity.device, &device);
+        let inactive_ms = self.clock.now().0.saturating_sub(since.0);
+        Ok(Duration::from_millis(inactive_ms) > (self.settings)().session_idle_timeout())
+    }
+
+    /// Issues an access token for `identity` with the lifetime from the cluster settings; see
+    /// [`jittered_ttl`].
+    ///
+    /// # Errors
+    /// [`TokenError::NoKey`] if the cluster has no signing key yet.
+    pub(crate) fn issue_access_token(
+        &self,
+        identity: &Identity,
+    ) -> Result<AccessToken, TokenError> {
+        let ttl = jittered_ttl((self.settings)().access_token_ttl(), identity.device);
+        self.tokens.issue(self.clock.now(), identity, ttl)
+    }
+
+    fn session_tokens(&self, refresh: &RefreshToken) -> Result<SessionTokens, Problem> {
+        let identity = &refresh.identity;
+        let access = self.issue_access_token(identity).map_err(problems::from_token)?;
+        Ok(SessionTokens {
+            user_id: (&identity.user).into(),
+            device_id: identity.device.into(),
+            access_token: access.token,
+            refresh_token: self.tokens.encode_refresh_token(refresh),
+            expires_at: access.expires_at.into(),
+        })
+    }
+}

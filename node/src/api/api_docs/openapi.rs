@@ -1,0 +1,252 @@
+//! Assembles the OpenAPI 3.1 document from the route table, and adds what all operations have in
+//! common: error responses and rate limit headers.
+
+use std::collections::BTreeMap;
+
+use proto::{Problem, ProblemCode};
+use serde_json::{Value, json};
+use utoipa::OpenApi as _;
+use utoipa::openapi::OpenApi;
+
+use super::{bound_integers, code_names};
+use crate::api::ROUTES;
+use crate::api::route::Route;
+
+/// The extension in which a handler lists its own problem codes. In the document it also has the
+/// common ones.
+pub(super) const PROBLEM_CODES: &str = "x-problem-codes";
+
+/// Response headers that are documented but not always sent.
+const OPTIONAL_HEADERS: [&str; 1] = ["Upload-Expires"];
+
+/// Headers sent with every response (draft-ietf-httpapi-ratelimit-headers-10).
+const RATE_LIMIT_HEADERS: [(&str, &str); 2] = [
+    (
+        "RateLimit",
+        "The limit that is closest to exhaustion: `r` is the number of requests remaining, `t` \
+         the seconds until it is fully replenished.",
+    ),
+    ("RateLimit-Policy", "The limits that apply to this request: `q` requests per `w` seconds."),
+];
+
+const INTRODUCTION: &str = r#"REST API of Synod, a messenger backend replicated with Raft.
+Any node can serve any request. Unless an operation is public, it requires an access token in
+`Authorization: Bearer`.
+
+## Getting started
+
+Create an account, sign in, and open a WebSocket to `/chat`. Its protocol is described in
+[/asyncapi.json](/asyncapi.json) (AsyncAPI 3.0).
+
+```
+client  {"token":"<accessToken>"}
+node    {"connection_id":"…"}
+client  {"payload":[{"receiverId":"bob","messageId":"1","messageText":"hello"}]}
+node    {"connection_id":"…","payload":[{"messageId":"1","receivedServer":true,"sequence":1,…}]}
+node    {"connection_id":"…","payload":[{"senderId":"bob","messageText":"hi","sequence":2,…}]}
+client  {"payload":[{"conversationId":"…","sequence":2,"read":true}]}
+```
+
+## Errors
+
+Every error is an RFC 9457 problem with a stable `code`. For an unknown code, use `retryable` to
+decide whether to retry.
+
+| Code | Status | Retryable | Meaning |
+|---|---|---|---|
+"#;
+
+/// The parts of the document that do not come from a handler.
+#[derive(utoipa::OpenApi)]
+#[openapi(
+    info(title = "Synod"),
+    servers((url = "/")),
+    security(("bearer" = [])),
+    components(schemas(api_types::problem::Problem)),
+    tags(
+        (name = "Accounts", description = "Registration and passwords."),
+        (name = "Sessions", description = "Sign-in, tokens and signed-in devices."),
+        (name = "Users", description = "Profiles, presence and settings."),
+        (name = "Conversations", description = "The conversation list, changes and retention."),
+        (name = "Messages", description = "History, edits, deletions and reactions."),
+        (name = "Search", description = "Full-text search."),
+        (name = "Groups", description = "Groups and their members."),
+        (name = "Invitations", description = "Tokens with which users join a group."),
+        (name = "Files", description = "Attachments."),
+        (name = "Resumable uploads", description = "Uploads with the tus 1.0 protocol."),
+        (name = "Encryption", description = "End-to-end encryption with MLS."),
+        (name = "Push notifications", description = "Notifications for users who are offline."),
+        (name = "Real-time", description = "How to reach the real-time protocol."),
+        (name = "Documentation", description = "The API descriptions and their viewer."),
+    ),
+)]
+struct ClientApi;
+
+/// Builds the OpenAPI document. The paths, components and tags of `extra` are added unchanged.
+pub(super) fn document(extra: OpenApi) -> Value {
+    let mut api = ClientApi::openapi();
+    api.info.description = Some(introduction());
+    for route in ROUTES.iter() {
+        api.paths.merge(route.description.clone());
+        api.components.get_or_insert_default().schemas.extend(route.schemas.iter().cloned());
+    }
+    let mut document = json!(api);
+    for route in ROUTES.iter() {
+        let pointer = operation_pointer(route);
+        let mut operation = document.pointer(&pointer).expect("merged above").clone();
+        complete_operation(route, &mut operation, &document);
+        *document.pointer_mut(&pointer).expect("merged above") = operation;
+    }
+    add_common_components(&mut document["components"]);
+    bound_integers(&mut document);
+    merge(&mut document, json!(extra));
+    document
+}
+
+/// Returns the JSON pointer to the operation of `route`.
+pub(super) fn operation_pointer(route: &Route) -> String {
+    format!("/paths/{}/{}", route.path.replace('/', "~1"), route.method.to_lowercase())
+}
+
+/// Follows `schema` if it is a reference.
+pub(super) fn resolve<'a>(schema: &'a Value, document: &'a Value) -> &'a Value {
+    let Some(reference) = schema["$ref"].as_str() else { return schema };
+    let target = document.pointer(reference.trim_start_matches('#'));
+    target.unwrap_or_else(|| panic!("{reference} is not defined"))
+}
+
+fn introduction() -> String {
+    let row = |code: &ProblemCode| {
+        let retryable = if code.retryable() { "yes" } else { "no" };
+        format!("| `{code}` | {} | {retryable} | {} |\n", code.status(), code.title())
+    };
+    std::iter::once(INTRODUCTION.to_owned()).chain(ProblemCode::ALL.iter().map(row)).collect()
+}
+
+fn add_common_components(components: &mut Value) {
+    components["securitySchemes"] =
+        json!({ "bearer": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT" } });
+    for (name, description) in RATE_LIMIT_HEADERS {
+        components["headers"][name] =
+            json!({ "description": description, "schema": { "type": "string" } });
+    }
+    let problem = &mut components["schemas"]["Problem"]["properties"];
+    problem["code"]["enum"] = code_names(ProblemCode::ALL);
+    problem["expected"]["maximum"] = u64::MAX.into();
+}
+
+/// Adds the paths, components and tags of `extra` that `document` does not have.
+fn merge(document: &mut Value, extra: Value) {
+    let entries = |value: &Value| value.as_object().cloned().unwrap_or_default();
+    let add_missing = |target: &mut Value, source: &Value| {
+        for (name, value) in entries(source) {
+            if target[&name].is_null() {
+                target[&name] = value;
+            }
+        }
+    };
+    add_missing(&mut document["paths"], &extra["paths"]);
+    for (kind, components) in entries(&extra["components"]) {
+        add_missing(&mut document["components"][kind], &components);
+    }
+    if let (Some(tags), Some(extra)) = (document["tags"].as_array_mut(), extra["tags"].as_array()) {
+        tags.extend_from_slice(extra);
+    }
+}
+
+/// Adds what a `#[utoipa::path]` attribute does not state.
+fn complete_operation(route: &Route, operation: &mut Value, document: &Value) {
+    operation["summary"] = operation["summary"].as_str().map(|it| it.trim_end_matches('.')).into();
+    // `security(())` yields one empty requirement, but most tools expect none.
+    if operation["security"] == json!([{}]) {
+        operation["security"] = json!([]);
+    }
+    if let Some(body) = operation.get_mut("requestBody") {
+        let mut media_types = body["content"].as_object().into_iter().flat_map(|it| it.values());
+        let required = !media_types.any(|it| accepts_empty_body(resolve(&it["schema"], document)));
+        body["required"] = required.into();
+    }
+    let codes = problem_codes(route, operation);
+    operation[PROBLEM_CODES] = code_names(&codes);
+    let responses = operation["responses"].as_object_mut().expect("an operation has responses");
+    for headers in responses.values_mut().filter_map(|it| it.get_mut("headers")?.as_object_mut()) {
+        for (name, header) in headers {
+            header["required"] = (!OPTIONAL_HEADERS.contains(&name.as_str())).into();
+        }
+    }
+    let mut by_status: BTreeMap<u16, Vec<ProblemCode>> = BTreeMap::new();
+    for code in codes {
+        by_status.entry(code.status()).or_default().push(code);
+    }
+    for (status, codes) in by_status {
+        responses.insert(status.to_string(), error_response(status, &codes));
+    }
+    for response in responses.values_mut() {
+        for (name, _) in RATE_LIMIT_HEADERS {
+            response["headers"][name] = json!({ "$ref": format!("#/components/headers/{name}") });
+        }
+    }
+}
+
+/// Returns whether the body may be left out: an object without required fields, or any bytes.
+fn accepts_empty_body(schema: &Value) -> bool {
+    ["required", "minLength", "oneOf", "anyOf"].iter().all(|keyword| schema[keyword].is_null())
+}
+
+/// Returns every problem code that an operation can return, its own and the common ones, in the
+/// order of `ProblemCode::ALL`.
+///
+/// # Panics
+/// If the operation lists an unknown code. A test generates the document, so this cannot happen in
+/// production.
+fn problem_codes(route: &Route, operation: &Value) -> Vec<ProblemCode> {
+    use ProblemCode::{
+        BeyondEnd, Internal, InvalidRequest, NotFound, Overloaded, RateLimited, SessionEnded,
+        TooLarge, Unauthenticated, Unavailable, UnknownOutcome,
+    };
+    let mut codes = vec![Internal, Overloaded, RateLimited, Unavailable];
+    for name in operation[PROBLEM_CODES].as_array().into_iter().flatten() {
+        let code = ProblemCode::ALL.iter().find(|code| name == code.as_str());
+        codes.push(*code.unwrap_or_else(|| panic!("{}: unknown problem code {name}", route.path)));
+    }
+    if operation["security"].is_null() {
+        codes.extend([Unauthenticated, SessionEnded]);
+    }
+    for parameter in operation["parameters"].as_array().into_iter().flatten() {
+        codes.push(InvalidRequest);
+        // An empty path parameter matches no route.
+        codes.extend((parameter["in"] == "path").then_some(NotFound));
+        codes.extend((parameter["name"] == "at_least").then_some(BeyondEnd));
+    }
+    if !operation["requestBody"].is_null() {
+        codes.extend([InvalidRequest, TooLarge]);
+    }
+    if route.method != "GET" {
+        codes.push(UnknownOutcome);
+    }
+    ProblemCode::ALL.iter().copied().filter(|code| codes.contains(code)).collect()
+}
+
+fn error_response(status: u16, codes: &[ProblemCode]) -> Value {
+    let lines: Vec<String> =
+        codes.iter().map(|code| format!("`{code}`: {}", code.title())).collect();
+    let schema = json!({
+        "allOf": [
+            { "$ref": "#/components/schemas/Problem" },
+            { "properties": { "code": { "type": "string", "enum": code_names(codes) } } },
+        ],
+    });
+    let mut response = json!({
+        "description": lines.join("; "),
+        "content": { Problem::MEDIA_TYPE: { "schema": schema } },
+    });
+    if status == 401 {
+        response["headers"]["WWW-Authenticate"] =
+            json!({ "required": true, "schema": { "type": "string" } });
+    } else if codes.iter().any(|code| code.retryable()) {
+        let seconds = json!({ "type": "integer", "minimum": 0 });
+        response["headers"]["Retry-After"] =
+            json!({ "description": "The delay in seconds.", "schema": seconds });
+    }
+    response
+}

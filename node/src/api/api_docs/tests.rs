@@ -1,0 +1,157 @@
+//! Checks that the API documents are well formed, cover every route and match the copies under
+//! `docs/`.
+
+mod conformance;
+mod json_schema;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use axum::body::Body;
+use axum::http::{Request, header};
+use proto::ProblemCode;
+use serde_json::Value;
+use tower::ServiceExt as _;
+
+use super::super::fake::fake_node;
+use super::super::{ROUTES, router};
+use super::openapi::{operation_pointer, resolve};
+
+/// Returns the document as a node serves it.
+fn openapi_document() -> Value {
+    super::openapi::document(crate::admin_openapi())
+}
+
+/// Asserts that the checked-in `docs/<name>` equals `text`. With `SYNOD_REWRITE=1`, updates the
+/// file first.
+fn assert_checked_in(name: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
+    if std::env::var_os("SYNOD_REWRITE").is_some() {
+        std::fs::write(&path, text).expect("the docs directory is writable");
+    }
+    let checked_in = std::fs::read_to_string(&path).unwrap_or_default();
+    assert!(
+        checked_in == text,
+        "docs/{name} is out of date; run SYNOD_REWRITE=1 cargo test -p node api_docs"
+    );
+}
+
+#[test]
+fn checked_in_openapi_document_is_up_to_date() {
+    assert_checked_in("openapi.json", &super::handlers::pretty_json(&openapi_document()));
+}
+
+#[test]
+fn checked_in_asyncapi_document_is_up_to_date() {
+    assert_checked_in("asyncapi.json", &super::handlers::pretty_json(&super::asyncapi::document()));
+}
+
+#[test]
+fn every_endpoint_has_a_summary_a_tag_and_a_successful_response() {
+    let document = openapi_document();
+    let tags = document["tags"].as_array().expect("an array");
+    for route in ROUTES.iter() {
+        let label = format!("{} {}", route.method, route.path);
+        let operation = document.pointer(&operation_pointer(route)).expect("documented");
+        let summary = operation["summary"].as_str().unwrap_or_default();
+        assert!(
+            !summary.is_empty() && !summary.contains('\n') && !summary.ends_with('.'),
+            "{label}: a summary is a short imperative without a final period"
+        );
+        assert!(tags.iter().any(|tag| tag["name"] == operation["tags"][0]), "{label}: unknown tag");
+        let responses = operation["responses"].as_object().expect("an object");
+        assert!(responses.keys().any(|status| status.starts_with('2')), "{label} cannot succeed");
+        assert!(
+            operation["responses"]["204"]["content"].is_null(),
+            "{label}: a 204 response must not have a body"
+        );
+    }
+}
+
+#[test]
+fn every_ref_in_the_documents_resolves() {
+    fn references<'a>(value: &'a Value, found: &mut BTreeSet<&'a str>) {
+        match value {
+            Value::Object(fields) => {
+                found.extend(fields.get("$ref").and_then(Value::as_str));
+                fields.values().for_each(|value| references(value, found));
+            }
+            Value::Array(values) => values.iter().for_each(|value| references(value, found)),
+            _ => {}
+        }
+    }
+    for document in [openapi_document(), super::asyncapi::document()] {
+        let mut found = BTreeSet::new();
+        references(&document, &mut found);
+        assert!(found.len() > 3, "names, ids and problems are shared schemas");
+        for reference in found {
+            let pointer =
+                reference.strip_prefix('#').expect("references are local to the document");
+            assert!(document.pointer(pointer).is_some_and(Value::is_object), "{reference}");
+        }
+    }
+}
+
+#[test]
+fn request_schemas_match_how_requests_are_validated() {
+    let document = openapi_document();
+    let group = &document["paths"]["/v1/groups"]["post"]["requestBody"];
+    assert_eq!(group["required"], false, "creating a group requires no body");
+    let schema = resolve(&group["content"]["application/json"]["schema"], &document);
+    let name = &schema["properties"]["name"];
+    assert_eq!(name["type"][1], "null", "optional fields are nullable");
+    assert_eq!(name["description"], "The display name. At most 256 bytes.");
+    assert!(name["maxLength"].is_null(), "maxLength counts characters, but the limit is in bytes");
+}
+
+#[test]
+fn different_types_do_not_share_a_schema_name() {
+    let admin = crate::admin_openapi().components.unwrap_or_default().schemas;
+    let client = ROUTES.iter().flat_map(|route| route.schemas.iter().cloned());
+    let mut seen = BTreeMap::new();
+    for (name, schema) in client.chain(admin) {
+        assert!(*seen.entry(name.clone()).or_insert_with(|| schema.clone()) == schema, "{name}");
+    }
+}
+
+#[test]
+fn operation_ids_are_unique() {
+    let document = openapi_document();
+    let paths = document["paths"].as_object().expect("an object");
+    let operations = paths.values().flat_map(|path| path.as_object().expect("an object").values());
+    let ids: Vec<&str> =
+        operations.map(|one| one["operationId"].as_str().expect("a string")).collect();
+    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len());
+    assert!(ids.len() >= ROUTES.len(), "every endpoint is in the document");
+}
+
+#[test]
+fn introduction_lists_every_problem_code() {
+    let document = openapi_document();
+    let introduction = document["info"]["description"].as_str().expect("a string");
+    for code in ProblemCode::ALL {
+        assert!(introduction.contains(&format!("| `{code}` |")), "{code}");
+    }
+}
+
+#[tokio::test]
+async fn docs_page_loads_everything_from_this_node() {
+    let (_, state) = fake_node();
+    let routes = router(state);
+    let get = async |path: &str| {
+        let request = Request::get(path).body(Body::empty()).expect("a request");
+        let response = routes.clone().oneshot(request).await.expect("infallible");
+        assert_eq!(response.status(), 200, "{path}");
+        response
+    };
+    let response = get("/docs").await;
+    let policy = response.headers()[header::CONTENT_SECURITY_POLICY].to_str().expect("text");
+    assert!(policy.starts_with("default-src 'none'; script-src 'self'; "), "{policy}");
+    let page = axum::body::to_bytes(response.into_body(), 1 << 20).await.expect("a body");
+    let page = String::from_utf8(page.to_vec()).expect("text");
+    assert!(!page.contains("//"), "the page refers to another origin");
+    for attribute in ["src=\"", "href=\"", "spec-url=\""] {
+        let (_, rest) = page.split_once(attribute).expect("the page has the attribute");
+        get(rest.split_once('"').expect("the attribute has a closing quote").0).await;
+    }
+}

@@ -1,0 +1,313 @@
+//! Asset endpoints: single-request upload, and full or ranged download.
+//!
+//! Bodies are streamed; at most one chunk is held in memory.
+
+mod conditional;
+mod multipart;
+mod upload_body;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_types::assets::{DownloadHeaders, FileContent, FileForm, StoredAsset};
+use api_types::reads::ConsistencyQuery;
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use chat::{Asset, AssetId, Digest, UserId};
+use proto::{Problem, ProblemCode};
+use transport::client_listener::BODY_CHUNK_BYTES_MAX;
+
+pub(super) use self::conditional::is_not_modified;
+pub(super) use self::upload_body::UploadBody;
+
+use self::conditional::RequestedRange;
+use self::multipart::MultipartReader;
+use super::ApiState;
+use super::caller::Caller;
+use super::extract::{ApiQuery, PathParam};
+use super::messages::parse_consistency;
+use super::problems::ApiError;
+use crate::assets::{CHUNK_BYTES, UploadRequest, UploadedAsset, is_safe_inline};
+
+/// Media type assumed for a body without `Content-Type` (RFC 9110, 8.3).
+pub(super) const DEFAULT_MEDIA_TYPE: &str = "application/octet-stream";
+/// Retry delay suggested when no holder of an asset is reachable.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+const _: () = assert!(
+    CHUNK_BYTES <= BODY_CHUNK_BYTES_MAX,
+    "a chunk must fit the memory budgeted per download"
+);
+
+/// Upload a file.
+///
+/// Stores a file that messages can attach. The body is either the file itself, whose media type is
+/// preserved, or multipart/form-data, from which the first file is taken. The response is sent once
+/// a majority of the nodes that store the file have it on stable storage. Images, audio and video
+/// in common formats must start with the file signature of their declared type.
+#[utoipa::path(
+    post,
+    path = "/asset",
+    operation_id = "uploadAsset",
+    tag = "Files",
+    request_body(content(
+        (FileContent = "application/octet-stream"),
+        (FileContent = "image/*"),
+        (FileForm = "multipart/form-data"),
+    )),
+    responses(
+        (
+            status = 201,
+            description = "File stored.",
+            body = StoredAsset,
+            headers(("Location" = String, description = "The same as `uri`.")),
+        ),
+    ),
+    extensions(("x-problem-codes" = json!(["unsupported_media_type", "quota_exceeded"]))),
+)]
+pub(super) async fn upload(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (head, body) = request.into_parts();
+    let mut body = UploadBody::new(&head.headers, body);
+    let uploaded = store_upload(&state, caller.user, &head.headers, &mut body).await;
+    if uploaded.is_err() {
+        body.drain().await;
+    }
+    Ok(created_response(&uploaded?))
+}
+
+async fn store_upload(
+    state: &ApiState,
+    owner: UserId,
+    headers: &HeaderMap,
+    body: &mut UploadBody,
+) -> Result<UploadedAsset, Problem> {
+    let (media_type, size) = (media_type(headers)?, content_length(headers));
+    let Some(boundary) = multipart::boundary(&media_type)? else {
+        let incoming = UploadRequest { owner, media_type, size };
+        return state.assets.upload(incoming, body).await;
+    };
+    let mut form = MultipartReader::new(body, &boundary);
+    let media_type = form.seek_file().await?;
+    // `Content-Length` covers the whole form, so the size of the file is not known in advance.
+    state.assets.upload(UploadRequest { owner, media_type, size: None }, form.into_content()).await
+}
+
+/// Download a file.
+///
+/// Available to the uploader and to current members of any conversation the file was sent to. A
+/// request for multiple ranges returns the whole file. HEAD returns the same headers without a
+/// body.
+#[utoipa::path(
+    get,
+    path = "/asset/{id}",
+    operation_id = "downloadAsset",
+    tag = "Files",
+    params(
+        ("id" = String, Path, description = "The `assetId` returned by the upload."),
+        ConsistencyQuery,
+        DownloadHeaders,
+    ),
+    responses(
+        (
+            status = 200,
+            description = "The whole file.",
+            content_type = "*/*",
+            headers(
+                ("ETag" = String, description = "The SHA-256 of the content."),
+                ("Accept-Ranges" = String, description = "Always `bytes`."),
+            ),
+        ),
+        (
+            status = 206,
+            description = "The requested range.",
+            content_type = "*/*",
+            headers(
+                ("ETag" = String, description = "The SHA-256 of the content."),
+                ("Accept-Ranges" = String, description = "Always `bytes`."),
+            ),
+        ),
+        (
+            status = 304,
+            description = "Not modified.",
+            headers(
+                ("ETag" = String, description = "The SHA-256 of the content."),
+                ("Accept-Ranges" = String, description = "Always `bytes`."),
+            ),
+        ),
+    ),
+    extensions(("x-problem-codes" = json!(["asset_not_accessible", "range_not_satisfiable"]))),
+)]
+pub(super) async fn download(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+    ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let not_found = |_| Problem::new(ProblemCode::NotFound, "no such asset");
+    let id: AssetId = id.parse().map_err(not_found)?;
+    let consistency = parse_consistency(&consistency);
+    let asset = state.assets.authorize_read(&caller.user, id, consistency).await?;
+    let etag = asset_etag(&asset);
+    let headers = request.headers();
+    if is_not_modified(headers, &etag) {
+        let mut response = StatusCode::NOT_MODIFIED.into_response();
+        set_asset_headers(response.headers_mut(), &asset, &etag);
+        return Ok(response);
+    }
+    let is_head = request.method() == Method::HEAD;
+    // `Partial` applies only to GET (RFC 9110, 14.2).
+    let requested = if is_head {
+        RequestedRange::Full
+    } else {
+        conditional::requested_range(headers, &etag, asset.size)
+    };
+    let (range, status) = match requested {
+        RequestedRange::Full => (0..asset.size, StatusCode::OK),
+        RequestedRange::Partial(range) => (range, StatusCode::PARTIAL_CONTENT),
+        RequestedRange::Unsatisfiable => return Ok(range_not_satisfiable(asset.size)),
+    };
+    let body = if is_head {
+        Body::empty()
+    } else {
+        let permit = state.assets.reserve_download(&caller.user)?;
+        let chunks = state.assets.read_range(id, &asset, range.clone()).await.map_err(|error| {
+            Problem::new(ProblemCode::Unavailable, error.to_string()).with_retry_after(RETRY_AFTER)
+        })?;
+        Body::from_stream(permit.attach(chunks))
+    };
+    let mut response = body.into_response();
+    let headers = response.headers_mut();
+    set_asset_headers(headers, &asset, &etag);
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(range.end - range.start));
+    if status == StatusCode::PARTIAL_CONTENT {
+        let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, asset.size);
+        headers.insert(header::CONTENT_RANGE, header_value(&content_range));
+    }
+    *response.status_mut() = status;
+    Ok(response)
+}
+
+/// Download a file by its URI.
+///
+/// The same as `GET /asset/{id}`, at the path that the upload returns as `uri`.
+#[utoipa::path(
+    get,
+    path = "/v1.0/asset/{id}",
+    operation_id = "downloadAssetByUri",
+    tag = "Files",
+    params(
+        ("id" = String, Path, description = "The `assetId` returned by the upload."),
+        ConsistencyQuery,
+        DownloadHeaders,
+    ),
+    responses(
+        (
+            status = 200,
+            description = "The whole file.",
+            content_type = "*/*",
+            headers(
+                ("ETag" = String, description = "The SHA-256 of the content."),
+                ("Accept-Ranges" = String, description = "Always `bytes`."),
+            ),
+        ),
+        (
+            status = 206,
+            description = "The requested range.",
+            content_type = "*/*",
+            headers(
+                ("ETag" = String, description = "The SHA-256 of the content."),
+                ("Accept-Ranges" = String, description = "Always `bytes`."),
+            ),
+        ),
+        (
+            status = 304,
+            description = "Not modified.",
+            headers(
+                ("ETag" = String, description = "The SHA-256 of the content."),
+                ("Accept-Ranges" = String, description = "Always `bytes`."),
+            ),
+        ),
+    ),
+    extensions(("x-problem-codes" = json!(["asset_not_accessible", "range_not_satisfiable"]))),
+)]
+pub(super) async fn download_by_uri(
+    state: State<Arc<ApiState>>,
+    caller: Caller,
+    id: PathParam,
+    consistency: ApiQuery<ConsistencyQuery>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    download(state, caller, id, consistency, request).await
+}
+
+/// Sets the content, caching and security headers of a download response.
+fn set_asset_headers(headers: &mut HeaderMap, asset: &Asset, etag: &str) {
+    headers.insert(header::CONTENT_TYPE, header_value(&asset.media_type));
+    headers.insert(header::ETAG, header_value(etag));
+    headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    // Access is checked on every request, so clients must revalidate a cached copy.
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
+    // This is user content served from our origin: forbid type sniffing and script execution.
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    let policy = HeaderValue::from_static("default-src 'none'; sandbox");
+    headers.insert(header::CONTENT_SECURITY_POLICY, policy);
+    let disposition = if is_safe_inline(&asset.media_type) { "inline" } else { "attachment" };
+    headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(disposition));
+}
+
+fn range_not_satisfiable(size: u64) -> Response {
+    let mut response =
+        ApiError(Problem::from_code(ProblemCode::RangeNotSatisfiable)).into_response();
+    let range = header_value(&format!("bytes */{size}"));
+    response.headers_mut().insert(header::CONTENT_RANGE, range);
+    response
+}
+
+fn created_response(uploaded: &UploadedAsset) -> Response {
+    let uri = format!("/v1.0/asset/{}", uploaded.id);
+    let location = [(header::LOCATION, header_value(&uri))];
+    let response = StoredAsset {
+        asset_id: uploaded.id.into(),
+        uri,
+        size: uploaded.size,
+        sha256: hex(&uploaded.sha256),
+    };
+    (StatusCode::CREATED, location, Json(response)).into_response()
+}
+
+/// Returns the strong ETag of an asset. Assets are immutable, so the content digest serves.
+fn asset_etag(asset: &Asset) -> String {
+    format!("\"{}\"", hex(&asset.sha256))
+}
+
+fn hex(digest: &Digest) -> String {
+    digest.0.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn header_value(text: &str) -> HeaderValue {
+    HeaderValue::from_str(text)
+        .expect("ids, digests, numbers and validated media types are visible ASCII")
+}
+
+fn media_type(headers: &HeaderMap) -> Result<String, Problem> {
+    let Some(value) = headers.get(header::CONTENT_TYPE) else {
+        return Ok(DEFAULT_MEDIA_TYPE.to_owned());
+    };
+    let text = value.to_str().map(str::to_owned);
+    text.map_err(|_| {
+        Problem::new(ProblemCode::UnsupportedMediaType, "Content-Type is not a valid media type")
+            .with_field("Content-Type")
+    })
+}
+
+fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}

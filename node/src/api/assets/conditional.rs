@@ -1,0 +1,149 @@
+//! Conditional and range requests: `If-None-Match`, `Range` and `If-Range` (RFC 9110, sections 13
+//! and 14).
+
+use std::ops::Range;
+
+use axum::http::{HeaderMap, header};
+
+/// The part of an asset to send.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum RequestedRange {
+    Full,
+    Partial(Range<u64>),
+    /// The range contains no byte of the asset.
+    Unsatisfiable,
+}
+
+/// Returns whether `If-None-Match` matches `etag`, meaning that the client's cached copy is
+/// current.
+pub(in crate::api) fn is_not_modified(headers: &HeaderMap, etag: &str) -> bool {
+    let lists = headers.get_all(header::IF_NONE_MATCH);
+    lists.iter().filter_map(|list| list.to_str().ok()).any(|list| {
+        list.split(',').map(str::trim).any(|one| one == "*" || strip_weak_prefix(one) == etag)
+    })
+}
+
+fn strip_weak_prefix(etag: &str) -> &str {
+    etag.strip_prefix("W/").unwrap_or(etag)
+}
+
+/// Evaluates `Range` for an asset of `size` bytes. As the RFC allows, the header is ignored if
+/// `If-Range` does not match, or if it has multiple ranges or is malformed.
+pub(super) fn requested_range(headers: &HeaderMap, etag: &str, size: u64) -> RequestedRange {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let if_range_matches = match headers.get(header::IF_RANGE) {
+        None => true,
+        // Strong comparison. A date never matches.
+        Some(version) => version.as_bytes() == etag.as_bytes(),
+    };
+    match text(header::RANGE) {
+        Some(range) if if_range_matches => parse_range(range, size).unwrap_or(RequestedRange::Full),
+        _ => RequestedRange::Full,
+    }
+}
+
+fn parse_range(range: &str, size: u64) -> Option<RequestedRange> {
+    let (unit, spec) = range.split_once('=')?;
+    if !unit.trim().eq_ignore_ascii_case("bytes") || spec.contains(',') {
+        return None;
+    }
+    let (first, last) = spec.trim().split_once('-')?;
+    let range = match (parse_bound(first)?, parse_bound(last)?) {
+        (None, None) => return None,
+        (None, Some(suffix)) => size - suffix.min(size)..size,
+        (Some(first), None) => first..size,
+        (Some(first), Some(last)) if last < first => return None,
+        (Some(first), Some(last)) => first..last.saturating_add(1).min(size),
+    };
+    Some(if range.start < range.end {
+        RequestedRange::Partial(range)
+    } else {
+        RequestedRange::Unsatisfiable
+    })
+}
+
+/// Parses one bound of a range: `Some(None)` if it is empty, `None` if it is malformed.
+fn parse_bound(text: &str) -> Option<Option<u64>> {
+    match text.trim() {
+        "" => Some(None),
+        digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
+            // A number that overflows is past the end of any asset.
+            Some(Some(digits.parse().unwrap_or(u64::MAX)))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers_with(name: header::HeaderName, value: &str) -> HeaderMap {
+        HeaderMap::from_iter([(name, value.parse().expect("valid"))])
+    }
+
+    #[test]
+    fn range_header_is_parsed_per_rfc_9110() {
+        let evaluate =
+            |range: &str| requested_range(&headers_with(header::RANGE, range), "\"t\"", 100);
+        for (range, expected) in [
+            ("bytes=0-0", RequestedRange::Partial(0..1)),
+            ("bytes=10-19", RequestedRange::Partial(10..20)),
+            ("bytes=10-", RequestedRange::Partial(10..100)),
+            ("bytes=90-1000", RequestedRange::Partial(90..100)),
+            ("bytes=-1", RequestedRange::Partial(99..100)),
+            ("bytes=-1000", RequestedRange::Partial(0..100)),
+            ("Bytes = 3 - 4 ", RequestedRange::Partial(3..5)),
+            ("bytes=0-99999999999999999999999", RequestedRange::Partial(0..100)),
+            ("bytes=100-", RequestedRange::Unsatisfiable),
+            ("bytes=100-200", RequestedRange::Unsatisfiable),
+            ("bytes=-0", RequestedRange::Unsatisfiable),
+            ("bytes=99999999999999999999999-", RequestedRange::Unsatisfiable),
+            ("bytes=5-4", RequestedRange::Full),
+            ("bytes=0-1,3-4", RequestedRange::Full),
+            ("lines=0-1", RequestedRange::Full),
+            ("bytes=a-b", RequestedRange::Full),
+            ("bytes=-", RequestedRange::Full),
+            ("bytes", RequestedRange::Full),
+        ] {
+            assert_eq!(evaluate(range), expected, "{range}");
+        }
+        assert_eq!(
+            requested_range(&headers_with(header::RANGE, "bytes=0-"), "\"t\"", 0),
+            RequestedRange::Unsatisfiable
+        );
+        assert_eq!(requested_range(&HeaderMap::new(), "\"t\"", 100), RequestedRange::Full);
+    }
+
+    #[test]
+    fn if_range_mismatch_returns_full_content() {
+        let mut headers = headers_with(header::RANGE, "bytes=0-1");
+        for (version, expected) in [
+            ("\"t\"", RequestedRange::Partial(0..2)),
+            ("\"u\"", RequestedRange::Full),
+            ("W/\"t\"", RequestedRange::Full),
+            ("Tue, 15 Nov 1994 12:45:26 GMT", RequestedRange::Full),
+        ] {
+            headers.insert(header::IF_RANGE, version.parse().expect("valid"));
+            assert_eq!(requested_range(&headers, "\"t\"", 100), expected, "{version}");
+        }
+    }
+
+    #[test]
+    fn if_none_match_uses_weak_comparison() {
+        for (header_value, expected) in [
+            ("\"t\"", true),
+            ("W/\"t\"", true),
+            ("\"a\", \"t\"", true),
+            ("*", true),
+            ("\"a\"", false),
+            ("t", false),
+        ] {
+            assert_eq!(
+                is_not_modified(&headers_with(header::IF_NONE_MATCH, header_value), "\"t\""),
+                expected,
+                "{header_value}"
+            );
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Group endpoints: create, show and rename a group, and manage its members and their roles.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_types::groups::{
+    AddMembersRequest, CreateGroupRequest, Group, GroupIds, Member, Membership, RenameGroupRequest,
+    RenamedGroup, SetRoleRequest,
+};
+use api_types::scalars;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::limits::MEMBERS_MAX;
+use chat::{
+    Command, Conversation, ConversationId, ConversationKind, GroupId, HistoryVisibility, Role,
+    UserId,
+};
+use futures::future::try_join_all;
+use proto::{Problem, ProblemCode};
+
+use super::ApiState;
+use super::caller::Caller;
+use super::extract::{self, ApiJson, PathParam, PathParams, invalid_field};
+use super::problems::{self, ApiError};
+use crate::shard::history::{self, Consistency};
+
+/// Create a group.
+#[utoipa::path(
+    post,
+    path = "/v1/groups",
+    operation_id = "createGroup",
+    tag = "Groups",
+    request_body = CreateGroupRequest,
+    responses(
+        (
+            status = 201,
+            description = "Group created, with the caller as its owner.",
+            body = GroupIds,
+        ),
+    ),
+    extensions(("x-problem-codes" = json!([
+        "name_taken",
+        "no_such_user",
+        "too_many_members",
+        "too_many_conversations",
+    ]))),
+)]
+pub(super) async fn create(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    ApiJson(request): ApiJson<CreateGroupRequest>,
+) -> Result<(StatusCode, Json<GroupIds>), ApiError> {
+    let group = match request.group_id {
+        Some(id) => extract::parse_group_id("groupId", &id)?,
+        None => state.generate_group_id(),
+    };
+    let name = request.name.unwrap_or_default();
+    let history = request.history.map_or(HistoryVisibility::SinceJoin, Into::into);
+    let members = state.parse_members(&request.members.unwrap_or_default()).await?;
+    let id = ConversationId::group(&group);
+    state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
+    let all_members = members.iter().chain([&caller.user]).cloned().collect();
+    let command = Command::CreateGroup {
+        group: group.clone(),
+        name: name.clone(),
+        owner: caller.user.clone(),
+        members,
+        history,
+    };
+    let proposed = state.propose_to_conversation(id, &command).await?;
+    let by = &caller.user;
+    let is_created = |conversation: &Conversation| {
+        has_name(conversation, &name) && has_role(conversation, by, Role::Owner)
+    };
+    state.check_applied(id, &proposed, is_created).await?;
+    state.lists.add_group_to_lists(&group, &all_members).await;
+    Ok((StatusCode::CREATED, Json(group_ids(&group, id))))
+}
+
+/// Get a group that you belong to.
+#[utoipa::path(
+    get,
+    path = "/v1/groups/{group}",
+    operation_id = "getGroup",
+    tag = "Groups",
+    params(("group" = scalars::Name, Path, description = "The group id.")),
+    responses((status = 200, description = "The group.", body = Group)),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "not_a_member"]))),
+)]
+pub(super) async fn show(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(group): PathParam,
+) -> Result<Json<Group>, ApiError> {
+    let group = extract::parse_group_id("group", &group)?;
+    let id = ConversationId::group(&group);
+    state.history.catch_up(id, Consistency::Linearizable).await?;
+    let conversation =
+        state.replica.conversation(id).map_err(|error| problems::from_store(&error))?;
+    let conversation =
+        conversation.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+    if !conversation.is_member(&caller.user) {
+        return Err(Problem::from_code(ProblemCode::NotAMember).into());
+    }
+    let ConversationKind::Group { name, history, .. } = &conversation.head.kind else {
+        return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
+    };
+    let members = conversation
+        .members
+        .iter()
+        .map(|(user, member)| Member { user_id: user.into(), role: member.role.into() });
+    Ok(Json(Group {
+        group_id: (&group).into(),
+        conversation_id: id.into(),
+        name: name.clone(),
+        history: (*history).into(),
+        members: members.collect(),
+        created_at: conversation.head.created_at.into(),
+        retention: conversation.head.retention.map(Into::into),
+    }))
+}
+
+/// Add members to a group.
+#[utoipa::path(
+    post,
+    path = "/v1/groups/{group}/members",
+    operation_id = "addMembers",
+    tag = "Groups",
+    params(("group" = scalars::Name, Path, description = "The group id.")),
+    request_body = AddMembersRequest,
+    responses((status = 200, description = "The users are now members.", body = GroupIds)),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "not_a_member",
+        "not_allowed",
+        "no_such_user",
+        "too_many_members",
+        "too_many_conversations",
+    ]))),
+)]
+pub(super) async fn add(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(group): PathParam,
+    ApiJson(request): ApiJson<AddMembersRequest>,
+) -> Result<Json<GroupIds>, ApiError> {
+    let group = extract::parse_group_id("group", &group)?;
+    let id = ConversationId::group(&group);
+    let members = state.parse_members(&request.members).await?;
+    if members.is_empty() {
+        return Err(invalid_field("members", "must not be empty").into());
+    }
+    state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
+    let command = Command::AddMembers { by: caller.user, members: members.clone() };
+    let proposed = state.propose_to_conversation(id, &command).await?;
+    let are_members =
+        |conversation: &Conversation| members.iter().all(|member| conversation.is_member(member));
+    state.check_applied(id, &proposed, are_members).await?;
+    state.lists.add_group_to_lists(&group, &members).await;
+    Ok(Json(group_ids(&group, id)))
+}
+
+/// Rename a group.
+///
+/// Owners and admins only.
+#[utoipa::path(
+    patch,
+    path = "/v1/groups/{group}",
+    operation_id = "renameGroup",
+    tag = "Groups",
+    params(("group" = scalars::Name, Path, description = "The group id.")),
+    request_body = RenameGroupRequest,
+    responses((status = 200, description = "The renamed group.", body = RenamedGroup)),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "not_a_member",
+        "not_allowed",
+        "too_large",
+    ]))),
+)]
+pub(super) async fn rename(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(group): PathParam,
+    ApiJson(request): ApiJson<RenameGroupRequest>,
+) -> Result<Json<RenamedGroup>, ApiError> {
+    let group = extract::parse_group_id("group", &group)?;
+    let id = ConversationId::group(&group);
+    let name = request.name;
+    let command = Command::RenameGroup { by: caller.user, name: name.clone() };
+    let proposed = state.propose_to_conversation(id, &command).await?;
+    state.check_applied(id, &proposed, |conversation| has_name(conversation, &name)).await?;
+    Ok(Json(RenamedGroup { group_id: (&group).into(), conversation_id: id.into(), name }))
+}
+
+/// Set a member's role.
+///
+/// Owners only. The last owner cannot be demoted until the group has another owner.
+#[utoipa::path(
+    put,
+    path = "/v1/groups/{group}/members/{user}",
+    operation_id = "setMemberRole",
+    tag = "Groups",
+    params(
+        ("group" = scalars::Name, Path, description = "The group id."),
+        ("user" = scalars::Name, Path, description = "The user id."),
+    ),
+    request_body = SetRoleRequest,
+    responses((status = 200, description = "The updated membership.", body = Membership)),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "no_such_user",
+        "not_a_member",
+        "not_allowed",
+    ]))),
+)]
+pub(super) async fn set_role(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParams(group, member): PathParams,
+    ApiJson(request): ApiJson<SetRoleRequest>,
+) -> Result<Json<Membership>, ApiError> {
+    let group = extract::parse_group_id("group", &group)?;
+    let member = extract::parse_user_id("user", &member)?;
+    let id = ConversationId::group(&group);
+    let role = Role::from(request.role);
+    let command = Command::SetRole { by: caller.user, member: member.clone(), role };
+    let proposed = state.propose_to_conversation(id, &command).await?;
+    state
+        .check_applied(id, &proposed, |conversation| has_role(conversation, &member, role))
+        .await?;
+    Ok(Json(Membership {
+        group_id: (&group).into(),
+        conversation_id: id.into(),
+        user_id: (&member).into(),
+        role: request.role,
+    }))
+}
+
+/// Remove a member or leave a group.
+#[utoipa::path(
+    delete,
+    path = "/v1/groups/{group}/members/{user}",
+    operation_id = "removeMember",
+    tag = "Groups",
+    params(
+        ("group" = scalars::Name, Path, description = "The group id."),
+        ("user" = scalars::Name, Path, description = "The user id."),
+    ),
+    responses(
+        (
+            status = 204,
+            description = "The user is not a member; also returned if they were not one before.",
+        ),
+    ),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "not_a_member",
+        "not_allowed",
+    ]))),
+)]
+pub(super) async fn remove(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParams(group, member): PathParams,
+) -> Result<StatusCode, ApiError> {
+    let group = extract::parse_group_id("group", &group)?;
+    let member = extract::parse_user_id("user", &member)?;
+    let id = ConversationId::group(&group);
+    let command = Command::RemoveMember { by: caller.user, member: member.clone() };
+    let proposed = state.propose_to_conversation(id, &command).await?;
+    state.check_applied(id, &proposed, |conversation| !conversation.is_member(&member)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn has_name(conversation: &Conversation, name: &str) -> bool {
+    matches!(&conversation.head.kind, ConversationKind::Group { name: actual, .. } if actual == name)
+}
+
+fn has_role(conversation: &Conversation, user: &UserId, role: Role) -> bool {
+    conversation.members.get(user).is_some_and(|member| member.role == role)
+}
+
+pub(super) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
+    GroupIds { group_id: group.into(), conversation_id: id.into() }
+}
+
+impl ApiState {
+    /// Generates an unguessable group id.
+    fn generate_group_id(&self) -> GroupId {
+        let name = format!("g-{:016x}{:016x}", self.entropy.next_u64(), self.entropy.next_u64());
+        GroupId::parse(&name).expect("hexadecimal digits are valid in a group id")
+    }
+
+    /// Parses the `members` field and checks that every user exists, which the group's shard cannot
+    /// check.
+    async fn parse_members(&self, names: &[scalars::Name]) -> Result<BTreeSet<UserId>, Problem> {
+        if names.len() > MEMBERS_MAX {
+            let limit = u64::try_from(MEMBERS_MAX).expect("a small constant");
+            let detail = format!("a group can have at most {limit} members");
+            return Err(Problem::new(ProblemCode::TooManyMembers, detail).with_expected(limit));
+        }
+        let members: BTreeSet<UserId> = names
+            .iter()
+            .map(|name| extract::parse_user_id("members", name))
+            .collect::<Result<_, _>>()?;
+        try_join_all(members.iter().map(|member| self.require_user(member))).await?;
+        Ok(members)
+    }
+
+    async fn require_user(&self, user: &UserId) -> Result<(), Problem> {
+        let account = history::find_account(&*self.replica, &self.router, user).await?;
+        let detail = || format!("user {user} does not exist");
+        let missing = || Problem::new(ProblemCode::NoSuchUser, detail()).with_field("members");
+        account.map(|_| ()).ok_or_else(missing)
+    }
+}

@@ -1,0 +1,216 @@
+//! Message history endpoints: pages of a conversation, and a single message with its delivery
+//! status and changes.
+
+use std::sync::Arc;
+
+use api_types::messages::{self, HistoryCursorQuery, HistoryPage};
+use api_types::reads::{ConsistencyQuery, LimitQuery, ReadConsistency};
+use api_types::scalars;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use chat::limits::{
+    ATTACHMENTS_MAX, ID_BYTES_MAX, REACTION_BYTES_MAX, REACTIONS_MAX, TEXT_BYTES_MAX, URI_BYTES_MAX,
+};
+use chat::{CanonicalId, ChangeNumber, Message, Seq, UserId};
+use proto::spec_json::{self, MessageDetail, MessageView, NextPage};
+use proto::{Addressee, Problem, ProblemCode};
+
+use super::ApiState;
+use super::caller::Caller;
+use super::extract::{self, ApiQuery, PathParam, invalid_field};
+use super::problems::{self, ApiError};
+use crate::shard::history::{
+    Consistency, DeliveryStatuses, HistoryQuery, HistoryScope, LIMIT_DEFAULT, LIMIT_MAX, LIMIT_MIN,
+    MessageRange, MessageRef, PagePosition,
+};
+
+/// Most message bytes in one page. Only a page with many MLS handshakes reaches this limit.
+const PAGE_BYTES_MAX: usize = 24 << 20;
+/// Size of the largest possible message, with the maximum number of reactions.
+const MESSAGE_BYTES_MAX: usize = TEXT_BYTES_MAX
+    + ATTACHMENTS_MAX * URI_BYTES_MAX
+    + REACTIONS_MAX * (ID_BYTES_MAX + REACTION_BYTES_MAX);
+
+const _: () = assert!(LIMIT_MAX == 100 && LIMIT_DEFAULT == 50, "update `LimitQuery`");
+const _: () = assert!(
+    PAGE_BYTES_MAX > 2 * LIMIT_MAX as usize * MESSAGE_BYTES_MAX,
+    "a page of the largest messages must fit, even when it is read in two halves"
+);
+
+/// List the messages exchanged with a user or in a group.
+///
+/// Returns messages in ascending order of sequence. Without a cursor, starts at the first message
+/// that the caller can see.
+#[utoipa::path(
+    get,
+    path = "/messages/{name}",
+    operation_id = "listMessages",
+    tag = "Messages",
+    params(
+        ("name" = scalars::Name, Path, description = "A user or group id."),
+        HistoryCursorQuery,
+        LimitQuery,
+        ConsistencyQuery,
+    ),
+    responses(
+        (
+            status = 200,
+            description = "A page of messages, with next_after_id by default, next_before_id for \
+                before_id, and both for around_id.",
+            body = HistoryPage,
+        ),
+    ),
+    extensions(("x-problem-codes" = json!([
+        "no_such_user",
+        "not_a_member",
+        "limit_out_of_range",
+        "ambiguous_id",
+        "message_expired",
+        "not_found",
+    ]))),
+)]
+pub(super) async fn list(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(name): PathParam,
+    ApiQuery(cursor): ApiQuery<HistoryCursorQuery>,
+    ApiQuery(limit): ApiQuery<LimitQuery>,
+    ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
+) -> Result<Response, ApiError> {
+    let query = HistoryQuery {
+        target: HistoryScope::Name(extract::parse_user_id("userId", &name)?),
+        position: parse_position(&cursor)?,
+        limit: parse_limit(&limit)?,
+        consistency: parse_consistency(&consistency),
+        bytes_max: Some(PAGE_BYTES_MAX),
+    };
+    let page = state.history.page(&caller.user, &query).await?;
+    let paging = match query.position {
+        PagePosition::After(_) => NextPage::After(page.next_after()),
+        PagePosition::Before(_) => NextPage::Before(page.next_before()),
+        PagePosition::Around(_) => NextPage::Around(page.next_before(), page.next_after()),
+    };
+    let conversation = match page.messages.is_empty() {
+        true => None,
+        false => state
+            .replica
+            .conversation(page.conversation)
+            .map_err(|error| problems::from_store(&error))?,
+    };
+    let statuses = DeliveryStatuses::new(conversation);
+    let items = page.kind.iter().flat_map(|kind| {
+        page.messages.iter().map(|message| MessageView {
+            message,
+            overlay: page.overlays.get(&message.seq),
+            to: Addressee::for_sender(kind, &message.sender),
+            status: statuses.status_of(message),
+        })
+    });
+    Ok(json_response(spec_json::history_page(items, paging, page.expired)))
+}
+
+/// Get a message and its delivery status.
+///
+/// In a group, also lists the members who have received it and who have read it.
+#[utoipa::path(
+    get,
+    path = "/v1/messages/{id}",
+    operation_id = "getMessage",
+    tag = "Messages",
+    params(
+        ("id" = scalars::CanonicalId, Path, description = "The message's canonical id."),
+        ConsistencyQuery,
+    ),
+    responses((status = 200, description = "The message.", body = messages::Message)),
+    extensions(("x-problem-codes" = json!(["not_found", "message_expired", "not_a_member"]))),
+)]
+pub(super) async fn show(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+    ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
+) -> Result<Response, ApiError> {
+    let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
+    let consistency = parse_consistency(&consistency);
+    state.history.catch_up_for(&caller.user, id.conversation, consistency).await?;
+    let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
+    let readable =
+        state.history.visible_history(&caller.user, id.conversation)?.ok_or_else(not_found)?;
+    readable.check_not_expired(id.seq)?;
+    if !readable.contains(id.seq) {
+        return Err(not_found().into());
+    }
+    let store_error = |error| problems::from_store(&error);
+    let span = MessageRange::single(id.seq);
+    let message = state.replica.messages(id.conversation, span).map_err(store_error)?.pop();
+    let message = message.ok_or_else(not_found)?;
+    let conversation = state.replica.conversation(id.conversation).map_err(store_error)?;
+    let conversation = conversation.ok_or_else(not_found)?;
+    let to = Addressee::for_sender(&readable.kind, &message.sender);
+    let receipts = matches!(to, Addressee::Group(_)).then(|| {
+        let delivered_to = without_sender(conversation.delivered_to(message.seq), &message);
+        (delivered_to, without_sender(conversation.read_by(message.seq), &message))
+    });
+    let status = DeliveryStatuses::new(Some(conversation.clone())).status_of(&message);
+    let overlays = state.history.overlays(&readable, std::slice::from_ref(&message))?;
+    let overlay = overlays.get(&message.seq);
+    let mut trail = Vec::new();
+    for number in overlay.into_iter().flat_map(chat::Overlay::change_numbers) {
+        let after = ChangeNumber(number.0 - 1);
+        trail.extend(state.replica.changes(id.conversation, after, 1).map_err(store_error)?);
+    }
+    let view = MessageView { message: &message, overlay, to, status };
+    let detail = MessageDetail { view, trail: Some(&trail), receipts };
+    Ok(json_response(spec_json::message_detail(&detail)))
+}
+
+/// Converts a message for use inside a typed response. It goes through `spec_json` so that a
+/// message looks the same everywhere.
+pub(super) fn message_response(view: MessageView<'_>) -> messages::Message {
+    let text = spec_json::message_detail(&MessageDetail { view, trail: None, receipts: None });
+    serde_json::from_str(&text).expect("`spec_json` writes messages as they are documented")
+}
+
+fn without_sender<'a>(users: Vec<&'a UserId>, message: &Message) -> Vec<&'a UserId> {
+    users.into_iter().filter(|user| **user != message.sender).collect()
+}
+
+fn json_response(text: String) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], text).into_response()
+}
+
+fn parse_position(cursor: &HistoryCursorQuery) -> Result<PagePosition, Problem> {
+    let by_id = |name: &str| MessageRef::Id(name.to_owned());
+    if let Some(around) = cursor.around_id.as_deref() {
+        let is_only_cursor = cursor.after_id.is_none() && cursor.before_id.is_none();
+        let conflict =
+            || invalid_field("around_id", "cannot be combined with after_id or before_id");
+        return is_only_cursor.then(|| PagePosition::Around(by_id(around))).ok_or_else(conflict);
+    }
+    match (cursor.after_id.as_deref(), cursor.before_id.as_deref()) {
+        (Some(_), Some(_)) => Err(invalid_field("before_id", "cannot be combined with after_id")),
+        (None, Some(before)) => Ok(PagePosition::Before(by_id(before))),
+        (after, None) => Ok(PagePosition::After(after.map(by_id))),
+    }
+}
+
+/// Parses the page size `limit`, which must be from 1 to 100.
+pub(super) fn parse_limit(query: &LimitQuery) -> Result<u32, Problem> {
+    match query.limit.unwrap_or(LIMIT_DEFAULT) {
+        limit @ LIMIT_MIN..=LIMIT_MAX => Ok(limit),
+        _ => {
+            let detail = format!("limit must be from {LIMIT_MIN} to {LIMIT_MAX}");
+            Err(Problem::new(ProblemCode::LimitOutOfRange, detail).with_field("limit"))
+        }
+    }
+}
+
+/// Returns the requested consistency. `consistency=at_least` is linearizable without a sequence.
+pub(super) fn parse_consistency(query: &ConsistencyQuery) -> Consistency {
+    match (query.consistency, query.at_least) {
+        (Some(ReadConsistency::Local), _) => Consistency::Local,
+        (Some(ReadConsistency::AtLeast), Some(seq)) => Consistency::AtLeast(Seq(seq)),
+        _ => Consistency::Linearizable,
+    }
+}

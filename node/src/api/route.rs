@@ -1,0 +1,50 @@
+//! [`Route`], one entry of the REST API's route table.
+
+use std::sync::Arc;
+
+use axum::routing::MethodRouter;
+use utoipa::openapi::path::Paths;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa_axum::router::UtoipaMethodRouter;
+
+use super::ApiState;
+use crate::auth::rate_limits::RequestClass;
+
+/// A REST endpoint with its handler and its OpenAPI description.
+pub(super) struct Route {
+    pub(super) method: &'static str,
+    /// The route pattern, such as `/v1/users/{user}`.
+    pub(super) path: String,
+    /// The rate limit that requests are charged to.
+    pub(super) class: RequestClass,
+    pub(super) handler: MethodRouter<Arc<ApiState>>,
+    /// The description of this one operation.
+    pub(super) description: Paths,
+    /// The named schemas that the description refers to.
+    pub(super) schemas: Vec<(String, RefOr<Schema>)>,
+}
+
+impl Route {
+    /// Takes the result of `routes!` for a single handler. The rate limit class is derived from the
+    /// HTTP method.
+    pub(super) fn new((schemas, description, handler): UtoipaMethodRouter<Arc<ApiState>>) -> Self {
+        let (path, item) = description.paths.iter().next().expect("a handler has a path");
+        let methods = [
+            ("GET", &item.get, RequestClass::Read),
+            ("HEAD", &item.head, RequestClass::Read),
+            ("OPTIONS", &item.options, RequestClass::Read),
+            ("POST", &item.post, RequestClass::Write),
+            ("PUT", &item.put, RequestClass::Write),
+            ("PATCH", &item.patch, RequestClass::Write),
+            ("DELETE", &item.delete, RequestClass::Write),
+        ];
+        let found = methods.into_iter().find(|(_, operation, _)| operation.is_some());
+        let (method, _, class) = found.expect("a handler has a method");
+        Self { method, path: path.clone(), class, handler, description, schemas }
+    }
+
+    /// Sets the rate limit class, regardless of the HTTP method.
+    pub(super) fn with_class(self, class: RequestClass) -> Self {
+        Self { class, ..self }
+    }
+}

@@ -1,0 +1,232 @@
+//! Session management: lists and revokes a user's sessions, evicts one when the device limit is
+//! reached, and ends all others on a password change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_types::accounts::{ChangePasswordRequest, Session, SessionList};
+use api_types::scalars;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::limits::DEVICES_MAX;
+use chat::{Device, DeviceId, Outcome, Refusal, Timestamp, UserCommand, UserId};
+use proto::{Problem, ProblemCode};
+use tokio::time::Instant;
+
+use super::ApiState;
+use super::accounts::{parse_new_password, parse_password};
+use super::caller::{Caller, ClientIp};
+use super::extract::{ApiJson, PathParam, invalid_field};
+use super::problems::{self, ApiError};
+use super::proposals::require_accepted;
+use crate::auth::rate_limits::AttemptOrigin;
+use crate::auth::tokens::Identity;
+use crate::delivery::presence::LAST_SEEN_AGE_MAX_MS;
+
+/// Most attempts to open a session. Concurrent sign-ins of the same user may take the place that an
+/// eviction freed.
+const OPEN_ATTEMPTS_MAX: usize = 8;
+/// Retry delay suggested when all attempts failed.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// List your sessions.
+#[utoipa::path(
+    get,
+    path = "/v1/sessions",
+    operation_id = "listSessions",
+    tag = "Sessions",
+    responses(
+        (status = 200, description = "One session per device, oldest first.", body = SessionList),
+    ),
+)]
+pub(super) async fn list(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+) -> Result<Json<SessionList>, ApiError> {
+    let store_error = |error| problems::from_store(&error);
+    state
+        .router
+        .linearize(caller.user.slot())
+        .await
+        .map_err(|error| problems::from_route(&error))?;
+    let account = state.replica.user(&caller.user).map_err(store_error)?;
+    let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
+    let mut devices = state.replica.devices(&caller.user).map_err(store_error)?;
+    devices.sort_by_key(|(id, device)| (device.created_at, *id));
+    let sessions = devices.into_iter().map(|(id, device)| Session {
+        device_id: id.into(),
+        created_at: device.created_at.into(),
+        last_seen: last_seen(&seen, id, &device).into(),
+        current: id == caller.device,
+        device_name: device.name,
+    });
+    Ok(Json(SessionList { sessions: sessions.collect() }))
+}
+
+/// Returns the last recorded activity of a device, which is at least its sign-in time.
+pub(super) fn last_seen(
+    seen: &BTreeMap<DeviceId, Timestamp>,
+    device: DeviceId,
+    session: &Device,
+) -> Timestamp {
+    seen.get(&device).copied().unwrap_or_default().max(session.created_at)
+}
+
+impl ApiState {
+    /// Opens a session. If the user is at the device limit, evicts another session; otherwise a
+    /// user who lost their tokens could never sign in again.
+    ///
+    /// # Errors
+    /// The command's refusal, or `rate_limited` if concurrent sign-ins won every attempt.
+    pub(super) async fn open_session(
+        &self,
+        user: &UserId,
+        command: &UserCommand,
+    ) -> Result<(), Problem> {
+        for _ in 0..OPEN_ATTEMPTS_MAX {
+            match self.propose_to_user(user, command).await?.outcome {
+                Outcome::Refused(Refusal::TooManyDevices { .. }) => {
+                    self.evict_session(user).await?
+                }
+                // The password was changed after this sign-in verified it.
+                Outcome::Refused(Refusal::NotAllowed) => {
+                    return Err(Problem::from_code(ProblemCode::WrongCredentials));
+                }
+                outcome => return require_accepted(&outcome),
+            }
+        }
+        let detail = "too many concurrent sign-ins for this user";
+        Err(Problem::new(ProblemCode::RateLimited, detail).with_retry_after(RETRY_AFTER))
+    }
+
+    /// Ends the least recently seen session of `user`. A session that appears to be connected is
+    /// evicted only if all are.
+    async fn evict_session(&self, user: &UserId) -> Result<(), Problem> {
+        let store_error = |error| problems::from_store(&error);
+        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+        let account = self.replica.user(user).map_err(store_error)?;
+        let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
+        let sessions = self.replica.devices(user).map_err(store_error)?;
+        // A password change may have ended the other sessions meanwhile; the one it left must stay.
+        if sessions.len() < DEVICES_MAX {
+            return Ok(());
+        }
+        let now = self.clock.now();
+        let eviction_key = |(device, session): &(DeviceId, Device)| {
+            let identity = Identity { user: user.clone(), device: *device };
+            // A connection to another node shows up as a recent last-seen time.
+            let recently_seen =
+                seen.get(device).is_some_and(|at| now.0 <= at.0 + LAST_SEEN_AGE_MAX_MS);
+            (
+                recently_seen || self.session_registry.is_device_connected(&identity),
+                last_seen(&seen, *device, session),
+                *device,
+            )
+        };
+        let Some((_, _, device)) = sessions.iter().map(eviction_key).min() else { return Ok(()) };
+        tracing::info!(%user, %device, "device limit reached; ending the least recently seen session");
+        self.end_session(user, device).await
+    }
+
+    /// Ends a session. Succeeds if it has already ended.
+    pub(super) async fn end_session(&self, user: &UserId, device: DeviceId) -> Result<(), Problem> {
+        let proposed = self.propose_to_user(user, &UserCommand::EndSession { device }).await?;
+        match proposed.outcome {
+            Outcome::Refused(Refusal::NoSuchDevice) => Ok(()),
+            outcome => require_accepted(&outcome),
+        }
+    }
+}
+
+/// Sign out one of your devices.
+///
+/// Within 5 s, all nodes reject the device's tokens and close its connections.
+#[utoipa::path(
+    delete,
+    path = "/v1/sessions/{device}",
+    operation_id = "deleteSession",
+    tag = "Sessions",
+    params(("device" = scalars::DeviceId, Path, description = "The device id.")),
+    responses((status = 204, description = "Session ended.")),
+    extensions(("x-problem-codes" = json!(["no_such_device"]))),
+)]
+pub(super) async fn revoke(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(device): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let device: DeviceId = device.parse().map_err(|error| invalid_field("device", error))?;
+    let command = UserCommand::EndSession { device };
+    let proposed = state.propose_to_user(&caller.user, &command).await?;
+    match proposed.outcome {
+        // The first attempt ended it, and its response was lost.
+        Outcome::Refused(Refusal::NoSuchDevice) if proposed.retried => {}
+        outcome => require_accepted(&outcome)?,
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Change your password and end all other sessions.
+#[utoipa::path(
+    put,
+    path = "/v1/users/me/password",
+    operation_id = "changePassword",
+    tag = "Accounts",
+    request_body = ChangePasswordRequest,
+    responses((status = 204, description = "Password changed.")),
+    extensions(("x-problem-codes" = json!(["wrong_credentials"]))),
+)]
+pub(super) async fn change_password(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    ClientIp(address): ClientIp,
+    ApiJson(request): ApiJson<ChangePasswordRequest>,
+) -> Result<StatusCode, ApiError> {
+    let old = parse_password("oldPassword", &request.old_password)?;
+    let new = parse_new_password("newPassword", &request.new_password)?;
+    let wrong_credentials = || Problem::from_code(ProblemCode::WrongCredentials);
+    state
+        .router
+        .linearize(caller.user.slot())
+        .await
+        .map_err(|error| problems::from_route(&error))?;
+    let account = state.replica.user(&caller.user).map_err(|error| problems::from_store(&error))?;
+    let stored_hash = account.map(|account| account.password_hash);
+    let origin = AttemptOrigin::Session(caller.device);
+    state
+        .limits
+        .begin_password_attempt(Instant::now(), &caller.user, address, origin)
+        .map_err(Problem::from)?;
+    let verified = state.passwords.verify(address, old, stored_hash.clone()).await;
+    state.limits.finish_password_attempt(
+        Instant::now(),
+        &caller.user,
+        address,
+        origin,
+        verified.ok(),
+    );
+    if !verified.map_err(Problem::from)? {
+        return Err(wrong_credentials().into());
+    }
+    let mut salt = [0; 16];
+    state.entropy.fill(&mut salt);
+    let new = state.passwords.hash(address, new, salt).await.map_err(Problem::from)?;
+    let command = UserCommand::ChangePassword {
+        old: stored_hash.unwrap_or_default(),
+        new,
+        keep: caller.device,
+    };
+    match state.propose_to_user(&caller.user, &command).await?.outcome {
+        // The password was changed concurrently, so the old one is no longer valid.
+        Outcome::Refused(Refusal::NotAllowed) => Err(wrong_credentials().into()),
+        Outcome::Refused(Refusal::NoSuchDevice) => {
+            Err(Problem::from_code(ProblemCode::SessionEnded).into())
+        }
+        outcome => {
+            require_accepted(&outcome)?;
+            Ok(StatusCode::NO_CONTENT)
+        }
+    }
+}

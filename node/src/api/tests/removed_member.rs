@@ -1,0 +1,30 @@
+//! A member who is removed while their request is being handled sees nothing that happened after
+//! the removal.
+
+use super::*;
+
+#[tokio::test]
+async fn response_contains_nothing_after_concurrent_removal() {
+    let team = ConversationId::group(&GroupId::parse("team").expect("valid"));
+    let paths = [
+        "/v1/conversations".to_owned(),
+        format!("/v1/conversations/{team}/changes"),
+        "/messages/team".to_owned(),
+        format!("/messages/team?before_id={team}-9"),
+        format!("/messages/team?around_id={team}-1"),
+    ];
+    for path in paths {
+        let (fake, state, alice, _) = alice_and_bob();
+        let bob = Identity { user: user("bob"), device: chat::DeviceId(2) };
+        let id = fake.create_team(&alice, &bob);
+        let (by, name) = (alice.user.clone(), "hello".to_owned());
+        fake.apply(id, &chat::Command::RenameGroup { by, name });
+        fake.send_in(id, &alice, None, "hello");
+        fake.remove_during_read(id, &alice, &bob);
+        let response =
+            send_json(&state, "GET", &path, Some(&token(&state, &bob)), Value::Null).await;
+        let body = response.body.to_string();
+        assert_eq!(response.status, StatusCode::OK, "{path}: {body}");
+        assert!(body.contains("hello") && !body.contains("secret"), "{path}: {body}");
+    }
+}

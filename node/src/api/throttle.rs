@@ -1,0 +1,166 @@
+//! Middleware that applies rate limits and fair shares to HTTP requests.
+//!
+//! It charges each request to its address, user and device, and reports the remaining quota in
+//! `RateLimit` headers (draft-ietf-httpapi-ratelimit-headers-10). It delays the requests of a user
+//! who is over their fair share, and the error responses to an address that keeps sending rejected
+//! requests.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderValue};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
+use proto::Problem;
+use tokio::time::{Instant, sleep_until};
+
+use super::ApiState;
+use super::caller::ClientIp;
+use super::problems::ApiError;
+use crate::auth::rate_limits::{Cost, RateLimitDecision, RateLimitError, RequestClass, ShareOwner};
+use crate::auth::tokens::Identity;
+use crate::runtime::config::RateLimit;
+use crate::runtime::stats::EndpointMetrics;
+
+const POLICY_HEADER: &str = "ratelimit-policy";
+const RATE_LIMIT_HEADER: &str = "ratelimit";
+/// Longest fair-share delay. Together with the processing time it stays below clients' timeouts.
+const DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// The limits that one request was charged to. Stored as a request extension, so that the `Caller`
+/// extractor can add the user's limits after authentication.
+#[derive(Clone)]
+pub(crate) struct RequestThrottle(Arc<RequestCharges>);
+
+struct RequestCharges {
+    class: RequestClass,
+    decisions: Mutex<Vec<RateLimitDecision>>,
+    /// The request was charged to a user's fair share.
+    charged_to_user: AtomicBool,
+}
+
+impl RequestThrottle {
+    /// Charges the request to its user and device, and waits if the user is throttled.
+    ///
+    /// # Errors
+    /// `rate_limited` if either limit is exceeded, or if the delay would be longer than
+    /// [`DELAY_MAX`].
+    pub(crate) async fn charge_caller(
+        &self,
+        state: &ApiState,
+        identity: &Identity,
+    ) -> Result<(), Problem> {
+        for decision in
+            state.limits.charge_caller(Instant::now(), self.0.class, identity).into_iter().flatten()
+        {
+            self.0.decisions.lock().push(decision);
+            decision.remaining?;
+        }
+        wait_for_share(state, &ShareOwner::User(identity.user.clone())).await?;
+        self.0.charged_to_user.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// Charges one request to the fair share of `owner` and waits out the resulting delay.
+async fn wait_for_share(state: &ApiState, owner: &ShareOwner) -> Result<(), RateLimitError> {
+    let now = Instant::now();
+    if let Some(throttle) =
+        state.limits.throttle(now, owner).filter(|throttle| throttle.until > now + DELAY_MAX)
+    {
+        return Err(RateLimitError { retry_after: throttle.until - now });
+    }
+    if let Some(throttle) = state.limits.charge_share(now, owner, Cost::REQUEST) {
+        sleep_until(throttle.until).await;
+    }
+    Ok(())
+}
+
+/// Delays an error response if the address is throttled, to slow down a client that retries
+/// immediately.
+async fn delay_rejection(state: &ApiState, address: Option<IpAddr>) {
+    if wait_for_share(state, &ShareOwner::RejectedRequests(address)).await.is_err() {
+        sleep_until(Instant::now() + DELAY_MAX).await;
+    }
+}
+
+/// Middleware for every endpoint: applies the address limit, records metrics and adds the
+/// `RateLimit` headers.
+pub(crate) async fn limit_request(
+    State((state, class, metrics)): State<(Arc<ApiState>, RequestClass, Arc<EndpointMetrics>)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let started = Instant::now();
+    let ClientIp(address) = ClientIp::from_extensions(request.extensions());
+    let decision = state.limits.charge_address(started, class, address);
+    let charges = Arc::new(RequestCharges {
+        class,
+        decisions: Mutex::new(vec![decision]),
+        charged_to_user: false.into(),
+    });
+    let mut response = match decision.remaining {
+        Ok(_) => {
+            request.extensions_mut().insert(RequestThrottle(Arc::clone(&charges)));
+            next.run(request).await
+        }
+        Err(error) => ApiError(Problem::from(error)).into_response(),
+    };
+    metrics.record(response.status().as_u16(), started.elapsed().as_secs_f64());
+    if response.status().is_client_error() && !charges.charged_to_user.load(Ordering::Relaxed) {
+        delay_rejection(&state, address).await;
+    }
+    write_headers(response.headers_mut(), &charges.decisions.lock());
+    response
+}
+
+/// Middleware for requests that match no route or method.
+pub(crate) async fn limit_unmatched(
+    State(state): State<Arc<ApiState>>,
+    ClientIp(address): ClientIp,
+    request: Request,
+    next: Next,
+) -> Response {
+    delay_rejection(&state, address).await;
+    next.run(request).await
+}
+
+/// Writes the headers that list all applied policies and the limit that is closest to exhaustion.
+fn write_headers(headers: &mut HeaderMap, decisions: &[RateLimitDecision]) {
+    let policies: Vec<String> = decisions.iter().map(format_policy).collect();
+    let fraction_left = |decisions: &RateLimitDecision| match decisions.remaining {
+        Ok(left) => left.count.saturating_mul(1 << 20) / u64::from(decisions.rate.burst),
+        Err(_) => 0,
+    };
+    let Some(tightest) = decisions.iter().min_by_key(|decisions| fraction_left(decisions)) else {
+        return;
+    };
+    for (name, value) in
+        [(POLICY_HEADER, policies.join(", ")), (RATE_LIMIT_HEADER, format_remaining(tightest))]
+    {
+        let value = HeaderValue::from_str(&value).expect("names and numbers are ASCII");
+        headers.insert(name, value);
+    }
+}
+
+/// Formats a `RateLimit-Policy` item: the burst, and the seconds that it takes to refill.
+fn format_policy(decision: &RateLimitDecision) -> String {
+    let RateLimit { per_second, burst } = decision.rate;
+    format!("\"{}\";q={burst};w={}", decision.name, burst.div_ceil(per_second))
+}
+
+fn format_remaining(decision: &RateLimitDecision) -> String {
+    let (count, wait) = match decision.remaining {
+        Ok(left) => (left.count, left.full_in),
+        Err(error) => (0, error.retry_after),
+    };
+    format!("\"{}\";r={count};t={}", decision.name, ceil_seconds(wait))
+}
+
+fn ceil_seconds(wait: Duration) -> u64 {
+    wait.as_secs() + u64::from(wait.subsec_nanos() > 0)
+}

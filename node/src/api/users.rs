@@ -1,0 +1,131 @@
+//! Endpoints for user profiles and presence.
+
+use std::sync::Arc;
+
+use api_types::reads::ConsistencyQuery;
+use api_types::scalars;
+use api_types::users::{Presence, Profile, SetProfileRequest};
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::{UserCommand, UserId};
+use proto::row::Account;
+use proto::{Problem, ProblemCode};
+
+use super::ApiState;
+use super::caller::Caller;
+use super::extract::{self, ApiJson, ApiQuery, PathParam};
+use super::messages::parse_consistency;
+use super::problems::{self, ApiError};
+use super::proposals::require_accepted;
+use crate::shard::history::{self, Consistency, contacts};
+
+impl ApiState {
+    /// Looks up the account of user `name`, with the requested consistency.
+    pub(super) async fn find_account(
+        &self,
+        name: &str,
+        consistency: &ConsistencyQuery,
+    ) -> Result<(UserId, Account), ApiError> {
+        let user = extract::parse_user_id("userId", name)?;
+        if parse_consistency(consistency) != Consistency::Local {
+            self.router
+                .linearize(user.slot())
+                .await
+                .map_err(|error| problems::from_route(&error))?;
+        }
+        let account = history::find_account(&*self.replica, &self.router, &user).await?;
+        Ok((user, account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?))
+    }
+}
+
+/// Get a user's profile.
+#[utoipa::path(
+    get,
+    path = "/v1/users/{user}",
+    operation_id = "getProfile",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id."), ConsistencyQuery),
+    responses((status = 200, description = "The profile.", body = Profile)),
+    extensions(("x-problem-codes" = json!(["no_such_user"]))),
+)]
+pub(super) async fn profile(
+    State(state): State<Arc<ApiState>>,
+    Caller(_): Caller,
+    PathParam(user): PathParam,
+    ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
+) -> Result<Json<Profile>, ApiError> {
+    let (user, account) = state.find_account(&user, &consistency).await?;
+    Ok(Json(Profile {
+        user_id: (&user).into(),
+        display_name: account.display_name,
+        created_at: account.created_at.into(),
+    }))
+}
+
+/// Set your display name.
+#[utoipa::path(
+    put,
+    path = "/v1/users/me/profile",
+    operation_id = "setProfile",
+    tag = "Users",
+    request_body = SetProfileRequest,
+    responses((status = 204, description = "Profile updated.")),
+)]
+pub(super) async fn set_profile(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    ApiJson(request): ApiJson<SetProfileRequest>,
+) -> Result<StatusCode, ApiError> {
+    let command = UserCommand::SetProfile { display_name: request.display_name };
+    require_accepted(&state.propose_to_user(&caller.user, &command).await?.outcome)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Get a user's presence.
+///
+/// Visible to the user and to anyone who shares a conversation with them.
+#[utoipa::path(
+    get,
+    path = "/v1/presence/{user}",
+    operation_id = "getPresence",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    responses(
+        (
+            status = 200,
+            description = "Whether the user is online, and when they were last seen.",
+            body = Presence,
+        ),
+    ),
+    extensions(("x-problem-codes" = json!(["no_such_user", "not_allowed"]))),
+)]
+pub(super) async fn presence(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(user): PathParam,
+) -> Result<Json<Presence>, ApiError> {
+    let user = extract::parse_user_id("userId", &user)?;
+    if history::find_account(&*state.replica, &state.router, &user).await?.is_none() {
+        return Err(Problem::from_code(ProblemCode::NoSuchUser).into());
+    }
+    if !contacts::are_contacts(
+        &*state.replica,
+        &state.router,
+        &state.list_scan_locks,
+        &caller.user,
+        &user,
+    )
+    .await?
+    {
+        let detail = "presence is visible only to users who share a conversation with this user";
+        return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
+    }
+    let status =
+        state.presence.status(&user).await.map_err(|error| problems::from_store(&error))?;
+    Ok(Json(Presence {
+        user_id: (&user).into(),
+        online: status.online,
+        last_seen: status.last_seen.map(Into::into),
+    }))
+}

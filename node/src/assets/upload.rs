@@ -1,0 +1,193 @@
+//! Single-request uploads: streams a request body to disk, replicates it and commits the asset's
+//! record.
+
+use bytes::Bytes;
+use chat::{AssetCommand, AssetId, Digest, Outcome, StorageCommand, UserId};
+use futures::stream::{Stream, StreamExt as _};
+use proto::{Problem, ProblemCode};
+use store::StoreError;
+
+use super::AssetService;
+use super::media_type::MediaTypeValidator;
+use super::replication::BlobInfo;
+use super::writer::UploadWriter;
+use crate::shard::problems;
+use crate::shard::proposals::{propose, require_accepted};
+
+/// What the client declares about an upload.
+#[derive(Debug, Clone)]
+pub(crate) struct UploadRequest {
+    /// The uploading user.
+    pub(crate) owner: UserId,
+    /// The declared media type.
+    pub(crate) media_type: String,
+    /// The declared size in bytes, if any.
+    pub(crate) size: Option<u64>,
+}
+
+/// The result of a successful upload.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct UploadedAsset {
+    pub(crate) id: AssetId,
+    /// The size in bytes.
+    pub(crate) size: u64,
+    pub(crate) sha256: Digest,
+}
+
+impl AssetService {
+    /// Stores `body` as a new asset.
+    ///
+    /// # Errors
+    /// `too_large`, `quota_exceeded`, `unsupported_media_type`, `rate_limited`, `overloaded`,
+    /// `unavailable`, or the error from reading the body. The data is discarded, except after
+    /// `unknown_outcome`, which the sweep resolves.
+    pub(crate) async fn upload(
+        &self,
+        request: UploadRequest,
+        body: impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin,
+    ) -> Result<UploadedAsset, Problem> {
+        let _permit = self.state.uploads.try_acquire(&request.owner)?;
+        self.check_upload_allowed(&request.owner, request.size.unwrap_or(0)).await?;
+        let id = self.new_id();
+        let info = self.receive_body(id, &request.media_type, body).await?;
+        let published = self.publish(id, &request, info).await;
+        if let Err(problem) = &published
+            && !problem.code.is_unknown()
+        {
+            self.discard(id, &request.owner).await;
+        }
+        published
+    }
+
+    /// Checks the size limit, the owner's quota and that the owner's shard has a quorum. Runs
+    /// before any data is read, so the client does not send data that cannot be stored.
+    pub(crate) async fn check_upload_allowed(
+        &self,
+        owner: &UserId,
+        size: u64,
+    ) -> Result<(), Problem> {
+        self.check_size(size)?;
+        self.linearize(owner.slot()).await?;
+        let limit = self.deps.settings.quota_bytes;
+        let storage = self.deps.replica.storage(owner);
+        let storage = storage.map_err(|error| problems::from_store(&error))?;
+        if storage.bytes.saturating_add(size) > limit {
+            return Err(Problem::from(chat::Refusal::QuotaExceeded { limit }));
+        }
+        Ok(())
+    }
+
+    fn check_size(&self, size: u64) -> Result<(), Problem> {
+        let limit = self.bytes_max();
+        if size <= limit {
+            return Ok(());
+        }
+        let detail = format!("an asset may have at most {limit} bytes");
+        Err(Problem::new(ProblemCode::TooLarge, detail).with_expected(limit))
+    }
+
+    async fn receive_body(
+        &self,
+        id: AssetId,
+        media_type: &str,
+        mut body: impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin,
+    ) -> Result<BlobInfo, Problem> {
+        let mut validator = MediaTypeValidator::new(media_type)?;
+        let mut writer = UploadWriter::create(&self.deps.local, id).await.map_err(disk_problem)?;
+        while let Some(chunk) = body.next().await {
+            let chunk = chunk?;
+            self.check_size(writer.size() + chunk.len() as u64)?;
+            validator.update(&chunk)?;
+            writer.write(&chunk).await.map_err(disk_problem)?;
+        }
+        validator.finish()?;
+        let sha256 = writer.digest().await.map_err(disk_problem)?;
+        let size = writer.size();
+        writer.finish().await.map_err(disk_problem)?;
+        Ok(BlobInfo { size, sha256 })
+    }
+
+    /// Turns a local blob into an asset: reserves quota, replicates the data and commits the
+    /// record, in this order.
+    pub(super) async fn publish(
+        &self,
+        id: AssetId,
+        request: &UploadRequest,
+        info: BlobInfo,
+    ) -> Result<UploadedAsset, Problem> {
+        let BlobInfo { size, sha256 } = info;
+        let limit = self.deps.settings.quota_bytes;
+        let reserve = StorageCommand::Reserve { size, limit };
+        require_accepted(&self.propose_storage(&request.owner, id, &reserve).await?)?;
+        let blob = self.deps.local.open(id).await.map_err(disk_problem)?;
+        let blob = blob.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?;
+        let (holders, pending) = match self.deps.objects.clone() {
+            Some(objects) => (self.put_object(&objects, id, info, blob).await?, None),
+            None => {
+                let (holders, pending) = self.replicate(id, info, blob).await?;
+                (holders, Some(pending))
+            }
+        };
+        let create = AssetCommand::Create {
+            owner: request.owner.clone(),
+            size,
+            sha256,
+            media_type: request.media_type.clone(),
+            holders,
+        };
+        let create = proto::encode_asset_command(id, &create);
+        require_accepted(&propose(&self.deps.router, id.slot(), create).await?.outcome)?;
+        match pending {
+            Some(pending) => self.record_late_holders(id, pending),
+            None => self.remove_local_copy(id).await,
+        }
+        Ok(UploadedAsset { id, size, sha256 })
+    }
+
+    /// Removes the data and releases the quota of a failed upload or deleted asset. The sweep
+    /// cleans up after a failure.
+    pub(super) async fn discard(&self, id: AssetId, owner: &UserId) {
+        if let Err(error) = self.deps.local.remove(id).await {
+            tracing::warn!(%error, %id, "cannot remove the data of a failed upload or deleted asset");
+        }
+        // In the background, so the response is not delayed.
+        let (assets, owner) = (self.clone(), owner.clone());
+        self.spawn(async move {
+            assets.remove_object(id).await;
+            if let Err(problem) = assets.release_quota(&owner, id).await {
+                tracing::info!(code = %problem.code, %id, "cannot release the quota of a failed upload or deleted asset");
+            }
+        });
+    }
+
+    /// Releases the quota that `owner` holds for asset `id`.
+    pub(super) async fn release_quota(
+        &self,
+        owner: &UserId,
+        id: AssetId,
+    ) -> Result<Outcome, Problem> {
+        self.propose_storage(owner, id, &StorageCommand::Release).await
+    }
+
+    pub(super) async fn propose_storage(
+        &self,
+        owner: &UserId,
+        id: AssetId,
+        command: &StorageCommand,
+    ) -> Result<Outcome, Problem> {
+        let command = proto::encode_storage_command(owner, id, command);
+        Ok(propose(&self.deps.router, owner.slot(), command).await?.outcome)
+    }
+}
+
+/// Maps a disk error to a problem. A full disk is retryable, while any other error needs an
+/// operator.
+pub(super) fn disk_problem(error: StoreError) -> Problem {
+    match error {
+        StoreError::Full { .. } => {
+            Problem::new(ProblemCode::Overloaded, "this node's disk is full")
+                .with_retry_after(std::time::Duration::from_secs(10))
+        }
+        error => problems::from_store(&error),
+    }
+}

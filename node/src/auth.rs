@@ -1,0 +1,8 @@
+//! Authentication and rate limiting of clients: access tokens, external issuers and passwords.
+
+pub(crate) mod authenticator;
+pub(crate) mod issuers;
+pub(crate) mod passwords;
+pub(crate) mod problems;
+pub(crate) mod rate_limits;
+pub(crate) mod tokens;

@@ -1,0 +1,168 @@
+//! Authentication of bearer tokens, issued either by this cluster or by a trusted external issuer.
+//!
+//! A cluster token refers to a session that the user opened by signing in. For an external token,
+//! the account and the device are created through the log on first use. A device that was signed
+//! out cannot return with a token issued before the sign-out. An issuer can only sign in to
+//! accounts that its own tokens created (decision 0048).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{AccountOrigin, Outcome, Refusal, Timestamp, UserCommand};
+use proto::{Problem, ProblemCode};
+
+use super::issuers::{ExternalToken, Issuers};
+use super::problems::from_token;
+use super::tokens::{Identity, TokenService};
+use crate::runtime::clock::Clock;
+use crate::shard::conversation_lists::ConversationLists;
+use crate::shard::history::{self, Replica};
+use crate::shard::problems;
+use crate::shard::proposals::{propose_to_user, require_accepted};
+use crate::shard::router::Router;
+
+/// A token with a valid signature whose session has not been checked yet.
+pub(crate) enum VerifiedToken {
+    /// An access token issued by this cluster.
+    Session(Identity),
+    /// A token from a trusted external issuer.
+    External(ExternalToken),
+}
+
+impl VerifiedToken {
+    /// Returns the user and device that the token identifies.
+    pub(crate) fn identity(&self) -> &Identity {
+        match self {
+            Self::Session(identity) => identity,
+            Self::External(external) => &external.identity,
+        }
+    }
+
+    /// How long the token keeps a connection open from `now`. `None` for this cluster's own tokens:
+    /// such a connection ends with its session, which the cluster controls.
+    pub(crate) fn lifetime(&self, now: Timestamp) -> Option<Duration> {
+        match self {
+            Self::Session(_) => None,
+            Self::External(external) => Some(external.lifetime(now)),
+        }
+    }
+}
+
+/// Verifies bearer tokens and checks their sessions, for REST requests and client connections.
+pub(crate) struct Authenticator {
+    pub(crate) tokens: TokenService,
+    pub(crate) issuers: Issuers,
+    pub(crate) router: Router,
+    pub(crate) replica: Arc<dyn Replica>,
+    /// Supplies the initial cursors of a device that an external token introduces.
+    pub(crate) lists: Arc<ConversationLists>,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+impl Authenticator {
+    /// Verifies `token` against the trusted issuer that it names, or otherwise against the
+    /// cluster's keys.
+    ///
+    /// # Errors
+    /// If the token is invalid or expired, or the key to verify it is not available yet.
+    pub(crate) async fn verify_token(&self, token: &str) -> Result<VerifiedToken, Problem> {
+        let now = self.clock.now();
+        match self.issuers.verify_or_fetch(now, token).await {
+            Some(external) => external.map(VerifiedToken::External).map_err(from_token),
+            None => self.tokens.verify(now, token).map(VerifiedToken::Session).map_err(from_token),
+        }
+    }
+
+    /// Checks that the token's session exists. For an external token, opens the session if
+    /// necessary.
+    ///
+    /// # Errors
+    /// If the session has ended or cannot be opened, or if its state cannot be determined now.
+    pub(crate) async fn ensure_session(&self, verified: &VerifiedToken) -> Result<(), Problem> {
+        let checked = self.check_session_active(verified.identity()).await;
+        let is_ended = |problem: &Problem| problem.code == ProblemCode::SessionEnded;
+        match verified {
+            VerifiedToken::External(external) if checked.as_ref().is_err_and(is_ended) => {
+                self.open_external_session(external).await
+            }
+            _ => checked.and_then(|()| self.check_not_revoked(verified)),
+        }
+    }
+
+    /// Rejects an external token that was issued before its device was last signed out, even if the
+    /// device has signed in again since.
+    ///
+    /// # Errors
+    /// [`ProblemCode::SessionEnded`] for such a token, or a storage failure.
+    pub(crate) fn check_not_revoked(&self, verified: &VerifiedToken) -> Result<(), Problem> {
+        let VerifiedToken::External(ExternalToken { identity, issued_at, .. }) = verified else {
+            return Ok(());
+        };
+        let device = self.replica.device(&identity.user, identity.device);
+        match device.map_err(|error| problems::from_store(&error))? {
+            Some(device) if device.is_revoked(*issued_at) => {
+                Err(Problem::from_code(ProblemCode::SessionEnded))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the device still has a session.
+    ///
+    /// # Errors
+    /// [`ProblemCode::SessionEnded`] if it does not, or another problem if that cannot be
+    /// determined now.
+    pub(crate) async fn check_session_active(&self, identity: &Identity) -> Result<(), Problem> {
+        match history::session_exists(&*self.replica, &self.router, &identity.user, identity.device)
+            .await?
+        {
+            true => Ok(()),
+            false => Err(Problem::from_code(ProblemCode::SessionEnded)),
+        }
+    }
+
+    /// Opens the session for an external token, creating the account if needed.
+    /// [`Self::ensure_session`] has already caught up with the user's shard.
+    async fn open_external_session(&self, external: &ExternalToken) -> Result<(), Problem> {
+        let ExternalToken { identity, device_name, issued_at, issuer, .. } = external;
+        let other_origin = || {
+            let detail = "the account with this name was not created by the token's issuer";
+            Problem::new(ProblemCode::Unauthenticated, detail)
+        };
+        let account =
+            self.replica.user(&identity.user).map_err(|error| problems::from_store(&error))?;
+        // The shard checks this too; refusing here keeps such requests out of the log.
+        if account.as_ref().is_some_and(|account| !account.origin.is_issuer(issuer)) {
+            return Err(other_origin());
+        }
+        if account.is_none() {
+            let origin = AccountOrigin::Issuer(issuer.clone());
+            // No password matches an empty hash.
+            let create = UserCommand::Create { password_hash: String::new(), origin };
+            match propose_to_user(&self.router, &identity.user, &create).await?.outcome {
+                // A concurrent request created the account, or a group has this name. The next
+                // command tells which.
+                Outcome::Refused(Refusal::NameTaken) => {}
+                outcome => require_accepted(&outcome)?,
+            }
+        }
+        let admit = UserCommand::AdmitDevice {
+            issuer: issuer.clone(),
+            device: identity.device,
+            name: device_name.clone(),
+            issued_at: *issued_at,
+            start_seqs: self.lists.initial_cursors(&identity.user).await?,
+        };
+        match propose_to_user(&self.router, &identity.user, &admit).await?.outcome {
+            Outcome::Refused(Refusal::NoSuchDevice) => {
+                Err(Problem::from_code(ProblemCode::SessionEnded))
+            }
+            Outcome::Refused(Refusal::NotAllowed) => Err(other_origin()),
+            Outcome::Refused(Refusal::NoSuchUser) => {
+                let detail = "the token's subject is already in use as a group id";
+                Err(Problem::new(ProblemCode::Unauthenticated, detail))
+            }
+            outcome => require_accepted(&outcome),
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! Tests of external tokens. The tokens are built by hand so that each forgery fails for exactly
+//! one reason.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use ring::rand::SystemRandom;
+use ring::signature::{
+    ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _,
+};
+use serde_json::{Value, json};
+
+use super::*;
+
+const NOW: Timestamp = Timestamp(1_700_000_000_000);
+const NOW_S: u64 = NOW.0 / 1000;
+
+fn ed25519(seed: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("32 bytes")
+}
+
+fn jwk(id: &str, pair: &Ed25519KeyPair) -> Value {
+    let x = URL_SAFE_NO_PAD.encode(pair.public_key());
+    json!({ "kty": "OKP", "crv": "Ed25519", "kid": id, "x": x })
+}
+
+fn trusting(keys: &str) -> Issuers {
+    let trusted = TrustedIssuer {
+        issuer: "https://id.example".to_owned(),
+        audience: "synod".to_owned(),
+        source: KeySource::File(PathBuf::new()),
+        keys: RwLock::new(Some(Arc::new(keys::parse(keys).expect("valid keys")))),
+    };
+    Issuers(Arc::new([trusted]))
+}
+
+/// A key server with a scripted response that counts its requests. It hangs until a response is
+/// set.
+#[derive(Default)]
+struct FakeKeyServer {
+    response: Mutex<Option<Result<String, String>>>,
+    fetches: AtomicUsize,
+}
+
+impl KeyFetcher for FakeKeyServer {
+    fn fetch(&self, _url: &str, _bytes_max: usize) -> BoxFuture<'static, Result<Bytes, String>> {
+        self.fetches.fetch_add(1, Ordering::Relaxed);
+        let response = self.response.lock().clone();
+        Box::pin(async {
+            match response {
+                Some(response) => response.map(Bytes::from),
+                None => std::future::pending().await,
+            }
+        })
+    }
+}
+
+impl FakeKeyServer {
+    fn respond_with(&self, response: Result<String, &str>) {
+        *self.response.lock() = Some(response.map_err(str::to_owned));
+    }
+
+    fn fetches(&self) -> usize {
+        self.fetches.load(Ordering::Relaxed)
+    }
+}
+
+/// Creates two issuers: the first gets its keys from `server`, the second from a file.
+async fn url_and_file_issuers(server: &Arc<FakeKeyServer>, dir: &std::path::Path) -> Issuers {
+    let file = dir.join("keys.json");
+    std::fs::write(&file, key_set()).expect("writable");
+    let issuer = |issuer: &str, keys, keys_url| IssuerConfig {
+        issuer: issuer.to_owned(),
+        audience: "synod".to_owned(),
+        keys,
+        keys_url,
+    };
+    let url = "https://id.example/keys".to_owned();
+    let issuers = [
+        issuer("https://id.example", None, Some(url)),
+        issuer("https://other.example", Some(file), None),
+    ];
+    let fetcher: Arc<dyn KeyFetcher> = Arc::clone(server) as _;
+    Issuers::load(&issuers, &fetcher).await.expect("valid key files")
+}
+
+fn one_key(seed: u8) -> String {
+    json!({ "keys": [jwk(&format!("k{seed}"), &ed25519(seed))] }).to_string()
+}
+
+async fn verify_signed_by(issuers: &Issuers, seed: u8) -> Result<ExternalToken, TokenError> {
+    let header = json!({ "alg": "EdDSA", "kid": format!("k{seed}") });
+    let token = token(&header, &claims(), signer(seed));
+    issuers.verify_or_fetch(NOW, &token).await.expect("the issuer is trusted")
+}
+
+#[tokio::test(start_paused = true)]
+async fn unknown_key_triggers_a_rate_limited_fetch() {
+    let (server, dir) =
+        (Arc::new(FakeKeyServer::default()), tempfile::tempdir().expect("writable"));
+    let issuers = url_and_file_issuers(&server, dir.path()).await;
+    server.respond_with(Ok(one_key(1)));
+    assert!(verify_signed_by(&issuers, 1).await.is_ok(), "the first token triggers a fetch");
+    for _ in 0..50 {
+        assert_eq!(verify_signed_by(&issuers, 9).await, Err(TokenError::UnknownKey));
+    }
+    assert_eq!(server.fetches(), 1);
+    server.respond_with(Ok(one_key(2)));
+    tokio::time::advance(Duration::from_secs(11)).await;
+    assert!(verify_signed_by(&issuers, 2).await.is_ok(), "an added key is accepted");
+    assert_eq!(
+        verify_signed_by(&issuers, 1).await,
+        Err(TokenError::UnknownKey),
+        "a removed key is rejected"
+    );
+    assert_eq!(server.fetches(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn previous_keys_stay_in_use_when_fetching_fails() {
+    let (server, dir) =
+        (Arc::new(FakeKeyServer::default()), tempfile::tempdir().expect("writable"));
+    let issuers = url_and_file_issuers(&server, dir.path()).await;
+    server.respond_with(Ok(one_key(1)));
+    let stop = CancellationToken::new();
+    let refresh_task = tokio::spawn(issuers.clone().refresh_keys(stop.clone()));
+    while issuers
+        .verify(NOW, &token(&json!({ "alg": "EdDSA" }), &claims(), signer(1)))
+        .is_none_or(|result| result.is_err())
+    {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    for broken in [Err("unreachable"), Ok("{ no JSON".to_owned()), Ok("{\"keys\":[]}".to_owned())] {
+        server.respond_with(broken);
+        tokio::time::sleep(Duration::from_secs(900)).await;
+        assert!(verify_signed_by(&issuers, 1).await.is_ok());
+    }
+    assert!(server.fetches() > 3, "the server is polled again");
+    stop.cancel();
+    refresh_task.await.expect("no panic");
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_key_server_delays_only_its_own_tokens_briefly() {
+    let (server, dir) =
+        (Arc::new(FakeKeyServer::default()), tempfile::tempdir().expect("writable"));
+    let issuers = url_and_file_issuers(&server, dir.path()).await;
+    let waiting = tokio::spawn({
+        let issuers = issuers.clone();
+        async move {
+            let started = tokio::time::Instant::now();
+            (verify_signed_by(&issuers, 1).await, started.elapsed())
+        }
+    });
+    let mut other = claims();
+    other["iss"] = json!("https://other.example");
+    let started = tokio::time::Instant::now();
+    let good = token(&json!({ "alg": "EdDSA", "kid": "k1" }), &other, signer(1));
+    assert!(issuers.verify_or_fetch(NOW, &good).await.expect("the issuer is trusted").is_ok());
+    assert_eq!(started.elapsed(), Duration::ZERO);
+    let (result, took) = waiting.await.expect("no panic");
+    assert_eq!(result, Err(TokenError::NoIssuerKeys));
+    assert!(took <= Duration::from_secs(4), "{took:?}");
+}
+
+fn claims() -> Value {
+    json!({
+        "iss": "https://id.example", "aud": ["other", "synod"], "sub": "alice",
+        "iat": NOW_S, "nbf": NOW_S, "exp": NOW_S + 600, "device": "phone",
+    })
+}
+
+fn token(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
+    let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
+    let signed = format!("{}.{}", encode(header), encode(claims));
+    let signature = sign(signed.as_bytes());
+    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+}
+
+fn signer(seed: u8) -> impl Fn(&[u8]) -> Vec<u8> {
+    move |signed| ed25519(seed).sign(signed).as_ref().to_vec()
+}
+
+fn key_set() -> String {
+    json!({ "keys": [jwk("k1", &ed25519(1)), jwk("k2", &ed25519(2))] }).to_string()
+}
+
+fn verify_claims(claims: &Value) -> Result<ExternalToken, TokenError> {
+    let token = token(&json!({ "alg": "EdDSA", "kid": "k1" }), claims, signer(1));
+    trusting(&key_set()).verify(NOW, &token).expect("the issuer is trusted")
+}
+
+fn claims_with(claim: &str, value: impl Into<Value>) -> Value {
+    let mut claims = claims();
+    claims[claim] = value.into();
+    claims
+}
+
+#[test]
+fn valid_token_yields_user_device_and_issue_time() {
+    let issued = verify_claims(&claims()).expect("the token is valid");
+    assert_eq!(issued.identity.user.as_str(), "alice");
+    assert_eq!((issued.device_name.as_str(), issued.issued_at), ("phone", NOW));
+    assert_eq!(
+        verify_claims(&claims_with("jti", "another")).expect("valid").identity,
+        issued.identity,
+        "the same device"
+    );
+    assert_ne!(
+        verify_claims(&claims_with("device", "tablet")).expect("valid").identity.device,
+        issued.identity.device
+    );
+    assert_ne!(
+        verify_claims(&claims_with("sub", "bob")).expect("valid").identity.device,
+        issued.identity.device
+    );
+    let mut shared = claims();
+    shared.as_object_mut().expect("an object").remove("device");
+    assert_eq!(verify_claims(&shared).expect("valid").device_name, "https://id.example");
+}
+
+#[test]
+fn invalid_or_missing_claims_are_rejected() {
+    for (claim, value, expected) in [
+        ("aud", json!("other"), TokenError::Malformed),
+        ("aud", json!(null), TokenError::Malformed),
+        ("exp", json!(NOW_S - 61), TokenError::Expired),
+        ("nbf", json!(NOW_S + 61), TokenError::Expired),
+        ("iat", json!(NOW_S + 61), TokenError::Expired),
+        ("sub", json!(".."), TokenError::Malformed),
+        ("device", json!("x".repeat(257)), TokenError::Malformed),
+    ] {
+        assert_eq!(
+            verify_claims(&claims_with(claim, value.clone())),
+            Err(expected),
+            "{claim} {value}"
+        );
+    }
+    for within in [("exp", NOW_S - 59), ("nbf", NOW_S + 59), ("iat", NOW_S + 59)] {
+        assert!(
+            verify_claims(&claims_with(within.0, within.1)).is_ok(),
+            "{within:?} is within the allowed clock skew"
+        );
+    }
+    for missing in ["sub", "exp", "aud"] {
+        let mut claims = claims();
+        claims.as_object_mut().expect("an object").remove(missing);
+        assert!(verify_claims(&claims).is_err(), "{missing}");
+    }
+}
+
+#[test]
+fn token_of_untrusted_issuer_is_ignored() {
+    let issuers = trusting(&key_set());
+    let other = claims_with("iss", "https://elsewhere.example");
+    let foreign = token(&json!({ "alg": "EdDSA" }), &other, signer(1));
+    for other in [foreign.as_str(), "", "..", "a.b.c"] {
+        assert!(issuers.verify(NOW, other).is_none(), "{other}");
+    }
+}
+
+#[test]
+fn only_the_key_and_algorithm_of_the_issuer_are_accepted() {
+    let issuers = trusting(&key_set());
+    let verify = |header: Value, sign: &dyn Fn(&[u8]) -> Vec<u8>| {
+        issuers.verify(NOW, &token(&header, &claims(), sign)).expect("the issuer is trusted")
+    };
+    assert!(
+        verify(json!({ "alg": "EdDSA" }), &signer(2)).is_ok(),
+        "without a kid, every key is tried"
+    );
+    let wrong = Err(TokenError::BadSignature);
+    assert_eq!(
+        verify(json!({ "alg": "EdDSA", "kid": "k1" }), &signer(2)),
+        wrong,
+        "with a kid, only that key is tried"
+    );
+    assert_eq!(verify(json!({ "alg": "EdDSA" }), &signer(3)), wrong);
+    let unknown = Err(TokenError::UnknownKey);
+    assert_eq!(verify(json!({ "alg": "EdDSA", "kid": "k3" }), &signer(1)), unknown);
+    assert_eq!(verify(json!({ "alg": "ES256" }), &signer(1)), unknown);
+    let public = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, ed25519(1).public_key().as_ref());
+    let hmac = |signed: &[u8]| ring::hmac::sign(&public, signed).as_ref().to_vec();
+    assert_eq!(verify(json!({ "alg": "HS256" }), &hmac), unknown);
+    assert!(verify(json!({ "alg": "none" }), &|_: &[u8]| Vec::new()).is_err());
+}
+
+#[test]
+fn es256_is_accepted_from_a_set_and_from_pem() {
+    let random = SystemRandom::new();
+    let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+    let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("entropy");
+    let pair = EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random)
+        .expect("the key was just generated");
+    let point = pair.public_key().as_ref().to_vec();
+    let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
+    let set = json!({ "keys": [
+        { "kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "for something else" },
+        { "kty": "EC", "crv": "P-256", "kid": "p", "x": x, "y": y },
+    ] });
+    let prefix = "MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE";
+    let rest = base64::engine::general_purpose::STANDARD.encode(&point[1..]);
+    let pem = format!("-----BEGIN PUBLIC KEY-----\n{prefix}{rest}\n-----END PUBLIC KEY-----\n");
+    let sign = |signed: &[u8]| pair.sign(&random, signed).expect("entropy").as_ref().to_vec();
+    for keys in [set.to_string(), pem] {
+        let good = token(&json!({ "alg": "ES256" }), &claims(), sign);
+        let issued = trusting(&keys).verify(NOW, &good).expect("the issuer is trusted");
+        assert_eq!(issued.expect("the token is valid").identity.user.as_str(), "alice");
+    }
+}
+
+#[test]
+fn key_files_without_a_usable_key_are_rejected() {
+    let prefix = "MCowBQYDK2VwAyEA";
+    let key = base64::engine::general_purpose::STANDARD.encode([9; 30]);
+    for bad in [
+        "",
+        "{",
+        "{\"keys\":[]}",
+        "-----BEGIN PUBLIC KEY-----\n!!\n-----END PUBLIC KEY-----",
+        &format!("-----BEGIN PUBLIC KEY-----\n{prefix}{key}\n-----END PUBLIC KEY-----"),
+    ] {
+        assert!(keys::parse(bad).is_err(), "{bad}");
+    }
+    let many: Vec<Value> = (0..17).map(|seed| jwk("k", &ed25519(seed))).collect();
+    assert!(keys::parse(&json!({ "keys": many }).to_string()).is_err());
+}
+
+#[test]
+fn a_token_keeps_a_connection_open_until_it_expires() {
+    let lifetime = |exp: Value| {
+        let mut claims = claims();
+        claims["exp"] = exp;
+        let token = token(&json!({ "alg": "EdDSA" }), &claims, signer(1));
+        let issued = trusting(&one_key(1)).verify(NOW, &token).expect("the issuer is trusted");
+        issued.expect("a valid token").lifetime(NOW)
+    };
+    assert_eq!(lifetime(json!(NOW_S + 5)), Duration::from_secs(5));
+    assert_eq!(lifetime(json!(NOW_S - 50)), Duration::from_secs(10), "the rest of the skew");
+    assert_eq!(lifetime(json!(1e18)), LIFETIME_MAX);
+}

@@ -1,0 +1,381 @@
+//! Rate limits for messages (per user), HTTP requests (per address, user and device) and password
+//! attempts.
+//!
+//! The limits are deliberately generous: they stop a runaway client, not a busy one. Backpressure
+//! comes from session credit and shard permits, and fair shares keep a busy client from disturbing
+//! others. All limits use monotonic time, so wall clock jumps have no effect. Each node counts
+//! independently, and a restart resets the counts.
+
+mod bucket;
+mod fair_shares;
+mod password_attempts;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use chat::UserId;
+use metrics::{Counter, counter};
+use parking_lot::Mutex;
+use thiserror::Error;
+use tokio::time::Instant;
+
+use self::bucket::KeyedLimiter;
+pub(crate) use self::bucket::{RemainingQuota, TokenBucket};
+use self::fair_shares::FairShares;
+pub(crate) use self::fair_shares::{Cost, ShareOwner, Throttle};
+use self::password_attempts::PasswordAttempts;
+pub(crate) use self::password_attempts::{AttemptOrigin, address_digest};
+use super::tokens::Identity;
+use crate::runtime::config::{self, RateLimit};
+
+/// Most keys tracked per limit. The least recently used one is evicted, which can only favour that
+/// key.
+const KEYS_MAX: usize = 65_536;
+/// One in this many of an address's allowed sign-ins may fail, across all accounts. By default that
+/// is a burst of 500: about what a large office mistypes in a morning, but little for password
+/// spraying.
+const FAILED_SIGN_IN_DIVISOR: u32 = 10;
+
+/// A rate limit was exceeded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error("too many requests; retry in {retry_after:?}")]
+pub(crate) struct RateLimitError {
+    /// Time until the next request is allowed.
+    pub(crate) retry_after: Duration,
+}
+
+/// The class of a request, which selects its rate limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestClass {
+    /// Verifies a password, which is expensive.
+    SignIn,
+    /// Creates an account.
+    Register,
+    Read,
+    Write,
+    Upload,
+}
+
+/// The limiters of one [`RequestClass`].
+struct ClassLimiters {
+    address: KeyedLimiter<Option<IpAddr>>,
+    user: Option<KeyedLimiter<UserId>>,
+    device: Option<KeyedLimiter<Identity>>,
+}
+
+impl ClassLimiters {
+    /// For unauthenticated requests, which can only be limited by address.
+    fn per_address(name: &'static str, rate: RateLimit) -> Self {
+        Self { address: KeyedLimiter::new(name, rate), user: None, device: None }
+    }
+
+    fn new(names: [&'static str; 3], rates: config::RequestRateLimits) -> Self {
+        let [address, user, device] = names;
+        Self {
+            address: KeyedLimiter::new(address, rates.address),
+            user: Some(KeyedLimiter::new(user, rates.user)),
+            device: Some(KeyedLimiter::new(device, rates.device)),
+        }
+    }
+}
+
+/// All rate limiters and fair shares of a node.
+pub(crate) struct RateLimits {
+    sends: KeyedLimiter<UserId>,
+    sign_in: ClassLimiters,
+    register: ClassLimiters,
+    read: ClassLimiters,
+    write: ClassLimiters,
+    upload: ClassLimiters,
+    password_attempts: PasswordAttempts,
+    failed_sign_ins: KeyedLimiter<Option<IpAddr>>,
+    fair_shares: Mutex<FairShares>,
+}
+
+impl RateLimits {
+    /// Creates limiters with the rates from the node's config.
+    #[must_use]
+    pub(crate) fn new(limits: &config::LimitsConfig) -> Self {
+        Self {
+            sends: KeyedLimiter::new("sends", limits.sends),
+            sign_in: ClassLimiters::per_address("sign-in-address", limits.sign_in),
+            register: ClassLimiters::per_address("register-address", limits.register),
+            read: ClassLimiters::new(["read-address", "read-user", "read-device"], limits.read),
+            write: ClassLimiters::new(
+                ["write-address", "write-user", "write-device"],
+                limits.write,
+            ),
+            upload: ClassLimiters::new(
+                ["upload-address", "upload-user", "upload-device"],
+                limits.upload,
+            ),
+            password_attempts: PasswordAttempts::default(),
+            failed_sign_ins: KeyedLimiter::new(
+                "wrong-passwords",
+                failed_sign_in_rate(limits.sign_in),
+            ),
+            fair_shares: Mutex::new(FairShares::new(limits.fair_share)),
+        }
+    }
+
+    /// Applies new rates, also to existing connections. Tokens that were already consumed stay
+    /// consumed.
+    pub(crate) fn set_rates(&self, rates: &config::LimitsConfig) {
+        self.sends.set_rate(rates.sends);
+        self.fair_shares.lock().set_rate(rates.fair_share);
+        self.sign_in.address.set_rate(rates.sign_in);
+        self.failed_sign_ins.set_rate(failed_sign_in_rate(rates.sign_in));
+        self.register.address.set_rate(rates.register);
+        for (limiters, rates) in
+            [(&self.read, rates.read), (&self.write, rates.write), (&self.upload, rates.upload)]
+        {
+            limiters.address.set_rate(rates.address);
+            limiters.user.iter().for_each(|limiter| limiter.set_rate(rates.user));
+            limiters.device.iter().for_each(|limiter| limiter.set_rate(rates.device));
+        }
+    }
+
+    fn for_class(&self, class: RequestClass) -> &ClassLimiters {
+        match class {
+            RequestClass::SignIn => &self.sign_in,
+            RequestClass::Register => &self.register,
+            RequestClass::Read => &self.read,
+            RequestClass::Write => &self.write,
+            RequestClass::Upload => &self.upload,
+        }
+    }
+
+    /// Returns the message rate limit of `user`, shared by all of the user's connections to this
+    /// node.
+    pub(crate) fn send_bucket(&self, user: &UserId) -> Arc<TokenBucket> {
+        self.sends.bucket(user.clone())
+    }
+
+    /// Charges one request to `address`. Requests without a known address share one bucket.
+    pub(crate) fn charge_address(
+        &self,
+        now: Instant,
+        class: RequestClass,
+        address: Option<IpAddr>,
+    ) -> RateLimitDecision {
+        self.for_class(class).address.take(now, address)
+    }
+
+    /// Charges one request to the user and to the device, and returns the decisions in that order.
+    pub(crate) fn charge_caller(
+        &self,
+        now: Instant,
+        class: RequestClass,
+        identity: &Identity,
+    ) -> [Option<RateLimitDecision>; 2] {
+        let limiters = self.for_class(class);
+        let user = limiters.user.as_ref().map(|limiter| limiter.take(now, identity.user.clone()));
+        // A request that the user's limit rejects is not charged to the device.
+        let is_rejected = user.as_ref().is_some_and(|decision| decision.remaining.is_err());
+        let device = limiters.device.as_ref().filter(|_| !is_rejected);
+        [user, device.map(|limiter| limiter.take(now, identity.clone()))]
+    }
+
+    /// Returns when `owner` may proceed, which may be now, or `None` if it is not throttled.
+    /// Throttling applies only to an owner that exceeded its fair share or the peak rate, and only
+    /// while other users are chatting on this node.
+    pub(crate) fn throttle(&self, now: Instant, owner: &ShareOwner) -> Option<Throttle> {
+        self.fair_shares.lock().throttle(now, owner)
+    }
+
+    /// Charges `cost` to the fair share of `owner`, and returns when that work may start if the
+    /// owner is throttled.
+    pub(crate) fn charge_share(
+        &self,
+        now: Instant,
+        owner: &ShareOwner,
+        cost: Cost,
+    ) -> Option<Throttle> {
+        let throttle = self.fair_shares.lock().charge(now, owner, cost);
+        throttle.inspect(|_| throttled_counter(owner).increment(1))
+    }
+
+    /// Records that `owner` sent a message. Messages of users under their fair share activate the
+    /// throttling of others.
+    pub(crate) fn record_message(&self, now: Instant, owner: &ShareOwner) {
+        self.fair_shares.lock().record_message(now, owner);
+    }
+
+    /// Checks whether `address` may attempt a password at all, whatever the account.
+    ///
+    /// # Errors
+    /// [`RateLimitError`] if the address has failed too often.
+    pub(crate) fn check_password_rate(
+        &self,
+        now: Instant,
+        address: Option<IpAddr>,
+    ) -> Result<(), RateLimitError> {
+        self.failed_sign_ins.bucket(address).check(now)?;
+        let throttle = self
+            .throttle(now, &ShareOwner::FailedPasswords(address))
+            .filter(|throttle| throttle.until > now);
+        throttle
+            .map_or(Ok(()), |throttle| Err(RateLimitError { retry_after: throttle.until - now }))
+    }
+
+    /// Begins a password attempt for `user`. Repeated failures from one address back off
+    /// exponentially, and unknown addresses share an allowance per account. An address with too
+    /// many failures across accounts is throttled for every account.
+    ///
+    /// # Errors
+    /// [`RateLimitError`] if the client must wait.
+    pub(crate) fn begin_password_attempt(
+        &self,
+        now: Instant,
+        user: &UserId,
+        address: Option<IpAddr>,
+        origin: AttemptOrigin,
+    ) -> Result<(), RateLimitError> {
+        self.check_password_rate(now, address)?;
+        let owner = ShareOwner::FailedPasswords(address);
+        if self.throttle(now, &owner).is_some() {
+            // Block further attempts from this throttled address until the result of this one is
+            // known.
+            self.charge_share(now, &owner, Cost::REQUEST);
+        }
+        self.password_attempts.begin(now, user, address, origin)
+    }
+
+    /// Records the result of a password attempt. `None` means that the password was never verified,
+    /// so the attempt is refunded.
+    pub(crate) fn finish_password_attempt(
+        &self,
+        now: Instant,
+        user: &UserId,
+        address: Option<IpAddr>,
+        origin: AttemptOrigin,
+        is_correct: Option<bool>,
+    ) {
+        match is_correct {
+            Some(true) => self.password_attempts.record_success(now, user, address, origin),
+            Some(false) => {
+                self.failed_sign_ins.take(now, address);
+                self.charge_share(now, &ShareOwner::FailedPasswords(address), Cost::PASSWORD);
+            }
+            None => self.password_attempts.cancel(now, user, address, origin),
+        }
+    }
+}
+
+/// Derives an address's limit on failed sign-ins from its sign-in rate.
+pub(crate) fn failed_sign_in_rate(sign_in: RateLimit) -> RateLimit {
+    let scale = |number: u32| (number / FAILED_SIGN_IN_DIVISOR).max(1);
+    RateLimit { per_second: scale(sign_in.per_second), burst: scale(sign_in.burst) }
+}
+
+impl Default for RateLimits {
+    fn default() -> Self {
+        Self::new(&config::LimitsConfig::default())
+    }
+}
+
+/// The result of charging a request to one limit, as reported in the `RateLimit` headers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RateLimitDecision {
+    /// The name of the limit, such as `read-user`.
+    pub(crate) name: &'static str,
+    pub(crate) rate: RateLimit,
+    /// The remaining quota, or how long to wait if the request was rejected.
+    pub(crate) remaining: Result<RemainingQuota, RateLimitError>,
+}
+
+static THROTTLED: LazyLock<[Counter; 3]> = LazyLock::new(|| {
+    ["user", "rejected_requests", "failed_passwords"]
+        .map(|owner| counter!("synod_throttled_total", "subject" => owner))
+});
+
+/// Returns the counter of fair-share delays for this kind of owner.
+fn throttled_counter(owner: &ShareOwner) -> &'static Counter {
+    let index = match owner {
+        ShareOwner::User(_) => 0,
+        ShareOwner::RejectedRequests(_) => 1,
+        ShareOwner::FailedPasswords(_) => 2,
+    };
+    &THROTTLED[index]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn each_address_has_its_own_bucket() {
+        let sign_in = RateLimit { per_second: 1, burst: 1 };
+        let limits =
+            RateLimits::new(&config::LimitsConfig { sign_in, ..config::LimitsConfig::default() });
+        let (one, two) = (Some(IpAddr::from([10, 0, 0, 1])), Some(IpAddr::from([10, 0, 0, 2])));
+        let now = Instant::now();
+        let take = |address| limits.charge_address(now, RequestClass::SignIn, address).remaining;
+        assert!(take(one).is_ok());
+        assert!(take(one).is_err());
+        assert!(take(two).is_ok());
+        assert!(
+            limits.charge_address(now, RequestClass::Read, one).remaining.is_ok(),
+            "each class has its own bucket"
+        );
+    }
+
+    #[tokio::test]
+    async fn requests_are_charged_to_both_user_and_device() {
+        let rate = |burst| RateLimit { per_second: 1, burst };
+        let rates = config::RequestRateLimits { address: rate(9), user: rate(3), device: rate(2) };
+        let limits = RateLimits::new(&config::LimitsConfig {
+            read: rates,
+            ..config::LimitsConfig::default()
+        });
+        let user = UserId::parse("alice").expect("valid");
+        let device = |n| Identity { user: user.clone(), device: chat::DeviceId(n) };
+        let now = Instant::now();
+        let take = |n| {
+            limits
+                .charge_caller(now, RequestClass::Read, &device(n))
+                .map(|decision| decision.map(|t| t.remaining.is_ok()))
+        };
+        assert_eq!(take(1), [Some(true), Some(true)]);
+        assert_eq!(take(1), [Some(true), Some(true)]);
+        assert_eq!(take(1), [Some(true), Some(false)]);
+        assert_eq!(take(2), [Some(false), None], "the user's burst of three is used up");
+    }
+
+    #[tokio::test]
+    async fn password_spraying_blocks_the_address_for_all_accounts() {
+        let (limits, defaults) = (RateLimits::default(), config::LimitsConfig::default());
+        let [attacker, bystander] = [1, 2].map(|last| Some(IpAddr::from([10, 0, 0, last])));
+        let now = Instant::now();
+        let user = |n: u32| UserId::parse(&format!("user-{n}")).expect("valid");
+        let origin = AttemptOrigin::UnknownAddress;
+        let burst = failed_sign_in_rate(defaults.sign_in).burst;
+        for is_correct in [Some(true), None, Some(false)] {
+            for n in 0..burst {
+                assert_eq!(
+                    limits.begin_password_attempt(now, &user(n), attacker, origin),
+                    Ok(()),
+                    "{n}, {is_correct:?}"
+                );
+                limits.finish_password_attempt(now, &user(n), attacker, origin, is_correct);
+            }
+        }
+        let other = user(burst);
+        let wait = limits
+            .begin_password_attempt(now, &other, attacker, origin)
+            .expect_err("the burst is used up")
+            .retry_after;
+        assert_eq!(
+            limits.begin_password_attempt(now, &other, bystander, origin),
+            Ok(()),
+            "other addresses are unaffected"
+        );
+        assert_eq!(limits.begin_password_attempt(now + wait, &other, attacker, origin), Ok(()));
+        // If all clients share one address, the operator can raise the limit.
+        let sign_in = RateLimit { burst: defaults.sign_in.burst * 2, ..defaults.sign_in };
+        limits.set_rates(&config::LimitsConfig { sign_in, ..defaults });
+        assert_eq!(limits.begin_password_attempt(now, &user(burst + 1), attacker, origin), Ok(()));
+    }
+}

@@ -1,0 +1,234 @@
+//! Captures one log archive segment: the entries appended to all shards since the previous segment,
+//! the data of the assets they created, and the state of group 0.
+//!
+//! The segment's end is chosen in the same order in which a backup reads, so no writes are stopped:
+//! first every shard's index for conversations, then every shard's index for users and assets, then
+//! group 0. Everything up to that end therefore has the targets of its references, whatever the
+//! leaders' clocks say.
+//!
+//! No segment ends while a shard is being split. A split entry is thus in the first segment that
+//! has the new group, and the new group's entries follow its parent's.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use chat::{Asset, AssetCommand, AssetId, Timestamp};
+use cluster_config::GroupId;
+use futures::future::try_join_all;
+use proto::backup::{ArchivedEntry, AssetSection, Chunk, GroupSection, Manifest};
+use proto::{Command, DecodeError, keys};
+use raft::{FatalError, GroupStatus, Raft};
+
+use super::{AssetListBuilder, BackupCapture, BackupStart, ByteRateLimiter, ChunkWriter};
+use crate::backup::Error;
+use crate::backup::archive::ArchiveSegment;
+use crate::backup::chunker::RowChunker;
+use crate::backup::previous::PreviousBackup;
+use crate::backup::repository::BackupRepository;
+use crate::runtime::blocking::blocking;
+use crate::runtime::upgrade::is_rehearsed;
+
+/// A chunk is written once this many bytes of entries are buffered. The last read can add as much
+/// again, or one large entry.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Collects log entries into chunks.
+struct EntryWriter {
+    writer: ChunkWriter,
+    buffered: Vec<ArchivedEntry>,
+    bytes: usize,
+    /// The assets created by the entries so far.
+    assets: BTreeMap<AssetId, Asset>,
+    /// The groups split off by the entries so far, each with the index after which its log starts.
+    split_off: BTreeMap<GroupId, u64>,
+}
+
+impl BackupCapture {
+    /// Writes the entries after the `previous` segment to `repo` and returns the new segment's
+    /// manifest, which the caller must publish.
+    ///
+    /// If there is no previous segment, or the logs no longer reach back to it, the segment starts
+    /// a new series. That series is replayable from the next backup on.
+    pub(in crate::backup) async fn capture_segment(
+        &self,
+        repo: BackupRepository,
+        previous: Option<&Manifest>,
+        at_ms: u64,
+        now_ms: impl Fn() -> u64,
+    ) -> Result<(BackupRepository, Manifest), Error> {
+        let (conversations, users) = (self.shard_statuses().await?, self.shard_statuses().await?);
+        let meta_status = self.linearized_status(GroupId::META).await?;
+        let config = self.check_shards()?;
+        let ended_at_ms = now_ms();
+        let ends = self.config.shards.iter().zip(conversations.iter().zip(&users));
+        let ends = ends.map(|((id, shard), (conversations, users))| {
+            section_at(*id, &shard.slots, conversations, users)
+        });
+        let mut groups: Vec<GroupSection> = ends.collect();
+        let (chunker, chunks) = (RowChunker::default(), Vec::new());
+        let writer = ChunkWriter { repo, chunker, chunks, rows: 0 };
+        let (assets, split_off) = (BTreeMap::new(), BTreeMap::new());
+        let mut entries = EntryWriter { writer, buffered: Vec::new(), bytes: 0, assets, split_off };
+        let mut limiter = ByteRateLimiter::new(self.bytes_per_second);
+        let mut since_ms = at_ms;
+        if let Some(previous) = previous {
+            let is_complete;
+            (is_complete, entries) =
+                self.copy_entries(previous, &mut groups, entries, &mut limiter).await?;
+            let same_series = ArchiveSegment::parse(previous.id.clone()).filter(|_| is_complete);
+            since_ms = same_series.map_or(at_ms, |previous| previous.since_ms);
+        }
+        let EntryWriter { mut writer, assets, .. } = entries;
+        let log = std::mem::take(&mut writer.chunks);
+        let row = (keys::cluster_config(), proto::cluster::encode_cluster_config(&config));
+        let (row, writer) = writer.put(Chunk::Rows(vec![row])).await?;
+        let cluster = section_at(GroupId::META, &(0..0), &meta_status, &meta_status);
+        groups.insert(0, GroupSection { rows: 1, chunks: vec![row], ..cluster });
+        let (assets, writer) = self.capture_new_assets(assets, writer, &mut limiter).await?;
+        let id = ArchiveSegment::new(since_ms, at_ms, self.node).id;
+        let manifest = self.base_manifest(BackupStart { id, at_ms }, ended_at_ms, &writer.repo);
+        Ok((writer.repo, Manifest { groups, assets, log, ..manifest }))
+    }
+
+    /// Returns the local status of every shard after a linearizable read.
+    async fn shard_statuses(&self) -> Result<Vec<GroupStatus>, Error> {
+        try_join_all(self.config.shards.keys().map(|id| self.linearized_status(*id))).await
+    }
+
+    /// Returns the local status of a group after a linearizable read.
+    async fn linearized_status(&self, id: GroupId) -> Result<GroupStatus, Error> {
+        Ok(self.linearized_group(id).await?.status())
+    }
+
+    /// Copies each group's entries between the `previous` segment's end and the new one. Returns
+    /// `false` if some are no longer available, which makes the copied ones useless.
+    async fn copy_entries(
+        &self,
+        previous: &Manifest,
+        groups: &mut [GroupSection],
+        mut entries: EntryWriter,
+        limiter: &mut ByteRateLimiter,
+    ) -> Result<(bool, EntryWriter), Error> {
+        for section in groups {
+            let (group, end) = (GroupId(section.group), section.users_index + 1);
+            let archived_index = previous.group(section.group).map(|previous| previous.users_index);
+            let archived_index = archived_index.or(entries.split_off.get(&group).copied());
+            let Some(mut next) = archived_index.map(|archived_index| archived_index + 1) else {
+                return Ok(entries.into_gap());
+            };
+            while next < end {
+                let raft = self.raft.clone();
+                let work = move || (entries.read_batch(&raft, group, next..end), entries);
+                let (result, returned) = blocking(work).await;
+                entries = returned;
+                let (count, bytes) = result?;
+                if count == 0 {
+                    return Ok(entries.into_gap());
+                }
+                next += count;
+                section.rows += count;
+                limiter.throttle(bytes).await;
+            }
+        }
+        let (flushed, entries) = blocking(move || (entries.flush(), entries)).await;
+        flushed.map(|()| (true, entries))
+    }
+
+    /// Backs up the data of newly created assets.
+    async fn capture_new_assets(
+        &self,
+        assets: BTreeMap<AssetId, Asset>,
+        mut writer: ChunkWriter,
+        limiter: &mut ByteRateLimiter,
+    ) -> Result<(AssetSection, ChunkWriter), Error> {
+        let mut asset_list = AssetListBuilder::new(PreviousBackup::default());
+        for asset in assets {
+            writer = self.capture_asset(asset, writer, &mut asset_list, limiter).await?;
+        }
+        let writer = asset_list.flush(writer).await?;
+        Ok((asset_list.section, writer))
+    }
+}
+
+impl EntryWriter {
+    /// Reads one batch of entries from the start of `range`. Returns their number and their size in
+    /// bytes.
+    fn read_batch(
+        &mut self,
+        raft: &Raft,
+        group: GroupId,
+        range: Range<u64>,
+    ) -> Result<(u64, usize), Error> {
+        let (first, bytes_before) = (range.start, self.bytes);
+        let payload = raft.read_payloads(group, range)?;
+        let count = payload.len() as u64;
+        for (index, payload) in (first..).zip(payload) {
+            let payload = payload.unwrap_or_default();
+            self.bytes += payload.len();
+            let scanned = self.scan_entry(index, payload.clone());
+            scanned.map_err(|error| {
+                FatalError::new(format!("entry {index} of group {group}: {error}"))
+            })?;
+            self.buffered.push(ArchivedEntry { group: group.0, index, payload });
+        }
+        let bytes = self.bytes - bytes_before;
+        if self.bytes >= CHUNK_BYTES {
+            self.flush()?;
+        }
+        Ok((count, bytes))
+    }
+
+    /// Records the assets and groups that the entry at `index` creates.
+    fn scan_entry(&mut self, index: u64, payload: Bytes) -> Result<(), DecodeError> {
+        let entry = proto::decode_entry(payload)?;
+        for command in entry.commands.iter().filter(|command| !is_rehearsed(command)) {
+            match proto::decode_command(command)? {
+                Command::Asset { id, command: command @ AssetCommand::Create { .. } } => {
+                    let mut asset = None;
+                    chat::apply_asset(&mut asset, Timestamp(entry.at_ms), &command);
+                    self.assets.extend(asset.map(|asset| (id, asset)));
+                }
+                // A split may be proposed twice, and only the first takes effect.
+                Command::Split { to, .. } => _ = self.split_off.entry(to).or_insert(index),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up on the entries because some are missing.
+    fn into_gap(mut self) -> (bool, Self) {
+        self.assets.clear();
+        (false, self)
+    }
+
+    fn flush(&mut self) -> Result<(), Error> {
+        self.bytes = 0;
+        let buffered = std::mem::take(&mut self.buffered);
+        if !buffered.is_empty() {
+            self.writer.chunks.push(self.writer.repo.put(&Chunk::Entries(buffered))?);
+        }
+        Ok(())
+    }
+}
+
+/// Returns a group's manifest section with the segment's end indexes for conversations and for
+/// users and assets.
+fn section_at(
+    id: GroupId,
+    slots: &Range<u16>,
+    conversations: &GroupStatus,
+    users: &GroupStatus,
+) -> GroupSection {
+    GroupSection {
+        group: id.0,
+        first_slot: slots.start,
+        end_slot: slots.end,
+        term: conversations.term,
+        index: conversations.applied_index.unwrap_or(0),
+        users_index: users.applied_index.unwrap_or(0),
+        rows: 0,
+        chunks: Vec::new(),
+    }
+}

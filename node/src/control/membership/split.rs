@@ -1,0 +1,60 @@
+//! Carries out shard splits. The parent's leader proposes the split to its own log, and the new
+//! group's leader then reports to the metadata group that it is serving.
+//!
+//! Both steps are idempotent, so any later leader can repeat them.
+
+use std::time::Duration;
+
+use cluster_config::{ClusterConfig, Command, Outcome, Split};
+use raft::{Group, GroupStatus};
+
+use super::MembershipController;
+use super::reconciler::STEP_RETRY_INTERVAL;
+
+impl MembershipController {
+    /// Returns the group's requested split if the local replica still holds the slots to split off.
+    pub(super) fn pending_split(
+        &self,
+        group: &Group,
+        status: &GroupStatus,
+        config: &ClusterConfig,
+    ) -> Option<Split> {
+        let split = config.shards.get(&group.id())?.splitting.as_ref()?;
+        // The new group inherits the parent's membership, so do not split during a membership
+        // change.
+        let due = !status.in_joint_consensus && self.owners.holds(group.id(), &split.slots);
+        due.then(|| split.clone())
+    }
+
+    /// Proposes the split to the group's log. A requested split is never withdrawn, so a stale
+    /// config is safe to act on.
+    pub(super) async fn propose_split(&self, group: &Group, split: &Split) -> Duration {
+        let proposed = group.propose(proto::encode_split(split.to, &split.slots)).await;
+        if let Err(error) = &proposed {
+            tracing::info!(group = %group.id(), %error, "cannot propose a shard split; will retry");
+            return STEP_RETRY_INTERVAL;
+        }
+        // A further entry tells the followers that the split is committed, without waiting for a
+        // heartbeat.
+        if let Err(error) = group.propose(proto::encode_outbox_done(0)).await {
+            tracing::debug!(group = %group.id(), %error, "cannot propose the entry after a split; followers learn of the commit from \
+                 the next heartbeat");
+        }
+        STEP_RETRY_INTERVAL
+    }
+
+    /// Reports to the metadata group that a group created by a split is serving, if this node leads
+    /// it.
+    pub(super) async fn finish_split(&self, group: &Group, status: &GroupStatus) -> Duration {
+        let to = group.id();
+        if status.is_leader
+            && let Some(config) = self.latest_config().await
+            && let Some((group, _)) = config.pending_split_into(to)
+            && let Some(Outcome::Refused(refusal)) =
+                self.propose(&Command::FinishSplit { group, to }).await
+        {
+            tracing::warn!(%group, %to, %refusal, "the metadata group refused to finish a split");
+        }
+        STEP_RETRY_INTERVAL
+    }
+}

@@ -1,0 +1,54 @@
+//! Finds out which feature levels the nodes of the cluster support during a rolling upgrade.
+
+#[cfg(any(debug_assertions, feature = "planted"))]
+mod rehearsal;
+
+use std::collections::BTreeMap;
+
+use cluster_config::{ClusterConfig, FeatureLevel, NodeId};
+use futures::future::join_all;
+
+use crate::runtime::upgrade::SupportedLevels;
+use crate::shard::peers::PeerClient;
+
+#[cfg(any(debug_assertions, feature = "planted"))]
+pub(crate) use rehearsal::rehearse;
+
+/// Does nothing: release builds cannot simulate the next release.
+#[cfg(not(any(debug_assertions, feature = "planted")))]
+pub(crate) async fn rehearse(_raft: raft::Raft, _meta: crate::shard::meta::MetaClient) {}
+
+/// Queries every node of the cluster for its supported levels. Nodes that do not respond are
+/// omitted.
+pub(crate) async fn query_supported_levels(
+    local_node: NodeId,
+    peers: &PeerClient,
+    config: &ClusterConfig,
+) -> BTreeMap<NodeId, SupportedLevels> {
+    let queries = config.nodes.keys().map(|node| async move {
+        let supported = if *node == local_node {
+            Some(SupportedLevels::local())
+        } else {
+            peers.query_supported_levels(node.0).await
+        };
+        Some((*node, supported?))
+    });
+    join_all(queries).await.into_iter().flatten().collect()
+}
+
+/// Returns each node's highest level, in the form that commands to the metadata group use.
+pub(crate) fn max_levels(
+    supported: &BTreeMap<NodeId, SupportedLevels>,
+) -> BTreeMap<NodeId, FeatureLevel> {
+    supported.iter().map(|(node, supported)| (*node, supported.max)).collect()
+}
+
+/// Returns the highest level that all nodes support, or `None` unless all have reported.
+pub(crate) fn max_common_level(
+    config: &ClusterConfig,
+    supported: &BTreeMap<NodeId, SupportedLevels>,
+) -> Option<FeatureLevel> {
+    let highest =
+        config.nodes.keys().map(|node| supported.get(node).map(|supported| supported.max));
+    highest.min().flatten()
+}

@@ -1,0 +1,9 @@
+//! Delivery of committed messages and signals to users: fan-out to sessions, presence, typing,
+//! session resumption, push notifications and retention.
+
+pub(crate) mod fanout;
+pub(crate) mod presence;
+pub(crate) mod push;
+pub(crate) mod resume;
+pub(crate) mod retention;
+pub(crate) mod typing;

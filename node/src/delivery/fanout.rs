@@ -1,0 +1,196 @@
+//! Fan-out: turns the events that a local replica applies into hints for the sessions connected to
+//! this node.
+//!
+//! Every replica publishes what it applies, so delivery needs no transport besides Raft
+//! replication. This code runs on the Raft groups' threads after the state is persisted, and never
+//! blocks. If a session's mailbox is full, the hint is dropped and its conversation is marked as
+//! lagging. The session then catches up from history, because the log is the source of truth.
+
+mod cursor_update;
+mod delivery;
+mod mailbox;
+mod registry;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::LazyLock;
+
+use chat::{Change, ConversationId, UserEvent, UserId};
+use metrics::{Counter, counter};
+
+pub(crate) use cursor_update::CursorUpdate;
+pub(crate) use delivery::SharedMessage;
+pub(crate) use mailbox::MailboxLag;
+#[cfg(test)]
+pub(crate) use registry::HINTS_MAX;
+pub use registry::MailboxConfig;
+pub(crate) use registry::{Mailbox, SessionRegistry};
+
+use crate::shard::state::{Audience, ShardEvent, ShardListener};
+
+/// A best-effort notification to a session. A lost hint never loses a message.
+#[derive(Debug, Clone)]
+pub(crate) enum Hint {
+    /// A message was stored in a conversation of the session's user.
+    Message(Arc<SharedMessage>),
+    /// A change was applied to a conversation of the session's user.
+    Change(Arc<Change>),
+    /// A user started or stopped typing.
+    Typing(Arc<TypingEvent>),
+    /// A member's delivered or read cursor advanced.
+    Cursor(Arc<CursorUpdate>),
+    /// The user's membership in this conversation may have changed: they were added, or their
+    /// conversation list changed.
+    MembershipChanged(ConversationId),
+    /// The user was removed from this conversation, so nothing more from it may be delivered.
+    Removed(ConversationId),
+}
+
+impl Hint {
+    /// Returns the conversation to catch up on if this hint is dropped.
+    pub(crate) fn conversation(&self) -> Option<ConversationId> {
+        match self {
+            Self::Message(delivery) => Some(delivery.message().conversation),
+            Self::Change(change) => Some(change.conversation),
+            // A lost typing hint needs no recovery.
+            Self::Typing(_) => None,
+            Self::Cursor(update) => Some(update.conversation),
+            Self::MembershipChanged(conversation) | Self::Removed(conversation) => {
+                Some(*conversation)
+            }
+        }
+    }
+}
+
+/// A user started or stopped typing in a conversation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TypingEvent {
+    pub(crate) conversation: ConversationId,
+    pub(crate) user: UserId,
+    pub(crate) is_typing: bool,
+}
+
+/// Turns shard events into hints for the local sessions.
+#[derive(Clone)]
+pub(crate) struct Fanout {
+    registry: SessionRegistry,
+}
+
+impl Fanout {
+    /// Creates a fan-out to the sessions in `registry`.
+    pub(crate) fn new(registry: SessionRegistry) -> Self {
+        Self { registry }
+    }
+
+    fn publish_event(&self, event: ShardEvent) {
+        match event {
+            ShardEvent::Message { message, audience } => {
+                let hint =
+                    Hint::Message(Arc::new(SharedMessage::new(message, Arc::clone(&audience))));
+                self.registry.post_all(&audience.members, &hint);
+            }
+            ShardEvent::Change { change, audience } => {
+                self.registry.post_all(&audience.members, &Hint::Change(change));
+            }
+            ShardEvent::Cursors {
+                conversation,
+                user,
+                delivered,
+                read,
+                read_on,
+                audience,
+                floors,
+            } => {
+                let members = audience.members.len();
+                let has_left = !audience.members.contains_key(&user);
+                let delivered = audience.clamp_to_join(&user, delivered);
+                let read = audience.clamp_to_join(&user, read);
+                let update = CursorUpdate {
+                    conversation,
+                    user,
+                    delivered,
+                    read,
+                    read_on,
+                    members,
+                    has_left,
+                    floors,
+                };
+                self.publish_cursor_update(&Arc::new(update), &audience);
+            }
+            ShardEvent::Members { conversation, added, removed } => {
+                for user in &added {
+                    self.registry.post(user, &Hint::MembershipChanged(conversation));
+                }
+                for user in
+                    removed.iter().filter(|_| !planted::bug(planted::Bug::RemovedStillFannedOut))
+                {
+                    self.registry.post(user, &Hint::Removed(conversation));
+                }
+            }
+            ShardEvent::User { user, event } => self.publish_user_event(&user, &event),
+        }
+    }
+
+    fn publish_cursor_update(&self, update: &Arc<CursorUpdate>, audience: &Audience) {
+        let hint = Hint::Cursor(Arc::clone(update));
+        match update.limited_recipients() {
+            Some(users) => users.into_iter().for_each(|user| self.registry.post(user, &hint)),
+            None => self.registry.post_all(&audience.members, &hint),
+        }
+    }
+
+    fn publish_user_event(&self, user: &UserId, event: &UserEvent) {
+        match event {
+            UserEvent::SessionEnded { device } => self.registry.end_device_sessions(user, *device),
+            UserEvent::PasswordChanged { ended } => {
+                ended.iter().for_each(|device| self.registry.end_device_sessions(user, *device));
+            }
+            UserEvent::Unlinked { .. } if planted::bug(planted::Bug::RemovedStillFannedOut) => {}
+            UserEvent::Linked { conversation, .. } | UserEvent::Unlinked { conversation } => {
+                self.registry.post(user, &Hint::MembershipChanged(*conversation));
+            }
+            UserEvent::Created
+            | UserEvent::SessionOpened { .. }
+            | UserEvent::PushAdded { .. }
+            | UserEvent::PushRemoved { .. } => {}
+        }
+    }
+}
+
+impl ShardListener for Fanout {
+    fn on_state_replaced(&self, _slots: Range<u16>) {
+        // This is rare, and most sessions have conversations in most slots, so every session
+        // rechecks all of its conversations.
+        self.registry.mark_all_lagging();
+    }
+
+    fn on_events(&self, events: Vec<ShardEvent>) {
+        if self.registry.is_empty() {
+            return;
+        }
+        for event in events {
+            fanout_counter(&event).increment(1);
+            self.publish_event(event);
+        }
+    }
+}
+
+static FANOUT_EVENTS: LazyLock<[Counter; 5]> = LazyLock::new(|| {
+    let labels = ["message", "change", "cursors", "members", "user"];
+    labels.map(|kind| counter!("synod_fanout_events_total", "kind" => kind))
+});
+
+/// Returns the fan-out counter for this kind of event.
+fn fanout_counter(event: &ShardEvent) -> &'static Counter {
+    let index = match event {
+        ShardEvent::Message { .. } => 0,
+        ShardEvent::Change { .. } => 1,
+        ShardEvent::Cursors { .. } => 2,
+        ShardEvent::Members { .. } => 3,
+        ShardEvent::User { .. } => 4,
+    };
+    &FANOUT_EVENTS[index]
+}
+
+#[cfg(test)]
+mod tests;

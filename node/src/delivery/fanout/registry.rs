@@ -1,0 +1,220 @@
+//! The registry of sessions connected to this node: maps each user to the mailboxes of their
+//! sessions.
+//!
+//! The map is partitioned by user, with one lock per partition, so that groups can publish
+//! concurrently. A lock is held only for a lookup and a few non-blocking sends.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
+
+use chat::{ConversationId, DeviceId, Seq, UserId};
+use parking_lot::RwLock;
+
+use super::Hint;
+use super::mailbox::{HintQueue, MailboxLag};
+use crate::auth::tokens::Identity;
+
+/// Maximum number of hints queued for one session. A session that is further behind reads history
+/// instead, which is cheaper.
+pub(crate) const HINTS_MAX: usize = 1024;
+/// The number of lock partitions, chosen to exceed the number of Raft threads.
+const PARTITIONS: usize = 64;
+
+/// Settings of the sessions' mailboxes.
+#[derive(Debug, Clone, Copy)]
+pub struct MailboxConfig {
+    /// Maximum number of hints queued for one session.
+    pub hints_max: usize,
+    /// Drops every n-th hint even though later ones fit. In production this happens when a session
+    /// drains a full mailbox while groups post to it; simulations have no such concurrency and use
+    /// this instead.
+    pub drop_every: Option<u64>,
+}
+
+type Partition = RwLock<HashMap<UserId, Vec<Arc<HintQueue>>>>;
+
+struct RegistryState {
+    partitions: Vec<Partition>,
+    user_count: AtomicUsize,
+    session_count: AtomicUsize,
+    next_session_id: AtomicU64,
+    mailbox_config: MailboxConfig,
+}
+
+/// The sessions connected to this node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct SessionRegistry(Arc<RegistryState>);
+
+impl Default for SessionRegistry {
+    fn default() -> Self {
+        Self::new(MailboxConfig { hints_max: HINTS_MAX, drop_every: None })
+    }
+}
+
+impl SessionRegistry {
+    /// Creates an empty registry.
+    pub(crate) fn new(mailbox_config: MailboxConfig) -> Self {
+        Self(Arc::new(RegistryState {
+            partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(),
+            user_count: AtomicUsize::new(0),
+            session_count: AtomicUsize::new(0),
+            next_session_id: AtomicU64::new(1),
+            mailbox_config,
+        }))
+    }
+
+    /// Registers a session. It stays registered until the returned mailbox is dropped.
+    pub(crate) fn register(&self, identity: &Identity) -> Mailbox {
+        self.register_with_capacity(identity, self.0.mailbox_config.hints_max)
+    }
+
+    /// Like [`SessionRegistry::register`], with a mailbox that holds `hints_max` hints.
+    pub(crate) fn register_with_capacity(&self, identity: &Identity, hints_max: usize) -> Mailbox {
+        let session_id = self.0.next_session_id.fetch_add(1, Ordering::Relaxed);
+        let mailbox_config = MailboxConfig { hints_max, ..self.0.mailbox_config };
+        let queue = Arc::new(HintQueue::new(session_id, identity, mailbox_config));
+        let mut partition = self.partition(&identity.user).write();
+        let queues = partition.entry(identity.user.clone()).or_default();
+        if queues.is_empty() {
+            self.0.user_count.fetch_add(1, Ordering::Relaxed);
+        }
+        queues.push(Arc::clone(&queue));
+        self.0.session_count.fetch_add(1, Ordering::Relaxed);
+        // Pairs with the fence in `is_empty`: either the publisher sees this session, or the
+        // session reads what was written before that call.
+        fence(Ordering::SeqCst);
+        Mailbox { registry: self.clone(), queue }
+    }
+
+    /// Returns whether the user has a session on this node.
+    pub(crate) fn is_online(&self, user: &UserId) -> bool {
+        self.partition(user).read().contains_key(user)
+    }
+
+    /// Returns whether this device has a session on this node.
+    pub(crate) fn is_device_connected(&self, identity: &Identity) -> bool {
+        let partition = self.partition(&identity.user).read();
+        partition
+            .get(&identity.user)
+            .is_some_and(|queues| queues.iter().any(|queue| queue.device == identity.device))
+    }
+
+    /// Returns whether no session is connected. A session that registers later sees everything
+    /// written before this call.
+    pub(crate) fn is_empty(&self) -> bool {
+        fence(Ordering::SeqCst);
+        self.session_count() == 0
+    }
+
+    pub(crate) fn session_count(&self) -> usize {
+        self.0.session_count.load(Ordering::Relaxed)
+    }
+
+    /// Posts `hint` to every local session of `user`.
+    pub(super) fn post(&self, user: &UserId, hint: &Hint) {
+        if let Some(queues) = self.partition(user).read().get(user) {
+            queues.iter().for_each(|queue| queue.send(hint));
+        }
+    }
+
+    /// Posts `hint` to every local session of the users in `audience`. Iterates over the audience
+    /// or the connected users, whichever is smaller.
+    pub(crate) fn post_all<M>(&self, audience: &BTreeMap<UserId, M>, hint: &Hint) {
+        if audience.len() <= self.0.user_count.load(Ordering::Relaxed) {
+            audience.keys().for_each(|user| self.post(user, hint));
+            return;
+        }
+        for partition in &self.0.partitions {
+            // The iteration order does not matter.
+            for (user, queues) in partition.read().iter() {
+                if audience.contains_key(user) {
+                    queues.iter().for_each(|queue| queue.send(hint));
+                }
+            }
+        }
+    }
+
+    /// Makes every session recheck all of its conversations.
+    pub(super) fn mark_all_lagging(&self) {
+        for partition in &self.0.partitions {
+            // The iteration order does not matter.
+            partition.read().values().flatten().for_each(|queue| queue.mark_all_lagging());
+        }
+    }
+
+    /// Ends every local session of `device`.
+    pub(super) fn end_device_sessions(&self, user: &UserId, device: DeviceId) {
+        if let Some(queues) = self.partition(user).read().get(user) {
+            let of_device = queues.iter().filter(|queue| queue.device == device);
+            of_device.for_each(|queue| queue.end());
+        }
+    }
+
+    fn partition(&self, user: &UserId) -> &Partition {
+        // A crude hash is enough: locks are held briefly, and mostly for reading.
+        let sum: usize = user.as_str().bytes().map(usize::from).sum();
+        &self.0.partitions[sum % PARTITIONS]
+    }
+
+    fn unregister(&self, user: &UserId, session_id: u64) {
+        let mut partition = self.partition(user).write();
+        let queues = partition
+            .get_mut(user)
+            .expect("a session is unregistered once, after it was registered");
+        queues.retain(|queue| queue.session_id != session_id);
+        if queues.is_empty() {
+            partition.remove(user);
+            self.0.user_count.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.0.session_count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A session's receiving end of the fan-out. Dropping it unregisters the session.
+pub(crate) struct Mailbox {
+    registry: SessionRegistry,
+    queue: Arc<HintQueue>,
+}
+
+impl Mailbox {
+    /// Waits for a hint or another signal, and moves up to `limit` hints into `buffer`.
+    /// Cancel-safe.
+    pub(crate) async fn receive(&self, buffer: &mut Vec<Hint>, limit: usize) {
+        self.queue.receive(buffer, limit).await;
+    }
+
+    /// Moves all queued hints into `buffer`.
+    pub(crate) fn take_all(&self, buffer: &mut Vec<Hint>) {
+        self.queue.take_all(buffer);
+    }
+
+    /// Suppresses message hints for `conversation` up to `seq`, which the session has already
+    /// processed. Only the latest call is remembered.
+    pub(crate) fn skip_up_to(&self, conversation: ConversationId, seq: Seq) {
+        self.queue.skip_up_to(conversation, seq);
+    }
+
+    /// Suppresses cursor updates that only change a receipt count, for a session that only reports
+    /// whether all members have a message.
+    pub(crate) fn skip_receipt_counts(&self) {
+        self.queue.skip_receipt_counts();
+    }
+
+    /// Returns which hints were dropped since the last call. Call it after every
+    /// [`Mailbox::receive`].
+    pub(crate) fn take_lag(&self) -> Option<MailboxLag> {
+        self.queue.take_lag()
+    }
+
+    /// Returns whether the device's session was ended. Check it after every [`Mailbox::receive`].
+    pub(crate) fn is_ended(&self) -> bool {
+        self.queue.is_ended()
+    }
+}
+
+impl Drop for Mailbox {
+    fn drop(&mut self) {
+        self.registry.unregister(&self.queue.user, self.queue.session_id);
+    }
+}

@@ -1,0 +1,316 @@
+//! The task that polls presence for the watch lists. Each round verifies contacts, queries all
+//! nodes and reports the changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use chat::{ConversationId, Timestamp, UserId};
+use futures::future::{join_all, try_join_all};
+use proto::ProblemCode;
+use store::StoreError;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{ContactCheck, PresenceUpdate, WatchList, WatchRegistry, WatchState};
+use crate::delivery::fanout::SessionRegistry;
+use crate::delivery::presence::{PresenceStatus, RemotePresence};
+use crate::runtime::clock::Clock;
+use crate::shard::history::Replica;
+use crate::shard::history::contacts::ContactSearch;
+use crate::shard::peers::PRESENCE_GRACE;
+use crate::shard::router::Router;
+
+/// Interval between rounds while any watch list exists.
+const ROUND_INTERVAL: Duration = Duration::from_millis(400);
+/// Minimum delay between rounds. Lists that are set during it are handled in one round.
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// Consecutive rounds that must miss a user before they are offline. A connection detects a dead
+/// client in five seconds, so offline is reported within six.
+const MISSED_ROUNDS_MAX: u32 = 2;
+/// Maximum number of users in one query to a peer, which is at most about 60 KiB.
+const QUERY_USERS_MAX: usize = 1024;
+/// Maximum number of distinct users watched on one node, since each round queries every node for
+/// all of them. Further entries are refused.
+const NODE_WATCHED_MAX: usize = 16_384;
+/// Maximum number of entries across all lists of one account.
+pub(super) const ACCOUNT_WATCHED_MAX: usize = NODE_WATCHED_MAX / 4;
+/// Maximum number of lists whose contacts are checked in one round. The others wait for a later
+/// round.
+const CHECKS_PER_ROUND_MAX: usize = 64;
+/// Maximum number of one account's lists that are checked in one round.
+pub(super) const ACCOUNT_CHECKS_PER_ROUND_MAX: usize = 2;
+/// Membership rows that a round reads for one list; a longer check continues in the next round.
+pub(super) const ROWS_PER_ROUND: usize = 2048;
+/// Maximum number of direct-conversation slots to catch up on before a non-contact is refused.
+const CATCH_UP_SLOTS_MAX: usize = 64;
+/// Timeout for catching up on those slots.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// A peer's last response: the watched users that are connected to it.
+struct PeerResponse {
+    at: Instant,
+    online: BTreeSet<UserId>,
+}
+
+/// The presence of a watched user, and how many consecutive rounds have missed them.
+struct UserState {
+    status: PresenceStatus,
+    missed_rounds: u32,
+}
+
+/// The per-node task that polls the presence of watched users.
+pub(crate) struct PresencePoller {
+    /// The watch lists to serve.
+    pub(crate) watches: WatchRegistry,
+    /// The client sessions on this node.
+    pub(crate) session_registry: SessionRegistry,
+    /// Queries the other nodes.
+    pub(crate) remote: Arc<dyn RemotePresence>,
+    /// Applied state on this node.
+    pub(crate) replica: Arc<dyn Replica>,
+    /// Used to catch up with the shard leaders.
+    pub(crate) router: Router,
+    /// Wall time.
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+/// The state that the poller keeps between rounds.
+#[derive(Default)]
+pub(super) struct PollerState {
+    peer_responses: BTreeMap<u64, PeerResponse>,
+    user_states: BTreeMap<UserId, UserState>,
+}
+
+impl PresencePoller {
+    /// Runs rounds until `stop` is cancelled.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.poll_loop()).await;
+    }
+
+    async fn poll_loop(&self) {
+        let mut state = PollerState::default();
+        loop {
+            if self.watches.is_empty() {
+                state = PollerState::default();
+                self.watches.0.wake.notified().await;
+            } else {
+                // Wake early when a list is set, to respond without delay.
+                let _ = timeout(ROUND_INTERVAL, self.watches.0.wake.notified()).await;
+            }
+            sleep(ROUND_INTERVAL_MIN).await;
+            if let Err(error) = self.run_round(&mut state).await {
+                // Logging is enough: the shard's state machine uses the same tables and stops the
+                // process at its next write.
+                tracing::error!(%error, "cannot read presence from the local replica");
+                sleep(ROUND_INTERVAL).await;
+            }
+        }
+    }
+
+    pub(super) async fn run_round(&self, state: &mut PollerState) -> Result<(), StoreError> {
+        let watches = self.watches.snapshot();
+        self.invalidate_contacts(&watches);
+        try_join_all(lists_to_check(&watches).into_iter().map(|watch| self.verify_contacts(watch)))
+            .await?;
+        let users = collect_watched_users(&watches);
+        self.query_peers(state, &users).await;
+        self.update_user_states(state, &users)?;
+        for watch in &watches {
+            report_changes(watch, state);
+        }
+        Ok(())
+    }
+
+    /// Marks contacts as unverified again if they or their watcher were removed from a
+    /// conversation.
+    fn invalidate_contacts(&self, watches: &[Arc<WatchState>]) {
+        let removed = std::mem::take(&mut *self.watches.0.removed.lock());
+        if !removed.all && removed.users.is_empty() {
+            return;
+        }
+        for watch in watches {
+            let all = removed.all || removed.users.contains(&watch.owner);
+            let WatchList { contacts, unverified, .. } = &mut *watch.list.lock();
+            unverified
+                .extend(contacts.extract_if(.., |user, _| all || removed.users.contains(user)));
+        }
+    }
+
+    /// Advances the check of which users on a watch list are contacts.
+    async fn verify_contacts(&self, watch: &WatchState) -> Result<(), StoreError> {
+        let (version, check) = {
+            let mut list = watch.list.lock();
+            list.ticket = self.watches.0.next_number.fetch_add(1, Ordering::Relaxed);
+            (list.version, list.check.take())
+        };
+        let mut check = match check {
+            Some(check) => check,
+            None => self.start_check(watch).await,
+        };
+        let found = check.search.advance(&*self.replica, &watch.owner, ROWS_PER_ROUND).await?;
+        let mut list = watch.list.lock();
+        if list.version != version {
+            return Ok(());
+        }
+        for user in found {
+            if let Some(reported) = list.unverified.remove(&user) {
+                list.non_contact_since.remove(&user);
+                list.contacts.insert(user, reported);
+            }
+        }
+        let Some(non_contacts) = check.search.non_contacts() else {
+            list.check = Some(check);
+            return Ok(());
+        };
+        for user in non_contacts {
+            if list.reject_non_contact(user, &check) {
+                watch.push_update(user, PresenceUpdate::Refused(ProblemCode::NotAllowed));
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts a contact check. It waits for the replica to catch up only if it may refuse a user.
+    async fn start_check(&self, watch: &WatchState) -> ContactCheck {
+        let started_at = Instant::now();
+        let (candidates, past_grace): (BTreeSet<UserId>, Vec<UserId>) = {
+            let list = watch.list.lock();
+            let past_grace =
+                list.unverified.keys().filter(|user| list.is_grace_over(user, started_at));
+            (list.unverified.keys().cloned().collect(), past_grace.cloned().collect())
+        };
+        let is_fresh = !past_grace.is_empty() && self.catch_up(&watch.owner, &past_grace).await;
+        ContactCheck { search: ContactSearch::new(candidates), started_at, is_fresh }
+    }
+
+    /// Catches up on the slots whose writes could make `non_contacts` contacts of `owner`. Returns
+    /// whether that succeeded in time.
+    async fn catch_up(&self, owner: &UserId, non_contacts: &[UserId]) -> bool {
+        let direct = non_contacts.iter().map(|user| ConversationId::direct(owner, user).slot());
+        let slots: BTreeSet<u16> = direct.take(CATCH_UP_SLOTS_MAX).chain([owner.slot()]).collect();
+        let reads = slots.into_iter().map(|slot| self.router.linearize(slot));
+        matches!(timeout(CATCH_UP_TIMEOUT, join_all(reads)).await, Ok(reads) if reads.iter().all(Result::is_ok))
+    }
+
+    /// Queries the other nodes for `users`, stores the complete responses and drops expired ones.
+    async fn query_peers(&self, state: &mut PollerState, users: &BTreeSet<UserId>) {
+        let now = Instant::now();
+        let mut responses: BTreeMap<u64, Option<BTreeSet<UserId>>> = BTreeMap::new();
+        let users: Vec<UserId> = users.iter().cloned().collect();
+        for batch in users.chunks(QUERY_USERS_MAX) {
+            let batch: Arc<[UserId]> = batch.into();
+            for (node, flags) in self.remote.online_by_node(Arc::clone(&batch)).await {
+                let response = responses.entry(node).or_insert_with(|| Some(BTreeSet::new()));
+                let online = flags.map(|flags| {
+                    let online_pairs = batch.iter().zip(flags).filter(|(_, online)| *online);
+                    online_pairs.map(|(user, _)| user.clone()).collect::<Vec<_>>()
+                });
+                match (response.as_mut(), online) {
+                    (Some(response), Some(online)) => response.extend(online),
+                    _ => *response = None,
+                }
+            }
+        }
+        state.peer_responses.retain(|node, response| {
+            responses.contains_key(node) && now.duration_since(response.at) <= PRESENCE_GRACE
+        });
+        for (node, response) in responses {
+            if let Some(online) = response {
+                state.peer_responses.insert(node, PeerResponse { at: now, online });
+            }
+        }
+    }
+
+    fn update_user_states(
+        &self,
+        poller_state: &mut PollerState,
+        users: &BTreeSet<UserId>,
+    ) -> Result<(), StoreError> {
+        let PollerState { peer_responses, user_states } = poller_state;
+        let now = self.clock.now();
+        user_states.retain(|user, _| users.contains(user));
+        for user in users {
+            let online = self.session_registry.is_online(user)
+                || peer_responses.values().any(|response| response.online.contains(user));
+            match user_states.get_mut(user) {
+                _ if online => {
+                    let status = PresenceStatus { online, last_seen: Some(now) };
+                    user_states.insert(user.clone(), UserState { status, missed_rounds: 0 });
+                }
+                Some(user_state)
+                    if user_state.status.online
+                        && user_state.missed_rounds + 1 < MISSED_ROUNDS_MAX =>
+                {
+                    user_state.missed_rounds += 1;
+                }
+                Some(user_state) if !user_state.status.online => {}
+                previous => {
+                    let last = previous.and_then(|user_state| user_state.status.last_seen);
+                    let stored = self.replica.user(user)?.map(|account| account.last_seen);
+                    let stored = stored.filter(|at| *at > Timestamp(0));
+                    let status = PresenceStatus { online, last_seen: last.max(stored) };
+                    user_states.insert(user.clone(), UserState { status, missed_rounds: 0 });
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Selects the lists to check in this round: those that have waited longest, with a limit per
+/// account.
+fn lists_to_check(watches: &[Arc<WatchState>]) -> Vec<&WatchState> {
+    let mut waiting: Vec<(u64, &WatchState)> = Vec::new();
+    for watch in watches {
+        let list = watch.list.lock();
+        if !list.unverified.is_empty() {
+            waiting.push((list.ticket, watch.as_ref()));
+        }
+    }
+    waiting.sort_unstable_by_key(|(ticket, _)| *ticket);
+    let mut per_account: BTreeMap<UserId, usize> = BTreeMap::new();
+    let within_share = waiting.into_iter().map(|(_, watch)| watch).filter(|watch| {
+        let count = per_account.entry(watch.owner.clone()).or_default();
+        *count += 1;
+        *count <= ACCOUNT_CHECKS_PER_ROUND_MAX
+    });
+    within_share.take(CHECKS_PER_ROUND_MAX).collect()
+}
+
+/// Returns all watched users, up to the per-node and per-account limits. Entries beyond them are
+/// removed and refused.
+fn collect_watched_users(watches: &[Arc<WatchState>]) -> BTreeSet<UserId> {
+    let mut users = BTreeSet::new();
+    let mut per_account: BTreeMap<&UserId, usize> = BTreeMap::new();
+    for watch in watches {
+        let entries = per_account.entry(&watch.owner).or_default();
+        watch.list.lock().contacts.retain(|user, _| {
+            let refusal = if *entries >= ACCOUNT_WATCHED_MAX {
+                ProblemCode::RateLimited
+            } else if users.len() >= NODE_WATCHED_MAX && !users.contains(user) {
+                ProblemCode::Overloaded
+            } else {
+                *entries += 1;
+                users.insert(user.clone());
+                return true;
+            };
+            watch.push_update(user, PresenceUpdate::Refused(refusal));
+            false
+        });
+    }
+    users
+}
+
+/// Queues an update for each contact whose online state differs from the one last reported.
+fn report_changes(watch: &WatchState, poller_state: &PollerState) {
+    let mut list = watch.list.lock();
+    for (user, reported) in &mut list.contacts {
+        let Some(state) = poller_state.user_states.get(user) else { continue };
+        if *reported != Some(state.status.online) {
+            *reported = Some(state.status.online);
+            watch.push_update(user, PresenceUpdate::Status(state.status));
+        }
+    }
+}

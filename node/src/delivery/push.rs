@@ -1,0 +1,43 @@
+//! Push notifications for offline users: Web Push, APNs, FCM and webhooks.
+//!
+//! The leader of a user's shard sends that user's notifications. It works from replicated state
+//! alone: each conversation's last seq, the user's furthest cursor, and how far each registration
+//! has been notified. If a message from another user stays undelivered for the grace period and the
+//! user is offline, the leader commits a numbered notification (`Notify`), sends it, and records
+//! that it was accepted (`MarkPushed`). A crash or leader change in between resends it under the
+//! same number, so delivery is at least once and a number always refers to the same notification.
+//! There is no write per message.
+//!
+//! Fan-out events are only hints that reduce latency. A rate-limited sweep over all users with
+//! registrations guarantees progress. Notifications carry no message content, and pushing never
+//! delays a message.
+
+mod bearer;
+mod dead_letters;
+mod hints;
+mod host_limit;
+mod http_client;
+mod job;
+mod pending;
+mod pusher;
+mod schedule;
+mod sender;
+mod services;
+mod vapid;
+mod web_push;
+mod webhook;
+
+use std::sync::Arc;
+
+pub(crate) use dead_letters::{DeadLetterId, find_recipient, list_dead_letters};
+pub(crate) use hints::{PushHintListener, PushHints};
+pub use http_client::{NoPushHttpClient, PushHttpClient};
+pub(crate) use pusher::{Pusher, PusherDeps};
+pub(crate) use services::{ApnsClient, FcmClient, PushServices};
+pub(crate) use vapid::{VapidKeySource, ensure_vapid_key};
+pub(crate) use web_push::is_valid_public_key;
+pub(crate) use webhook::format_webhook_secret;
+
+/// Returns whether this node currently leads the shard of a slot. A stale result only causes
+/// repeated work.
+pub(crate) type IsSlotLeader = Arc<dyn Fn(u16) -> bool + Send + Sync>;

@@ -1,0 +1,330 @@
+//! The push job for one user: commits notifications for pending messages, sends the outstanding
+//! ones, and records which were accepted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::UserCommand;
+use chat::limits::REASON_BYTES_MAX;
+use chat::{Outcome, PushCommand, PushId, PushRegistration, PushTarget, UserId};
+use futures::future::join_all;
+use store::StoreError;
+use tokio::time::Instant;
+
+use super::pending::{self, PendingItems, PendingScan};
+use super::pusher::JobContext;
+use super::schedule::{NextRun, RetryState, UserRetries};
+use super::sender::{PushDelivery, PushResult};
+use crate::runtime::backoff;
+
+/// A job starts no further request after this long, so that slow servers do not occupy its slot.
+/// Requests in flight have their own timeout.
+pub(super) const JOB_DURATION_MAX: Duration = Duration::from_secs(10);
+/// Delay before checking an online user with pending messages again. Their devices will probably
+/// acknowledge them by then.
+const ONLINE_RECHECK_DELAY: Duration = Duration::from_secs(5);
+/// Delay before the next job after a command could not be committed.
+const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
+/// Attempts to propose a command before it is left to the next job.
+const PROPOSE_ATTEMPTS_MAX: usize = 4;
+/// Delay between those attempts. Together they span about one failover.
+const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(300);
+
+/// The result of a [`PushJob`].
+pub(super) struct JobResult {
+    pub(super) user: UserId,
+    pub(super) retries: UserRetries,
+    /// The follow-up jobs to schedule: at most one per registration, and one for the grace period.
+    pub(super) next: Vec<NextRun>,
+    /// Rows read to find the pending messages.
+    pub(super) rows: usize,
+}
+
+/// One round of push work for one user.
+pub(super) struct PushJob {
+    pub(super) context: Arc<JobContext>,
+    pub(super) user: UserId,
+    pub(super) grace_elapsed: bool,
+    pub(super) retries: UserRetries,
+}
+
+/// The result for one registration: its id, its retry state and its follow-up job.
+type DeliveryResult = (PushId, Option<RetryState>, Option<NextRun>);
+
+impl PushJob {
+    /// Runs the job. Failed deliveries are rescheduled. A storage error is only logged, because it
+    /// stops the node elsewhere.
+    pub(super) async fn run(self) -> JobResult {
+        let mut scan = PendingScan::new(&*self.context.replica, &self.user);
+        let (result, rows) = (self.process(&mut scan).await, scan.rows);
+        match result {
+            Ok((retries, next)) => JobResult { user: self.user, retries, next, rows },
+            Err(error) => {
+                tracing::error!(%error, "cannot read push registrations from the local replica");
+                JobResult { user: self.user, retries: self.retries, next: Vec::new(), rows }
+            }
+        }
+    }
+
+    async fn process(
+        &self,
+        scan: &mut PendingScan<'_>,
+    ) -> Result<(UserRetries, Vec<NextRun>), StoreError> {
+        if !self.is_leader() {
+            return Ok((UserRetries::new(), Vec::new()));
+        }
+        let mut next = Vec::new();
+        let mut pushes = self.context.replica.push_registrations(&self.user)?;
+        let batches = find_pending_batches(scan, &pushes).await?;
+        if !batches.is_empty() {
+            if !self.grace_elapsed {
+                next.extend(self.run_after(self.context.settings.grace_period(), true));
+            } else if self.context.presence.is_online(&self.user).await {
+                next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
+            } else {
+                self.commit_notifications(batches, &pushes).await?;
+                pushes = self.context.replica.push_registrations(&self.user)?;
+            }
+        }
+        let outstanding = pushes.iter().filter(|(_, push)| push.outstanding() > 0);
+        let deadline = Instant::now() + JOB_DURATION_MAX;
+        let deliveries = outstanding.map(|(id, push)| self.deliver(*id, push, deadline));
+        let mut retries = UserRetries::new();
+        for result in join_all(deliveries).await {
+            let (push, retry, next_run) = result?;
+            retries.extend(retry.map(|retry| (push, retry)));
+            next.extend(next_run);
+        }
+        Ok((retries, next))
+    }
+
+    /// Commits notifications for the pending messages, or removes a registration whose session has
+    /// lapsed. A command that fails is left to the next job.
+    async fn commit_notifications(
+        &self,
+        batches: Vec<PendingBatch>,
+        pushes: &BTreeMap<PushId, PushRegistration>,
+    ) -> Result<(), StoreError> {
+        let mut commands = Vec::new();
+        for PendingBatch { push, after, items } in batches {
+            let command = match self.has_lapsed(&pushes[&push])? {
+                true => PushCommand::Remove,
+                false => PushCommand::Notify { after, items },
+            };
+            commands.push(self.propose(push, command));
+        }
+        join_all(commands).await;
+        Ok(())
+    }
+
+    /// Returns whether the registration's device has been offline for so long that it must log in
+    /// again. Registering counts as activity.
+    fn has_lapsed(&self, push: &PushRegistration) -> Result<bool, StoreError> {
+        let JobContext { replica, clock, absence_max, .. } = &*self.context;
+        let seen = replica
+            .user(&self.user)?
+            .and_then(|user| user.devices_last_seen.get(&push.device).copied());
+        let since = seen.unwrap_or_default().max(push.created_at);
+        Ok(Duration::from_millis(clock.now().0.saturating_sub(since.0)) > absence_max())
+    }
+
+    /// Sends a registration's outstanding notifications in order. Stops at the first that must be
+    /// retried, at `deadline`, or when the host is at its request limit.
+    async fn deliver(
+        &self,
+        id: PushId,
+        push: &PushRegistration,
+        deadline: Instant,
+    ) -> Result<DeliveryResult, StoreError> {
+        let mut progress = DeliveryProgress { recorded: push.done, accepted: push.done };
+        let mut retry = self.retries.get(&id).copied();
+        for (number, notification) in push.notifications.range(push.done + 1..) {
+            let earlier = retry.filter(|retry| retry.number == *number);
+            if let Some(earlier) = earlier.filter(|earlier| earlier.due > Instant::now()) {
+                let recorded = self.record_progress(id, &mut progress).await;
+                let next = NextRun { at: earlier.due, grace_elapsed: false };
+                return Ok((id, Some(earlier), self.next_or_retry(recorded, Some(next))));
+            }
+            if !self.is_leader() || Instant::now() >= deadline {
+                break;
+            }
+            let _permit = match self.context.host_limiter.try_acquire(&push.target) {
+                Ok(permit) => permit,
+                Err(at) => {
+                    let recorded = self.record_progress(id, &mut progress).await;
+                    return Ok((
+                        id,
+                        earlier,
+                        self.next_or_retry(recorded, Some(NextRun { at, grace_elapsed: false })),
+                    ));
+                }
+            };
+            let delivery = PushDelivery {
+                user: &self.user,
+                push: id,
+                registration: push,
+                number: *number,
+                notification: *notification,
+            };
+            match self.send_unless_obsolete(&delivery).await? {
+                PushResult::Accepted => progress.accepted = *number,
+                PushResult::Gone => {
+                    tracing::info!(push = %id, "push target no longer exists; removing its registration");
+                    self.propose(id, PushCommand::Remove).await;
+                    return Ok((id, None, None));
+                }
+                PushResult::Failed(reason, retry_after) => {
+                    let attempts = earlier.map_or(0, |earlier| earlier.attempts) + 1;
+                    let recorded = self.record_progress(id, &mut progress).await;
+                    if !self.should_give_up(attempts, &delivery) {
+                        let next_retry = self.next_retry_state(*number, attempts, retry_after);
+                        let next = NextRun { at: next_retry.due, grace_elapsed: false };
+                        return Ok((
+                            id,
+                            Some(next_retry),
+                            self.next_or_retry(recorded, Some(next)),
+                        ));
+                    }
+                    if !recorded || !self.give_up(&delivery, attempts, &reason).await {
+                        return Ok((id, None, self.run_after(COMMIT_FAILURE_DELAY, false)));
+                    }
+                    progress = DeliveryProgress { recorded: *number, accepted: *number };
+                    retry = None;
+                }
+            }
+        }
+        let recorded = self.record_progress(id, &mut progress).await;
+        // Messages that arrived meanwhile get their own grace period.
+        let next = self.run_after(self.context.settings.grace_period(), true);
+        Ok((id, None, self.next_or_retry(recorded, next)))
+    }
+
+    async fn send_unless_obsolete(
+        &self,
+        delivery: &PushDelivery<'_>,
+    ) -> Result<PushResult, StoreError> {
+        // Webhook receivers track notification numbers and get every one. A device needs no alert
+        // for a message that it already has.
+        let is_webhook = matches!(delivery.registration.target, PushTarget::Webhook { .. });
+        if !is_webhook
+            && pending::is_obsolete(&*self.context.replica, &self.user, &delivery.notification)?
+        {
+            return Ok(PushResult::Accepted);
+        }
+        self.context.sender.send(delivery).await
+    }
+
+    fn next_retry_state(
+        &self,
+        number: u64,
+        attempts: u32,
+        retry_after: Option<Duration>,
+    ) -> RetryState {
+        let JobContext { settings, entropy, .. } = &*self.context;
+        let delay_range_ms = settings.retry_min_ms..=settings.retry_max_ms;
+        let delay = backoff::delay(delay_range_ms, attempts, retry_after, &**entropy);
+        RetryState { number, attempts, due: Instant::now() + delay }
+    }
+
+    /// Returns whether the notification has had too many attempts or is too old. A leader change
+    /// resets the attempt count, but not the age.
+    fn should_give_up(&self, attempts: u32, delivery: &PushDelivery<'_>) -> bool {
+        let settings = &self.context.settings;
+        let age = self.context.clock.now().0.saturating_sub(delivery.notification.at.0);
+        attempts >= settings.attempts_max || age >= settings.give_up_after_ms
+    }
+
+    async fn give_up(&self, delivery: &PushDelivery<'_>, attempts: u32, reason: &str) -> bool {
+        let reason: String = truncate_reason(reason).to_owned();
+        tracing::warn!(push = %delivery.push, number = delivery.number, %reason, "giving up on push notification; it becomes a dead letter");
+        let kind = delivery.registration.target.kind();
+        metrics::counter!("synod_push_dead_letters_total", "kind" => kind).increment(1);
+        let (number, attempts) = (delivery.number, u64::from(attempts));
+        let command = PushCommand::GiveUp { number, attempts, reason };
+        self.propose(delivery.push, command).await
+    }
+
+    /// Commits how far the notifications were accepted. If this returns `false`, they will be sent
+    /// again.
+    async fn record_progress(&self, id: PushId, progress: &mut DeliveryProgress) -> bool {
+        if progress.accepted == progress.recorded {
+            return true;
+        }
+        let command =
+            PushCommand::MarkPushed { after: progress.recorded, up_to: progress.accepted };
+        progress.recorded = progress.accepted;
+        self.propose(id, command).await
+    }
+
+    /// Proposes a command with retries and returns whether it was applied. Retrying is safe because
+    /// each command names the state that it expects.
+    async fn propose(&self, push: PushId, command: PushCommand) -> bool {
+        let command = UserCommand::Push { push, command };
+        let command = proto::encode_user_command(&self.user, &command);
+        for _ in 0..PROPOSE_ATTEMPTS_MAX {
+            match self.context.router.submit(self.user.slot(), command.clone()).await {
+                Ok(Outcome::Accepted(_) | Outcome::Duplicate(_)) => return true,
+                Ok(outcome) => {
+                    tracing::debug!(%push, ?outcome, "push command refused; the registration has changed");
+                    return false;
+                }
+                Err(error) => {
+                    tracing::debug!(%push, %error, "cannot propose push command; retrying")
+                }
+            }
+            tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
+        }
+        false
+    }
+
+    fn is_leader(&self) -> bool {
+        (self.context.is_leader)(self.user.slot())
+    }
+
+    fn run_after(&self, after: Duration, grace_elapsed: bool) -> Option<NextRun> {
+        Some(NextRun { at: Instant::now() + after, grace_elapsed })
+    }
+
+    fn next_or_retry(&self, recorded: bool, next: Option<NextRun>) -> Option<NextRun> {
+        if recorded { next } else { self.run_after(COMMIT_FAILURE_DELAY, false) }
+    }
+}
+
+/// Finds the pending messages of each registration that has no outstanding notifications.
+async fn find_pending_batches(
+    scan: &mut PendingScan<'_>,
+    pushes: &BTreeMap<PushId, PushRegistration>,
+) -> Result<Vec<PendingBatch>, StoreError> {
+    let idle = pushes.iter().filter(|(_, push)| push.outstanding() == 0);
+    let (ids, idle): (Vec<PushId>, Vec<&PushRegistration>) =
+        idle.map(|(id, push)| (*id, push)).unzip();
+    let all = ids.into_iter().zip(scan.find_pending(&idle).await?);
+    let non_empty = all.filter(|(_, items)| !items.is_empty());
+    Ok(non_empty
+        .map(|(push, items)| PendingBatch { push, after: pushes[&push].last, items })
+        .collect())
+}
+
+/// The notifications to commit for one registration.
+struct PendingBatch {
+    push: PushId,
+    after: u64,
+    items: PendingItems,
+}
+
+/// A registration's progress within one job, as notification numbers: `accepted` by the target, and
+/// `recorded` in the log.
+struct DeliveryProgress {
+    recorded: u64,
+    accepted: u64,
+}
+
+/// Truncates a reason to its stored length, at a character boundary.
+fn truncate_reason(reason: &str) -> &str {
+    let mut end = reason.len().min(REASON_BYTES_MAX);
+    while !reason.is_char_boundary(end) {
+        end -= 1;
+    }
+    &reason[..end]
+}

@@ -1,0 +1,21 @@
+//! Resume tokens, with which a reconnecting device only checks the conversations that changed since
+//! its last connection.
+//!
+//! Each connection receives a [`ResumeToken`]. It holds the applied index of each shard at a moment
+//! when all events up to there had reached the connection, and the conversations that still had
+//! unacknowledged messages. The next connection, on any node, checks those conversations and the
+//! ones that changed after those indexes. Every node tracks recent changes ([`RecentChanges`]), so
+//! unchanged conversations cost nothing. If the node's record does not reach back far enough or the
+//! token is invalid, the connection starts as if it had no token, and the client is informed.
+//!
+//! Invariant: a connection with a token is sent exactly what one without would be. A token only
+//! says where to look; what a device has received is determined by its acknowledgements. On the
+//! JSON protocol, a token additionally yields the status changes of the user's own messages since
+//! it was issued, which cannot be derived without it.
+
+mod cursor_history;
+mod recent;
+mod token;
+
+pub(crate) use recent::{RecentChanges, RecentChangesListener};
+pub(crate) use token::{AppliedIndexes, ResumeToken};

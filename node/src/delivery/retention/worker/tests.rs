@@ -1,0 +1,131 @@
+//! Tests of the retention worker: what it erases, in which batches, and what it leaves alone.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use chat::Retention;
+
+use super::*;
+use crate::api::fake::{FakeCluster, fake_node, user};
+
+/// Creates a conversation with a retention period of one minute, in which Alice sent Bob `count`
+/// messages, one per second.
+fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
+    let (fake, _) = fake_node();
+    let alice = fake.create_user("alice", 1);
+    fake.create_user("bob", 2);
+    for number in 0..count {
+        fake.send_direct(&alice, "bob", &format!("m{number}"));
+        fake.clock.advance(1000);
+    }
+    let id = ConversationId::direct(&user("alice"), &user("bob"));
+    set_retention(&fake, id, Some(Retention(60)));
+    let worker = RetentionWorker {
+        schedule: RetentionSchedule::default(),
+        is_leader: Arc::new(|_| true),
+        replica: Arc::clone(&fake) as Arc<dyn Replica>,
+        router: Router::new(Arc::clone(&fake) as _),
+        clock: Arc::clone(&fake.clock) as _,
+    };
+    (fake, worker, id)
+}
+
+fn set_retention(fake: &FakeCluster, id: ConversationId, retention: Option<Retention>) {
+    let by = user("bob");
+    let outcome = fake.apply(id, &Command::SetRetention { by, retention });
+    assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
+}
+
+fn expired_seq(fake: &FakeCluster, id: ConversationId) -> u64 {
+    fake.head(id).expect("the fake replica cannot fail").expect("the conversation exists").expired.0
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_expired_messages_are_erased_in_bounded_batches() {
+    let (fake, worker, id) = setup(400);
+    let before = *fake.command_count.lock();
+    let next = worker.check_conversation(id).await.expect("the fake replica cannot fail");
+    // 400 s have passed. The messages of the last minute remain.
+    assert_eq!(expired_seq(&fake, id), 341, "a message exactly one minute old has expired");
+    assert_eq!(*fake.command_count.lock() - before, 3, "128, 128 and the rest");
+    let NextCheck::After(delay) = next else { panic!("another check must be scheduled") };
+    assert_eq!(delay, Duration::from_secs(1), "the next message expires in one second");
+    let all =
+        MessageRange { after: Seq(0), before: None, limit: 400, direction: Direction::OldestFirst };
+    let texts = fake.messages(id, all).expect("the fake replica cannot fail").into_iter();
+    let remaining = texts.filter(|message| !message.body.text.is_empty()).count();
+    assert_eq!(remaining, 59);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_erased_without_retention_or_leadership() {
+    let (fake, mut worker, id) = setup(100);
+    let is_leader = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_leader);
+    worker.is_leader = Arc::new(move |_| flag.load(Ordering::Relaxed));
+    assert!(
+        matches!(worker.check_conversation(id).await, Ok(NextCheck::After(_))),
+        "a follower checks again later"
+    );
+    assert_eq!(expired_seq(&fake, id), 0);
+    is_leader.store(true, Ordering::Relaxed);
+    set_retention(&fake, id, None);
+    assert!(matches!(worker.check_conversation(id).await, Ok(NextCheck::Never)));
+    assert_eq!(expired_seq(&fake, id), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scan_finds_conversations_without_an_event() {
+    let (fake, worker, id) = setup(100);
+    let stop = CancellationToken::new();
+    let running = tokio::spawn(worker.run(stop.clone()));
+    while expired_seq(&fake, id) < 41 {
+        sleep(TICK_INTERVAL).await;
+    }
+    stop.cancel();
+    running.await.expect("no panic");
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_during_a_check_triggers_another_check() {
+    let (schedule, now) = (RetentionSchedule::default(), Instant::now());
+    let (_, _, id) = setup(1);
+    let later = now + RECHECK_DELAY_MAX;
+    let due = |at: Instant| schedule.due((at, None), 9, &|_| true);
+    schedule.schedule_now(id);
+    assert_eq!(due(now), [id]);
+    schedule.start_check(id, later);
+    schedule.schedule_now(id);
+    schedule.finish_check(id, Some(later));
+    assert_eq!(due(now), [id], "the change must not be lost");
+    schedule.start_check(id, later);
+    schedule.finish_check(id, Some(later));
+    assert_eq!(due(now), []);
+    assert_eq!(due(later), [id]);
+    schedule.start_check(id, later);
+    schedule.finish_check(id, None);
+    assert_eq!(due(later), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn due_is_round_robin_and_skips_slots_led_elsewhere() {
+    let (schedule, now) = (RetentionSchedule::default(), Instant::now());
+    let with = |number: u32| ConversationId::direct(&user("alice"), &user(&format!("u{number}")));
+    let all: BTreeSet<ConversationId> = (0..5 * 1024).map(with).collect();
+    all.iter().for_each(|id| schedule.schedule_now(*id));
+    let own = all.last().expect("the set is not empty").slot();
+    let due = schedule.due((now, None), 1, &|slot| slot == own);
+    assert_eq!(
+        due.iter().map(|id| id.slot()).collect::<Vec<_>>(),
+        [own],
+        "other nodes lead the remaining slots"
+    );
+    // No check is ever finished, so all conversations stay due.
+    let (mut last, mut checked) = (None, BTreeSet::new());
+    for _ in 0..5 {
+        let due = schedule.due((now, last), 1024, &|_| true);
+        last = due.last().copied();
+        checked.extend(due);
+    }
+    assert_eq!(checked, all);
+}

@@ -1,0 +1,77 @@
+//! Delivers typing indicators, from local clients or from other nodes, to the members' sessions on
+//! this node. Indicators are never stored or retried, and are dropped when a queue is full.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use chat::{ConversationId, Member, UserId};
+use store::StoreError;
+use store::tables::Tables;
+
+use crate::delivery::fanout::{Hint, SessionRegistry, TypingEvent};
+use crate::shard::history::Replica;
+use crate::shard::state::ShardReader;
+
+/// Looks up a conversation's members in the local replica.
+trait MemberLookup: Send + Sync {
+    fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError>;
+}
+
+struct ReplicaLookup(Arc<dyn Replica>);
+
+impl MemberLookup for ReplicaLookup {
+    fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
+        self.0.members(id)
+    }
+}
+
+/// Holds the tables weakly, so that the peer RPC handler does not keep them open after the node has
+/// released them.
+struct WeakTablesLookup(Weak<dyn Tables>);
+
+impl MemberLookup for WeakTablesLookup {
+    fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
+        self.0
+            .upgrade()
+            .map_or_else(|| Ok(BTreeMap::new()), |tables| ShardReader::new(tables).members(id))
+    }
+}
+
+/// Posts typing indicators to this node's sessions. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct TypingNotifier {
+    session_registry: SessionRegistry,
+    members: Arc<dyn MemberLookup>,
+}
+
+impl TypingNotifier {
+    /// Creates a notifier for the sessions in `directory` that looks up members in `replica`.
+    pub(crate) fn new(session_registry: SessionRegistry, replica: Arc<dyn Replica>) -> Self {
+        Self { session_registry, members: Arc::new(ReplicaLookup(replica)) }
+    }
+
+    /// Creates a notifier that holds `tables` weakly and does nothing once they are dropped.
+    pub(crate) fn with_weak_tables(
+        session_registry: SessionRegistry,
+        tables: &Arc<dyn Tables>,
+    ) -> Self {
+        Self { session_registry, members: Arc::new(WeakTablesLookup(Arc::downgrade(tables))) }
+    }
+
+    /// Posts the indicator to all local sessions of the conversation's members, provided that the
+    /// typing user is a member.
+    pub(crate) fn notify(&self, typing: &TypingEvent) {
+        if self.session_registry.is_empty() {
+            return;
+        }
+        match self.members.members(typing.conversation) {
+            Ok(members) if members.contains_key(&typing.user) => {
+                self.session_registry.post_all(&members, &Hint::Typing(Arc::new(typing.clone())));
+            }
+            Ok(_) => {}
+            Err(error) => {
+                tracing::error!(%error, "dropping a typing indicator: cannot read the members from the local replica")
+            }
+        }
+    }
+}

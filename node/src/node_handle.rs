@@ -1,0 +1,345 @@
+//! [`NodeHandle`], the shared components of a running node. It implements the traits through which
+//! the operations port and presence tracking access the node.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use api_types::cluster::{PeerStatus, ReplicaRole, ShardStatus};
+use chat::UserId;
+use cluster_config::{ClusterConfig, NodeState};
+use futures::future::{BoxFuture, join_all};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use raft::{NodeId, Raft};
+use tokio::sync::watch;
+
+use crate::admin::monitor::RoundTrips;
+use crate::admin::operations::{AdminBackend, ServingState};
+use crate::backup::BackupService;
+use crate::control::digest::{DigestSchedule, DigestService, Divergence};
+use crate::control::identity;
+use crate::control::membership;
+use crate::delivery::fanout::{SessionRegistry, TypingEvent};
+use crate::delivery::presence::{RemotePresence, WatchRegistry};
+use crate::delivery::push::PushHints;
+use crate::delivery::resume::RecentChanges;
+use crate::delivery::retention::RetentionSchedule;
+use crate::peer_server::encode_typing;
+use crate::runtime::clock::{Clock as _, SystemClock};
+use crate::runtime::config::Config;
+use crate::runtime::damage::{DamageReports, describe_suspect_groups};
+use crate::runtime::reload::ConfigReloader;
+use crate::runtime::wake_batcher::WakeBatcher;
+use crate::shard::config_watch::ClusterConfigWatch;
+use crate::shard::meta::MetaClient;
+use crate::shard::peers::PeerClient;
+use crate::shard::trace::MessageTracer;
+
+/// Handles to the components of a running node. It is created before the cluster config is known,
+/// so that the operations port can serve during startup.
+#[derive(Clone)]
+pub(crate) struct NodeHandle {
+    pub(crate) id: NodeId,
+    /// The Raft groups on this node.
+    pub(crate) raft: Raft,
+    /// The RPC client for the other nodes.
+    pub(crate) peers: PeerClient,
+    /// The client sessions on this node.
+    pub(crate) session_registry: SessionRegistry,
+    /// Batches wakeups from the Raft threads to connection and RPC tasks.
+    pub(crate) wake_batcher: WakeBatcher,
+    /// The cluster config as applied on this node. Set once the node has joined.
+    pub(crate) cluster: Arc<OnceLock<ClusterConfigWatch>>,
+    /// Path of the node's identity key.
+    pub(crate) key_file: Arc<Path>,
+    /// Whether the config file enables fault injection.
+    pub(crate) faults_enabled: bool,
+    /// Metric label and path of each certificate. The files are read at every scrape because they
+    /// are renewed while the node runs.
+    pub(crate) certificate_files: Arc<[(&'static str, PathBuf)]>,
+    /// Whether the config file lists domain names for an ACME certificate.
+    pub(crate) has_acme_names: bool,
+    /// Whether the node accepts clients.
+    pub(crate) serving_state: Arc<watch::Sender<ServingState>>,
+    /// Users that may need a push notification.
+    pub(crate) push_hints: PushHints,
+    /// Recently changed conversations, for resuming connections.
+    pub(crate) recent_changes: RecentChanges,
+    /// The presence watch lists of this node's connections.
+    pub(crate) watches: WatchRegistry,
+    /// Conversations that have a retention period.
+    pub(crate) retention_schedule: RetentionSchedule,
+    /// The backup service. Set once the node has joined.
+    pub(crate) backups: Arc<OnceLock<BackupService>>,
+    /// Reloads the config file, if the node was started with one.
+    pub(crate) reloader: Option<Arc<ConfigReloader>>,
+    /// Corruption found on this node.
+    pub(crate) damages: DamageReports,
+    /// State digests of the local replicas, and known divergences.
+    pub(crate) digests: DigestService,
+    /// Stage timestamps of the messages that passed through this node.
+    pub(crate) trace: MessageTracer,
+    /// Recent round trips to the other nodes.
+    pub(crate) round_trips: RoundTrips,
+}
+
+impl NodeHandle {
+    /// Creates the handle of a node that has not joined its cluster yet.
+    pub(crate) fn new(config: &Config, raft: &Raft, peers: &PeerClient) -> Self {
+        Self {
+            id: NodeId(config.node),
+            raft: raft.clone(),
+            peers: peers.clone(),
+            session_registry: SessionRegistry::default(),
+            wake_batcher: WakeBatcher::default(),
+            cluster: Arc::new(OnceLock::new()),
+            key_file: identity::key_file(config).into(),
+            faults_enabled: config.faults.enabled,
+            certificate_files: Arc::new([
+                ("ca", config.tls.ca_file.clone()),
+                ("client", config.tls.client_certificate.clone()),
+                ("peer", config.tls.peer_certificate.clone()),
+            ]),
+            has_acme_names: !config.acme.names.is_empty(),
+            serving_state: Arc::default(),
+            push_hints: PushHints::default(),
+            retention_schedule: RetentionSchedule::default(),
+            watches: WatchRegistry::default(),
+            recent_changes: RecentChanges::default(),
+            backups: Arc::new(OnceLock::new()),
+            reloader: None,
+            damages: DamageReports::default(),
+            digests: DigestService::new(
+                raft.clone(),
+                NodeId(config.node),
+                DigestSchedule::default(),
+            ),
+            trace: MessageTracer::default(),
+            round_trips: RoundTrips::default(),
+        }
+    }
+}
+
+impl AdminBackend for NodeHandle {
+    fn node_id(&self) -> u64 {
+        self.id.0
+    }
+
+    fn now_ms(&self) -> u64 {
+        SystemClock.now().0
+    }
+
+    fn cluster_name(&self) -> String {
+        self.cluster_config().map_or_else(String::new, |config| config.cluster.to_string())
+    }
+
+    fn feature_level(&self) -> Option<u32> {
+        self.cluster_config().map(|config| config.level().0)
+    }
+
+    fn expected_groups(&self) -> Option<usize> {
+        self.cluster_config().map(|config| config.groups().count())
+    }
+
+    fn shards(&self) -> Vec<ShardStatus> {
+        let groups = self.raft.groups().into_iter().filter_map(|id| self.raft.group(id));
+        groups
+            .map(|group| {
+                let status = group.status();
+                let is_reachable = |node: NodeId| node == self.id || self.peers.is_alive(node.0);
+                let role = match (status.is_leader, status.voters.contains(&self.id)) {
+                    (true, _) => ReplicaRole::Leader,
+                    (false, true) => ReplicaRole::Follower,
+                    (false, false) => ReplicaRole::Learner,
+                };
+                ShardStatus {
+                    group: group.id().0,
+                    leader: status.leader.map(|leader| leader.0),
+                    quorum: has_quorum(&status.voters, is_reachable),
+                    role,
+                    term: status.term,
+                    applied: status.applied_index.unwrap_or(0),
+                    last: status.last_index.unwrap_or(0),
+                }
+            })
+            .collect()
+    }
+
+    fn single_voters(&self) -> (usize, String) {
+        self.cluster_config()
+            .map_or_else(Default::default, |config| membership::single_voter_advice(&config))
+    }
+
+    fn peers(&self) -> Vec<PeerStatus> {
+        let Some(config) = self.cluster_config() else { return Vec::new() };
+        let status = |(id, node): (&NodeId, &cluster_config::Node)| PeerStatus {
+            id: id.0,
+            alive: *id == self.id || self.peers.is_alive(id.0),
+            client: node.addresses.client.clone(),
+            draining: matches!(node.state, NodeState::Draining | NodeState::Leaving)
+                || *id == self.id && self.serving_state() == ServingState::Drained,
+            round_trip_us: self.round_trips.micros(id.0),
+        };
+        config.nodes.iter().map(status).collect()
+    }
+
+    fn serving_state(&self) -> ServingState {
+        *self.serving_state.borrow()
+    }
+
+    fn is_draining(&self) -> bool {
+        let state = self
+            .cluster_config()
+            .and_then(|config| config.nodes.get(&self.id).map(|node| node.state));
+        matches!(state, Some(NodeState::Draining | NodeState::Leaving))
+    }
+
+    fn session_count(&self) -> usize {
+        self.session_registry.session_count()
+    }
+
+    fn damage_reports(&self) -> Vec<String> {
+        let mut reports = self.damages.descriptions();
+        reports.extend(self.digests.describe_local_divergences());
+        reports.extend(describe_suspect_groups(&self.raft.suspect_groups()));
+        reports
+    }
+
+    fn divergences(&self) -> Vec<Divergence> {
+        self.digests.divergences()
+    }
+
+    fn request_comparison(&self) {
+        self.digests.request_comparison();
+    }
+
+    fn partition_from(&self, nodes: BTreeSet<u64>) -> Option<()> {
+        self.faults_enabled.then(|| self.peers.partition_from(nodes))
+    }
+
+    fn certificate_expiries(&self) -> Vec<(&'static str, u64)> {
+        let expiry = |(label, path): &(&'static str, PathBuf)| {
+            let expiry = transport::expires_at_ms(&std::fs::read(path).ok()?)?;
+            Some((*label, expiry / 1000))
+        };
+        let public = self.cluster_config();
+        let public = public.as_ref().and_then(|cluster| cluster.acme.certificate.as_ref());
+        let public = public.map(|certificate| certificate.expires_at_ms / 1000);
+        // A configured certificate that was never issued is reported as expired, so that the expiry
+        // alert fires.
+        let public = public.or(self.has_acme_names.then_some(0)).map(|expiry| ("public", expiry));
+        self.certificate_files.iter().filter_map(expiry).chain(public).collect()
+    }
+
+    fn journal_stats(&self) -> store::JournalStats {
+        self.raft.journal_stats()
+    }
+
+    fn reloader(&self) -> Option<Arc<ConfigReloader>> {
+        self.reloader.clone()
+    }
+
+    fn backups(&self) -> Option<BackupService> {
+        self.backups.get().cloned()
+    }
+
+    fn key_file(&self) -> Option<&Path> {
+        Some(&self.key_file)
+    }
+
+    fn meta_client(&self) -> Option<MetaClient> {
+        let configured = self.cluster.get()?.clone();
+        Some(MetaClient::new(self.id, self.raft.clone(), self.peers.clone(), configured))
+    }
+
+    fn drain(&self) {
+        self.serving_state.send_if_modified(|state| {
+            let was_serving = *state == ServingState::Serving;
+            if was_serving {
+                *state = ServingState::Drained;
+            }
+            was_serving
+        });
+    }
+}
+
+/// Returns whether a majority of `voters` is reachable.
+fn has_quorum(voters: &BTreeSet<NodeId>, is_reachable: impl Fn(NodeId) -> bool) -> bool {
+    voters.iter().filter(|node| is_reachable(**node)).count() * 2 > voters.len()
+}
+
+impl NodeHandle {
+    /// Returns the latest cluster config applied on this node.
+    fn cluster_config(&self) -> Option<Arc<ClusterConfig>> {
+        self.cluster.get()?.borrow().clone()
+    }
+
+    /// Returns whether any other node is reachable, so that clients could move there.
+    pub(crate) fn has_reachable_peer(&self) -> bool {
+        self.peer_ids().into_iter().any(|node| self.peers.is_alive(node))
+    }
+
+    /// Returns whether this node is serving and could stop without any group losing its quorum.
+    /// Only voters that are reachable and not about to stop count.
+    pub(crate) fn can_stop_safely(&self) -> bool {
+        let is_available = |node: NodeId| {
+            node != self.id && self.peers.is_alive(node.0) && !self.peers.health(node.0).leaving
+        };
+        let mut groups = self.raft.groups().into_iter().filter_map(|id| self.raft.group(id));
+        *self.serving_state.borrow() == ServingState::Serving
+            && groups.all(|group| has_quorum(&group.status().voters, is_available))
+    }
+
+    /// Returns the ids of the other nodes; empty until the cluster config is known.
+    pub(crate) fn peer_ids(&self) -> Vec<u64> {
+        self.cluster_config().map_or_else(Vec::new, |config| {
+            config.nodes.keys().filter(|id| **id != self.id).map(|id| id.0).collect()
+        })
+    }
+}
+
+impl RemotePresence for NodeHandle {
+    fn broadcast_typing(&self, typing: &TypingEvent) -> BoxFuture<'static, ()> {
+        let (peers, others, typing) = (self.peers.clone(), self.peer_ids(), encode_typing(typing));
+        Box::pin(async move {
+            join_all(others.into_iter().map(|node| peers.send_typing(node, typing.clone()))).await;
+        })
+    }
+
+    fn online_by_node(
+        &self,
+        users: Arc<[UserId]>,
+    ) -> BoxFuture<'static, Vec<(u64, Option<Vec<bool>>)>> {
+        let (peers, others) = (self.peers.clone(), self.peer_ids());
+        Box::pin(async move {
+            let queries = others
+                .into_iter()
+                .map(async |node| (node, peers.query_presence_batch(node, &users).await));
+            join_all(queries).await
+        })
+    }
+
+    fn any_online(&self, user: &UserId) -> BoxFuture<'static, bool> {
+        let others = self.peer_ids();
+        let (peers, user) = (self.peers.clone(), user.clone());
+        Box::pin(async move {
+            let queries = others.into_iter().map(|node| peers.is_user_online(node, &user));
+            queries.collect::<FuturesUnordered<_>>().any(std::future::ready).await
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quorum_requires_a_strict_majority_of_voters() {
+        let is_majority = |voters: u64, reachable: &[u64]| {
+            let voters = (1..=voters).map(NodeId).collect();
+            has_quorum(&voters, |node| reachable.contains(&node.0))
+        };
+        assert!(is_majority(3, &[1, 3]) && is_majority(1, &[1]));
+        assert!(!is_majority(3, &[1, 9]) && !is_majority(4, &[1, 2]));
+    }
+}

@@ -1,0 +1,574 @@
+//! The last step of startup: builds the REST API, the sessions and the background services on top
+//! of the shards, and starts the client listener.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_config::{ClusterConfig, NodeState, Settings};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use transport::client_listener::{self, Limits};
+use transport::outgoing;
+use transport::{BrowserIdentity, ServerIdentity};
+
+use super::shutdown::SHUTDOWN_DRAIN_PERIOD;
+use super::{Error, RunningNode, read_file};
+use crate::admin::cluster_api::{self, AdminState};
+use crate::admin::operations::{OperationsState, ServingState};
+use crate::admin::{readiness, telemetry};
+use crate::api::web_transport::WebTransportInfo;
+use crate::api::{self, ApiState, SettingsSource};
+use crate::assets::objects::ObjectStoreClient;
+use crate::assets::{self, AssetService, IsAnyNodeLeaving, IsLeader, Placement};
+use crate::auth::authenticator::Authenticator;
+use crate::auth::issuers::{Issuers, KeyFetcher, NoKeyFetcher};
+use crate::auth::passwords::PasswordService;
+use crate::auth::rate_limits::RateLimits;
+use crate::auth::tokens::{self, KeySet, SigningSeed, TokenKeySource, TokenService};
+use crate::control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, TlsEndpoints};
+use crate::control::membership::{self, DRAIN_PERIOD};
+use crate::delivery::presence::{Presence, PresencePoller, RemotePresence};
+use crate::delivery::push::{self, Pusher, VapidKeySource};
+use crate::delivery::retention;
+use crate::delivery::typing::TypingNotifier;
+use crate::node_handle::NodeHandle;
+use crate::session::{NodeAddresses, SessionContext, Sessions};
+use crate::shard::config_watch::{ClusterConfigWatch, feature_level_source};
+use crate::shard::conversation_lists::ConversationLists;
+use crate::shard::history::{HistoryReader, Replica};
+use crate::shard::meta::MetaClient;
+use crate::shard::router::Router;
+use crate::shard::state::ShardReader;
+use crate::systemd::SystemdNotifier;
+
+/// How often to re-evaluate whether connections should move away. Disk space and peer liveness
+/// change without a config update.
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl RunningNode {
+    /// Serves clients until the node stops.
+    pub(super) async fn serve_clients(
+        &mut self,
+        router: Router,
+        meta: MetaClient,
+        operations_state: OperationsState,
+    ) -> Result<(), Error> {
+        let (config_rx, stop) = (meta.watch_config(), self.stop.clone());
+        let vapid_task = push::ensure_vapid_key(self.node.raft.clone(), config_rx.clone(), stop);
+        self.tasks.spawn_finite("VAPID key", vapid_task);
+        let issuers = self.load_issuers().await?;
+        let objects = self.open_object_store().await?;
+        let (api_state, sessions) = self.build_frontend(router, config_rx, issuers, objects)?;
+        let tls = &self.config.tls;
+        let identity = ServerIdentity::from_pem(
+            &read_file(&tls.client_certificate).await?,
+            &read_file(&tls.client_key).await?,
+        )?;
+        let identities = TlsEndpoints {
+            tls: Arc::new(tls.clone()),
+            peers: self.node.peers.clone(),
+            clients: identity.clone(),
+            browsers: api_state.web_transport.identity.clone(),
+        };
+        let (settings, clock) = (self.config.acme.clone(), Arc::clone(&self.clock));
+        let acme = AcmeRenewer { settings, meta: meta.clone(), clock };
+        self.tasks.spawn_finite("public certificates", acme.run(self.stop.clone()));
+        self.start_token_key_retirement(meta.clone());
+        self.start_trace_export();
+        let (config, clock) = (self.config.clone(), Arc::clone(&self.clock));
+        let renewer =
+            CertificateRenewer { config, meta: meta.clone(), clock, endpoints: identities };
+        self.tasks.spawn_critical("certificates", renewer.run(self.stop.clone()));
+        let config = client_listener::Config {
+            listen: self.config.listen.client,
+            plain_listen: self.config.listen.plain,
+            tls: identity,
+            browser_identity: api_state.web_transport.identity.clone(),
+            limits: self.connection_limits(),
+            proxies: self.config.listen.proxies().map_err(Error::Config)?,
+            background_runtime: self.background.handle(),
+        };
+        let (peers, raft) = (self.node.peers.clone(), self.node.raft.clone());
+        let backups = self.node.backups.get().cloned().expect("set before clients are served");
+        let readiness = readiness::router(Arc::clone(&operations_state.node));
+        let admin_state = AdminState {
+            api: Arc::clone(&api_state),
+            meta,
+            peers,
+            raft,
+            backups,
+            trace: self.node.trace.clone(),
+            operations: operations_state,
+        };
+        let rest = api::router(api_state)
+            .layer(axum::Extension(api::ExtraPaths(crate::admin_openapi)))
+            .merge(cluster_api::router(Arc::new(admin_state)));
+        let rest = rest.merge(readiness);
+        let listener =
+            client_listener::serve(config, rest, sessions.connection_handler(), self.stop.clone())
+                .await?;
+        self.node.serving_state.send_replace(ServingState::Serving);
+        tracing::info!(address = %listener.address(), "ready for clients");
+        let notify = SystemdNotifier::from_environment();
+        self.tasks.spawn_critical("watchdog", notify.run(listener.address(), self.stop.clone()));
+        // Track it as a task, so that shutdown waits until all connections have been notified and
+        // released.
+        self.tasks.spawn_critical("client listener", listener.stopped());
+        self.stop.cancelled().await;
+        Ok(())
+    }
+
+    /// Returns the configured connection limits, reduced to what the open file limit allows.
+    fn connection_limits(&self) -> Limits {
+        let listen = &self.config.listen;
+        let connections_max = listen.connections_max.min(self.descriptors.connections);
+        if connections_max < listen.connections_max {
+            tracing::warn!(
+                connections_max,
+                configured = listen.connections_max,
+                "the limit of open files reduces listen.connections_max; raise the hard limit \
+                 (LimitNOFILE, `ulimit -Hn`) to serve more clients"
+            );
+        }
+        let defaults = Limits::default();
+        // After a restart an address must be able to open each of its connections twice.
+        let reconnects = listen.connections_per_address_max.saturating_mul(2);
+        let reconnects = u32::try_from(reconnects).unwrap_or(u32::MAX);
+        Limits {
+            connections_max,
+            connections_per_address_max: listen.connections_per_address_max,
+            handshakes_per_second: listen.handshakes_per_second,
+            handshake_burst: defaults.handshake_burst.max(reconnects),
+            ..defaults
+        }
+    }
+
+    /// Starts the task that retires signing keys once all of their tokens have expired.
+    fn start_token_key_retirement(&mut self, meta: MetaClient) {
+        let retire = tokens::retire_expired_keys(meta, Arc::clone(&self.clock));
+        let stop = self.stop.clone();
+        self.tasks.spawn_critical("token keys", async move {
+            stop.run_until_cancelled(retire).await;
+        });
+    }
+
+    /// Starts exporting traces, if a collector is configured.
+    fn start_trace_export(&mut self) {
+        let (settings, node) = (self.config.telemetry.clone(), self.config.node);
+        let (cluster, trace) = (self.config.cluster.id.clone(), self.node.trace.clone());
+        let (clock, stop) = (Arc::clone(&self.clock), self.stop.clone());
+        let task = telemetry::export(settings, node, cluster, trace, clock, stop);
+        self.tasks.spawn_finite("traces", task);
+    }
+
+    /// Loads the keys of the trusted token issuers and starts the task that refreshes them.
+    async fn load_issuers(&mut self) -> Result<Issuers, Error> {
+        let servers = self.key_servers().await?;
+        let issuers = Issuers::load(&self.config.auth.issuers, &servers).await;
+        let issuers =
+            issuers.map_err(|problem| Error::Config(format!("auth.issuers: {problem}")))?;
+        self.tasks.spawn_finite("issuer keys", issuers.clone().refresh_keys(self.stop.clone()));
+        Ok(issuers)
+    }
+
+    /// Builds the HTTP client that fetches issuer keys, if any issuer has a key URL. Private
+    /// addresses are allowed because the operator configures the URLs.
+    async fn key_servers(&self) -> Result<Arc<dyn KeyFetcher>, Error> {
+        let auth = &self.config.auth;
+        if auth.issuers.iter().all(|issuer| issuer.keys_url.is_none()) {
+            return Ok(Arc::new(NoKeyFetcher));
+        }
+        let ca_certificates = match &auth.ca_file {
+            Some(path) => Some(read_file(path).await?),
+            None => None,
+        };
+        let config =
+            outgoing::Config { ca_pem: ca_certificates, allow_plain: false, allow_private: true };
+        Ok(Arc::new(outgoing::Client::new(&config)?))
+    }
+
+    /// Opens the object store for assets, if one is configured. The prefix is specific to this
+    /// cluster, because objects under it that no record refers to are deleted.
+    async fn open_object_store(&self) -> Result<Option<ObjectStoreClient>, Error> {
+        let Some(url) = self.config.assets.store.clone() else { return Ok(None) };
+        let (settings, cluster) =
+            (self.config.object_store.clone(), self.config.cluster.id.clone());
+        let opened = tokio::task::spawn_blocking(move || ObjectStoreClient::open(&url, &settings));
+        let opened = opened.await.map_err(|error| Error::Config(error.to_string()))?;
+        let opened = opened.map_err(|error| Error::Config(error.to_string()))?;
+        Ok(Some(opened.with_prefix(&cluster).with_prefix("assets")))
+    }
+
+    /// Builds the REST API's state and the sessions, and starts the services that they rely on.
+    ///
+    /// # Errors
+    /// If the certificate for browsers cannot be generated.
+    pub(crate) fn build_frontend(
+        &mut self,
+        router: Router,
+        config_rx: ClusterConfigWatch,
+        issuers: Issuers,
+        objects: Option<ObjectStoreClient>,
+    ) -> Result<(Arc<ApiState>, Sessions), Error> {
+        let browsers =
+            BrowserIdentity::generate(self.clock.now().0).map_err(IdentityError::from)?;
+        let keys = self.watch_token_keys(config_rx.clone());
+        let replica = Arc::new(ShardReader::new(Arc::clone(&self.tables)));
+        let assets = self.start_assets(&config_rx, &router, &replica, objects);
+        let tokens = TokenService::new(Arc::new(ClusterTokenKeys(keys)));
+        let context =
+            Arc::new(self.session_context(router, replica, assets, (tokens, issuers), &config_rx));
+        let api_state = Arc::new(self.api_state(&context, browsers, &config_rx));
+        if let Some(reloader) = &self.node.reloader {
+            let limits = Arc::downgrade(&context.limits);
+            reloader.on_limits_change(move |rates| {
+                if let Some(limits) = limits.upgrade() {
+                    limits.set_rates(rates);
+                }
+            });
+        }
+        if let Some(search) = self.search.clone() {
+            let indexer = search.run(Arc::clone(&context.replica), self.stop.clone());
+            self.tasks.spawn_critical("search", indexer);
+        }
+        let is_leader = self.slot_leader_check(config_rx.clone());
+        self.start_pusher(&api_state, Arc::clone(&is_leader));
+        self.start_retention(&context, is_leader);
+        self.start_presence(&context);
+        let (drain_period, stop) = (Arc::clone(&self.drain_period), self.stop.clone());
+        self.tasks.spawn_finite(
+            "connection drain",
+            update_drain_period(self.node.clone(), config_rx.clone(), drain_period, stop),
+        );
+        let other_addresses = self.watch_redirect_addresses(config_rx);
+        let drain_period = self.drain_period.subscribe();
+        let (wake_batcher, stop) = (self.node.wake_batcher.clone(), self.stop.clone());
+        let sessions = Sessions::new(context, wake_batcher, other_addresses, drain_period, stop);
+        Ok((api_state, sessions))
+    }
+
+    /// Creates the services that sessions use.
+    fn session_context(
+        &self,
+        router: Router,
+        replica: Arc<dyn Replica>,
+        assets: AssetService,
+        (tokens, issuers): (TokenService, Issuers),
+        config_rx: &ClusterConfigWatch,
+    ) -> SessionContext {
+        let (session_registry, clock) =
+            (self.node.session_registry.clone(), Arc::clone(&self.clock));
+        let other_nodes: Arc<dyn RemotePresence> = Arc::new(self.node.clone());
+        let lists = Arc::new(ConversationLists::new(
+            router.clone(),
+            Arc::clone(&replica),
+            Arc::clone(&clock),
+        ));
+        let authenticator = Arc::new(Authenticator {
+            tokens: tokens.clone(),
+            issuers,
+            router: router.clone(),
+            replica: Arc::clone(&replica),
+            lists: Arc::clone(&lists),
+            clock: Arc::clone(&clock),
+        });
+        let presence = Presence::new(
+            session_registry.clone(),
+            Arc::clone(&other_nodes),
+            Arc::clone(&replica),
+            router.clone(),
+            Arc::clone(&clock),
+        );
+        SessionContext {
+            history: HistoryReader::new(Arc::clone(&replica), router.clone()),
+            typing: TypingNotifier::new(session_registry.clone(), Arc::clone(&replica)),
+            node: self.config.node,
+            background: self.background.clone(),
+            limits: Arc::new(RateLimits::new(&self.config.limits)),
+            watches: self.node.watches.clone(),
+            recent_activity: self.node.recent_changes.clone(),
+            trace: self.node.trace.clone(),
+            feature_level: feature_level_source(config_rx.clone()),
+            entropy: Arc::clone(&self.entropy),
+            assets,
+            router,
+            replica,
+            lists,
+            authenticator,
+            tokens,
+            session_registry,
+            presence,
+            other_nodes,
+            clock,
+        }
+    }
+
+    /// Creates the state of the REST handlers. They share the services in `context` with the
+    /// sessions, so that both charge the same rate limits and see the same caches.
+    fn api_state(
+        &self,
+        context: &SessionContext,
+        browsers: BrowserIdentity,
+        config_rx: &ClusterConfigWatch,
+    ) -> ApiState {
+        ApiState {
+            node: context.node,
+            background: context.background.clone(),
+            router: context.router.clone(),
+            replica: Arc::clone(&context.replica),
+            history: context.history.clone(),
+            lists: Arc::clone(&context.lists),
+            list_scan_locks: Arc::clone(&context.lists.scan_locks),
+            assets: context.assets.clone(),
+            authenticator: Arc::clone(&context.authenticator),
+            tokens: context.tokens.clone(),
+            limits: Arc::clone(&context.limits),
+            session_registry: context.session_registry.clone(),
+            presence: context.presence.clone(),
+            recent_activity: context.recent_activity.clone(),
+            clock: Arc::clone(&context.clock),
+            entropy: Arc::clone(&context.entropy),
+            feature_level: Arc::clone(&context.feature_level),
+            passwords: match self.config.cheap_passwords {
+                true => PasswordService::cheap(),
+                false => PasswordService::default(),
+            },
+            push_kinds: self.config.push.supported_targets(),
+            push_key: VapidKeySource::new(config_rx.clone()),
+            search: self.search.clone(),
+            settings: settings_source(config_rx.clone()),
+            web_transport: WebTransportInfo::new(browsers, self.config.node, config_rx.clone()),
+        }
+    }
+
+    /// Creates the asset service and starts its sweep and grant revocation tasks.
+    fn start_assets(
+        &mut self,
+        config_rx: &ClusterConfigWatch,
+        router: &Router,
+        replica: &Arc<ShardReader>,
+        objects: Option<ObjectStoreClient>,
+    ) -> AssetService {
+        let assets = AssetService::new(assets::AssetDeps {
+            node: self.config.node,
+            local: self.assets.clone(),
+            peers: self.node.peers.clone(),
+            placement: asset_placement(config_rx.clone()),
+            is_leader: self.slot_leader_check(config_rx.clone()),
+            is_any_node_leaving: decommission_check(config_rx.clone()),
+            level: feature_level_source(config_rx.clone()),
+            router: router.clone(),
+            replica: replica.clone(),
+            clock: Arc::clone(&self.clock),
+            entropy: Arc::clone(&self.entropy),
+            objects,
+            settings: self.config.assets.clone(),
+            descriptors: self.descriptors,
+            stop: self.stop.clone(),
+        });
+        assert!(self.uploads.set(assets.downgrade()).is_ok(), "a node starts serving only once");
+        let (sweep, stop) = (assets.clone().run_sweep(), self.stop.clone());
+        self.spawn_background("asset sweep", async move {
+            stop.run_until_cancelled(sweep).await;
+        });
+        let (revoke, stop) = (assets.clone().run_revocation(), self.stop.clone());
+        self.spawn_background("asset grant revocation", async move {
+            stop.run_until_cancelled(revoke).await;
+        });
+        assets
+    }
+
+    /// Returns a function that tells whether this node leads the shard of a slot.
+    fn slot_leader_check(&self, config_rx: ClusterConfigWatch) -> IsLeader {
+        let raft = self.node.raft.clone();
+        Arc::new(move |slot| {
+            let config = config_rx.borrow().clone();
+            let group = config.map(|config| config.shard_of(cluster_config::Slot(slot)));
+            let group = group.and_then(|group| raft.group(group));
+            group.is_some_and(|group| group.status().is_leader)
+        })
+    }
+
+    /// Starts sending push notifications for the shards that this node leads.
+    fn start_pusher(&mut self, api_state: &ApiState, is_leader: push::IsSlotLeader) {
+        let cluster_settings = Arc::clone(&api_state.settings);
+        let pusher = Pusher::new(push::PusherDeps {
+            hints: self.node.push_hints.clone(),
+            is_leader,
+            replica: Arc::clone(&api_state.replica),
+            router: api_state.router.clone(),
+            presence: api_state.presence.clone(),
+            http: Arc::clone(&self.push_http),
+            clock: Arc::clone(&self.clock),
+            entropy: Arc::clone(&self.entropy),
+            key: api_state.push_key.clone(),
+            services: Arc::clone(&self.push_services),
+            settings: self.config.push.clone(),
+            absence_max: Arc::new(move || cluster_settings().session_idle_timeout()),
+        });
+        self.spawn_background("pushes", pusher.run(self.stop.clone()));
+    }
+
+    /// Starts the tasks that refresh last-seen times and poll presence for watch lists.
+    fn start_presence(&mut self, context: &SessionContext) {
+        self.tasks
+            .spawn_critical("presence", context.presence.clone().run_refresh(self.stop.clone()));
+        let poller = PresencePoller {
+            watches: context.watches.clone(),
+            session_registry: context.session_registry.clone(),
+            remote: Arc::clone(&context.other_nodes),
+            replica: Arc::clone(&context.replica),
+            router: context.router.clone(),
+            clock: Arc::clone(&self.clock),
+        };
+        self.spawn_background("watches", poller.run(self.stop.clone()));
+    }
+
+    /// Starts erasing expired messages in the shards that this node leads.
+    fn start_retention(&mut self, context: &SessionContext, is_leader: push::IsSlotLeader) {
+        let worker = retention::RetentionWorker {
+            schedule: self.node.retention_schedule.clone(),
+            is_leader,
+            replica: Arc::clone(&context.replica),
+            router: context.router.clone(),
+            clock: Arc::clone(&self.clock),
+        };
+        self.spawn_background("retention", worker.run(self.stop.clone()));
+    }
+
+    /// Spawns a long-running task on the background runtime. Used for scans over users,
+    /// conversations or assets, which may number millions and must not delay messages.
+    fn spawn_background(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let background = self.background.clone();
+        self.tasks.spawn_critical(name, async move { background.run(task).await });
+    }
+
+    /// Returns a watch of the parsed token keys that follows the cluster config.
+    fn watch_token_keys(
+        &mut self,
+        mut config_rx: ClusterConfigWatch,
+    ) -> watch::Receiver<Arc<KeySet>> {
+        let (sender, receiver) = watch::channel(key_set(&config_rx));
+        let stop = self.stop.clone();
+        self.tasks.spawn_finite("current token keys", async move {
+            while let Some(Ok(())) = stop.run_until_cancelled(config_rx.changed()).await {
+                sender.send_replace(key_set(&config_rx));
+            }
+        });
+        receiver
+    }
+
+    /// Returns a watch of the addresses that clients can be redirected to. It follows the cluster
+    /// config.
+    fn watch_redirect_addresses(&mut self, mut config_rx: ClusterConfigWatch) -> NodeAddresses {
+        let node = raft::NodeId(self.config.node);
+        let (sender, receiver) = watch::channel(redirect_addresses(node, &config_rx));
+        let stop = self.stop.clone();
+        self.tasks.spawn_finite("redirect addresses", async move {
+            while let Some(Ok(())) = stop.run_until_cancelled(config_rx.changed()).await {
+                let latest = redirect_addresses(node, &config_rx);
+                // Notify only on a real change: most config changes are unrelated, and this wakes
+                // every connection.
+                sender.send_if_modified(|receiver| {
+                    let has_changed = *receiver != latest;
+                    *receiver = latest;
+                    has_changed
+                });
+            }
+        });
+        receiver
+    }
+}
+
+fn key_set(config_rx: &ClusterConfigWatch) -> Arc<KeySet> {
+    let config = config_rx.borrow().clone();
+    let keys = config.iter().flat_map(|config| &config.keys);
+    let seeds: Vec<SigningSeed> = keys.map(SigningSeed::from_key).collect();
+    let history_epoch = config.as_ref().map_or(0, |config| config.history_epoch);
+    Arc::new(KeySet::for_history_epoch(&seeds, history_epoch))
+}
+
+/// Provides the token keys of the current cluster config.
+struct ClusterTokenKeys(watch::Receiver<Arc<KeySet>>);
+
+impl TokenKeySource for ClusterTokenKeys {
+    fn current(&self) -> Arc<KeySet> {
+        self.0.borrow().clone()
+    }
+}
+
+/// Returns a function that reads the current cluster settings.
+fn settings_source(config_rx: ClusterConfigWatch) -> SettingsSource {
+    Arc::new(move || {
+        let config = config_rx.borrow().clone();
+        config.map_or_else(Settings::default, |config| config.settings.clone())
+    })
+}
+
+/// Returns a function that lists the nodes that store a slot's assets: the voters of its shard.
+fn asset_placement(config_rx: ClusterConfigWatch) -> Placement {
+    Arc::new(move |slot| {
+        let config = config_rx.borrow().clone();
+        let Some(config) = config else { return Vec::new() };
+        let group = config.shard_of(cluster_config::Slot(slot));
+        // Include the target voters, so that they already receive new assets.
+        let current = config.replicas(group);
+        let incoming = config.target_voters(group).iter().filter(|node| !current.contains(node));
+        current.iter().chain(incoming).map(|node| node.0).collect()
+    })
+}
+
+/// Returns a function that tells whether any node is being decommissioned.
+fn decommission_check(config_rx: ClusterConfigWatch) -> IsAnyNodeLeaving {
+    Arc::new(move || {
+        let config = config_rx.borrow().clone();
+        let mut nodes = config.iter().flat_map(|config| config.nodes.values());
+        nodes.any(|node| node.state == NodeState::Leaving)
+    })
+}
+
+/// Sets `drain_period` while client connections should move to other nodes: when this node is
+/// drained or decommissioned, or its disk is too full to take new messages while another node has
+/// space.
+async fn update_drain_period(
+    node: NodeHandle,
+    mut config_rx: ClusterConfigWatch,
+    drain_period: Arc<watch::Sender<Option<Duration>>>,
+    stop: CancellationToken,
+) {
+    loop {
+        let config = config_rx.borrow_and_update().clone();
+        let should_drain = config.is_some_and(|config| {
+            membership::should_redirect_clients(&config, node.id, |other| {
+                node.peers.is_alive(other.0)
+            }) || *node.serving_state.borrow() == ServingState::Drained && node.has_reachable_peer()
+                || node.raft.health().critical_disk && any_peer_has_space(&node, &config)
+        });
+        let period = should_drain.then_some(DRAIN_PERIOD);
+        // Do not override the shorter period of a shutdown.
+        let is_stopping = *drain_period.borrow() == Some(SHUTDOWN_DRAIN_PERIOD);
+        drain_period.send_if_modified(|current| {
+            !is_stopping && std::mem::replace(current, period) != period
+        });
+        let config_change = timeout(DRAIN_CHECK_INTERVAL, config_rx.changed());
+        if matches!(stop.run_until_cancelled(config_change).await, None | Some(Ok(Err(_)))) {
+            return;
+        }
+    }
+}
+
+/// Returns whether another reachable node has free disk space.
+fn any_peer_has_space(node: &NodeHandle, config: &ClusterConfig) -> bool {
+    let has_space = |id: u64| node.peers.is_alive(id) && !node.peers.health(id).disk_low;
+    config.nodes.keys().any(|id| *id != node.id && has_space(id.0))
+}
+
+fn redirect_addresses(node: raft::NodeId, config_rx: &ClusterConfigWatch) -> Vec<String> {
+    let config = config_rx.borrow().clone();
+    config.map_or_else(Vec::new, |config| membership::redirect_addresses(&config, node))
+}

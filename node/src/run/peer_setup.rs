@@ -1,0 +1,156 @@
+//! Starts the peer transport and announces this node's addresses.
+//!
+//! A node advertises its own address to each peer that it dials, and records it in the cluster
+//! config once it has joined. Moving a node therefore only requires a change to its own config
+//! file.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster_config::{Addresses, ClusterConfig, Command, Outcome};
+use raft::{NodeId, Raft};
+use tokio_util::sync::CancellationToken;
+use transport::peer::{self, Incarnation, PeerTransport};
+
+use super::{ANNOUNCE_RETRY_DELAY, Error, RunningNode, stored_cluster_config};
+use crate::control::identity;
+use crate::delivery::typing::TypingNotifier;
+use crate::peer_server::PeerServer;
+use crate::shard::meta::MetaClient;
+use crate::shard::peer_network::{PeerNetwork, report_health};
+
+impl RunningNode {
+    pub(super) async fn start_peer_transport(&mut self) -> Result<(), Error> {
+        let identity = identity::load_peer_identity(&self.config.tls)?;
+        let cluster = stored_cluster_config(&*self.tables)?;
+        // Zero is not a valid incarnation number.
+        let number = self.entropy.next_u64().max(1);
+        let reach = self.node.raft.journal_stats().durable_position;
+        let is_suspect = !self.node.raft.journal().suspect_groups().is_empty();
+        let incarnation = Incarnation { id: number, journal_position: reach, is_suspect };
+        let config = peer::Config {
+            node: self.config.node,
+            cluster: self.config.cluster.id.clone(),
+            listen: self.config.listen.peer,
+            identity,
+            peers: self.candidate_addresses(cluster.as_ref()),
+            incarnation: Some(incarnation),
+            heartbeat_interval: peer::Config::HEARTBEAT_INTERVAL,
+            failure_timeout: peer::Config::FAILURE_TIMEOUT,
+        };
+        let server = PeerServer {
+            raft: self.node.raft.clone(),
+            wake_batcher: self.node.wake_batcher.clone(),
+            presence: Arc::new(self.node.session_registry.clone()),
+            typing: TypingNotifier::with_weak_tables(
+                self.node.session_registry.clone(),
+                &self.tables,
+            ),
+            assets: self.assets.clone(),
+            uploads: Arc::clone(&self.uploads),
+            digests: self.node.digests.clone(),
+        };
+        let network = PeerTransport::serve(config, Arc::new(server), self.stop.clone()).await?;
+        if let Some(addresses) =
+            identity::current(&self.config, cluster.as_ref(), &self.known_peers)
+        {
+            network.advertise(&addresses.peer);
+        }
+        self.tasks.spawn_critical("peer transport", network.clone().stopped());
+        self.attach_network(Arc::new(network.clone()));
+        // No group is running yet, so this node casts no vote before its peers have had the chance
+        // to reject it.
+        if network.wait_for_admission().await.is_some() {
+            // `run_once` also sees the rejection and stops the node.
+            std::future::pending::<()>().await;
+        }
+        Ok(())
+    }
+
+    /// Returns the candidate addresses of each node, the most likely first.
+    fn candidate_addresses(&self, cluster: Option<&ClusterConfig>) -> BTreeMap<u64, Vec<String>> {
+        let nodes = cluster.into_iter().flat_map(|cluster| &cluster.nodes);
+        let from_config = nodes.map(|(id, node)| (id.0, vec![node.addresses.peer.clone()]));
+        let mut peers: BTreeMap<u64, Vec<String>> = from_config.collect();
+        for known in &self.known_peers {
+            let addresses = peers.entry(known.node).or_default();
+            // An address in the config file may be newer than the cluster config; one learned when
+            // joining is older.
+            if addresses.is_empty() || self.config.is_static_cluster() {
+                addresses.push(known.address.clone());
+            }
+        }
+        for addresses in peers.values_mut() {
+            addresses.extend_from_slice(&self.config.peers);
+        }
+        peers
+    }
+
+    /// Attaches the node to `network`, and starts the tasks for wake batching, health reports and
+    /// peer liveness.
+    pub(crate) fn attach_network(&mut self, network: Arc<dyn PeerNetwork>) {
+        let (raft, stop) = (self.node.raft.clone(), self.stop.clone());
+        self.tasks.spawn_finite(
+            "wake batcher",
+            self.node.wake_batcher.clone().run_dispatcher(stop.clone()),
+        );
+        let health_report = report_health(Arc::clone(&network), raft.clone(), stop.clone());
+        self.tasks.spawn_critical("health report", health_report);
+        self.tasks.spawn_critical("liveness", forward_liveness(Arc::clone(&network), raft, stop));
+        self.node.peers.connect(network, self.config.storage.snapshot_bytes_per_s);
+    }
+}
+
+/// Keeps this node's addresses in the cluster config equal to `addresses`. It runs for the node's
+/// lifetime, because a proposal from before the last restart may still commit late.
+pub(super) async fn announce_addresses(
+    meta: MetaClient,
+    node: NodeId,
+    addresses: Addresses,
+    stop: CancellationToken,
+) {
+    let is_outdated = |cluster: &Option<Arc<ClusterConfig>>| {
+        let known = cluster.as_ref().and_then(|cluster| cluster.nodes.get(&node));
+        known.is_some_and(|known| known.addresses != addresses)
+    };
+    let command = Command::SetAddresses { node, addresses: addresses.clone() };
+    let mut config_rx = meta.watch_config();
+    let task = async {
+        while config_rx.wait_for(is_outdated).await.is_ok() {
+            match meta.propose("system", &command).await {
+                Ok(Outcome::Refused(refusal)) => {
+                    return tracing::error!(%refusal, ?addresses, "the cluster refused this node's addresses; correct `advertise` in \
+                         the config file");
+                }
+                Ok(_) => tracing::info!(
+                    ?addresses,
+                    "updated this node's addresses in the cluster config"
+                ),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot update this node's addresses in the cluster config; retrying");
+                    tokio::time::sleep(ANNOUNCE_RETRY_DELAY).await;
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(task).await;
+}
+
+/// Forwards peer liveness changes from the transport to Raft.
+async fn forward_liveness(network: Arc<dyn PeerNetwork>, raft: Raft, stop: CancellationToken) {
+    use tokio::sync::broadcast::error::RecvError;
+    let mut liveness = network.liveness();
+    while let Some(received) = stop.run_until_cancelled(liveness.recv()).await {
+        match received {
+            Ok(change) => {
+                tracing::info!(node = change.node, alive = change.alive, "peer liveness changed");
+                let node = NodeId(change.node);
+                if change.alive { raft.on_peer_up(node) } else { raft.on_peer_down(node) }
+            }
+            Err(RecvError::Lagged(missed)) => {
+                tracing::warn!(missed, "missed some peer liveness changes")
+            }
+            Err(RecvError::Closed) => return,
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Graceful shutdown and local drain: moves leaderships and client connections to other nodes
+//! before this node stops.
+//!
+//! A shutdown does so quickly; a drain, which is requested in advance, takes more time. Neither
+//! changes the cluster config, so nothing has to be undone at the next start.
+
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use super::RunningNode;
+use crate::admin::operations::ServingState;
+use crate::node_handle::NodeHandle;
+use crate::shard::peer_network::local_health;
+
+/// The period over which a stopping node moves its client connections to other nodes.
+pub(super) const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
+/// How long a stopping node waits for its leaderships and connections to move.
+const HANDOFF_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often it checks for remaining sessions.
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const _: () = assert!(SHUTDOWN_DRAIN_PERIOD.as_millis() < HANDOFF_TIMEOUT.as_millis());
+
+impl RunningNode {
+    /// Transfers leaderships and redirects clients while the node still serves. Waits at most
+    /// [`HANDOFF_TIMEOUT`], and skips both if no other node is reachable.
+    pub(super) async fn hand_off(&self) {
+        self.node.serving_state.send_replace(ServingState::Stopping);
+        if !self.node.has_reachable_peer() {
+            return;
+        }
+        self.drain_period.send_replace(Some(SHUTDOWN_DRAIN_PERIOD));
+        let handoff = async {
+            step_down(&self.node).await;
+            while self.node.session_registry.session_count() > 0 {
+                tokio::time::sleep(SESSION_POLL_INTERVAL).await;
+            }
+            // Transfer any leaderships gained in the meantime.
+            self.node.raft.transfer_all_leaderships().await;
+        };
+        if tokio::time::timeout(HANDOFF_TIMEOUT, handoff).await.is_err() {
+            tracing::info!(
+                left = self.node.session_registry.session_count(),
+                "shutdown handoff timed out; closing the remaining client connections"
+            );
+        }
+    }
+}
+
+/// Waits until the node is drained through the operations port, then transfers its leaderships. Its
+/// connections move like those of any draining node.
+pub(super) async fn step_down_when_drained(node: NodeHandle, stop: CancellationToken) {
+    let drained = async {
+        let mut state = node.serving_state.subscribe();
+        if state.wait_for(|state| *state == ServingState::Drained).await.is_ok() {
+            step_down(&node).await;
+        }
+    };
+    stop.run_until_cancelled(drained).await;
+}
+
+/// Transfers all leaderships, and from now on avoids leading any group that another node could
+/// lead.
+async fn step_down(node: &NodeHandle) {
+    node.raft.prepare_to_stop();
+    // Report this at once, so that peers that are stopping too do not transfer their groups here.
+    node.peers.set_health(local_health(&node.raft));
+    node.raft.transfer_all_leaderships().await;
+}

@@ -1,0 +1,21 @@
+//! Process-level services that every other part uses: configuration, clocks, tasks and threads, the
+//! data directory, and shared resource limits.
+
+pub(crate) mod background;
+pub(crate) mod backoff;
+pub(crate) mod blocking;
+pub(crate) mod byte_rate;
+pub(crate) mod clock;
+pub mod config;
+pub(crate) mod damage;
+pub(crate) mod descriptors;
+pub(crate) mod disk;
+pub(crate) mod log_queue;
+pub mod node_key;
+pub(crate) mod pool;
+pub(crate) mod reload;
+pub(crate) mod stats;
+pub(crate) mod tasks;
+pub(crate) mod timing;
+pub(crate) mod upgrade;
+pub(crate) mod wake_batcher;

@@ -1,0 +1,36 @@
+//! Runs blocking work, such as disk I/O, on tokio's blocking thread pool and propagates its panics
+//! to the caller.
+
+use std::panic::resume_unwind;
+
+use tokio::task::{JoinError, spawn_blocking};
+
+/// Runs `work` on the blocking thread pool.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    join_or_unwind(spawn_blocking(work)).await
+}
+
+/// Awaits a spawned task and resumes its panic, if any. Never completes if the task was cancelled.
+pub(crate) async fn join_or_unwind<T>(work: impl Future<Output = Result<T, JoinError>>) -> T {
+    match work.await {
+        Ok(value) => value,
+        Err(error) => match error.try_into_panic() {
+            Ok(panic) => resume_unwind(panic),
+            // The runtime is shutting down with the node, and the caller will be dropped too.
+            Err(_) => std::future::pending().await,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn panic_propagates_to_the_caller() {
+        assert_eq!(blocking(|| 1).await, 1);
+        let task = tokio::spawn(blocking(|| -> u8 { panic!("the disk is made of cheese") }));
+        let panic = task.await.expect_err("the panic propagates").into_panic();
+        assert_eq!(panic.downcast_ref::<&str>(), Some(&"the disk is made of cheese"));
+    }
+}

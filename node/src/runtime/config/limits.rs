@@ -1,0 +1,182 @@
+//! The `[limits]` section: rate limits for clients.
+//!
+//! The defaults are deliberately generous: they stop a runaway client, not a busy one. Only the
+//! fair share is sized for a human user, and it delays requests instead of rejecting them.
+
+use schemars::{JsonSchema, Schema};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::require;
+
+/// A rate limit with a burst allowance, as in a token bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(transform = nothing_is_required)]
+pub struct RateLimit {
+    /// The sustained rate, in operations per second (at least 1).
+    pub per_second: u32,
+    /// The number of operations allowed in a burst, before the sustained rate applies (at least 1).
+    pub burst: u32,
+}
+
+impl RateLimit {
+    const fn new(per_second: u32, burst: u32) -> Self {
+        Self { per_second, burst }
+    }
+}
+
+/// The rate limits for one class of requests. A request must be within every limit that applies to
+/// it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(transform = nothing_is_required)]
+pub struct RequestRateLimits {
+    /// The limit per IP address. A whole office may share one address.
+    pub address: RateLimit,
+    /// The limit per user, across all of the user's devices.
+    pub user: RateLimit,
+    /// The limit per device.
+    pub device: RateLimit,
+}
+
+/// Rate limits for clients. Each node counts separately. Can be reloaded without a restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct LimitsConfig {
+    /// Messages sent per user, across all of the user's connections to this node.
+    pub sends: RateLimit,
+    /// Requests per IP address that check a password, such as logins, but not registrations. Wrong
+    /// passwords are limited to a tenth of this.
+    pub sign_in: RateLimit,
+    /// Account registrations per IP address.
+    pub register: RateLimit,
+    /// Read-only requests.
+    pub read: RequestRateLimits,
+    /// Requests that change state.
+    pub write: RequestRateLimits,
+    /// File upload requests.
+    pub upload: RequestRateLimits,
+    /// One user's fair share of this node, in requests, enforced only while other users are
+    /// chatting on it. A batch of eight messages counts as two requests. The burst can be spent at
+    /// up to twice the rate. A user who exceeds the share is delayed, not rejected: they are
+    /// throttled to a quarter of the rate until they have stayed within that for a minute.
+    pub fair_share: RateLimit,
+}
+
+impl Default for LimitsConfig {
+    fn default() -> Self {
+        Self {
+            // Far more than a human sends, and close to the throughput of one shard.
+            sends: RateLimit::new(10_000, 20_000),
+            sign_in: RateLimit::new(50, 5_000),
+            register: RateLimit::new(50, 5_000),
+            read: RequestRateLimits {
+                address: RateLimit::new(20_000, 100_000),
+                user: RateLimit::new(4_000, 20_000),
+                device: RateLimit::new(2_000, 10_000),
+            },
+            write: RequestRateLimits {
+                address: RateLimit::new(10_000, 50_000),
+                user: RateLimit::new(2_000, 10_000),
+                device: RateLimit::new(1_000, 5_000),
+            },
+            upload: RequestRateLimits {
+                address: RateLimit::new(1_000, 5_000),
+                user: RateLimit::new(200, 1_000),
+                device: RateLimit::new(100, 500),
+            },
+            // The rate is about 4% of a core. The burst covers the initial sync of a new device.
+            fair_share: RateLimit::new(40, 500),
+        }
+    }
+}
+
+/// Makes every field optional in the schema, because each omitted number keeps its default.
+fn nothing_is_required(schema: &mut Schema) {
+    schema.remove("required");
+}
+
+/// The limits that a file sets explicitly.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct PartialLimits {
+    sends: PartialRateLimit,
+    sign_in: PartialRateLimit,
+    register: PartialRateLimit,
+    read: PartialRequestLimits,
+    write: PartialRequestLimits,
+    upload: PartialRequestLimits,
+    fair_share: PartialRateLimit,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct PartialRateLimit {
+    per_second: Option<u32>,
+    burst: Option<u32>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct PartialRequestLimits {
+    address: PartialRateLimit,
+    user: PartialRateLimit,
+    device: PartialRateLimit,
+}
+
+impl PartialRateLimit {
+    fn with_defaults(&self, defaults: RateLimit) -> RateLimit {
+        RateLimit {
+            per_second: self.per_second.unwrap_or(defaults.per_second),
+            burst: self.burst.unwrap_or(defaults.burst),
+        }
+    }
+}
+
+impl PartialRequestLimits {
+    fn with_defaults(&self, defaults: RequestRateLimits) -> RequestRateLimits {
+        RequestRateLimits {
+            address: self.address.with_defaults(defaults.address),
+            user: self.user.with_defaults(defaults.user),
+            device: self.device.with_defaults(defaults.device),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for LimitsConfig {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (partial, defaults) = (PartialLimits::deserialize(deserializer)?, Self::default());
+        Ok(Self {
+            sends: partial.sends.with_defaults(defaults.sends),
+            sign_in: partial.sign_in.with_defaults(defaults.sign_in),
+            register: partial.register.with_defaults(defaults.register),
+            read: partial.read.with_defaults(defaults.read),
+            write: partial.write.with_defaults(defaults.write),
+            upload: partial.upload.with_defaults(defaults.upload),
+            fair_share: partial.fair_share.with_defaults(defaults.fair_share),
+        })
+    }
+}
+
+impl LimitsConfig {
+    pub(super) fn validate(&self) -> Result<(), String> {
+        let Self { sends, sign_in, register, read, write, upload, fair_share } = self;
+        let quotas = [("read", read), ("write", write), ("upload", upload)];
+        let single = [
+            ("sends", sends),
+            ("sign_in", sign_in),
+            ("register", register),
+            ("fair_share", fair_share),
+        ];
+        let per_request = quotas.iter().flat_map(|(name, quota)| {
+            [(*name, &quota.address), (*name, &quota.user), (*name, &quota.device)]
+        });
+        for (name, rate) in single.into_iter().chain(per_request) {
+            require(
+                rate.per_second > 0 && rate.burst > 0,
+                format_args!("limits.{name}: per_second and burst must be at least 1"),
+            )?;
+        }
+        Ok(())
+    }
+}

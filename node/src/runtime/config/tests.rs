@@ -1,0 +1,98 @@
+//! Tests of parsing and validating the configuration file.
+
+use super::*;
+
+const VALID_CONFIG: &str = r#"
+node = 1
+data = "data"
+[listen]
+client = "127.0.0.1:7400"
+peer = "127.0.0.1:7401"
+operations = "127.0.0.1:7402"
+plain = "127.0.0.1:7403"
+[tls]
+ca_file = "ca.pem"
+client_certificate = "client.pem"
+client_key = "client.key"
+peer_certificate = "peer.pem"
+peer_key = "peer.key"
+[cluster]
+id = "test"
+replication = 1
+[[cluster.nodes]]
+id = 1
+client = "127.0.0.1:7400"
+peer = "127.0.0.1:7401"
+operations = "127.0.0.1:7402"
+"#;
+
+fn error_after_edit(from: &str, to: &str) -> String {
+    assert!(VALID_CONFIG.contains(from), "the text to replace is in the config");
+    Config::parse(&VALID_CONFIG.replace(from, to), Path::new("/etc/synod"))
+        .expect_err("the config is invalid")
+}
+
+#[test]
+fn relative_paths_resolve_against_the_config_directory() {
+    let config = Config::parse(VALID_CONFIG, Path::new("/etc/synod")).expect("valid");
+    assert_eq!(config.data, Path::new("/etc/synod/data"));
+    assert_eq!(config.tls.ca_file, Path::new("/etc/synod/ca.pem"));
+    assert_eq!(config.cluster.shards, 16);
+}
+
+#[test]
+fn unknown_key_error_suggests_the_closest_key() {
+    let error = error_after_edit("plain =", "plane =");
+    assert!(error.contains("did you mean `plain`?"), "{error}");
+}
+
+#[test]
+fn invalid_value_error_names_the_key() {
+    assert!(error_after_edit("node = 1", "node = 7").contains("node: this id is not among"));
+    assert!(error_after_edit("id = \"test\"", "id = \"Test_1\"").contains("cluster.id"));
+    assert!(error_after_edit("replication = 1", "replication = 3").contains("cluster.replication"));
+    assert!(error_after_edit("replication = 1", "shards = 0").contains("cluster.shards"));
+    assert!(
+        error_after_edit("plain = \"127.0.0.1:7403\"", "plain = \"10.0.0.1:80\"")
+            .contains("listen.plain")
+    );
+    assert!(error_after_edit("id = 1\nclient", "id = 0\nclient").contains("ids begin at 1"));
+    assert!(
+        error_after_edit("node = 1", "node = 1\npeers = [\"10.0.0.1\"]")
+            .contains("peers: must list at most 8")
+    );
+    let error =
+        error_after_edit("[listen]", "[advertise]\nnames = [\"Chat.example.org\"]\n[listen]");
+    assert!(error.contains("advertise.names: must list at most 6"), "{error}");
+}
+
+#[test]
+fn invalid_listen_setting_error_names_the_key() {
+    for line in [
+        "trusted_proxies = [\"10.0.0.0/33\"]",
+        "trusted_proxies = [\"proxy.example\"]",
+        "proxy_protocol = true",
+        "connections_max = 0",
+        "connections_per_address_max = 0",
+        "handshakes_per_second = 0",
+    ] {
+        let (key, _) = line.split_once(' ').expect("a key and a value");
+        let error = error_after_edit("[listen]", &format!("[listen]\n{line}"));
+        assert!(error.starts_with(&format!("listen.{key}: ")), "{error}");
+    }
+}
+
+#[test]
+fn omitted_limit_fields_keep_their_defaults() {
+    let text = "[limits]\nsends.per_second = 5\nread.user.burst = 7\n";
+    let parsed = Config::parse(text, Path::new("/etc/synod")).expect("valid").limits;
+    let mut expected = LimitsConfig::default();
+    (expected.sends.per_second, expected.read.user.burst) = (5, 7);
+    assert_eq!(parsed, expected);
+}
+
+#[test]
+fn type_error_names_the_line() {
+    let error = error_after_edit("node = 1", "node = \"one\"");
+    assert!(error.contains("line 2"), "{error}");
+}

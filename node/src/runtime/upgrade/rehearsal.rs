@@ -1,0 +1,57 @@
+//! Simulates the next release, so that rolling upgrades can be tested before one exists.
+//!
+//! When enabled, this build supports one more feature level and, once the cluster reaches that
+//! level, writes log commands that a normal build cannot decode. Compiled only into debug and
+//! `planted` builds, and enabled by the environment variable `SYNOD_REHEARSE_NEXT`.
+
+#[cfg(any(debug_assertions, feature = "planted"))]
+mod next {
+    use std::sync::OnceLock;
+
+    use cluster_config::FeatureLevel;
+
+    /// Enables the simulation. The value `early` simulates a faulty release that writes new
+    /// commands before the level is raised.
+    pub(crate) const ENV_VAR: &str = "SYNOD_REHEARSE_NEXT";
+    /// A shard log command that this release does not know: an empty field 1007 of `log.Command`.
+    pub(crate) const FUTURE_COMMAND: &[u8] = &[0xfa, 0x3e, 0x00];
+
+    pub(crate) fn level() -> Option<FeatureLevel> {
+        static ENABLED: OnceLock<bool> = OnceLock::new();
+        let enabled = *ENABLED.get_or_init(|| std::env::var_os(ENV_VAR).is_some());
+        enabled.then_some(FeatureLevel(FeatureLevel::MAX.0 + 1))
+    }
+
+    /// Returns whether the simulation is enabled and `command` is its no-op command.
+    pub(crate) fn is_rehearsed(command: &[u8]) -> bool {
+        level().is_some() && command == FUTURE_COMMAND
+    }
+
+    #[cfg(test)]
+    mod tests {
+        use super::*;
+
+        #[test]
+        fn future_command_is_undecodable_in_this_release() {
+            assert!(!is_rehearsed(FUTURE_COMMAND), "the rehearsal is not enabled");
+            assert!(proto::decode_command(FUTURE_COMMAND).is_err());
+        }
+    }
+}
+
+#[cfg(not(any(debug_assertions, feature = "planted")))]
+mod next {
+    use cluster_config::FeatureLevel;
+
+    pub(crate) const fn level() -> Option<FeatureLevel> {
+        None
+    }
+
+    pub(crate) const fn is_rehearsed(_command: &[u8]) -> bool {
+        false
+    }
+}
+
+#[cfg(any(debug_assertions, feature = "planted"))]
+pub(crate) use next::{ENV_VAR, FUTURE_COMMAND};
+pub(crate) use next::{is_rehearsed, level};

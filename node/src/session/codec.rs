@@ -1,0 +1,156 @@
+//! The two wire encodings of a session: protobuf frames, and the JSON of
+//! `docs/design/specification.md`.
+//!
+//! A codec only translates between frames and session types. Its one decision is how much goes into
+//! a frame.
+
+mod binary;
+mod json;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::UserId;
+use chat::limits::{ATTACHMENTS_MAX, TEXT_BYTES_MAX, URI_BYTES_MAX};
+use proto::{Problem, ProblemCode};
+use tokio::time::Instant;
+use transport::Encoding;
+use transport::connection::{FRAME_BYTES_MAX, KEEPALIVE_TIMEOUT, WRITE_BATCH_BYTES, WRITE_TIMEOUT};
+
+use super::AddressProvider;
+use super::protocol::{ClientRequest, SessionOutput};
+use crate::delivery::presence::WATCHED_MAX;
+use crate::runtime::clock::Clock;
+use crate::shard::history::Replica;
+
+/// Bytes of messages per frame. A single message may be larger.
+///
+/// Most clients send nothing until a frame has arrived completely, and a client that is silent for
+/// too long is considered dead. On the slowest supported connection, a frame of this size takes at
+/// most half of that timeout.
+const BATCH_BYTES_MAX: usize = WRITE_BATCH_BYTES / 4;
+
+const _: () = assert!(WRITE_TIMEOUT.as_millis() / 4 <= KEEPALIVE_TIMEOUT.as_millis() / 2);
+
+/// Bytes of messages per history page. Far below the frame size limit, because the last message may
+/// be of maximum size.
+const PAGE_BYTES_MAX: usize = 256 << 10;
+
+const _: () = assert!(PAGE_BYTES_MAX + chat::limits::MESSAGE_BYTES_MAX < FRAME_BYTES_MAX);
+
+/// The most that JSON escaping expands one byte: a control character is written as `\u0001`.
+const JSON_ESCAPE_BYTES_MAX: usize = 6;
+
+const _: () = assert!(
+    BATCH_BYTES_MAX + JSON_ESCAPE_BYTES_MAX * (TEXT_BYTES_MAX + ATTACHMENTS_MAX * URI_BYTES_MAX)
+        < FRAME_BYTES_MAX
+);
+
+/// Encoded frames that wait to be written to the connection.
+#[derive(Debug, Default)]
+pub(super) struct FrameBuffer {
+    pub(super) frames: VecDeque<Bytes>,
+    pub(super) bytes: usize,
+}
+
+impl FrameBuffer {
+    fn push(&mut self, frame: Bytes) {
+        self.bytes += frame.len();
+        self.frames.push_back(frame);
+    }
+}
+
+/// Rejects a presence watch list with too many users.
+fn check_watch_limit(users: BTreeSet<UserId>) -> Result<BTreeSet<UserId>, Problem> {
+    match users.len() <= WATCHED_MAX {
+        true => Ok(users),
+        false => {
+            let detail = format!("users must have at most {WATCHED_MAX} entries");
+            Err(Problem::new(ProblemCode::InvalidRequest, detail).with_field("users"))
+        }
+    }
+}
+
+/// The encoder and decoder of one connection.
+pub(super) enum Codec {
+    Binary(binary::BinaryCodec),
+    Json(Box<json::JsonCodec>),
+}
+
+impl Codec {
+    /// Creates the codec for `encoding`. `address_provider` lists the other nodes for clients that
+    /// ask for them.
+    pub(super) fn new(
+        encoding: Encoding,
+        node: u64,
+        clock: Arc<dyn Clock>,
+        replica: Arc<dyn Replica>,
+        address_provider: AddressProvider,
+    ) -> Self {
+        match encoding {
+            Encoding::Binary => {
+                Self::Binary(binary::BinaryCodec::new(node, clock, address_provider))
+            }
+            Encoding::Text => Self::Json(Box::new(json::JsonCodec::new(replica))),
+        }
+    }
+
+    /// Decodes a frame and appends its requests, in order, to `requests`.
+    ///
+    /// # Errors
+    /// If a binary frame is malformed. The connection must then be closed.
+    pub(super) fn decode(
+        &mut self,
+        frame: Bytes,
+        requests: &mut Vec<ClientRequest>,
+    ) -> Result<(), Problem> {
+        match self {
+            Self::Binary(codec) => codec.decode(frame, requests),
+            Self::Json(codec) => {
+                codec.decode(&frame, requests);
+                Ok(())
+            }
+        }
+    }
+
+    /// Encodes `output` into frames. Some may stay buffered until [`Codec::flush`].
+    pub(super) fn encode(&mut self, output: SessionOutput, out: &mut FrameBuffer) {
+        match self {
+            Self::Binary(codec) => codec.encode(output, out),
+            Self::Json(codec) => codec.encode(output, Instant::now(), out),
+        }
+    }
+
+    /// Finishes the frames that are being batched.
+    pub(super) fn flush(&mut self, out: &mut FrameBuffer) {
+        if let Self::Json(codec) = self {
+            codec.flush(Instant::now(), out);
+        }
+    }
+
+    /// Encodes the next part of output that is spread over several iterations. Returns whether more
+    /// remains.
+    pub(super) fn encode_pending(&mut self, out: &mut FrameBuffer) -> bool {
+        if let Self::Json(codec) = self {
+            codec.encode_statuses(out);
+        }
+        self.has_pending()
+    }
+
+    /// Whether [`Codec::encode_pending`] has more to encode.
+    pub(super) fn has_pending(&self) -> bool {
+        match self {
+            Self::Binary(_) => false,
+            Self::Json(codec) => codec.has_statuses(),
+        }
+    }
+
+    /// Returns when [`Codec::flush`] must be called even without new output.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        match self {
+            Self::Binary(_) => None,
+            Self::Json(codec) => codec.poll_timeout(),
+        }
+    }
+}

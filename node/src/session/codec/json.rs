@@ -1,0 +1,448 @@
+//! The JSON codec, for the text protocol of `docs/design/specification.md`.
+//!
+//! A response echoes fields of its request, so these are retained until the outcome arrives. The
+//! responses to one frame are sent in one frame, as the specification shows, unless some of them
+//! take too long.
+
+mod changes;
+mod responses;
+mod statuses;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::{CanonicalId, ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
+use proto::frame::{SendRequest, SendTarget};
+use proto::spec_json::{
+    self, InboundFrame, InvalidItem, JsonError, MessageEcho, MessageItem, PayloadBuilder,
+    PayloadItem, Recipient,
+};
+use proto::{Addressee, Problem};
+use serde_json::json;
+use tokio::time::Instant;
+
+use self::responses::{PendingItem, ReadyResponse, ResponseBatcher};
+use self::statuses::StatusQueue;
+use super::{BATCH_BYTES_MAX, FrameBuffer, check_watch_limit};
+use crate::delivery::fanout::SharedMessage;
+use crate::session::protocol::{ClientRequest, SendAck, SessionOutput, SubmittedMessage};
+use crate::shard::history::{DeliveryStatuses, MessageRange, Replica};
+use crate::shard::state::Audience;
+
+/// The closing bytes of a payload frame.
+const PAYLOAD_SUFFIX: &[u8] = b"]}";
+
+pub(in crate::session) struct JsonCodec {
+    replica: Arc<dyn Replica>,
+    connection_id: String,
+    /// The authenticated user, who is the default sender of a message.
+    user: String,
+    /// The bytes of a payload frame before its first item.
+    payload_prefix: Vec<u8>,
+    /// The unfinished frame of live messages.
+    live: Vec<u8>,
+    /// The unfinished frame of catch-up messages.
+    backlog: Option<PayloadBuilder>,
+    responses: ResponseBatcher,
+    status_queue: StatusQueue,
+    /// Message operations that await their outcome, by tag.
+    pending_changes: BTreeMap<u64, changes::PendingOp>,
+    /// Change confirmations that await their outcome, by tag.
+    pending_change_confirms: BTreeMap<u64, (ConversationId, ChangeNumber)>,
+}
+
+impl JsonCodec {
+    pub(super) fn new(replica: Arc<dyn Replica>) -> Self {
+        Self {
+            replica,
+            connection_id: String::new(),
+            user: String::new(),
+            payload_prefix: Vec::new(),
+            live: Vec::new(),
+            backlog: None,
+            responses: ResponseBatcher::default(),
+            status_queue: StatusQueue::default(),
+            pending_changes: BTreeMap::new(),
+            pending_change_confirms: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn decode(&mut self, frame: &[u8], requests: &mut Vec<ClientRequest>) {
+        let inbound = std::str::from_utf8(frame)
+            .map_err(|_| Problem::new(proto::ProblemCode::InvalidRequest, "not UTF-8"))
+            .and_then(|text| spec_json::parse(text).map_err(|invalid| json_problem(&invalid)));
+        match inbound {
+            Ok(inbound) => self.decode_inbound(inbound, requests),
+            Err(problem) => {
+                requests.push(ClientRequest::Invalid(Box::new(SessionOutput::Failed(problem))))
+            }
+        }
+    }
+
+    fn decode_inbound(&mut self, inbound: InboundFrame, requests: &mut Vec<ClientRequest>) {
+        match inbound {
+            InboundFrame::Token { token, resume, content: rest } => {
+                requests.push(ClientRequest::Hello { token, resume });
+                match rest {
+                    Some(Ok(rest)) => self.decode_inbound(*rest, requests),
+                    Some(Err(invalid)) => {
+                        requests.push(ClientRequest::Invalid(Box::new(SessionOutput::Failed(
+                            json_problem(&invalid),
+                        ))));
+                    }
+                    None => {}
+                }
+            }
+            InboundFrame::Payload { items, .. } => self.decode_items(items, requests),
+            InboundFrame::Changes(items) => self.decode_changes(items, requests),
+            InboundFrame::Typing(typing) => requests.push(changes::typing_request(typing)),
+            InboundFrame::Watch(users) => requests.push(match check_watch_limit(users) {
+                Ok(users) => ClientRequest::Watch(users),
+                Err(problem) => ClientRequest::Invalid(Box::new(SessionOutput::Failed(problem))),
+            }),
+        }
+    }
+
+    fn decode_items(
+        &mut self,
+        items: Vec<Result<PayloadItem, Box<InvalidItem>>>,
+        requests: &mut Vec<ClientRequest>,
+    ) {
+        let mut frame = self.responses.start_frame();
+        for item in items {
+            requests.push(match item {
+                Ok(PayloadItem::Message(item)) => {
+                    let tag = frame.add_item(PendingItem::Message {
+                        sender: item.sender.as_ref().map(|id| id.as_str().to_owned()),
+                        to: item.to.clone(),
+                        message_id: item.message_id.clone(),
+                    });
+                    send_request(tag, item)
+                }
+                Ok(PayloadItem::Confirm(item)) => {
+                    // A confirmation is answered only if it fails, and then in its own frame.
+                    let tag = frame.add_confirmation(item.conversation, item.seq);
+                    let (conversation, seq, read) = (item.conversation, item.seq, item.read);
+                    ClientRequest::Confirm { tag, conversation, seq, read }
+                }
+                Ok(PayloadItem::ConfirmChanges(conversation, change)) => {
+                    let tag = frame.allocate_tag();
+                    self.pending_change_confirms.insert(tag, (conversation, change));
+                    ClientRequest::ConfirmChanges { tag, conversation, change }
+                }
+                Err(invalid) => {
+                    let result = Err(json_problem(&invalid.error));
+                    // The response echoes the readable fields of the item, which are retained here.
+                    let (conversation, message_id) = (None, String::new());
+                    let tag = frame.add_item(PendingItem::Invalid(invalid));
+                    ClientRequest::Invalid(Box::new(SessionOutput::SendResult {
+                        tag,
+                        conversation,
+                        message_id,
+                        result,
+                    }))
+                }
+            });
+        }
+    }
+
+    #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
+    pub(super) fn encode(&mut self, output: SessionOutput, now: Instant, out: &mut FrameBuffer) {
+        match output {
+            SessionOutput::Live(delivery) => return self.encode_live(&delivery, out),
+            SessionOutput::Messages { kind, messages, overlays, catching_up: true } => {
+                return self.encode_backlog(&kind, (&messages, &overlays), out);
+            }
+            SessionOutput::Status(updates) => return self.queue_status(updates),
+            _ => self.flush_messages(out),
+        }
+        match output {
+            SessionOutput::Welcome { connection_id, identity, resume, reset } => {
+                let empty = PayloadBuilder::new(&connection_id).finish().into_bytes();
+                let payload_prefix = empty
+                    .strip_suffix(PAYLOAD_SUFFIX)
+                    .expect("a payload frame ends with the payload suffix");
+                self.payload_prefix = payload_prefix.to_vec();
+                out.push(spec_json::connected_frame(&connection_id, &resume, reset).into());
+                self.connection_id = connection_id;
+                identity.user.as_str().clone_into(&mut self.user);
+            }
+            SessionOutput::Messages { kind, messages, overlays, .. } => {
+                self.encode_stored(&kind, (&messages, &overlays), out);
+            }
+            SessionOutput::ChangeResult { tag, result, .. } => {
+                self.encode_change_result(tag, result, out)
+            }
+            SessionOutput::Changes(changes) => self.encode_changes(&changes, out),
+            SessionOutput::ChangesConfirmed { tag, result, .. } => {
+                self.encode_changes_confirmed(tag, result.err(), out);
+            }
+            SessionOutput::Typing(typing) => {
+                let (id, user) = (typing.conversation, &typing.user);
+                out.push(
+                    spec_json::typing_frame(&self.connection_id, id, user, typing.is_typing).into(),
+                );
+            }
+            SessionOutput::SendResult { tag, conversation, result, .. } => {
+                let id = result.map(|ack| {
+                    let conversation = conversation.expect("a stored message has a conversation");
+                    (CanonicalId { conversation, seq: ack.seq }, ack)
+                });
+                self.responses.complete(now, tag, id);
+            }
+            SessionOutput::Presence(updates) => {
+                let items =
+                    updates.iter().map(|(user, presence)| (user, changes::presence_item(presence)));
+                out.push(spec_json::presence_frame(&self.connection_id, items).into());
+            }
+            SessionOutput::Confirmed { tag, result, .. } => {
+                self.encode_confirmed(tag, result.err(), out)
+            }
+            SessionOutput::ReadElsewhere { conversation, seq } => {
+                out.push(self.read_elsewhere_frame(conversation, seq).into());
+            }
+            SessionOutput::Failed(problem) => {
+                let frame = json!({
+                    "connection_id": self.connection_id,
+                    "payload": [],
+                    "error": problem.to_error_object(),
+                });
+                out.push(frame.to_string().into());
+            }
+            SessionOutput::Resume { token, reset } => {
+                out.push(spec_json::connected_frame(&self.connection_id, &token, reset).into());
+            }
+            SessionOutput::GoAway { addresses, resume } => {
+                out.push(self.go_away_frame(&addresses, resume.as_deref()).into());
+            }
+            // The JSON protocol has no frames for these. Catch-up has no end marker.
+            SessionOutput::CaughtUp
+            | SessionOutput::Left(_)
+            | SessionOutput::HistoryPage { .. }
+            | SessionOutput::Pong { .. }
+            | SessionOutput::Throttled(_)
+            | SessionOutput::WatchRejected { .. }
+            | SessionOutput::NodesChanged => {}
+            SessionOutput::Live(_) | SessionOutput::Status(_) => unreachable!("handled above"),
+        }
+    }
+
+    fn read_elsewhere_frame(&self, conversation: ConversationId, seq: Seq) -> String {
+        let frame = json!({
+            "connection_id": self.connection_id,
+            "payload": [],
+            "read": { "conversationId": conversation.to_string(), "sequence": seq.0 },
+        });
+        frame.to_string()
+    }
+
+    fn go_away_frame(&self, addresses: &[String], resume: Option<&str>) -> String {
+        let mut frame = json!({
+            "connection_id": self.connection_id,
+            "payload": [],
+            "goAway": { "addresses": addresses },
+        });
+        if let Some(resume) = resume {
+            frame["resume"] = json!(resume);
+        }
+        frame.to_string()
+    }
+
+    pub(super) fn flush(&mut self, now: Instant, out: &mut FrameBuffer) {
+        self.flush_messages(out);
+        for ready in self.responses.drain(now) {
+            self.encode_responses(ready, out);
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.responses.poll_timeout()
+    }
+
+    fn encode_live(&mut self, delivery: &SharedMessage, out: &mut FrameBuffer) {
+        let item = delivery.text(encode_live_item);
+        if self.live.len() + item.len() > BATCH_BYTES_MAX {
+            self.flush_messages(out);
+        }
+        match self.live.is_empty() {
+            true => self.live.extend_from_slice(&self.payload_prefix),
+            false => self.live.push(b','),
+        }
+        self.live.extend_from_slice(item);
+    }
+
+    fn encode_backlog(
+        &mut self,
+        kind: &ConversationKind,
+        (messages, overlays): (&[Message], &BTreeMap<Seq, Overlay>),
+        out: &mut FrameBuffer,
+    ) {
+        let statuses = self.load_statuses(messages.first());
+        for message in messages {
+            let payload = || PayloadBuilder::catching_up(&self.connection_id);
+            let payload = self.backlog.get_or_insert_with(payload);
+            let (to, overlay) =
+                (Addressee::for_sender(kind, &message.sender), overlays.get(&message.seq));
+            payload.add_message(message, overlay, to, statuses.status_of(message));
+            // Measure the encoded size: the message may have been edited, and escaping can turn one
+            // byte into six.
+            if payload.size_bytes() > BATCH_BYTES_MAX {
+                self.flush_messages(out);
+            }
+        }
+    }
+
+    fn encode_stored(
+        &self,
+        kind: &ConversationKind,
+        (messages, overlays): (&[Message], &BTreeMap<Seq, Overlay>),
+        out: &mut FrameBuffer,
+    ) {
+        let statuses = self.load_statuses(messages.first());
+        let mut payload = PayloadBuilder::new(&self.connection_id);
+        for message in messages {
+            let (to, overlay) =
+                (Addressee::for_sender(kind, &message.sender), overlays.get(&message.seq));
+            payload.add_message(message, overlay, to, statuses.status_of(message));
+            if payload.size_bytes() > BATCH_BYTES_MAX {
+                let full =
+                    std::mem::replace(&mut payload, PayloadBuilder::new(&self.connection_id));
+                push_payload(full, out);
+            }
+        }
+        push_payload(payload, out);
+    }
+
+    fn flush_messages(&mut self, out: &mut FrameBuffer) {
+        if let Some(payload) = self.backlog.take() {
+            push_payload(payload, out);
+        }
+        if !self.live.is_empty() {
+            self.live.extend_from_slice(PAYLOAD_SUFFIX);
+            out.push(std::mem::take(&mut self.live).into());
+        }
+    }
+
+    fn encode_confirmed(&mut self, tag: u64, problem: Option<Problem>, out: &mut FrameBuffer) {
+        let Some((conversation, seq)) = self.responses.take_confirmation(tag) else { return };
+        let Some(problem) = problem else { return };
+        let mut payload = PayloadBuilder::new(&self.connection_id);
+        payload.add_confirm_failed(conversation, seq, &problem);
+        push_payload(payload, out);
+    }
+
+    fn encode_responses(&self, ready: Vec<ReadyResponse>, out: &mut FrameBuffer) {
+        let mut payload = PayloadBuilder::new(&self.connection_id);
+        for ReadyResponse { request, result, status_changed } in &ready {
+            match (request, result) {
+                (PendingItem::Invalid(invalid), _) => payload.add_invalid(invalid),
+                (PendingItem::Message { sender, to, message_id }, result) => {
+                    let echo = MessageEcho {
+                        sender: sender.as_deref().unwrap_or(&self.user),
+                        to: addressee(to),
+                        message_id: message_id.as_str(),
+                    };
+                    match result {
+                        Ok((id, ack)) => {
+                            let status = self.ack_status(to, *id, ack, *status_changed);
+                            payload.add_stored(echo, *id, ack.order, ack.at, status);
+                        }
+                        Err(problem) => payload.add_failed(echo, problem),
+                    }
+                }
+            }
+        }
+        push_payload(payload, out);
+    }
+
+    /// Returns the delivery status to put in a message's acknowledgement. For a new message it
+    /// comes from `ack`. It is read from the replica if the message is a duplicate or other members
+    /// may already have received it.
+    fn ack_status(
+        &self,
+        to: &Recipient,
+        id: CanonicalId,
+        ack: &SendAck,
+        status_changed: bool,
+    ) -> spec_json::DeliveryStatus {
+        let is_group = matches!(to, Recipient::Group(_));
+        let initial = spec_json::DeliveryStatus {
+            delivered: ack.delivered,
+            read: ack.read,
+            counts: is_group.then_some((0, 0)),
+        };
+        if !(ack.duplicate || ack.delivered || status_changed) {
+            return initial;
+        }
+        let span = MessageRange::single(id.seq);
+        let message = self.replica.messages(id.conversation, span).unwrap_or_default().pop();
+        let Some(message) = message else { return initial };
+        let current = self.load_statuses(Some(&message)).status_of(&message);
+        spec_json::DeliveryStatus {
+            delivered: current.delivered || ack.delivered,
+            read: current.read || ack.read,
+            counts: current.counts,
+        }
+    }
+
+    fn load_statuses(&self, sample: Option<&Message>) -> DeliveryStatuses {
+        let conversation = sample.and_then(|message| {
+            self.replica.conversation(message.conversation).unwrap_or_else(|error| {
+                tracing::error!(%error, "cannot read delivery status from the local replica");
+                None
+            })
+        });
+        DeliveryStatuses::new(conversation)
+    }
+}
+
+fn json_problem(invalid: &JsonError) -> Problem {
+    Problem::from(invalid)
+}
+
+fn push_payload(payload: PayloadBuilder, out: &mut FrameBuffer) {
+    if !payload.is_empty() {
+        out.push(payload.finish().into());
+    }
+}
+
+fn addressee(to: &Recipient) -> Addressee<'_> {
+    match to {
+        Recipient::Receiver(user) => Addressee::Receiver(user.as_str()),
+        Recipient::Group(group) => Addressee::Group(group.as_str()),
+    }
+}
+
+fn send_request(tag: u64, item: MessageItem) -> ClientRequest {
+    ClientRequest::Send(SubmittedMessage {
+        sender: item.sender.map(|id| id.as_str().to_owned()),
+        referenced: item.referenced_conversations,
+        request: SendRequest {
+            tag,
+            to: match item.to {
+                Recipient::Receiver(user) => SendTarget::Receiver(user),
+                Recipient::Group(group) => SendTarget::Group(group),
+            },
+            order: item.order,
+            predecessor: None,
+            message_id: item.message_id,
+            body: item.body,
+        },
+    })
+}
+
+/// Encodes a live message as a bare payload item, which all recipients share.
+fn encode_live_item(message: &Message, Audience { kind, .. }: &Audience) -> Bytes {
+    let counts = matches!(kind, ConversationKind::Group { .. }).then_some((0, 0));
+    // No member has received it yet.
+    let status = spec_json::DeliveryStatus { delivered: false, read: false, counts };
+    let empty = PayloadBuilder::new("").finish();
+    let mut payload = PayloadBuilder::new("");
+    payload.add_message(message, None, Addressee::for_sender(kind, &message.sender), status);
+    let frame = Bytes::from(payload.finish());
+    frame.slice(empty.len() - PAYLOAD_SUFFIX.len()..frame.len() - PAYLOAD_SUFFIX.len())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,57 @@
+//! [`SessionContext`], the handles that all client sessions of a node share.
+
+use std::sync::Arc;
+
+use crate::assets::AssetService;
+use crate::auth::authenticator::Authenticator;
+use crate::auth::rate_limits::RateLimits;
+use crate::auth::tokens::TokenService;
+use crate::delivery::fanout::SessionRegistry;
+use crate::delivery::presence::{Presence, RemotePresence, WatchRegistry};
+use crate::delivery::resume::RecentChanges;
+use crate::delivery::typing::TypingNotifier;
+use crate::runtime::background::BackgroundRuntime;
+use crate::runtime::clock::{Clock, Entropy};
+use crate::shard::config_watch::FeatureLevelSource;
+use crate::shard::conversation_lists::ConversationLists;
+use crate::shard::history::{HistoryReader, Replica};
+use crate::shard::router::Router;
+use crate::shard::trace::MessageTracer;
+
+/// What a session needs from the rest of the node.
+pub(crate) struct SessionContext {
+    /// This node's id.
+    pub(crate) node: u64,
+    /// Low-priority runtime on which history is read.
+    pub(crate) background: BackgroundRuntime,
+    /// Routes commands and linearizable reads to the shards.
+    pub(crate) router: Router,
+    /// Read access to the state applied on this node.
+    pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) history: HistoryReader,
+    pub(crate) lists: Arc<ConversationLists>,
+    /// Grants a conversation access to the assets that a message refers to.
+    pub(crate) assets: AssetService,
+    pub(crate) authenticator: Arc<Authenticator>,
+    /// Signs and verifies resume tokens.
+    pub(crate) tokens: TokenService,
+    /// Rate limits and fair shares.
+    pub(crate) limits: Arc<RateLimits>,
+    /// The sessions connected to this node; shared with the fan-out.
+    pub(crate) session_registry: SessionRegistry,
+    pub(crate) presence: Presence,
+    /// Presence subscriptions of this node's connections.
+    pub(crate) watches: WatchRegistry,
+    /// Posts typing indicators to this node's sessions.
+    pub(crate) typing: TypingNotifier,
+    /// Sends typing indicators to the other nodes.
+    pub(crate) other_nodes: Arc<dyn RemotePresence>,
+    /// Tracks which conversations changed recently.
+    pub(crate) recent_activity: RecentChanges,
+    /// Records when messages passed each stage on this node.
+    pub(crate) trace: MessageTracer,
+    /// The cluster's feature level, which limits the commands that may be proposed.
+    pub(crate) feature_level: FeatureLevelSource,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+}

@@ -1,0 +1,42 @@
+//! Futures for the rare node-wide signals that a connection waits for.
+//!
+//! They live among the driver's background futures, which are polled only when woken. As branches
+//! of its `select!`, they would be registered again for every frame.
+
+use futures::future::{BoxFuture, FutureExt as _};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::super::NodeAddresses;
+use super::super::drain_timer::DrainWindow;
+use super::Completion;
+
+/// Completes when the node stops.
+pub(super) fn stop(stop: CancellationToken) -> BoxFuture<'static, Completion> {
+    stop.cancelled_owned().map(|()| Completion::Stop).boxed()
+}
+
+/// Completes when a drain of this node is started or cancelled.
+pub(super) fn drain_changed(mut drain: DrainWindow) -> BoxFuture<'static, Completion> {
+    async move {
+        changed(&mut drain).await;
+        Completion::DrainChanged(drain)
+    }
+    .boxed()
+}
+
+/// Completes when the other nodes' addresses change.
+pub(super) fn nodes_changed(mut addresses: NodeAddresses) -> BoxFuture<'static, Completion> {
+    async move {
+        changed(&mut addresses).await;
+        Completion::NodesChanged(addresses)
+    }
+    .boxed()
+}
+
+async fn changed<T>(watched: &mut watch::Receiver<T>) {
+    if watched.changed().await.is_err() {
+        // The sender was dropped, so the value never changes again.
+        std::future::pending::<()>().await;
+    }
+}

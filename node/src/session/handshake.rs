@@ -1,0 +1,90 @@
+//! Structural validation of MLS handshakes (RFC 9420), before they are proposed.
+//!
+//! The check runs on the receiving node and not in the state machine, so replicas never depend on
+//! the behaviour of the MLS library. It verifies no signature: members do that, and reset the group
+//! after an invalid handshake (decision 55).
+
+use chat::limits::HANDSHAKE_BYTES_MAX;
+use chat::{ConversationId, EncryptedPayload, Epoch, mls_base_epoch};
+use openmls::messages::group_info::VerifiableGroupInfo;
+use openmls::prelude::tls_codec::Deserialize as _;
+use openmls::prelude::{Ciphersuite, ContentType, MlsMessageBodyIn, MlsMessageIn};
+use proto::{Problem, ProblemCode};
+
+/// The ciphersuite of all clients (`docs/reference/protocol.md`).
+const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519;
+
+/// Checks that a handshake is well-formed and belongs to `conversation` and to the epoch that it
+/// names. Application messages pass, as do oversized handshakes, which the state machine refuses.
+///
+/// # Errors
+/// `invalid_request`, with the malformed part as the field.
+pub(super) fn validate(
+    conversation: ConversationId,
+    sealed: &EncryptedPayload,
+) -> Result<(), Problem> {
+    let handshake = sealed.handshake().filter(|_| sealed.byte_len() <= HANDSHAKE_BYTES_MAX);
+    let Some(handshake) = handshake else { return Ok(()) };
+    let info = validate_group_info(conversation, sealed.epoch, &handshake.group_info)
+        .map_err(|reason| malformed("group_info", reason))?;
+    validate_commit(&info, &handshake.commit).map_err(|reason| malformed("commit", reason))?;
+    match parse(&handshake.welcome) {
+        Some(MlsMessageBodyIn::Welcome(welcome)) if welcome.ciphersuite() == SUITE => Ok(()),
+        _ if handshake.welcome.is_empty() => Ok(()),
+        _ => Err(malformed("welcome", "must be empty or a Welcome with ciphersuite 1")),
+    }
+}
+
+fn validate_group_info(
+    conversation: ConversationId,
+    epoch: Epoch,
+    bytes: &[u8],
+) -> Result<VerifiableGroupInfo, &'static str> {
+    let Some(MlsMessageBodyIn::GroupInfo(info)) = parse(bytes) else {
+        return Err("must be an MLSMessage with a GroupInfo");
+    };
+    if info.ciphersuite() != SUITE {
+        return Err("must use ciphersuite 1");
+    }
+    if info.extensions().ratchet_tree().is_none() || info.extensions().external_pub().is_none() {
+        return Err("must have the extensions ratchet_tree and external_pub");
+    }
+    let base = mls_base_epoch(conversation, info.group_id().as_slice())
+        .ok_or("must have a group id of this conversation")?;
+    let previous_epoch = info
+        .epoch()
+        .as_u64()
+        .checked_sub(1)
+        .and_then(|previous_epoch| previous_epoch.checked_add(base.0));
+    if previous_epoch != Some(epoch.0) {
+        return Err("must describe the epoch that follows sealed.epoch");
+    }
+    Ok(info)
+}
+
+/// The commit must lead to `info`. A new group has no member who could process one.
+fn validate_commit(info: &VerifiableGroupInfo, bytes: &[u8]) -> Result<(), &'static str> {
+    if info.epoch().as_u64() == 1 {
+        return if bytes.is_empty() { Ok(()) } else { Err("must be empty for a new group") };
+    }
+    let Some(MlsMessageBodyIn::PublicMessage(commit)) = parse(bytes) else {
+        return Err("must be an MLSMessage with a PublicMessage");
+    };
+    if commit.content_type() != ContentType::Commit {
+        return Err("must contain a Commit");
+    }
+    let next_epoch = commit.epoch().as_u64().checked_add(1);
+    if commit.group_id() != info.group_id() || next_epoch != Some(info.epoch().as_u64()) {
+        return Err("must lead to the group and epoch of group_info");
+    }
+    Ok(())
+}
+
+fn parse(bytes: &[u8]) -> Option<MlsMessageBodyIn> {
+    MlsMessageIn::tls_deserialize_exact(bytes).ok().map(MlsMessageIn::extract)
+}
+
+fn malformed(part: &str, reason: &str) -> Problem {
+    let field = format!("sealed.handshake.{part}");
+    Problem::new(ProblemCode::InvalidRequest, format!("{field} {reason}")).with_field(&field)
+}

@@ -1,0 +1,247 @@
+//! The encoding-independent inputs and outputs of a session.
+//!
+//! A codec decodes frames into [`ClientRequest`]s and encodes [`SessionOutput`]s into frames. The
+//! core turns requests into [`Action`]s, which the driver executes.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{
+    Change, ChangeNumber, Command, ConversationId, ConversationKind, Message, MessageId, Order,
+    Overlay, Seq, Timestamp, UserId,
+};
+use proto::Problem;
+use proto::frame::{ChangeRequest, SendRequest};
+use transport::CloseReason;
+
+use crate::auth::tokens::Identity;
+use crate::delivery::fanout::{SharedMessage, TypingEvent};
+use crate::delivery::presence::PresenceUpdate;
+use crate::shard::history::{HistoryPage, HistoryQuery, SeqRanges};
+
+/// Identifies a pending proposal or history read. Unique within a session.
+pub(crate) type Ticket = u64;
+
+/// A request from the client. A `tag` is the client's id for the request, echoed in the response.
+#[derive(Debug)]
+pub(crate) enum ClientRequest {
+    /// Presents an access token.
+    Hello {
+        /// The access token.
+        token: String,
+        /// The resume token from an earlier connection. Empty if the client has none but wants to
+        /// be sent some.
+        resume: Option<String>,
+    },
+    /// Sends a message.
+    Send(SubmittedMessage),
+    /// Confirms that this device has received, or read, the messages up to `seq`.
+    Confirm { tag: u64, conversation: ConversationId, seq: Seq, read: bool },
+    /// Edits, deletes or reacts to a message.
+    Change(ChangeRequest),
+    /// Confirms that this device has received the changes up to `change`.
+    ConfirmChanges { tag: u64, conversation: ConversationId, change: ChangeNumber },
+    /// The user started or stopped typing.
+    Typing { conversation: ConversationId, on: bool },
+    /// The same, in the direct conversation with `receiver`.
+    TypingTo { receiver: UserId, on: bool },
+    /// Replaces the set of users whose presence is watched.
+    Watch(BTreeSet<UserId>),
+    /// Reads a page of history.
+    ReadHistory { tag: u64, query: HistoryQuery },
+    /// Checks that the connection is alive.
+    Ping { tag: u64 },
+    /// A request that failed validation, with the error response to send.
+    Invalid(Box<SessionOutput>),
+}
+
+/// A message as submitted by the client.
+#[derive(Debug)]
+pub(crate) struct SubmittedMessage {
+    /// The sender that the client specified, if any. It must be the authenticated user.
+    pub(crate) sender: Option<String>,
+    /// The conversations of the messages that it refers to. All must be its own conversation.
+    pub(crate) referenced: BTreeSet<ConversationId>,
+    pub(crate) request: SendRequest,
+}
+
+/// A response or notification for the client.
+#[derive(Debug, Clone)]
+pub(crate) enum SessionOutput {
+    /// The session is open.
+    Welcome { connection_id: String, identity: Identity, resume: String, reset: bool },
+    /// A new resume token or, with `reset`, notice that the presented one could not be used.
+    Resume { token: String, reset: bool },
+    /// The response to a message. There is exactly one for each.
+    SendResult {
+        tag: u64,
+        conversation: Option<ConversationId>,
+        message_id: String,
+        result: Result<SendAck, Problem>,
+    },
+    /// A message delivered straight from its fan-out hint.
+    Live(Arc<SharedMessage>),
+    /// Messages read from the local replica, in ascending order.
+    Messages {
+        kind: Arc<ConversationKind>,
+        messages: Vec<Message>,
+        overlays: BTreeMap<Seq, Overlay>,
+        catching_up: bool,
+    },
+    /// The response to a message operation. There is exactly one for each.
+    ChangeResult {
+        tag: u64,
+        conversation: Option<ConversationId>,
+        change_id: String,
+        result: Result<ChangeAck, Problem>,
+    },
+    /// Changes of one conversation, in ascending order.
+    Changes(Vec<Arc<Change>>),
+    /// The response to a change confirmation: the last change that the device has confirmed.
+    ChangesConfirmed {
+        tag: u64,
+        conversation: Option<ConversationId>,
+        result: Result<ChangeNumber, Problem>,
+    },
+    /// Another user started or stopped typing.
+    Typing(TypingEvent),
+    /// Presence updates of watched users.
+    Presence(Vec<(UserId, PresenceUpdate)>),
+    /// A presence watch list was invalid.
+    WatchRejected { tag: u64, problem: Problem },
+    /// The user is no longer a member of this conversation.
+    Left(ConversationId),
+    /// All messages stored before the connection opened have been sent.
+    CaughtUp,
+    /// The delivery status of the user's own messages changed.
+    Status(StatusUpdate),
+    /// The user has read the messages up to `seq` on another device.
+    ReadElsewhere { conversation: ConversationId, seq: Seq },
+    /// The response to a confirmation: the device's cursor.
+    Confirmed {
+        tag: u64,
+        conversation: Option<ConversationId>,
+        result: Result<Watermarks, Problem>,
+    },
+    /// The response to a history request.
+    HistoryPage { tag: u64, result: Result<HistoryPage, Problem> },
+    /// Why the connection is closing, or why a frame was rejected.
+    Failed(Problem),
+    /// The response to a ping.
+    Pong { tag: u64 },
+    /// The user is throttled, and no frames are read for this long.
+    Throttled(Duration),
+    /// This node is stopping or draining. The client should reconnect to one of `addresses`.
+    GoAway { addresses: Vec<String>, resume: Option<String> },
+    /// The other nodes' addresses changed. Sent only to clients that asked for them.
+    NodesChanged,
+}
+
+/// The acknowledgement of a committed message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SendAck {
+    pub(crate) seq: Seq,
+    pub(crate) at: Timestamp,
+    pub(crate) order: Order,
+    pub(crate) duplicate: bool,
+    /// Delivery on this connection has reached exactly this message, with no gap before it.
+    pub(crate) contiguous: bool,
+    /// The status that this connection has already sent or knows, so that the status never moves
+    /// back.
+    pub(crate) delivered: bool,
+    pub(crate) read: bool,
+}
+
+/// The acknowledgement of a committed change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ChangeAck {
+    pub(crate) number: ChangeNumber,
+    pub(crate) at: Timestamp,
+    pub(crate) duplicate: bool,
+}
+
+/// A message operation or change confirmation that awaits its outcome.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PendingChange {
+    pub(crate) tag: u64,
+    pub(crate) conversation: ConversationId,
+    /// `None` for a change confirmation.
+    pub(crate) change_id: Option<MessageId>,
+}
+
+/// The seqs up to which messages are delivered and read. For a single device, `read <= delivered`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Watermarks {
+    pub(crate) delivered: Seq,
+    pub(crate) read: Seq,
+}
+
+impl Watermarks {
+    /// Advances both watermarks to `to`. Neither moves back.
+    pub(crate) fn raise(&mut self, to: Self) {
+        self.delivered = self.delivered.max(to.delivered);
+        self.read = self.read.max(to.read);
+    }
+}
+
+/// A change in the delivery status of a user's messages, caused by other members' progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StatusUpdate {
+    /// The sender of the messages.
+    pub(crate) user: UserId,
+    pub(crate) conversation: ConversationId,
+    pub(crate) kind: Arc<ConversationKind>,
+    /// How far all other members have received and read.
+    pub(crate) floors: Watermarks,
+    /// Whether `floors` advanced. If not, only a single member of a small group did.
+    pub(crate) floors_moved: bool,
+    /// The messages whose status may have changed. Empty if the connection is only learning the
+    /// initial floors.
+    pub(crate) affected: SeqRanges,
+}
+
+/// An operation for the driver to execute. Actions must be executed in order.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Authenticate the token, then call `handle_authenticated`.
+    Authenticate { token: String, resume: Option<String> },
+    /// Verify a further token, which must name `identity`, then call `handle_token`.
+    Reauthenticate { identity: Identity, token: String },
+    /// Load the device's position in all conversations, then call `handle_positions`.
+    LoadPositions,
+    /// Submit the proposal, then call `handle_outcome`. Proposals must be submitted in this order.
+    Propose { ticket: Ticket, proposal: Proposal },
+    /// Read the messages after `after` from the local replica, then call `handle_page`.
+    ReadMessages { conversation: ConversationId, after: Seq },
+    /// Read the changes after `after` from the local replica, then call `handle_changes`.
+    ReadChanges { conversation: ConversationId, after: ChangeNumber },
+    /// Send the user's typing indicator to the conversation's members on all nodes.
+    BroadcastTyping(TypingEvent),
+    /// Replace the set of users whose presence is watched.
+    Watch(BTreeSet<UserId>),
+    /// Reload the device's position in one conversation, then call `handle_position`.
+    RefreshPosition(ConversationId),
+    /// Read how far the other members have received and read, then call `handle_floors`.
+    ReadFloors(ConversationId),
+    /// Wait, without a timeout, until the local replica has caught up with this slot, then call
+    /// `handle_fresh`.
+    Linearize(u16),
+    /// Read a page of history, then call `handle_history`.
+    ReadHistory { ticket: Ticket, query: HistoryQuery },
+    /// Send this to the client.
+    Emit(SessionOutput),
+    /// Close the connection.
+    Close(CloseReason),
+}
+
+/// A command for a conversation's shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Proposal {
+    pub(crate) conversation: ConversationId,
+    pub(crate) command: Command,
+    /// The other user, if this message may start a direct conversation. The driver checks first
+    /// that this is allowed, because the conversation's shard cannot know.
+    pub(crate) new_direct_peer: Option<UserId>,
+}

@@ -1,0 +1,148 @@
+//! Determines whether users are contacts, meaning that they share a conversation.
+//!
+//! The relation is not stored. It is derived from memberships, so it ends with the last shared one.
+
+use std::collections::BTreeSet;
+
+use chat::{ConversationId, LinkTarget, UserId};
+use futures::future::try_join;
+use proto::Problem;
+use store::StoreError;
+
+use super::Replica;
+use crate::runtime::pool::{AccountLocks, yield_periodically};
+use crate::shard::problems;
+use crate::shard::router::Router;
+
+/// Up to this many candidates are looked up one by one in a group; with more, its members are read.
+const LOOKUPS_MAX: usize = 8;
+
+/// Returns whether `user` and `other` are the same user or share a conversation.
+///
+/// Tries a linearizable read first. If that fails, a shared conversation on the local replica still
+/// counts. The user's conversation list, which may be long, is read once.
+///
+/// # Errors
+/// If no shared conversation was found and the linearizable read failed, or on a storage error.
+pub(crate) async fn are_contacts(
+    replica: &dyn Replica,
+    router: &Router,
+    scans: &AccountLocks,
+    user: &UserId,
+    other: &UserId,
+) -> Result<bool, Problem> {
+    let store_error = |error| problems::from_store(&error);
+    let direct = ConversationId::direct(user, other);
+    if user == other || replica.member(direct, user).map_err(store_error)?.is_some() {
+        return Ok(true);
+    }
+    let linearized = try_join(router.linearize(direct.slot()), router.linearize(user.slot())).await;
+    let _scan = scans.lock(user).await;
+    let mut search = ContactSearch::new([other.clone()].into());
+    if !search.advance(replica, user, usize::MAX).await.map_err(store_error)?.is_empty() {
+        return Ok(true);
+    }
+    linearized.map(|_| false).map_err(|error| problems::from_route(&error))
+}
+
+/// A resumable search of the local replica for the candidates who share a conversation with one
+/// user. It visits each of that user's groups once, however many candidates there are.
+#[derive(Debug)]
+pub(crate) struct ContactSearch {
+    /// The candidates who have not been found yet.
+    candidates: BTreeSet<UserId>,
+    /// The last group that was visited.
+    cursor: Option<ConversationId>,
+    is_complete: bool,
+}
+
+impl ContactSearch {
+    /// Creates a search that has not read anything yet.
+    pub(crate) fn new(candidates: BTreeSet<UserId>) -> Self {
+        Self { candidates, cursor: None, is_complete: false }
+    }
+
+    /// Returns the candidates who share no conversation; `None` until the search is complete.
+    pub(crate) fn non_contacts(&self) -> Option<&BTreeSet<UserId>> {
+        self.is_complete.then_some(&self.candidates)
+    }
+
+    /// Reads the conversation list of `user` and about `rows_max` membership rows, and returns the
+    /// contacts that this step found.
+    ///
+    /// # Errors
+    /// If the local replica cannot be read.
+    pub(crate) async fn advance(
+        &mut self,
+        replica: &dyn Replica,
+        user: &UserId,
+        rows_max: usize,
+    ) -> Result<Vec<UserId>, StoreError> {
+        let mut found = Vec::new();
+        if self.cursor.is_none() {
+            for (count, other) in self.candidates.iter().enumerate() {
+                yield_periodically(count).await;
+                let direct = ConversationId::direct(user, other);
+                if other == user || replica.member(direct, user)?.is_some() {
+                    found.push(other.clone());
+                }
+            }
+            for contact in &found {
+                self.candidates.remove(contact);
+            }
+        }
+        let mut rows = 0;
+        for (count, group) in self.remaining_groups(replica, user)?.into_iter().enumerate() {
+            if self.candidates.is_empty() {
+                break;
+            }
+            if rows >= rows_max {
+                return Ok(found);
+            }
+            yield_periodically(count).await;
+            rows += self.visit(replica, user, group, &mut found)?;
+            self.cursor = Some(group);
+        }
+        self.is_complete = true;
+        Ok(found)
+    }
+
+    fn remaining_groups(
+        &self,
+        replica: &dyn Replica,
+        user: &UserId,
+    ) -> Result<BTreeSet<ConversationId>, StoreError> {
+        if self.candidates.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let links = replica.links(user)?.into_iter();
+        let groups = links.filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)));
+        Ok(groups.map(|(id, _)| id).filter(|id| Some(*id) > self.cursor).collect())
+    }
+
+    /// Moves the candidates who are in `group` to `found`. Returns the number of rows read.
+    fn visit(
+        &mut self,
+        replica: &dyn Replica,
+        user: &UserId,
+        group: ConversationId,
+        found: &mut Vec<UserId>,
+    ) -> Result<usize, StoreError> {
+        let mut members = Vec::new();
+        let rows = if self.candidates.len() <= LOOKUPS_MAX {
+            for other in &self.candidates {
+                members.extend(replica.member(group, other)?.map(|_| other.clone()));
+            }
+            self.candidates.len()
+        } else {
+            members.extend(replica.members(group)?.into_keys());
+            members.len()
+        };
+        members.retain(|member| self.candidates.contains(member));
+        // The list may still name a group that the user has left.
+        if !members.is_empty() && replica.member(group, user)?.is_some() {
+            found.extend(members.into_iter().filter(|member| self.candidates.remove(member)));
+        }
+        Ok(rows + 1)
+    }
+}

@@ -1,0 +1,98 @@
+//! Computes a user's unread count in a conversation, and the seq up to which its messages have been
+//! delivered to them.
+//!
+//! Unread messages are those after the read cursor, except the user's own. Messages are not indexed
+//! by sender, so a user's own are counted directly when the range is short, and derived from each
+//! device's send counter when it is long.
+
+use chat::{Conversation, ConversationId, Message, Seq, UserId};
+use store::StoreError;
+
+use super::{Direction, MessageRange, Replica};
+
+/// Maximum number of messages scanned for the user's own, on each side of the cursor.
+const SCAN_MAX: usize = 1000;
+
+/// Returns how many messages from other users `user` has not read in `conversation`, or 0 for a
+/// non-member.
+///
+/// # Errors
+/// On a storage error.
+pub(crate) fn unread_count(
+    replica: &dyn Replica,
+    id: ConversationId,
+    conversation: &Conversation,
+    user: &UserId,
+) -> Result<u64, StoreError> {
+    let Some(visible_from) = conversation.visible_from(user) else { return Ok(0) };
+    let read_up_to = conversation.user_progress(user).read.max(Seq(visible_from.0 - 1));
+    let own = count_own_after(replica, id, conversation, (user, read_up_to))?;
+    Ok(conversation.unread(user, own))
+}
+
+/// Returns the seq up to which some device of `user` has received the conversation, or its last seq
+/// if no message from another user is undelivered.
+///
+/// # Errors
+/// On a storage error.
+pub(crate) fn delivered_up_to(
+    replica: &dyn Replica,
+    id: ConversationId,
+    user: &UserId,
+) -> Result<Seq, StoreError> {
+    let Some(conversation) = replica.conversation(id)? else { return Ok(Seq(0)) };
+    let last = conversation.head.last_seq;
+    let Some(visible_from) = conversation.visible_from(user) else { return Ok(last) };
+    let delivered = conversation.user_progress(user).delivered.max(Seq(visible_from.0 - 1));
+    // The first undelivered message usually decides this without counting.
+    let has_undelivered = match replica.messages(id, MessageRange::single(delivered.next()))?.pop()
+    {
+        Some(first) if first.sender == *user => {
+            count_own_after(replica, id, &conversation, (user, delivered))? < last.0 - delivered.0
+        }
+        first => first.is_some(),
+    };
+    Ok(if has_undelivered { delivered } else { last })
+}
+
+/// Returns how many messages after `cursor` are the user's own.
+///
+/// A short range is counted directly. For a long one, each device's counter at `cursor`, taken from
+/// its last message up to there, is subtracted from its current counter. A device with no message
+/// in the scanned range before `cursor` contributes only its messages among the newest ones, so the
+/// result may be slightly too low.
+fn count_own_after(
+    replica: &dyn Replica,
+    id: ConversationId,
+    conversation: &Conversation,
+    (user, cursor): (&UserId, Seq),
+) -> Result<u64, StoreError> {
+    // Stop at the end of `conversation` as it was read, because later messages are not part of the
+    // total.
+    let newest = newest_messages(replica, id, cursor, conversation.head.last_seq.next())?;
+    if newest.len() < SCAN_MAX {
+        return Ok(newest.iter().filter(|message| message.sender == *user).count() as u64);
+    }
+    let before = self::newest_messages(replica, id, Seq(0), cursor.next())?;
+    let own = conversation.producers.iter().filter(|(_, producer)| producer.user == *user);
+    let sent = own.map(|(device, producer)| {
+        match before.iter().find(|message| message.device == *device) {
+            Some(last) => producer.last_order.0 - last.order.0,
+            None if before.len() < SCAN_MAX => producer.last_order.0,
+            None => newest.iter().filter(|message| message.device == *device).count() as u64,
+        }
+    });
+    Ok(sent.sum())
+}
+
+/// Returns the newest [`SCAN_MAX`] messages between `after` and `before`, both exclusive.
+fn newest_messages(
+    replica: &dyn Replica,
+    id: ConversationId,
+    after: Seq,
+    before: Seq,
+) -> Result<Vec<Message>, StoreError> {
+    let before = Some(before);
+    let range = MessageRange { after, before, limit: SCAN_MAX, direction: Direction::NewestFirst };
+    replica.messages(id, range)
+}

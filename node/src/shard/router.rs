@@ -1,0 +1,146 @@
+//! Routes a command from its slot to the owning shard and that shard's leader, with at most one
+//! forward.
+//!
+//! The router never retries a command that may have taken effect. A command that was certainly not
+//! proposed is retried until its deadline. If the outcome is uncertain, the result is `Unknown`,
+//! and the caller may safely repeat the same command.
+
+mod group_client;
+mod order;
+mod owners;
+mod raft_router;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chat::Outcome;
+use futures::future::BoxFuture;
+use raft::{LOW_DISK_RETRY_DELAY, NodeId};
+use thiserror::Error;
+use tokio::time::Instant;
+
+pub(crate) use group_client::{GroupClient, ROUTE_TIMEOUT};
+pub(crate) use order::CommandOrder;
+pub(crate) use owners::SlotOwners;
+pub(crate) use raft::Certainty;
+pub(crate) use raft_router::RaftRouter;
+
+/// Why a command produced no outcome.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub(crate) enum RouteError {
+    /// The shard's proposal queue is full. Nothing was written.
+    #[error("the shard is overloaded; retry in {retry_after:?}")]
+    Overloaded {
+        /// When to try again.
+        retry_after: Duration,
+    },
+    /// A node's disk is almost full. Nothing was written.
+    #[error("the disk of node {node} is almost full; retry when space has been freed")]
+    DiskFull {
+        /// The node that lacks disk space.
+        node: NodeId,
+    },
+    /// No leader with a live quorum could be reached in time. Nothing was written.
+    #[error(
+        "the shard has no leader with a quorum; retry in {retry_after:?}, preferably on \
+         another node"
+    )]
+    Unavailable {
+        /// When to try again.
+        retry_after: Duration,
+    },
+    /// The response was lost, so the command may or may not have been written.
+    #[error("the response was lost; it is safe to retry the same command")]
+    Unknown,
+    /// This node is stopping.
+    #[error("the node is stopping; retry on another node")]
+    Stopped,
+}
+
+impl RouteError {
+    /// Returns whether the command may have taken effect despite the error.
+    #[must_use]
+    pub(crate) fn certainty(&self) -> Certainty {
+        match self {
+            Self::Overloaded { .. }
+            | Self::DiskFull { .. }
+            | Self::Unavailable { .. }
+            | Self::Stopped => Certainty::Definite,
+            Self::Unknown => Certainty::Unknown,
+        }
+    }
+
+    /// Returns how long to wait before retrying the command.
+    #[must_use]
+    pub(crate) fn retry_after(&self) -> Duration {
+        match self {
+            Self::Overloaded { retry_after } | Self::Unavailable { retry_after } => *retry_after,
+            Self::DiskFull { .. } => LOW_DISK_RETRY_DELAY,
+            Self::Unknown | Self::Stopped => Duration::from_millis(50),
+        }
+    }
+}
+
+/// The future outcome of a routed command.
+pub(crate) type OutcomeFuture = BoxFuture<'static, Result<Outcome, RouteError>>;
+
+/// The implementation behind a [`Router`]: [`RaftRouter`] in production, fakes in tests.
+pub(crate) trait RouterBackend: Send + Sync + 'static {
+    /// Submits `command` to the shard that owns `slot`. It is enqueued before this returns, so
+    /// commands for one slot are proposed in call order.
+    fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture;
+
+    /// Like `submit`, but commands for one slot that share `order` also keep their order across
+    /// leader changes.
+    fn submit_ordered(&self, order: &CommandOrder, slot: u16, command: Bytes) -> OutcomeFuture {
+        let _ = order;
+        self.submit(slot, command)
+    }
+
+    /// Read barrier: resolves once this node has applied every write to `slot` that was
+    /// acknowledged before the call.
+    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>>;
+
+    /// Returns the latest time at which this node is known to have applied all acknowledged writes
+    /// to `slot`, if any.
+    fn fresh_at(&self, slot: u16) -> Option<Instant> {
+        let _ = slot;
+        None
+    }
+}
+
+/// A handle to the node's router. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Router(Arc<dyn RouterBackend>);
+
+impl Router {
+    pub(crate) fn new(backend: Arc<dyn RouterBackend>) -> Self {
+        Self(backend)
+    }
+
+    /// See [`RouterBackend::submit`].
+    pub(crate) fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
+        self.0.submit(slot, command)
+    }
+
+    /// See [`RouterBackend::submit_ordered`].
+    pub(crate) fn submit_ordered(
+        &self,
+        order: &CommandOrder,
+        slot: u16,
+        command: Bytes,
+    ) -> OutcomeFuture {
+        self.0.submit_ordered(order, slot, command)
+    }
+
+    /// See [`RouterBackend::linearize`].
+    pub(crate) async fn linearize(&self, slot: u16) -> Result<(), RouteError> {
+        self.0.linearize(slot).await
+    }
+
+    /// Returns whether this node had applied all acknowledged writes to `slot` at most `age` ago.
+    pub(crate) fn is_fresh_within(&self, slot: u16, age: Duration) -> bool {
+        self.0.fresh_at(slot).is_some_and(|at| at.elapsed() <= age)
+    }
+}

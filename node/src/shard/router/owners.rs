@@ -1,0 +1,175 @@
+//! Tracks which group owns each slot, from the cluster config and from the splits that the local
+//! replicas have applied.
+//!
+//! Invariants:
+//! * The owner of a slot is the highest-numbered group known to have had it. Slots only move to a
+//!   newly split-off group, which has a higher id, so stale information never reverts an owner.
+//! * No two state machines on this node hold the same slot, so each row has a single writer.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use cluster_config::{ClusterConfig, SLOTS};
+use parking_lot::Mutex;
+use raft::{FatalError, GroupId, NodeId};
+use tokio::sync::watch;
+
+/// The owning group of each slot. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct SlotOwners(Arc<Inner>);
+
+struct Inner {
+    /// The owner's group id, indexed by slot; 0 if not known.
+    highest: Box<[AtomicU32]>,
+    /// The slots that each local state machine holds.
+    held: Mutex<BTreeMap<GroupId, Range<u16>>>,
+    /// The voters of each group according to the cluster config.
+    voters: Mutex<BTreeMap<GroupId, Vec<NodeId>>>,
+    /// A counter that is incremented on every update.
+    version: watch::Sender<u64>,
+}
+
+impl Default for SlotOwners {
+    fn default() -> Self {
+        let highest = (0..SLOTS).map(|_| AtomicU32::new(0)).collect();
+        let (held, voters) = Default::default();
+        Self(Arc::new(Inner { highest, held, voters, version: watch::Sender::new(0) }))
+    }
+}
+
+impl SlotOwners {
+    /// Updates the owners and voters from the cluster config.
+    pub(crate) fn apply_config(&self, config: &ClusterConfig) {
+        config.shards.iter().for_each(|(group, shard)| self.raise_owner(*group, &shard.slots));
+        let voters = config.shards.iter().map(|(id, shard)| (*id, shard.replicas.clone()));
+        *self.0.voters.lock() = voters.collect();
+        self.notify();
+    }
+
+    /// Returns the group that owns `slot`, or `None` if it is not known or the slot is out of
+    /// range.
+    pub(crate) fn owner(&self, slot: u16) -> Option<GroupId> {
+        let group = self.0.highest.get(usize::from(slot))?.load(Ordering::Acquire);
+        (group != 0).then_some(GroupId(group))
+    }
+
+    /// Returns the voters of `group` in the latest cluster config; empty if that does not list the
+    /// group yet.
+    pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
+        self.0.voters.lock().get(&group).cloned().unwrap_or_default()
+    }
+
+    /// Records that the local state machine of `group` now holds exactly `slots`.
+    ///
+    /// # Errors
+    /// If another local state machine holds any of them, since both would write the same rows.
+    pub(crate) fn hold(&self, group: GroupId, slots: Range<u16>) -> Result<(), FatalError> {
+        let mut held = self.0.held.lock();
+        if let Some(other) = other_holder(&held, group, &slots) {
+            return Err(FatalError::new(format!(
+                "groups {group} and {other} would both write slots {slots:?}"
+            )));
+        }
+        self.raise_owner(group, &slots);
+        held.insert(group, slots);
+        drop(held);
+        self.notify();
+        Ok(())
+    }
+
+    /// Records that the local state machine of `group` gave `slots` to the group `to` and now holds
+    /// `rest`.
+    pub(crate) fn split_off(
+        &self,
+        group: GroupId,
+        rest: Range<u16>,
+        to: GroupId,
+        slots: Range<u16>,
+    ) {
+        let mut held = self.0.held.lock();
+        // Do both under the lock, so that a reader that sees the new owner does not see the old one
+        // as holder.
+        self.raise_owner(to, &slots);
+        held.insert(group, rest);
+        drop(held);
+        self.notify();
+    }
+
+    /// Returns whether the local state machine of `group` holds all of `slots`.
+    pub(crate) fn holds(&self, group: GroupId, slots: &Range<u16>) -> bool {
+        let held = self.0.held.lock();
+        held.get(&group).is_some_and(|held| held.start <= slots.start && slots.end <= held.end)
+    }
+
+    /// Returns whether no local state machine of another group holds any of `slots`.
+    pub(crate) fn is_free(&self, group: GroupId, slots: &Range<u16>) -> bool {
+        other_holder(&self.0.held.lock(), group, slots).is_none()
+    }
+
+    /// Returns a receiver that is notified of every update.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+        self.0.version.subscribe()
+    }
+
+    /// Notifies all subscribers.
+    pub(crate) fn notify(&self) {
+        self.0.version.send_modify(|count| *count += 1);
+    }
+
+    fn raise_owner(&self, group: GroupId, slots: &Range<u16>) {
+        for slot in slots.clone() {
+            self.0.highest[usize::from(slot)].fetch_max(group.0, Ordering::AcqRel);
+        }
+    }
+}
+
+fn other_holder(
+    held: &BTreeMap<GroupId, Range<u16>>,
+    group: GroupId,
+    slots: &Range<u16>,
+) -> Option<GroupId> {
+    let overlaps = |other: &Range<u16>| other.start < slots.end && slots.start < other.end;
+    let mut others = held.iter().filter(|(other, _)| **other != group);
+    others.find(|(_, other)| overlaps(other)).map(|(other, _)| *other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: GroupId = GroupId(1);
+    const NEW: GroupId = GroupId(5);
+    const NEWER: GroupId = GroupId(6);
+
+    #[test]
+    fn stale_information_does_not_revert_an_owner() {
+        let owners = SlotOwners::default();
+        assert_eq!(owners.owner(7), None);
+        owners.hold(OLD, 0..10).expect("the slots are free");
+        owners.split_off(OLD, 0..5, NEW, 5..10);
+        assert_eq!((owners.owner(4), owners.owner(7)), (Some(OLD), Some(NEW)));
+        assert!(!owners.holds(OLD, &(7..8)) && owners.holds(OLD, &(0..5)));
+        assert!(!owners.holds(NEW, &(7..8)), "the new group has not started on this node");
+        // A cluster config from before the split, or a lagging replica.
+        owners.raise_owner(OLD, &(0..10));
+        assert_eq!(owners.owner(7), Some(NEW));
+        owners.raise_owner(NEWER, &(8..10));
+        owners.raise_owner(NEW, &(5..10));
+        assert_eq!((owners.owner(7), owners.owner(8)), (Some(NEW), Some(NEWER)));
+        assert_eq!(owners.owner(SLOTS), None);
+    }
+
+    #[test]
+    fn two_local_groups_cannot_hold_the_same_slot() {
+        let owners = SlotOwners::default();
+        owners.hold(OLD, 0..10).expect("the slots are free");
+        assert!(!owners.is_free(NEW, &(9..12)));
+        assert!(owners.hold(NEW, 9..12).is_err());
+        owners.hold(OLD, 0..9).expect("a group may shrink its own range");
+        assert!(owners.is_free(NEW, &(9..12)));
+        owners.hold(NEW, 9..12).expect("the slots are free again");
+        assert!(owners.hold(OLD, 0..10).is_err());
+    }
+}

@@ -1,0 +1,127 @@
+//! Applies the commands for assets, per-user storage usage and conversation fences.
+//!
+//! These commands are rare compared with messages, so their rows are not cached between batches. A
+//! command reads the value left by an earlier command of the same batch, or else the tables.
+
+use std::collections::BTreeMap;
+
+use chat::{
+    Asset, AssetCharge, AssetCommand, AssetId, ConversationId, Fence, Outcome, StorageCommand,
+    StorageUsage, Timestamp, UserId,
+};
+use proto::{keys, row};
+use raft::FatalError;
+use store::tables::{Batch, Tables};
+
+use super::executor::CommandExecutor;
+use super::pending_batch::{PendingBatch, put_or_delete};
+use super::prefetch::read_row;
+
+/// The latest value of each asset, storage and fence row that the batch changed.
+#[derive(Default)]
+pub(super) struct PendingAssetWrites {
+    assets: BTreeMap<AssetId, Option<Asset>>,
+    usage: BTreeMap<UserId, StorageUsage>,
+    charges: BTreeMap<(UserId, AssetId), Option<AssetCharge>>,
+    fences: BTreeMap<ConversationId, Fence>,
+}
+
+impl PendingAssetWrites {
+    pub(super) fn write_rows(&self, batch: &mut Batch) {
+        for (id, asset) in &self.assets {
+            put_or_delete(batch, keys::asset(*id), asset.as_ref().map(row::encode_asset));
+        }
+        for (user, storage) in &self.usage {
+            let value = (storage.assets > 0).then(|| row::encode_storage_usage(storage));
+            put_or_delete(batch, keys::storage_usage(user), value);
+        }
+        for ((user, asset), charge) in &self.charges {
+            let value = charge.as_ref().map(row::encode_storage_charge);
+            put_or_delete(batch, keys::storage_charge(user, *asset), value);
+        }
+        for (id, fence) in &self.fences {
+            batch.put(keys::fence(*id), row::encode_fence(*fence));
+        }
+    }
+}
+
+impl CommandExecutor {
+    pub(super) fn apply_asset_command(
+        &self,
+        id: AssetId,
+        at: Timestamp,
+        command: &AssetCommand,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let mut state = match pending.assets.assets.get(&id) {
+            Some(state) => state.clone(),
+            None => read_row(&*self.tables, &keys::asset(id), row::decode_asset)?,
+        };
+        let applied = chat::apply_asset(&mut state, at, command);
+        if applied.changed {
+            pending.assets.assets.insert(id, state);
+        }
+        Ok(applied.outcome)
+    }
+
+    pub(super) fn apply_storage_command(
+        &self,
+        (user, asset): (UserId, AssetId),
+        at: Timestamp,
+        command: &StorageCommand,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let writes = &mut pending.assets;
+        let mut storage = match writes.usage.get(&user) {
+            Some(storage) => *storage,
+            None => {
+                read_row(&*self.tables, &keys::storage_usage(&user), row::decode_storage_usage)?
+                    .unwrap_or_default()
+            }
+        };
+        let charge_key = (user, asset);
+        let mut charge = match writes.charges.get(&charge_key) {
+            Some(charge) => *charge,
+            None => read_row(
+                &*self.tables,
+                &keys::storage_charge(&charge_key.0, asset),
+                row::decode_storage_charge,
+            )?,
+        };
+        let before = (storage, charge);
+        let outcome = chat::apply_storage(&mut storage, &mut charge, at, command);
+        if before != (storage, charge) {
+            writes.usage.insert(charge_key.0.clone(), storage);
+            writes.charges.insert(charge_key, charge);
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn apply_raise_fence(
+        &self,
+        id: ConversationId,
+        at: Timestamp,
+        to: Fence,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let before = current_fence(&*self.tables, pending, id)?;
+        let mut fence = before;
+        let outcome = chat::raise_fence(&mut fence, at, to);
+        if fence != before {
+            pending.assets.fences.insert(id, fence);
+        }
+        Ok(outcome)
+    }
+}
+
+/// Returns a conversation's fence, including changes made by the pending batch.
+pub(super) fn current_fence(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+) -> Result<Fence, FatalError> {
+    match pending.assets.fences.get(&id) {
+        Some(fence) => Ok(*fence),
+        None => Ok(read_row(tables, &keys::fence(id), row::decode_fence)?.unwrap_or_default()),
+    }
+}

@@ -1,0 +1,144 @@
+//! Events that a shard publishes to the rest of its node, on every replica, after a batch is
+//! written.
+//!
+//! Events are only hints: a consumer that misses one reads the tables, which are authoritative.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{
+    Change, ConversationId, ConversationKind, DeviceId, Member, MemberDeparture, Message,
+    ReceiptFloors, Seq, UserEvent, UserId,
+};
+use raft::GroupId;
+
+/// A state change that the shard has applied.
+#[derive(Clone, Debug)]
+pub(crate) enum ShardEvent {
+    /// A message was stored.
+    Message {
+        /// The message.
+        message: Arc<Message>,
+        /// The conversation's members.
+        audience: Arc<Audience>,
+    },
+    /// A user's furthest cursor advanced, or the user left and no longer holds back the receipts.
+    /// Not emitted for a device that only catches up with the user's other devices.
+    Cursors {
+        /// The conversation.
+        conversation: ConversationId,
+        /// The user whose cursor moved.
+        user: UserId,
+        /// The user's delivered cursor, before and after.
+        delivered: (Seq, Seq),
+        /// The user's read cursor as visible to others, before and after.
+        read: (Seq, Seq),
+        /// The device that read further and its read cursor, even if read receipts are hidden. Sent
+        /// to the user's other devices.
+        read_on: Option<(DeviceId, Seq)>,
+        /// The conversation's members.
+        audience: Arc<Audience>,
+        /// The receipt floors after the move.
+        floors: Arc<ReceiptFloors>,
+    },
+    /// A change (such as an edit, a reaction or a rename) was recorded.
+    Change {
+        /// The change.
+        change: Arc<Change>,
+        /// The conversation's members after the change.
+        audience: Arc<Audience>,
+    },
+    /// Members were added or removed. Creating a group adds all of its initial members.
+    Members {
+        /// The conversation.
+        conversation: ConversationId,
+        /// The added members.
+        added: Vec<UserId>,
+        /// The removed members.
+        removed: Vec<UserId>,
+    },
+    /// A user's state changed.
+    User {
+        /// The user.
+        user: UserId,
+        /// What changed.
+        event: UserEvent,
+    },
+}
+
+impl ShardEvent {
+    /// Returns a `Cursors` event for the messages that became delivered or read because a member
+    /// left, as if that member's cursors had advanced to the remaining members' floors. Returns
+    /// `None` if there are no such messages.
+    pub(crate) fn receipts_after_departure(
+        id: ConversationId,
+        left: &MemberDeparture,
+        audience: &Arc<Audience>,
+    ) -> Option<Self> {
+        let advance = |floor: fn(&ReceiptFloors, &UserId) -> Seq, from: Seq| {
+            let floors = audience.members.keys().map(|user| floor(&left.floors, user));
+            (from, floors.fold(from, Seq::max))
+        };
+        let delivered = advance(ReceiptFloors::delivered, left.delivered);
+        let read = advance(ReceiptFloors::read, left.read);
+        let has_advanced = delivered.0 < delivered.1 || read.0 < read.1;
+        has_advanced.then(|| Self::Cursors {
+            conversation: id,
+            user: left.user.clone(),
+            delivered,
+            read,
+            read_on: None,
+            audience: Arc::clone(audience),
+            floors: Arc::new(left.floors.clone()),
+        })
+    }
+}
+
+/// The members of a conversation. Built once and shared by all events until the membership changes.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Audience {
+    /// The kind of conversation: direct or group.
+    pub(crate) kind: ConversationKind,
+    /// Every member, with their role and the seq at which they joined.
+    pub(crate) members: BTreeMap<UserId, Member>,
+}
+
+impl Audience {
+    /// Clamps a cursor move of `user` to the seq at which they joined. Receipts for earlier
+    /// messages do not depend on this member, so that part of the move is not reported.
+    pub(crate) fn clamp_to_join(&self, user: &UserId, (from, to): (Seq, Seq)) -> (Seq, Seq) {
+        let joined_at = self.members.get(user).map_or(Seq(0), |member| member.joined_at);
+        (from.max(joined_at), to.max(joined_at))
+    }
+}
+
+/// Receives a shard's events and progress. Called on the Raft group's thread, so it must not block.
+pub(crate) trait ShardListener: Send + Sync {
+    /// Receives the events of one batch, in log order.
+    fn on_events(&self, events: Vec<ShardEvent>);
+
+    /// Called once all events up to log `index` have been published. `conversations` are those that
+    /// the last batch changed, added to a user's list or removed from one.
+    fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
+        let _ = (group, index, conversations);
+    }
+
+    /// Called when a shard that owns `slots` starts publishing after log `index`: on opening, after
+    /// a snapshot, or when a split creates it. No events are available for earlier entries.
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        let _ = (group, slots, index);
+    }
+
+    /// Called when a split leaves a shard with only `slots`. The new shard is reported by
+    /// `on_started`.
+    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
+        let _ = (group, slots);
+    }
+
+    /// Called when a snapshot has replaced the state of `slots`. Anything in them may have changed
+    /// without an event, so subscribers must read their conversations again.
+    fn on_state_replaced(&self, slots: Range<u16>) {
+        let _ = slots;
+    }
+}

@@ -1,0 +1,349 @@
+//! Executes the commands of committed log entries: decodes each command, prefetches the rows it
+//! needs, calls the pure state machine in `chat`, and records the effects in the pending batch.
+//!
+//! Only prefetching reads the tables. Each command updates the cache immediately, so the next
+//! command sees its effects, whether it is in the same entry, the same batch or a later one.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::{
+    ChangeKind, ChangeWriteSet, Command, CommitInfo, Conversation, ConversationId, Event,
+    GroupId as ChatGroup, Outcome, Timestamp, User, UserCommand, UserId,
+};
+use raft::{FatalError, GroupId};
+use store::tables::Tables;
+
+use super::applied::OutboxCounters;
+use super::cache::{CACHED_ROWS_MAX, CacheWeight, RowCache, scaled_capacity};
+use super::event::{Audience, ShardEvent};
+use super::load;
+use super::pending_batch::PendingBatch;
+use super::prefetch::{self, MaxDedupKey, PrefetchResult};
+
+/// A cached conversation. A `state` of `None` caches the fact that it does not exist.
+pub(super) struct CachedConversation {
+    pub(super) state: Option<Conversation>,
+    /// Built when an event first needs it; invalidated when the members or the group name change.
+    audience: Option<Arc<Audience>>,
+    pub(super) max_dedup_key: MaxDedupKey,
+}
+
+/// A cached user. A `state` of `None` caches the fact that the user does not exist.
+pub(super) struct CachedUser {
+    pub(super) state: Option<User>,
+}
+
+impl CacheWeight for CachedConversation {
+    fn row_count(&self) -> usize {
+        let rows = |conversation: &Conversation| {
+            conversation.members.len() + conversation.producers.len() + conversation.cursors.len()
+        };
+        1 + self.state.as_ref().map_or(0, rows)
+    }
+}
+
+impl CacheWeight for CachedUser {
+    fn row_count(&self) -> usize {
+        let rows = |user: &User| {
+            let starts = user.devices.values().map(|device| device.start_seqs.len());
+            let pushes = user.pushes.values().map(|push| {
+                1 + push.notifications.len() + push.notified_seqs.len() + push.dead_letters.len()
+            });
+            let nested = starts.sum::<usize>() + pushes.sum::<usize>();
+            user.devices.len() + user.conversations.len() + nested
+        };
+        1 + self.state.as_ref().map_or(0, rows)
+    }
+}
+
+impl CachedConversation {
+    fn audience(&mut self) -> Arc<Audience> {
+        let state = self.state.as_ref().expect("a conversation that emits an event exists");
+        let audience = self.audience.get_or_insert_with(|| {
+            let (kind, members) = (state.head.kind.clone(), state.members.clone());
+            Arc::new(Audience { kind, members })
+        });
+        Arc::clone(audience)
+    }
+}
+
+/// Executes a shard's commands and holds its in-memory state: the caches and the outbox counters.
+pub(super) struct CommandExecutor {
+    pub(super) group: GroupId,
+    pub(super) slots: Range<u16>,
+    pub(super) tables: Arc<dyn Tables>,
+    pub(super) conversations: RowCache<ConversationId, CachedConversation>,
+    pub(super) users: RowCache<UserId, CachedUser>,
+    pub(super) counters: OutboxCounters,
+}
+
+impl CommandExecutor {
+    pub(super) fn new(
+        group: GroupId,
+        slots: Range<u16>,
+        tables: Arc<dyn Tables>,
+        counters: OutboxCounters,
+    ) -> Self {
+        let rows = scaled_capacity(&slots, CACHED_ROWS_MAX);
+        let (conversations, users) = (RowCache::new(rows), RowCache::new(rows));
+        Self { group, slots, tables, conversations, users, counters }
+    }
+
+    /// Clears the caches after a snapshot has replaced the rows.
+    pub(super) fn reset(&mut self, counters: OutboxCounters, slots: Range<u16>) {
+        self.conversations.clear();
+        self.users.clear();
+        self.counters = counters;
+        self.set_slots(slots);
+    }
+
+    /// Sets the slots that the shard owns and scales the caches to match.
+    pub(super) fn set_slots(&mut self, slots: Range<u16>) {
+        let rows = scaled_capacity(&slots, CACHED_ROWS_MAX);
+        self.conversations.set_capacity(rows);
+        self.users.set_capacity(rows);
+        self.slots = slots;
+    }
+
+    /// Applies all commands of one log entry. Returns their encoded outcomes if `wants_outcomes` is
+    /// set.
+    ///
+    /// A command that cannot be decoded is fatal. A node of this cluster proposed it, so either its
+    /// bytes are corrupt or this node is too old to follow the log, and guessing would make the
+    /// replica diverge.
+    pub(super) fn apply_entry(
+        &mut self,
+        entry: Bytes,
+        wants_outcomes: bool,
+        pending: &mut PendingBatch,
+    ) -> Result<Vec<Bytes>, FatalError> {
+        let mut entry = proto::decode_entry(entry).map_err(decode_failure)?;
+        if !wants_outcomes && planted::bug(planted::Bug::FollowerAppliesBackwards) {
+            entry.commands.reverse();
+        }
+        let at = Timestamp(entry.at_ms);
+        let mut outcomes =
+            Vec::with_capacity(if wants_outcomes { entry.commands.len() } else { 0 });
+        for command in &entry.commands {
+            if crate::runtime::upgrade::is_rehearsed(command) {
+                outcomes.extend(wants_outcomes.then(Bytes::new));
+                continue;
+            }
+            let command = proto::decode_command(command).map_err(decode_failure)?;
+            if slot_of(&command).is_some_and(|slot| !self.slots.contains(&slot)) {
+                // The slot was split off before this command was applied. The proposer retries at
+                // the new owner.
+                outcomes.extend(wants_outcomes.then(proto::encode_moved));
+                continue;
+            }
+            let outcome = match command {
+                proto::Command::Conversation { id, command } => {
+                    self.apply_conversation_command(id, at, command, pending)?
+                }
+                proto::Command::User { user, command } => {
+                    self.apply_user_command(user, at, &command, pending)?
+                }
+                proto::Command::Asset { id, command } => {
+                    self.apply_asset_command(id, at, &command, pending)?
+                }
+                proto::Command::Storage { user, asset, command } => {
+                    self.apply_storage_command((user, asset), at, &command, pending)?
+                }
+                proto::Command::RaiseFence { conversation, to } => {
+                    self.apply_raise_fence(conversation, at, to, pending)?
+                }
+                proto::Command::OutboxDone(up_to) => self.apply_outbox_done(at, up_to, pending),
+                proto::Command::Split { to, slots } => self.apply_split(at, to, &slots, pending)?,
+            };
+            if wants_outcomes {
+                outcomes.push(proto::encode_outcome(&outcome));
+            }
+        }
+        Ok(outcomes)
+    }
+
+    fn apply_conversation_command(
+        &mut self,
+        id: ConversationId,
+        at: Timestamp,
+        command: Command,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let name_taken = match &command {
+            Command::CreateGroup { group, .. } => self.user_exists(group)?,
+            _ => false,
+        };
+        let tables = &*self.tables;
+        let cached = load_conversation(&mut self.conversations, tables, id)?;
+        let PrefetchResult { mut prefetched, dedup_key } = match &command {
+            Command::Send(message) => prefetch::for_send(tables, pending, id, cached, message)?,
+            Command::Change(change) => prefetch::for_change(tables, pending, id, change)?,
+            Command::Expire { up_to } => {
+                prefetch::for_expiry(tables, pending, id, cached.state.as_ref(), *up_to)?
+            }
+            _ => PrefetchResult::default(),
+        };
+        prefetched.name_taken = name_taken;
+        let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
+        let skip_invalidation = planted::bug(planted::Bug::RemovedStillFannedOut);
+        let renamed =
+            |recorded: &ChangeWriteSet| matches!(recorded.change.kind, ChangeKind::Renamed { .. });
+        let audience_changed = !applied.writes.members.is_empty()
+            || applied.writes.change.as_deref().is_some_and(renamed);
+        if audience_changed && !skip_invalidation {
+            cached.audience = None;
+        }
+        pending.record_conversation(id, &applied.writes, dedup_key);
+        if let Some(recorded) = &applied.writes.change {
+            prefetch::erase_edits(tables, pending, id, &recorded.erased_edits)?;
+            if let (Some(_), Some(original)) = (&recorded.erased_message, &prefetched.target) {
+                pending.erase_content(original);
+            }
+        }
+        if let Some(expired) = &applied.writes.expired {
+            prefetch::erase_edits(tables, pending, id, &expired.erased_edits)?;
+            prefetched.expiring.iter().for_each(|original| pending.erase_content(original));
+        }
+        if !planted::bug(planted::Bug::OutboxNotDrained) {
+            pending.enqueue_outbox(self.group, &mut self.counters, &applied.outbox);
+        }
+        if let Some(event) = applied.event {
+            push_shard_events(id, cached, event, &mut pending.events);
+        }
+        Ok(applied.outcome)
+    }
+
+    fn apply_user_command(
+        &mut self,
+        id: UserId,
+        at: Timestamp,
+        command: &UserCommand,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let name_taken = match command {
+            UserCommand::Create { .. } => self.group_exists(&id)?,
+            _ => false,
+        };
+        let cached = load_user(&mut self.users, &*self.tables, &id)?;
+        let applied = chat::apply_user(&mut cached.state, at, command, name_taken);
+        pending.record_user(&id, &applied.writes);
+        pending.events.extend(applied.event.map(|event| ShardEvent::User { user: id, event }));
+        Ok(applied.outcome)
+    }
+
+    /// Marks outbox items up to `up_to` as delivered. Idempotent; numbers that have not been
+    /// assigned yet are ignored.
+    fn apply_outbox_done(
+        &mut self,
+        at: Timestamp,
+        up_to: u64,
+        pending: &mut PendingBatch,
+    ) -> Outcome {
+        let up_to = up_to.min(self.counters.next - 1);
+        pending.dequeue_outbox(self.group, &mut self.counters, up_to);
+        Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
+    }
+
+    /// Users and groups share one namespace, so equal names map to the same slot and hence to this
+    /// shard.
+    fn user_exists(&mut self, group: &ChatGroup) -> Result<bool, FatalError> {
+        let user = UserId::parse(group.as_str()).expect("user and group ids have the same syntax");
+        Ok(load_user(&mut self.users, &*self.tables, &user)?.state.is_some())
+    }
+
+    fn group_exists(&mut self, user: &UserId) -> Result<bool, FatalError> {
+        let group =
+            ChatGroup::parse(user.as_str()).expect("user and group ids have the same syntax");
+        let id = ConversationId::group(&group);
+        Ok(load_conversation(&mut self.conversations, &*self.tables, id)?.state.is_some())
+    }
+}
+
+/// Returns the slot that a command targets, or `None` if it targets the shard itself.
+fn slot_of(command: &proto::Command) -> Option<u16> {
+    match command {
+        proto::Command::Conversation { id, .. }
+        | proto::Command::RaiseFence { conversation: id, .. } => Some(id.slot()),
+        proto::Command::User { user, .. } | proto::Command::Storage { user, .. } => {
+            Some(user.slot())
+        }
+        proto::Command::Asset { id, .. } => Some(id.slot()),
+        proto::Command::OutboxDone(_) | proto::Command::Split { .. } => None,
+    }
+}
+
+fn load_conversation<'a>(
+    conversations: &'a mut RowCache<ConversationId, CachedConversation>,
+    tables: &dyn Tables,
+    id: ConversationId,
+) -> Result<&'a mut CachedConversation, FatalError> {
+    conversations.load(&id, || {
+        let state = load::conversation(tables, id)?;
+        Ok(CachedConversation { state, audience: None, max_dedup_key: MaxDedupKey::default() })
+    })
+}
+
+fn load_user<'a>(
+    users: &'a mut RowCache<UserId, CachedUser>,
+    tables: &dyn Tables,
+    id: &UserId,
+) -> Result<&'a mut CachedUser, FatalError> {
+    users.load(id, || Ok(CachedUser { state: load::user(tables, id)? }))
+}
+
+/// Converts a conversation event into shard events. A cursor move that does not advance the user's
+/// furthest cursor produces none.
+fn push_shard_events(
+    id: ConversationId,
+    cached: &mut CachedConversation,
+    event: Event,
+    events: &mut Vec<ShardEvent>,
+) {
+    let audience = cached.audience();
+    let members = |added, removed| ShardEvent::Members { conversation: id, added, removed };
+    match event {
+        Event::MessageSent(message) => events.push(ShardEvent::Message { message, audience }),
+        Event::Changed(change) => {
+            if let ChangeKind::Added { members: added } = &change.kind {
+                events.push(members(added.iter().cloned().collect(), Vec::new()));
+            }
+            events.push(ShardEvent::Change { change, audience });
+        }
+        Event::MemberLeft(left) => {
+            let receipts = ShardEvent::receipts_after_departure(id, &left, &audience);
+            events.push(members(Vec::new(), vec![left.user.clone()]));
+            events.push(ShardEvent::Change { change: left.change, audience });
+            events.extend(receipts);
+        }
+        Event::CursorMoved { progress_before: best_before, progress_after: best_after, .. }
+            if best_before == best_after => {}
+        Event::CursorMoved {
+            user,
+            device,
+            progress_before: best_before,
+            progress_after: best_after,
+            floors,
+            ..
+        } => {
+            let has_read = best_before.read < best_after.read;
+            events.push(ShardEvent::Cursors {
+                conversation: id,
+                user,
+                delivered: (best_before.delivered, best_after.delivered),
+                read: (best_before.public_read, best_after.public_read),
+                read_on: has_read.then_some((device, best_after.read)),
+                audience,
+                floors: Arc::new(floors),
+            });
+        }
+        Event::GroupCreated => {
+            events.push(members(audience.members.keys().cloned().collect(), Vec::new()));
+        }
+    }
+}
+
+pub(super) fn decode_failure(error: proto::DecodeError) -> FatalError {
+    FatalError::new(format!("cannot decode a committed command or a row that it reads: {error}"))
+}

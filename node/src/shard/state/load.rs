@@ -1,0 +1,153 @@
+//! Loads the conversations and users that `chat` operates on from table rows. Each is read in a
+//! single scan, so it is consistent.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use chat::{Conversation, ConversationId, PushId, PushRegistration, User, UserId};
+use proto::DecodeError;
+use proto::keys::{self, Key};
+use proto::row;
+use store::StoreError;
+use store::tables::{Direction, KeyRange, Row, Tables};
+
+/// Maximum rows per scan. Far above what the limits on members, cursors and links (entries of a
+/// user's conversation list) allow; it only stops a corrupt table from exhausting memory.
+const ROWS_MAX: usize = 1 << 20;
+
+const _: () = assert!(ROWS_MAX > 16 * chat::limits::MEMBERS_MAX * chat::limits::DEVICES_MAX);
+const _: () = assert!(
+    ROWS_MAX > 4 * chat::limits::CONVERSATIONS_MAX * (1 + chat::limits::REGISTRATIONS_MAX),
+    "each conversation needs a link row and one push mark per registration"
+);
+
+/// Loads a conversation's state, without its messages.
+pub(super) fn conversation(
+    tables: &dyn Tables,
+    id: ConversationId,
+) -> Result<Option<Conversation>, StoreError> {
+    let rows = scan_all(tables, keys::conversation_range(id))?;
+    let mut head = None;
+    let (mut members, mut producers, mut cursors) =
+        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    for (key, value) in rows {
+        match keys::parse(&key).map_err(corrupt_row)? {
+            Key::Head(_) => head = Some(row::decode_head(&value).map_err(corrupt_row)?),
+            Key::Member(_, user) => {
+                members.insert(user, row::decode_member(&value).map_err(corrupt_row)?);
+            }
+            Key::Producer(_, device) => {
+                producers.insert(device, row::decode_producer(&value).map_err(corrupt_row)?);
+            }
+            Key::Cursor(_, device) => {
+                cursors.insert(device, row::decode_cursor(&value).map_err(corrupt_row)?);
+            }
+            other => return Err(unexpected_key(&other)),
+        }
+    }
+    match head {
+        Some(head) => Ok(Some(Conversation::from_parts(head, members, producers, cursors))),
+        None if members.is_empty() && producers.is_empty() && cursors.is_empty() => Ok(None),
+        None => {
+            Err(corrupt_row(DecodeError::new("head", format!("missing for conversation {id}"))))
+        }
+    }
+}
+
+/// Loads a user's complete state.
+pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, StoreError> {
+    let rows = scan_all(tables, keys::user_range(id))?;
+    let (mut account, mut hide_read) = (None, false);
+    let (mut devices, mut conversations) = (BTreeMap::new(), BTreeMap::new());
+    let mut registrations = Vec::new();
+    for (key, value) in rows {
+        match keys::parse(&key).map_err(corrupt_row)? {
+            Key::PushRegistration(..)
+            | Key::PushNotification(..)
+            | Key::PushMark(..)
+            | Key::DeadLetter(..) => {
+                registrations.push((key, value));
+            }
+            Key::User(_) => account = Some(row::decode_account(&value).map_err(corrupt_row)?),
+            Key::Settings(_) => hide_read = row::decode_settings(&value).map_err(corrupt_row)?,
+            Key::Device(_, device) => {
+                devices.insert(device, row::decode_device(&value).map_err(corrupt_row)?);
+            }
+            Key::Link(_, conversation) => {
+                conversations.insert(conversation, row::decode_link(&value).map_err(corrupt_row)?);
+            }
+            other => return Err(unexpected_key(&other)),
+        }
+    }
+    let Some(account) = account else {
+        return Ok(None);
+    };
+    Ok(Some(User {
+        origin: account.origin,
+        known_addresses: account.known_addresses,
+        password_hash: account.password_hash,
+        created_at: account.created_at,
+        last_seen: account.last_seen,
+        hide_read,
+        display_name: account.display_name,
+        signed_out_at: account.signed_out_at,
+        device_last_seen: account.devices_last_seen,
+        devices,
+        conversations,
+        pushes: self::push_registrations(&registrations)?,
+    }))
+}
+
+/// Decodes a user's push registrations. `rows` must be in key order, which puts each registration
+/// before its dependent rows.
+pub(super) fn push_registrations(
+    rows: &[Row],
+) -> Result<BTreeMap<PushId, PushRegistration>, StoreError> {
+    let mut pushes = BTreeMap::new();
+    for (key, value) in rows {
+        let key = keys::parse(key).map_err(corrupt_row)?;
+        if let Key::PushRegistration(_, push) = key {
+            pushes.insert(push, row::decode_push_registration(value).map_err(corrupt_row)?);
+            continue;
+        }
+        let push = match key {
+            Key::PushNotification(_, push, _)
+            | Key::PushMark(_, push, _)
+            | Key::DeadLetter(_, push, _) => push,
+            _ => return Err(unexpected_key(&key)),
+        };
+        let registration = pushes.get_mut(&push).ok_or_else(|| unexpected_key(&key))?;
+        match key {
+            Key::PushNotification(_, _, number) => {
+                let notice = row::decode_push_notification(value).map_err(corrupt_row)?;
+                registration.notifications.insert(number, notice);
+            }
+            Key::PushMark(_, _, id) => {
+                let seq = row::decode_push_mark(value).map_err(corrupt_row)?;
+                registration.notified_seqs.insert(id, seq);
+            }
+            Key::DeadLetter(_, _, number) => {
+                let letter = row::decode_dead_letter(value).map_err(corrupt_row)?;
+                registration.dead_letters.insert(number, letter);
+            }
+            other => return Err(unexpected_key(&other)),
+        }
+    }
+    Ok(pushes)
+}
+
+pub(super) fn scan_all(
+    tables: &dyn Tables,
+    range: std::ops::Range<Bytes>,
+) -> Result<Vec<Row>, StoreError> {
+    tables.scan(KeyRange::new(range.start, range.end), Direction::Ascending, ROWS_MAX)
+}
+
+/// Reports a row that cannot be decoded as storage corruption.
+pub(super) fn corrupt_row(error: DecodeError) -> StoreError {
+    StoreError::Corrupt { file: "tables".to_owned(), offset: 0, detail: error.to_string() }
+}
+
+fn unexpected_key(key: &Key) -> StoreError {
+    corrupt_row(DecodeError::new("key", format!("unexpected {key:?} in this key range")))
+}

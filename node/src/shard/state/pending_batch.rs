@@ -1,0 +1,426 @@
+//! Accumulates the writes and events of one apply batch.
+//!
+//! Rows that are written once (messages, deduplication records, outbox items) are encoded
+//! immediately. Rows that may change many times within a batch (heads, producers, cursors) are only
+//! marked dirty, and their final values are encoded once, at the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::{
+    Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, ConversationId, DeviceId,
+    ExpiryWriteSet, Message, MessageWithOverlay, OutboxOp, Overlay, PushId, PushRegistration,
+    PushWriteSet, SendDedupRecord, Seq, User, UserId, UserWriteSet, WriteSet,
+};
+use proto::row::Account;
+use proto::{keys, row};
+use raft::GroupId;
+use store::tables::Batch;
+
+use super::applied::OutboxCounters;
+use super::asset_state::PendingAssetWrites;
+use super::cache::RowCache;
+use super::event::ShardEvent;
+use super::executor::{CachedConversation, CachedUser};
+use super::split::PendingSplit;
+
+/// The effects of the entries applied so far in one batch, not yet written to the tables.
+#[derive(Default)]
+pub(super) struct PendingBatch {
+    /// The writes that are already encoded.
+    encoded: Batch,
+    /// Message deduplication records written by this batch, so that later commands of the batch
+    /// find them.
+    send_dedup: BTreeMap<Bytes, SendDedupRecord>,
+    /// Records not yet indexed in `send_dedup`, each with the position of its row in `encoded`.
+    unindexed_send_dedup: Vec<(usize, SendDedupRecord)>,
+    /// Change deduplication records written by this batch.
+    change_dedup: BTreeMap<Bytes, ChangeDedupRecord>,
+    changes: BTreeMap<(ConversationId, ChangeNumber), Change>,
+    overlays: BTreeMap<(ConversationId, Seq), Overlay>,
+    /// Messages to be rewritten without their content.
+    erased: BTreeMap<(ConversationId, Seq), Arc<Message>>,
+    /// Bytes of message content that this batch erases; at least 1 for each erased message.
+    pub(super) erased_bytes: u64,
+    /// Messages whose overlay is to be deleted.
+    removed_overlays: BTreeSet<(ConversationId, Seq)>,
+    /// Conversations whose retention period changed.
+    retention_changed: BTreeSet<ConversationId>,
+    members: BTreeSet<(ConversationId, UserId)>,
+    producers: BTreeSet<(ConversationId, DeviceId)>,
+    cursors: BTreeSet<(ConversationId, DeviceId)>,
+    accounts: BTreeSet<UserId>,
+    settings: BTreeSet<UserId>,
+    devices: BTreeSet<(UserId, DeviceId)>,
+    links: BTreeSet<(UserId, ConversationId)>,
+    /// Changes to assets, storage usage and fences.
+    pub(super) assets: PendingAssetWrites,
+    pushes: BTreeMap<UserId, PushWriteSet>,
+    pub(super) events: Vec<ShardEvent>,
+    /// Raft groups created by splits in this batch.
+    pub(super) splits: Vec<PendingSplit>,
+    /// Changed conversations, each with whether its head changed. The caches recount these and
+    /// `users` after the batch.
+    pub(super) conversations: BTreeMap<ConversationId, bool>,
+    pub(super) users: BTreeSet<UserId>,
+}
+
+impl PendingBatch {
+    /// Returns the message deduplication record that this batch wrote under `key`, if any.
+    pub(super) fn send_dedup_record(&mut self, key: &Bytes) -> Option<SendDedupRecord> {
+        self.send_dedup_index().get(key).copied()
+    }
+
+    /// Returns the greatest message deduplication key in `range` that this batch wrote.
+    pub(super) fn max_dedup_key(&mut self, range: &Range<Bytes>) -> Option<Bytes> {
+        self.send_dedup_index().range(range.clone()).next_back().map(|(key, _)| key.clone())
+    }
+
+    /// Indexes the batch's message deduplication records. Done lazily, because most batches never
+    /// look one up.
+    fn send_dedup_index(&mut self) -> &BTreeMap<Bytes, SendDedupRecord> {
+        for (row, record) in self.unindexed_send_dedup.drain(..) {
+            let replaced = self.send_dedup.insert(self.encoded.changes()[row].key.clone(), record);
+            assert!(
+                replaced.is_none() || planted::bug(planted::Bug::DedupeLeftOut),
+                "a message id has one deduplication record"
+            );
+        }
+        &self.send_dedup
+    }
+
+    /// Returns the change deduplication record that this batch wrote under `key`, if any.
+    pub(super) fn change_dedup_record(&self, key: &Bytes) -> Option<ChangeDedupRecord> {
+        self.change_dedup.get(key).copied()
+    }
+
+    /// Returns a change if this batch writes it.
+    pub(super) fn change(&self, id: ConversationId, number: ChangeNumber) -> Option<Change> {
+        self.changes.get(&(id, number)).cloned()
+    }
+
+    /// Returns a message's overlay if this batch writes it.
+    pub(super) fn overlay(&self, id: ConversationId, seq: Seq) -> Option<Overlay> {
+        self.overlays.get(&(id, seq)).cloned()
+    }
+
+    /// Returns a message, without its content, if this batch erases it.
+    pub(super) fn erased_message(&self, id: ConversationId, seq: Seq) -> Option<Arc<Message>> {
+        self.erased.get(&(id, seq)).cloned()
+    }
+
+    /// Returns the row of a message stored by this batch. A linear scan: it is only needed when a
+    /// message is changed in the batch that stores it.
+    pub(super) fn find_encoded(&self, key: &Bytes) -> Option<Bytes> {
+        let change = self.encoded.changes().iter().rev().find(|change| change.key == *key)?;
+        change.value.clone()
+    }
+
+    /// Inserts or overwrites a change.
+    pub(super) fn put_change(&mut self, change: Change) {
+        self.changes.insert((change.conversation, change.number), change);
+    }
+
+    /// Records what a command changed in a conversation. `dedup_key` is the deduplication key of
+    /// the message id or change id, if the command sent or changed a message.
+    pub(super) fn record_conversation(
+        &mut self,
+        id: ConversationId,
+        changed: &WriteSet,
+        mut dedup_key: Option<Bytes>,
+    ) {
+        if changed.is_empty() {
+            return;
+        }
+        if let (Some(message), Some(record)) = (&changed.message, changed.dedup) {
+            let key =
+                dedup_key.take().expect("a command that stores a message has a deduplication key");
+            self.put_message(message, key, record);
+        }
+        if let Some(recorded) = &changed.change {
+            self.record_change(id, recorded, dedup_key);
+        }
+        if let Some(expired) = &changed.expired {
+            self.record_expiry(id, expired);
+        }
+        self.retention_changed.extend(changed.retention.then_some(id));
+        self.members.extend(changed.members.iter().map(|user| (id, user.clone())));
+        self.producers.extend(changed.producer.map(|device| (id, device)));
+        self.cursors.extend(changed.cursor.map(|device| (id, device)));
+        *self.conversations.entry(id).or_default() |= changed.head;
+    }
+
+    fn put_message(&mut self, put_message: &Message, key: Bytes, record: SendDedupRecord) {
+        self.encoded.put(
+            keys::message(put_message.conversation, put_message.seq),
+            row::encode_message(put_message),
+        );
+        self.unindexed_send_dedup.push((self.encoded.len(), record));
+        self.encoded.put(key, row::encode_message_ref(&record));
+        for asset in put_message.body.assets() {
+            self.encoded.put(
+                keys::attachment(put_message.conversation, asset, put_message.seq),
+                Bytes::new(),
+            );
+        }
+        if let Some(group) = row::GroupInfo::from_message(put_message) {
+            self.encoded
+                .put(keys::group_info(put_message.conversation), row::encode_group_info(&group));
+        }
+    }
+
+    /// Removes the attachment index rows of a message that is being deleted or is expiring, and
+    /// counts its content as erased. `original` is the message before the erasure.
+    pub(super) fn erase_content(&mut self, original: &MessageWithOverlay) {
+        let MessageWithOverlay { message, overlay } = original;
+        for asset in message.body.assets() {
+            self.encoded.delete(keys::attachment(message.conversation, asset, message.seq));
+        }
+        self.erased_bytes += (message.body.byte_len() + overlay.byte_len()).max(1) as u64;
+    }
+
+    fn record_change(
+        &mut self,
+        id: ConversationId,
+        record_change: &ChangeWriteSet,
+        dedup_key: Option<Bytes>,
+    ) {
+        self.put_change(Change::clone(&record_change.change));
+        if let Some(record) = record_change.dedup {
+            let key = dedup_key.expect("a change of a message has a deduplication key");
+            self.encoded.put(key.clone(), row::encode_change_ref(&record));
+            let replaced = self.change_dedup.insert(key, record);
+            assert!(
+                replaced.is_none() || planted::bug(planted::Bug::ChangeRepeated),
+                "a change id has one deduplication record"
+            );
+        }
+        let Some(seq) = record_change.change.kind.seq() else { return };
+        let writes_overlay =
+            record_change.erased_message.is_some() || !planted::bug(planted::Bug::EditForgotten);
+        let overlay = record_change.overlay.clone().filter(|_| writes_overlay);
+        self.overlays.extend(overlay.map(|overlay| ((id, seq), overlay)));
+        let erased = record_change.erased_message.clone();
+        let erased = erased.filter(|_| !planted::bug(planted::Bug::ErasedStillRead));
+        self.erased.extend(erased.map(|message| ((id, seq), message)));
+    }
+
+    fn record_expiry(&mut self, id: ConversationId, record_expiry: &ExpiryWriteSet) {
+        let erased = record_expiry.messages.iter().cloned();
+        self.erased.extend(erased.map(|message| ((id, message.seq), message)));
+        for seq in &record_expiry.removed_overlays {
+            self.overlays.remove(&(id, *seq));
+            self.removed_overlays.insert((id, *seq));
+        }
+    }
+
+    /// Records what a command changed in a user's state.
+    pub(super) fn record_user(&mut self, id: &UserId, changed: &UserWriteSet) {
+        if *changed == UserWriteSet::default() {
+            return;
+        }
+        if changed.account {
+            self.accounts.insert(id.clone());
+        }
+        if changed.settings {
+            self.settings.insert(id.clone());
+        }
+        self.devices.extend(changed.devices.iter().map(|device| (id.clone(), *device)));
+        self.links.extend(changed.link.map(|conversation| (id.clone(), conversation)));
+        if changed.push != PushWriteSet::default() {
+            let pushes = self.pushes.entry(id.clone()).or_default();
+            pushes.registrations.extend(&changed.push.registrations);
+            pushes.notifications.extend(&changed.push.notifications);
+            pushes.notified_seqs.extend(&changed.push.notified_seqs);
+            pushes.dead_letters.extend(&changed.push.dead_letters);
+        }
+        self.users.insert(id.clone());
+    }
+
+    /// Appends items to the outbox of `group`.
+    pub(super) fn enqueue_outbox(
+        &mut self,
+        group: GroupId,
+        counters: &mut OutboxCounters,
+        enqueued: &[OutboxOp],
+    ) {
+        for enqueued in enqueued {
+            self.encoded.put(keys::outbox(group, counters.next), row::encode_outbox_item(enqueued));
+            counters.next += 1;
+        }
+    }
+
+    /// Removes the delivered items, up to and including `up_to`, from the front of the outbox.
+    pub(super) fn dequeue_outbox(
+        &mut self,
+        group: GroupId,
+        counters: &mut OutboxCounters,
+        up_to: u64,
+    ) {
+        assert!(
+            up_to < counters.next,
+            "the outbox cannot have delivered more items than were enqueued"
+        );
+        while counters.done < up_to {
+            counters.done += 1;
+            self.encoded.delete(keys::outbox(group, counters.done));
+        }
+    }
+
+    /// Returns, in order, the items with numbers above `done` that this batch appended to the
+    /// outbox of `group`.
+    pub(super) fn enqueued_after(&self, group: GroupId, done: u64) -> Vec<(u64, Bytes)> {
+        let items = self.encoded.changes().iter().filter_map(|change| {
+            let (owner, number) = keys::decode_outbox(&change.key).ok()?;
+            let item = change.value.clone()?;
+            (owner == group && number > done).then_some((number, item))
+        });
+        items.collect()
+    }
+
+    /// Moves an item from one group's outbox to another's. `from` and `to` are a group and an item
+    /// number.
+    pub(super) fn move_outbox_item(
+        &mut self,
+        from: (GroupId, u64),
+        to: (GroupId, u64),
+        item: Bytes,
+    ) {
+        self.encoded.delete(keys::outbox(from.0, from.1));
+        self.encoded.put(keys::outbox(to.0, to.1), item);
+    }
+
+    /// Returns the conversations that this batch changed, added to a user's list or removed from
+    /// one.
+    pub(super) fn touched_conversations(&self) -> BTreeSet<ConversationId> {
+        let linked = self.links.iter().map(|(_, conversation)| *conversation);
+        self.conversations.keys().copied().chain(linked).collect()
+    }
+
+    /// Takes all writes of the batch, encoding the dirty rows from their current cached values.
+    pub(super) fn take_writes(
+        &mut self,
+        conversations: &RowCache<ConversationId, CachedConversation>,
+        users: &RowCache<UserId, CachedUser>,
+    ) -> Batch {
+        let mut batch = std::mem::take(&mut self.encoded);
+        let conversation = |id: &ConversationId| {
+            conversations.expect_loaded(id).state.as_ref().expect("a changed conversation exists")
+        };
+        for (id, _) in self.conversations.iter().filter(|(_, is_head_changed)| **is_head_changed) {
+            batch.put(keys::head(*id), row::encode_head(&conversation(id).head));
+        }
+        for (id, user) in &self.members {
+            let member = conversation(id).members.get(user).map(row::encode_member);
+            put_or_delete(&mut batch, keys::member(*id, user), member);
+        }
+        for (id, device) in &self.producers {
+            let producer = conversation(id).producers.get(device).map(row::encode_producer);
+            put_or_delete(&mut batch, keys::producer(*id, *device), producer);
+        }
+        for (id, device) in &self.cursors {
+            let cursor = conversation(id).cursors.get(device).map(row::encode_cursor);
+            put_or_delete(&mut batch, keys::cursor(*id, *device), cursor);
+        }
+        for id in &self.retention_changed {
+            let retained = conversation(id).head.retention.map(row::encode_retention);
+            put_or_delete(&mut batch, keys::retention(*id), retained);
+        }
+        self.write_change_rows(&mut batch);
+        self.write_user_rows(users, &mut batch);
+        self.assets.write_rows(&mut batch);
+        batch
+    }
+
+    /// Must run after the batch's messages are written, so that a message sent and deleted in one
+    /// batch ends up erased.
+    fn write_change_rows(&self, batch: &mut Batch) {
+        for ((id, number), change) in &self.changes {
+            batch.put(keys::change(*id, *number), row::encode_change(change));
+        }
+        for ((id, seq), overlay) in &self.overlays {
+            batch.put(keys::overlay(*id, *seq), row::encode_overlay(overlay));
+        }
+        for (id, seq) in &self.removed_overlays {
+            batch.delete(keys::overlay(*id, *seq));
+        }
+        for ((id, seq), message) in &self.erased {
+            batch.put(keys::message(*id, *seq), row::encode_message(message));
+            // The unsalted hash that identifies retries would reveal a short text.
+            let record =
+                SendDedupRecord { seq: *seq, at: message.at, order: message.order, digest: None };
+            let key = keys::message_ref(*id, &message.message_id, message.device);
+            batch.put(key, row::encode_message_ref(&record));
+        }
+    }
+
+    fn write_user_rows(&self, users: &RowCache<UserId, CachedUser>, batch: &mut Batch) {
+        let user =
+            |id: &UserId| users.expect_loaded(id).state.as_ref().expect("a changed user exists");
+        for id in &self.accounts {
+            batch.put(keys::user(id), row::encode_account(&Account::from(user(id))));
+        }
+        for id in &self.settings {
+            put_or_delete(batch, keys::settings(id), row::encode_settings(user(id).hide_read));
+        }
+        for (id, device) in &self.devices {
+            let value = user(id).devices.get(device).map(row::encode_device);
+            put_or_delete(batch, keys::device(id, *device), value);
+        }
+        for (id, conversation) in &self.links {
+            let value = user(id).conversations.get(conversation).map(row::encode_link);
+            put_or_delete(batch, keys::link(id, *conversation), value);
+        }
+        for (id, changed) in &self.pushes {
+            write_push_rows(id, user(id), changed, batch);
+        }
+    }
+}
+
+/// Writes the changed rows of a user's push registrations.
+fn write_push_rows(id: &UserId, user: &User, changed: &PushWriteSet, batch: &mut Batch) {
+    let registration = |push: &PushId| user.pushes.get(push);
+    if !changed.registrations.is_empty() {
+        let count =
+            u32::try_from(user.pushes.len()).expect("the number of registrations is bounded");
+        let value = (count > 0).then(|| row::encode_push_user(count));
+        put_or_delete(batch, keys::push_user(id), value);
+    }
+    for push in &changed.registrations {
+        let value = registration(push).map(row::encode_push_registration);
+        put_or_delete(batch, keys::push_registration(id, *push), value);
+    }
+    for (push, number) in &changed.notifications {
+        let notice = |push: &PushRegistration| {
+            push.notifications.get(number).map(row::encode_push_notification)
+        };
+        put_or_delete(
+            batch,
+            keys::push_notification(id, *push, *number),
+            registration(push).and_then(notice),
+        );
+    }
+    for (push, conversation) in &changed.notified_seqs {
+        let mark = |push: &PushRegistration| push.notified_seqs.get(conversation).copied();
+        let value = registration(push).and_then(mark).map(row::encode_push_mark);
+        put_or_delete(batch, keys::push_mark(id, *push, *conversation), value);
+    }
+    for (push, number) in &changed.dead_letters {
+        let letter =
+            |push: &PushRegistration| push.dead_letters.get(number).map(row::encode_dead_letter);
+        put_or_delete(
+            batch,
+            keys::dead_letter(id, *push, *number),
+            registration(push).and_then(letter),
+        );
+    }
+}
+
+pub(super) fn put_or_delete(batch: &mut Batch, key: Bytes, value: Option<Bytes>) {
+    match value {
+        Some(value) => batch.put(key, value),
+        None => batch.delete(key),
+    }
+}

@@ -1,0 +1,222 @@
+//! Prefetches the rows that a command needs besides the cached conversation state, from the pending
+//! batch or the tables.
+//!
+//! A plain message costs at most one row read; only changes and expiry need more.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::limits::EXPIRE_MAX;
+use chat::{
+    Change, ChangeMessage, ChangeNumber, Conversation, ConversationId, Message, MessageWithOverlay,
+    Overlay, PrefetchedRows, SendMessage, Seq,
+};
+use proto::{keys, row};
+use raft::FatalError;
+use store::tables::{Direction, KeyRange, Tables};
+
+use super::asset_state;
+use super::executor::{CachedConversation, decode_failure};
+use super::pending_batch::PendingBatch;
+
+/// The prefetched rows, and the key under which the command's own deduplication record is to be
+/// stored.
+#[derive(Default)]
+pub(super) struct PrefetchResult {
+    pub(super) prefetched: PrefetchedRows,
+    pub(super) dedup_key: Option<Bytes>,
+}
+
+/// An upper bound on a conversation's message deduplication keys, or `None` if not loaded yet.
+///
+/// A message id with a greater key must be new. Ids that start with a timestamp arrive in ascending
+/// order and so need no lookup; other ids cost one row read.
+#[derive(Default)]
+pub(super) struct MaxDedupKey(Option<Vec<u8>>);
+
+impl MaxDedupKey {
+    /// Returns whether `key` is known to be greater than all keys seen so far, and if so makes it
+    /// the new bound.
+    fn advance(&mut self, key: &[u8]) -> bool {
+        let exceeded = self.0.as_mut().filter(|last| last.as_slice() < key);
+        exceeded.map(|last| key.clone_into(last)).is_some()
+    }
+}
+
+/// Returns a conversation's greatest deduplication key in the tables or the pending batch. If there
+/// is none, returns the empty key, which sorts first.
+fn load_max_dedup_key(
+    tables: &dyn Tables,
+    pending: &mut PendingBatch,
+    id: ConversationId,
+) -> Result<Vec<u8>, FatalError> {
+    let range = keys::all_message_refs_range(id);
+    let in_batch = pending.max_dedup_key(&range);
+    let range = KeyRange::new(range.start, range.end);
+    let stored = tables.scan(range, Direction::Descending, 1)?.pop().map(|(key, _)| key);
+    Ok(in_batch.max(stored).unwrap_or_default().into())
+}
+
+/// Prefetches for a send: the deduplication record of its message id and, if it references assets,
+/// the conversation's fence.
+pub(super) fn for_send(
+    tables: &dyn Tables,
+    pending: &mut PendingBatch,
+    id: ConversationId,
+    cached: &mut CachedConversation,
+    message: &SendMessage,
+) -> Result<PrefetchResult, FatalError> {
+    let key = keys::message_ref(id, &message.message_id, message.device);
+    let mut prefetched = PrefetchedRows::default();
+    // A device that has never sent to this conversation has used no message id in it.
+    let state = cached.state.as_ref();
+    let has_sent = state.is_some_and(|state| state.producers.contains_key(&message.device));
+    if has_sent && cached.max_dedup_key.0.is_none() {
+        cached.max_dedup_key.0 = Some(load_max_dedup_key(tables, pending, id)?);
+    }
+    let is_new_max = cached.max_dedup_key.advance(&key);
+    if has_sent && !is_new_max && !planted::bug(planted::Bug::DedupeLeftOut) {
+        prefetched.prior_send = match pending.send_dedup_record(&key) {
+            Some(record) => Some(record),
+            None => read_row(tables, &key, row::decode_message_ref)?,
+        };
+        // The rows do not yet show an erasure by an earlier command of this batch.
+        if let Some(record) = &mut prefetched.prior_send
+            && pending.erased_message(id, record.seq).is_some()
+        {
+            record.digest = None;
+        }
+    }
+    if message.body.references_assets() {
+        prefetched.fence = asset_state::current_fence(tables, pending, id)?;
+    }
+    Ok(PrefetchResult { prefetched, dedup_key: Some(key) })
+}
+
+/// Prefetches for a change of a message: the deduplication record of its change id, and the current
+/// message with its overlay.
+pub(super) fn for_change(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+    change: &ChangeMessage,
+) -> Result<PrefetchResult, FatalError> {
+    let key = keys::change_ref(id, &change.change_id, change.device);
+    let record = match pending.change_dedup_record(&key) {
+        Some(record) => Some(record),
+        None => read_row(tables, &key, row::decode_change_ref)?,
+    };
+    let record = record.filter(|_| !planted::bug(planted::Bug::ChangeRepeated));
+    let target = match read_message(tables, pending, id, change.seq)? {
+        Some(message) => {
+            let overlay = read_overlay(tables, pending, id, change.seq)?;
+            Some(MessageWithOverlay { message, overlay })
+        }
+        None => None,
+    };
+    let prefetched = PrefetchedRows { prior_change: record, target, ..PrefetchedRows::default() };
+    Ok(PrefetchResult { prefetched, dedup_key: Some(key) })
+}
+
+/// Prefetches the messages that are to expire, with their overlays. Reads nothing if the command
+/// will be refused anyway.
+pub(super) fn for_expiry(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+    state: Option<&Conversation>,
+    up_to: Seq,
+) -> Result<PrefetchResult, FatalError> {
+    let Some(head) = state.map(|state| &state.head) else { return Ok(PrefetchResult::default()) };
+    let due = head.expired.0 + 1..=up_to.0;
+    if up_to > head.last_seq || up_to.0.saturating_sub(head.expired.0) > EXPIRE_MAX {
+        return Ok(PrefetchResult::default());
+    }
+    let mut expiring = Vec::new();
+    for seq in due.map(Seq) {
+        let message = read_message(tables, pending, id, seq)?.ok_or_else(|| {
+            FatalError::new(format!(
+                "message {seq} of conversation {id} is missing from the tables"
+            ))
+        })?;
+        expiring
+            .push(MessageWithOverlay { message, overlay: read_overlay(tables, pending, id, seq)? });
+    }
+    Ok(PrefetchResult {
+        prefetched: PrefetchedRows { expiring, ..PrefetchedRows::default() },
+        dedup_key: None,
+    })
+}
+
+fn read_message(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+    seq: Seq,
+) -> Result<Option<Arc<Message>>, FatalError> {
+    if let Some(erased) = pending.erased_message(id, seq) {
+        return Ok(Some(erased));
+    }
+    let key = keys::message(id, seq);
+    let row = match tables.get(&key)? {
+        Some(row) => Some(row),
+        None => pending.find_encoded(&key),
+    };
+    let message = row.map(|row| row::decode_message(id, seq, &row)).transpose();
+    Ok(message.map_err(decode_failure)?.map(Arc::new))
+}
+
+fn read_overlay(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+    seq: Seq,
+) -> Result<Overlay, FatalError> {
+    if let Some(overlay) = pending.overlay(id, seq) {
+        return Ok(overlay);
+    }
+    let stored = read_row(tables, &keys::overlay(id, seq), row::decode_overlay)?;
+    Ok(stored.unwrap_or_default())
+}
+
+/// Erases the text of earlier changes to a message that was deleted or has expired.
+pub(super) fn erase_edits(
+    tables: &dyn Tables,
+    pending: &mut PendingBatch,
+    id: ConversationId,
+    numbers: &[ChangeNumber],
+) -> Result<(), FatalError> {
+    for number in numbers {
+        let mut change = match pending.change(id, *number) {
+            Some(change) => change,
+            None => read_change(tables, id, *number)?,
+        };
+        change.kind.erase();
+        pending.put_change(change);
+    }
+    Ok(())
+}
+
+fn read_change(
+    tables: &dyn Tables,
+    id: ConversationId,
+    number: ChangeNumber,
+) -> Result<Change, FatalError> {
+    let decode = |bytes: &[u8]| row::decode_change(id, number, bytes);
+    let stored = read_row(tables, &keys::change(id, number), decode)?;
+    stored.ok_or_else(|| {
+        FatalError::new(format!("change {number} of conversation {id} is missing from the tables"))
+    })
+}
+
+/// Reads and decodes the row under `key`.
+pub(super) fn read_row<T>(
+    tables: &dyn Tables,
+    key: &Bytes,
+    decode: impl FnOnce(&[u8]) -> Result<T, proto::DecodeError>,
+) -> Result<Option<T>, FatalError> {
+    match tables.get(key)? {
+        Some(value) => decode(&value).map(Some).map_err(decode_failure),
+        None => Ok(None),
+    }
+}

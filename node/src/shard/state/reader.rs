@@ -1,0 +1,334 @@
+//! Typed reads of the applied state of any shard on this node.
+//!
+//! Results reflect what the local replica has applied and may be stale. A caller that needs fresh
+//! data first performs a linearizable read on the shard's Raft group.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{
+    Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
+    ConversationId, ConversationLink, Cursor, Device, DeviceId, Fence, Member, Message, MessageId,
+    Overlay, PushId, PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId,
+};
+use proto::DecodeError;
+use proto::keys;
+use proto::row::{self, Account, GroupInfo};
+use store::StoreError;
+use store::tables::{Direction, KeyRange, Tables};
+
+use super::load::{self, corrupt_row};
+
+/// A cheaply cloned handle that reads the tables as `chat` types. It never waits for a state
+/// machine. Each point read or scan is consistent in itself. Every error is fatal: a disk failure
+/// or a corrupt row.
+#[derive(Clone)]
+pub(crate) struct ShardReader {
+    tables: Arc<dyn Tables>,
+}
+
+impl ShardReader {
+    pub(crate) fn new(tables: Arc<dyn Tables>) -> Self {
+        Self { tables }
+    }
+
+    /// Returns a conversation's state, without its messages. Reads a row per member and device, so
+    /// prefer the narrower methods.
+    pub(crate) fn conversation(
+        &self,
+        id: ConversationId,
+    ) -> Result<Option<Conversation>, StoreError> {
+        load::conversation(&*self.tables, id)
+    }
+
+    pub(crate) fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
+        self.read_row(&keys::head(id), row::decode_head)
+    }
+
+    pub(crate) fn member(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<Member>, StoreError> {
+        self.read_row(&keys::member(id, user), row::decode_member)
+    }
+
+    /// Returns a device's cursor; `None` is equivalent to a cursor at 0.
+    pub(crate) fn cursor(
+        &self,
+        id: ConversationId,
+        device: DeviceId,
+    ) -> Result<Option<Cursor>, StoreError> {
+        self.read_row(&keys::cursor(id, device), row::decode_cursor)
+    }
+
+    /// Returns up to `limit` messages with `after < seq < before`; without `before` there is no
+    /// upper bound. Returns the oldest in ascending order or, if `newest_first`, the newest in
+    /// descending order.
+    pub(crate) fn messages(
+        &self,
+        id: ConversationId,
+        after: Seq,
+        before: Option<Seq>,
+        limit: usize,
+        newest_first: bool,
+    ) -> Result<Vec<Message>, StoreError> {
+        let end = before.unwrap_or(Seq(u64::MAX));
+        if end.0 <= after.0.saturating_add(1) {
+            return Ok(Vec::new());
+        }
+        let range = keys::message_range(id, after.next(), end);
+        let direction = if newest_first { Direction::Descending } else { Direction::Ascending };
+        let rows = self.tables.scan(KeyRange::new(range.start, range.end), direction, limit)?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (id, seq) = keys::decode_message(key).map_err(corrupt_row)?;
+                row::decode_message(id, seq, value).map_err(corrupt_row)
+            })
+            .collect()
+    }
+
+    /// Returns whether a message with a seq of at least `from` references `asset`. Reads one index
+    /// row.
+    pub(crate) fn references_asset(
+        &self,
+        id: ConversationId,
+        asset: AssetId,
+        from: Seq,
+    ) -> Result<bool, StoreError> {
+        let range = keys::attachment_range(id, asset, from);
+        let range = KeyRange::new(range.start, range.end);
+        Ok(!self.tables.scan(range, Direction::Ascending, 1)?.is_empty())
+    }
+
+    /// Returns the overlays of those messages in `from..=to` that have one.
+    pub(crate) fn overlays(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        to: Seq,
+    ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::overlay_range(id, from, to.next()))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, seq) = keys::decode_overlay(key).map_err(corrupt_row)?;
+                Ok((seq, row::decode_overlay(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns up to `limit` changes with a number above `after`, in ascending order.
+    pub(crate) fn changes(
+        &self,
+        id: ConversationId,
+        after: ChangeNumber,
+        limit: usize,
+    ) -> Result<Vec<Change>, StoreError> {
+        let Some(from) = after.0.checked_add(1).map(ChangeNumber) else { return Ok(Vec::new()) };
+        let range = keys::change_range(id, from, ChangeNumber(u64::MAX));
+        let range = KeyRange::new(range.start, range.end);
+        let rows = self.tables.scan(range, Direction::Ascending, limit)?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (id, number) = keys::decode_change(key).map_err(corrupt_row)?;
+                row::decode_change(id, number, value).map_err(corrupt_row)
+            })
+            .collect()
+    }
+
+    /// Returns the MLS group info that a device needs to join an encrypted conversation.
+    pub(crate) fn group_info(&self, id: ConversationId) -> Result<Option<GroupInfo>, StoreError> {
+        self.read_row(&keys::group_info(id), row::decode_group_info)
+    }
+
+    pub(crate) fn members(
+        &self,
+        id: ConversationId,
+    ) -> Result<BTreeMap<UserId, Member>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::member_range(id))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, user) = keys::decode_member(key).map_err(corrupt_row)?;
+                Ok((user, row::decode_member(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns whether the user hides their read receipts.
+    pub(crate) fn hides_read(&self, user: &UserId) -> Result<bool, StoreError> {
+        Ok(self.read_row(&keys::settings(user), row::decode_settings)?.unwrap_or(false))
+    }
+
+    /// Returns the deduplication records of a message id, one per device that used it, ordered by
+    /// device.
+    pub(crate) fn dedup_records(
+        &self,
+        id: ConversationId,
+        message_id: &MessageId,
+    ) -> Result<Vec<(DeviceId, SendDedupRecord)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::message_ref_range(id, message_id))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, _, device) = keys::decode_message_ref(key).map_err(corrupt_row)?;
+                Ok((device, row::decode_message_ref(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns a user's account, without devices and conversation links.
+    pub(crate) fn user(&self, user: &UserId) -> Result<Option<Account>, StoreError> {
+        self.read_row(&keys::user(user), row::decode_account)
+    }
+
+    /// Returns one device of a user, or `None` if its session has ended.
+    pub(crate) fn device(
+        &self,
+        user: &UserId,
+        device: DeviceId,
+    ) -> Result<Option<Device>, StoreError> {
+        self.read_row(&keys::device(user, device), row::decode_device)
+    }
+
+    /// Returns all devices of a user, at most [`DEVICES_MAX`](chat::limits::DEVICES_MAX).
+    pub(crate) fn devices(&self, user: &UserId) -> Result<Vec<(DeviceId, Device)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::device_range(user))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, device) = keys::decode_device(key).map_err(corrupt_row)?;
+                Ok((device, row::decode_device(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns a user's conversation list, at most
+    /// [`CONVERSATIONS_MAX`](chat::limits::CONVERSATIONS_MAX) entries.
+    pub(crate) fn links(
+        &self,
+        user: &UserId,
+    ) -> Result<Vec<(ConversationId, ConversationLink)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::link_range(user))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, conversation) = keys::decode_link(key).map_err(corrupt_row)?;
+                Ok((conversation, row::decode_link(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    pub(crate) fn asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError> {
+        self.read_row(&keys::asset(id), row::decode_asset)
+    }
+
+    /// Returns a conversation's fence: its messages rely on no asset grant older than this.
+    pub(crate) fn fence(&self, id: ConversationId) -> Result<Fence, StoreError> {
+        Ok(self.read_row(&keys::fence(id), row::decode_fence)?.unwrap_or_default())
+    }
+
+    /// Returns a user's total storage usage.
+    pub(crate) fn storage(&self, user: &UserId) -> Result<StorageUsage, StoreError> {
+        Ok(self
+            .read_row(&keys::storage_usage(user), row::decode_storage_usage)?
+            .unwrap_or_default())
+    }
+
+    /// Returns all assets of a slot. There are few, because ids spread evenly over the slots.
+    pub(crate) fn assets_in_slot(&self, slot: u16) -> Result<Vec<(AssetId, Asset)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::asset_range(slot))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let id = keys::decode_asset(key).map_err(corrupt_row)?;
+                Ok((id, row::decode_asset(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns the per-asset storage charges of all users in a slot.
+    pub(crate) fn asset_charges_in_slot(
+        &self,
+        slot: u16,
+    ) -> Result<Vec<(UserId, AssetId, AssetCharge)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::storage_range(slot))?;
+        let charges = rows.iter().filter_map(|(key, value)| {
+            let (user, asset) = keys::decode_storage_charge(key).ok()?;
+            Some(
+                row::decode_storage_charge(value)
+                    .map_err(corrupt_row)
+                    .map(|charge| (user, asset, charge)),
+            )
+        });
+        charges.collect()
+    }
+
+    /// Returns a user's push registrations with their notifications, marks and dead letters.
+    pub(crate) fn push_registrations(
+        &self,
+        user: &UserId,
+    ) -> Result<BTreeMap<PushId, PushRegistration>, StoreError> {
+        load::push_registrations(&load::scan_all(&*self.tables, keys::push_range(user))?)
+    }
+
+    /// Returns the users in a slot who have push registrations.
+    pub(crate) fn push_users_in_slot(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::push_user_range(slot))?;
+        rows.iter().map(|(key, _)| keys::decode_push_user(key).map_err(corrupt_row)).collect()
+    }
+
+    /// Returns those of `slots` that contain rows, at the cost of one seek per non-empty slot.
+    /// After a read error, all remaining slots are included, so the caller gets the error when it
+    /// reads them.
+    pub(crate) fn non_empty_slots(&self, slots: Range<u16>) -> Vec<u16> {
+        let (mut from, mut found) = (slots.start, Vec::new());
+        while from < slots.end {
+            let rest = keys::slot_range(from, slots.end);
+            let rest = KeyRange::new(rest.start, rest.end);
+            let Ok(next) = self.tables.scan(rest, Direction::Ascending, 1) else {
+                found.extend(from..slots.end);
+                break;
+            };
+            let Some(slot) = next.first().and_then(|(key, _)| key.first_chunk()) else { break };
+            let slot = u16::from_be_bytes(*slot);
+            found.push(slot);
+            from = slot + 1;
+        }
+        found
+    }
+
+    /// Returns all conversations of a slot. Costs one seek per conversation, skipping the rows
+    /// between heads.
+    pub(crate) fn conversations_in_slot(
+        &self,
+        slot: u16,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let range = keys::conversation_states_range(slot);
+        let (mut from, mut found) = (range.start, Vec::new());
+        loop {
+            let rest = KeyRange::new(from, range.end.clone());
+            let next = self.tables.scan(rest, Direction::Ascending, 1)?;
+            let Some((key, _)) = next.first() else { return Ok(found) };
+            let id = keys::decode_head(key).map_err(corrupt_row)?;
+            from = keys::conversation_range(id).end;
+            found.push(id);
+        }
+    }
+
+    /// Returns the conversations of a slot that have a retention period.
+    pub(crate) fn conversations_with_retention(
+        &self,
+        slot: u16,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::retention_range(slot))?;
+        rows.iter().map(|(key, _)| keys::decode_retention(key).map_err(corrupt_row)).collect()
+    }
+
+    fn read_row<T>(
+        &self,
+        key: &[u8],
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, StoreError> {
+        let Some(value) = self.tables.get(key)? else {
+            return Ok(None);
+        };
+        decode(&value).map(Some).map_err(corrupt_row)
+    }
+}

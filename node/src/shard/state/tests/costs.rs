@@ -1,0 +1,308 @@
+//! Tests of how many rows a command reads and writes, and that events are published only once their
+//! rows are readable.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use store::StoreError;
+use store::tables::{Batch, RowView};
+
+use super::*;
+
+/// Tables that count reads and record written keys.
+#[derive(Default)]
+struct CountingTables {
+    inner: MemoryTables,
+    gets: AtomicUsize,
+    scans: AtomicUsize,
+    /// The start key of every scan and view.
+    range_starts: Mutex<Vec<Bytes>>,
+    written: Mutex<Vec<Bytes>>,
+}
+
+impl CountingTables {
+    /// Returns the number of point reads, the number of scans and the written keys since the last
+    /// call.
+    fn take_counts(&self) -> (usize, usize, Vec<Bytes>) {
+        let gets = self.gets.swap(0, Ordering::Relaxed);
+        let scans = self.scans.swap(0, Ordering::Relaxed);
+        (gets, scans, std::mem::take(&mut *self.written.lock()))
+    }
+}
+
+impl Tables for CountingTables {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.gets.fetch_add(1, Ordering::Relaxed);
+        self.inner.get(key)
+    }
+    fn scan(
+        &self,
+        range: KeyRange,
+        direction: Direction,
+        rows_max: usize,
+    ) -> Result<Vec<Row>, StoreError> {
+        self.scans.fetch_add(1, Ordering::Relaxed);
+        self.range_starts.lock().push(range.start.clone());
+        self.inner.scan(range, direction, rows_max)
+    }
+    fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        self.written.lock().extend(batch.changes().iter().map(|change| change.key.clone()));
+        self.inner.write(batch)
+    }
+    fn flush(&self) -> Result<(), StoreError> {
+        self.inner.flush()
+    }
+    fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
+        self.range_starts.lock().push(range.start.clone());
+        self.inner.view(range)
+    }
+}
+
+#[test]
+fn batch_writes_each_row_once() {
+    let tables = Arc::new(CountingTables::default());
+    let mut shard = TestShard::open(tables.clone());
+    let sends: Vec<_> =
+        (0..50).map(|n| send_direct("alice", "bob", 1, &format!("m{n}"), None)).collect();
+    shard.run(&sends);
+    let (_, _, mut written) = tables.take_counts();
+    // A message row and a deduplication record per send; plus the head, two members, the producer,
+    // two outbox items and the applied state.
+    assert_eq!(written.len(), 2 * 50 + 7);
+    written.sort();
+    written.dedup();
+    assert_eq!(written.len(), 2 * 50 + 7);
+}
+
+#[test]
+fn message_in_cached_conversation_reads_at_most_one_row_and_writes_five() {
+    let tables = Arc::new(CountingTables::default());
+    let mut shard = TestShard::open(tables.clone());
+    shard.run(&[create_group("team", "alice", &["bob", "carol", "dave"])]);
+    let send = |device, id| {
+        let command = chat::Command::Send(message("alice", device, id, None));
+        Command::Conversation { id: team(), command }
+    };
+    tables.take_counts();
+    shard.run(&[send(1, "m1")]);
+    let (gets, scans, written) = tables.take_counts();
+    assert_eq!(
+        (gets, scans, written.len()),
+        (0, 0, 5),
+        "a device's first message cannot be a duplicate"
+    );
+    shard.run(&[send(1, "m2")]);
+    let (gets, scans, written) = tables.take_counts();
+    assert_eq!((gets, scans), (0, 1), "one scan for the greatest deduplication key");
+    assert_eq!(written.len(), 5, "message, deduplication record, head, producer, applied state");
+    shard.run(&[send(1, "m3")]);
+    assert_eq!(tables.take_counts().0, 0, "an id above the greatest key needs no lookup");
+    shard.run(&[send(1, "k"), send(1, "m2"), send(2, "m9"), send(2, "m8"), send(1, "m9")]);
+    assert_eq!(tables.take_counts().0, 4, "every other id needs one lookup");
+}
+
+#[test]
+fn duplicate_message_ids_are_detected_in_any_order() {
+    let mut shard = TestShard::new();
+    let mut are_duplicates = |ids: &[&str]| -> Vec<bool> {
+        let sends: Vec<_> = ids.iter().map(|id| send_direct("alice", "bob", 1, id, None)).collect();
+        let outcomes = shard.run(&sends);
+        // After a single send, empty the cache so that the next call has to read the rows.
+        shard.machine.shrink_caches(if ids.len() == 1 { 0 } else { 1000 });
+        outcomes.iter().map(|outcome| matches!(outcome, Outcome::Duplicate(_))).collect()
+    };
+    assert_eq!(are_duplicates(&["m5", "m5"]), [false, true], "a duplicate within the same batch");
+    assert_eq!(are_duplicates(&["m5", "m7", "m6"]), [true, false, false]);
+    assert_eq!(are_duplicates(&["m7", "m6", "m8", "m7", "m8"]), [true, true, false, true, true]);
+    assert_eq!(are_duplicates(&["m8"]), [true]);
+    assert_eq!(
+        are_duplicates(&["m8", "m6", "m9"]),
+        [true, true, false],
+        "reloaded from the tables"
+    );
+}
+
+#[test]
+fn discarding_staged_rows_does_not_rescan_deleted_ones() {
+    let tables = Arc::new(CountingTables::default());
+    let mut shard = TestShard::open(tables.clone());
+    let sends: Vec<_> =
+        (0..20).map(|n| send_direct("alice", "bob", 1, &format!("m{n}"), None)).collect();
+    shard.run(&sends);
+    let rows = shard.machine.view().expect("no error").next_chunk(usize::MAX).expect("no error");
+    shard.machine.begin_install().expect("no error");
+    shard.machine.stage(rows.expect("the snapshot has rows")).expect("no error");
+    tables.range_starts.lock().clear();
+    shard.machine.begin_install().expect("no error");
+    let mut starts = std::mem::take(&mut *tables.range_starts.lock());
+    starts.retain(|start| proto::keys::staging_range(GROUP).contains(start));
+    assert!(!starts.is_empty() && starts.is_sorted_by(|one, next| one < next), "{starts:?}");
+}
+
+#[test]
+fn change_adds_no_cost_to_other_messages() {
+    let tables = Arc::new(CountingTables::default());
+    let mut shard = TestShard::open(tables.clone());
+    let members = ["bob", "carol", "dave"];
+    shard.run(&[create_group("team", "alice", &members), add_member("alice", "erin")]);
+    let in_team = |command| Command::Conversation { id: team(), command };
+    let send = |id| in_team(chat::Command::Send(message("alice", 1, id, None)));
+    shard.run(&[send("m1")]);
+    tables.take_counts();
+    let change = |id: &str, op| {
+        let (by, device, seq) = (user("alice"), DeviceId(1), Seq(1));
+        let change_id = MessageId::parse(id).expect("valid");
+        in_team(chat::Command::Change(ChangeMessage { by, device, change_id, seq, op }))
+    };
+    shard.run(&[change("c1", MessageOp::Edit("one".to_owned()))]);
+    let (gets, scans, written) = tables.take_counts();
+    assert_eq!((gets, scans), (3, 0), "deduplication record, message, overlay");
+    assert_eq!(written.len(), 5, "change, deduplication record, overlay, head, applied state");
+    shard.run(&[send("m2")]);
+    let (gets, scans, written) = tables.take_counts();
+    assert_eq!((gets, scans, written.len()), (0, 1, 5), "the same cost as without any change");
+    shard.run(&[change("c2", MessageOp::Delete)]);
+    let (_, _, written) = tables.take_counts();
+    assert_eq!(written.len(), 8, "also the erased message, its deduplication record and its edit");
+}
+
+#[test]
+fn message_sent_edited_and_deleted_in_one_batch_is_erased() {
+    let mut shard = TestShard::new();
+    let change = |id: &str, change| Command::Conversation {
+        id: direct("alice", "bob"),
+        command: chat::Command::Change(ChangeMessage {
+            by: user("alice"),
+            device: DeviceId(1),
+            change_id: MessageId::parse(id).expect("valid"),
+            seq: Seq(1),
+            op: change,
+        }),
+    };
+    let outcomes = shard.run(&[
+        send_direct("alice", "bob", 1, "m1", None),
+        change("c1", MessageOp::Edit("secret".to_owned())),
+        change("c2", MessageOp::Delete),
+        change("c1", MessageOp::Edit("secret".to_owned())),
+        change("c3", MessageOp::Delete),
+    ]);
+    let kinds: Vec<_> = outcomes
+        .iter()
+        .map(|outcome| match outcome {
+            Outcome::Accepted(place) => ("accepted", place.change.0),
+            Outcome::Duplicate(place) => ("duplicate", place.change.0),
+            other => panic!("{other:?}"),
+        })
+        .collect();
+    let expected =
+        [("accepted", 0), ("accepted", 1), ("accepted", 2), ("duplicate", 1), ("duplicate", 2)];
+    assert_eq!(kinds, expected);
+    let is_stored = |text: &str| {
+        let holds = |row: &Row| row.1.windows(text.len()).any(|part| part == text.as_bytes());
+        shard.rows().iter().any(holds)
+    };
+    assert!(!is_stored("secret") && !is_stored("text of m1"), "no row contains the text");
+}
+
+#[test]
+fn expiry_erases_text_and_edits_from_every_row() {
+    let id = direct("alice", "bob");
+    let by = user("alice");
+    let edit = chat::Command::Change(ChangeMessage {
+        by: by.clone(),
+        device: DeviceId(1),
+        change_id: MessageId::parse("c1").expect("valid"),
+        seq: Seq(1),
+        op: MessageOp::Edit("the secret, edited".to_owned()),
+    });
+    let set_retention = chat::Command::SetRetention { by, retention: Some(chat::Retention(1)) };
+    let in_conversation = |command| Command::Conversation { id, command };
+    let commands = [
+        send_direct("alice", "bob", 1, "m1", None),
+        in_conversation(edit),
+        in_conversation(set_retention),
+    ];
+    let expire = [in_conversation(chat::Command::Expire { up_to: Seq(1) })];
+    for one_batch in [true, false] {
+        let mut shard = TestShard::new();
+        let entries = [entry(1000, &commands), entry(9000, &expire)];
+        let outcomes = match one_batch {
+            true => shard.apply(&entries).expect("storage does not fail"),
+            false => entries
+                .iter()
+                .flat_map(|one| shard.apply(std::slice::from_ref(one)).expect("no error"))
+                .collect(),
+        };
+        assert!(matches!(outcomes[1][..], [Outcome::Accepted(_)]), "{outcomes:?}");
+        let is_stored = |text: &str| {
+            let holds = |row: &Row| row.1.windows(text.len()).any(|part| part == text.as_bytes());
+            shard.rows().iter().any(holds)
+        };
+        assert!(!is_stored("secret") && !is_stored("text of m1"), "in one batch: {one_batch}");
+        assert!(is_stored("m1"), "the message id is retained");
+    }
+}
+
+#[test]
+fn device_that_only_catches_up_publishes_no_event() {
+    let mut shard = TestShard::new();
+    shard.run(&[send_direct("alice", "bob", 1, "m1", None)]);
+    shard.listener.0.lock().clear();
+    let confirm_on = |device| Command::Conversation {
+        id: direct("alice", "bob"),
+        command: chat::Command::Confirm {
+            user: user("bob"),
+            device: DeviceId(device),
+            seq: Seq(1),
+            read: false,
+            hidden: false,
+        },
+    };
+    shard.run(&[confirm_on(2)]);
+    assert_eq!(shard.listener.0.lock().len(), 1, "bob's first confirmation publishes an event");
+    shard.run(&[confirm_on(3), confirm_on(2)]);
+    assert_eq!(shard.listener.0.lock().len(), 1, "bob's later confirmations publish nothing");
+}
+
+#[test]
+fn published_messages_are_already_readable() {
+    struct ReadBackListener(ShardReader, AtomicUsize);
+    impl ShardListener for ReadBackListener {
+        fn on_events(&self, events: Vec<ShardEvent>) {
+            for event in events {
+                if let ShardEvent::Message { message, audience } = event {
+                    let id = message.conversation;
+                    let read = self.0.messages(id, Seq(message.seq.0 - 1), None, 1, false);
+                    assert_eq!(read.expect("no error"), [chat::Message::clone(&message)]);
+                    let members = self
+                        .0
+                        .conversation(id)
+                        .expect("no error")
+                        .expect("the conversation exists")
+                        .members;
+                    assert_eq!(audience.members, members);
+                    self.1.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+        }
+    }
+
+    let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
+    let read_back =
+        Arc::new(ReadBackListener(ShardReader::new(Arc::clone(&tables)), AtomicUsize::new(0)));
+    let mut shard = TestShard::open(Arc::clone(&tables));
+    let listener = Arc::clone(&read_back) as Arc<dyn ShardListener>;
+    let handle = shard.outbox.handle();
+    shard.machine = ShardStateMachine::open(
+        GROUP,
+        0..chat::SLOTS,
+        tables,
+        listener,
+        handle,
+        SlotOwners::default(),
+    )
+    .expect("no error");
+    for entry in CommandGenerator::new(7).entries(300) {
+        shard.apply(&[entry]).expect("storage does not fail");
+    }
+    assert!(read_back.1.load(Ordering::Relaxed) > 50);
+}

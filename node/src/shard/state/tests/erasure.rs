@@ -1,0 +1,74 @@
+//! Deletion and expiry leave no row from which a short text can be guessed, and no attachment row.
+
+use chat::{AssetId, Conflict, Retention, Salt};
+
+use super::*;
+
+const SALT: Salt = Salt(*b"sixteen salt bit");
+
+fn asset() -> AssetId {
+    AssetId::new(*b"0123456789abcdef")
+}
+
+fn in_chat(command: chat::Command) -> Command {
+    Command::Conversation { id: direct("alice", "bob"), command }
+}
+
+fn body(text: &str) -> Body {
+    let attachment_uris = vec![format!("/asset/{}?size=small", asset())];
+    Body { text: text.to_owned(), attachment_uris, salt: SALT, ..Body::default() }
+}
+
+fn send(text: &str) -> Command {
+    let (receiver, body) = (Some(user("bob")), body(text));
+    in_chat(chat::Command::Send(SendMessage { receiver, body, ..message("alice", 1, "m1", None) }))
+}
+
+fn change(id: &str, op: MessageOp) -> Command {
+    let (by, change_id) = (user("alice"), MessageId::parse(id).expect("valid"));
+    let change = ChangeMessage { by, device: DeviceId(1), change_id, seq: Seq(1), op };
+    in_chat(chat::Command::Change(change))
+}
+
+fn edit(text: &str) -> Command {
+    change("c1", MessageOp::Edit(text.to_owned()))
+}
+
+/// Returns whether the rows contain each of: the text, the edit, the salt, the unsalted hash and
+/// the attachment.
+fn remnants(shard: &TestShard) -> Vec<bool> {
+    let (rows, hash) = (shard.rows(), body("314159").digest());
+    let found = |bytes: &[u8]| {
+        rows.iter().any(|(_, value)| value.windows(bytes.len()).any(|part| part == bytes))
+    };
+    let is_referenced = shard.reader().references_asset(direct("alice", "bob"), asset(), Seq(1));
+    vec![
+        found(b"314159"),
+        found(b"271828"),
+        found(&SALT.0),
+        found(&hash.0),
+        is_referenced.expect("read"),
+    ]
+}
+
+#[test]
+fn deletion_and_expiry_erase_everything_that_could_confirm_a_guess() {
+    for erasure in
+        [change("c2", MessageOp::Delete), in_chat(chat::Command::Expire { up_to: Seq(1) })]
+    {
+        let mut shard = TestShard::new();
+        let retention = Some(Retention(1));
+        let retain = in_chat(chat::Command::SetRetention { by: user("alice"), retention });
+        shard.run(&[send("314159"), edit("271828"), retain]);
+        assert_eq!(remnants(&shard), [true; 5]);
+        let conflicts = [Conflict::MessageIdUsed, Conflict::ChangeIdUsed].map(Outcome::Conflict);
+        assert_eq!(shard.run(&[send("000000"), edit("000000")]), conflicts);
+
+        let guesses = [send("314159"), send("000000"), edit("271828"), edit("000000")];
+        let entries = [entry(60_000, &[erasure]), entry(60_000, &guesses)];
+        let same_batch = shard.apply(&entries).expect("applied").remove(1);
+        assert_eq!(remnants(&shard), [false; 5]);
+        assert!(same_batch.iter().all(|outcome| matches!(outcome, Outcome::Duplicate(_))));
+        assert_eq!(shard.run(&guesses), same_batch, "right and wrong guesses get the same outcome");
+    }
+}

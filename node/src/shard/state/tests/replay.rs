@@ -1,0 +1,281 @@
+//! Determinism tests: the same entries produce the same rows, outcomes and events, regardless of
+//! batching, caching and restarts.
+
+use std::collections::BTreeMap;
+
+use chat::{
+    ApplyResult, ChangeDedupRecord, Conversation, Message, MessageWithOverlay, Overlay,
+    PrefetchedRows, SendDedupRecord,
+};
+
+use super::*;
+
+const ENTRIES: usize = 120;
+
+/// The outcomes, events and rows after all entries have been applied.
+type ReplayResult = (Vec<Vec<Outcome>>, Vec<String>, Vec<Row>);
+
+/// Applies the entries in random batches of 1 to `batch_len_max`, calling `between_batches` after
+/// each.
+fn replay(
+    entries: &[Bytes],
+    generator: &CommandGenerator,
+    batch_len_max: u64,
+    mut between_batches: impl FnMut(TestShard) -> TestShard,
+) -> ReplayResult {
+    let mut shard = TestShard::new();
+    let (mut outcomes, mut events) = (Vec::new(), Vec::new());
+    let mut rest = entries;
+    while !rest.is_empty() {
+        let count = (1 + generator.below(batch_len_max) as usize).min(rest.len());
+        let (batch, after) = rest.split_at(count);
+        outcomes.extend(shard.apply(batch).expect("storage does not fail"));
+        rest = after;
+        events.append(&mut shard.listener.0.lock());
+        shard = between_batches(shard);
+    }
+    (outcomes, events, shard.rows())
+}
+
+#[test]
+fn result_is_independent_of_batching() {
+    for seed in 0..30 {
+        let generator = CommandGenerator::new(seed);
+        let entries = generator.entries(ENTRIES);
+        let one_by_one = replay(&entries, &generator, 1, |shard| shard);
+        assert!(one_by_one.2.len() > 30, "seed {seed}: the workload writes many rows");
+        assert_eq!(
+            replay(&entries, &generator, 7, |shard| shard),
+            one_by_one,
+            "seed {seed}: batches"
+        );
+        let all = replay(&entries, &generator, u64::MAX, |shard| shard);
+        assert_eq!(all, one_by_one, "seed {seed}: one batch");
+    }
+}
+
+#[test]
+fn result_is_independent_of_restarts() {
+    for seed in 0..30 {
+        let generator = CommandGenerator::new(seed);
+        let entries = generator.entries(ENTRIES);
+        let continuous = replay(&entries, &generator, 4, |shard| shard);
+        let reopened = replay(&entries, &generator, 4, |shard| match generator.below(3) {
+            0 => shard.reopen(),
+            _ => shard,
+        });
+        assert_eq!(reopened, continuous, "seed {seed}");
+    }
+}
+
+#[test]
+fn result_is_independent_of_cache_size() {
+    for seed in 0..30 {
+        let generator = CommandGenerator::new(seed);
+        let entries = generator.entries(ENTRIES);
+        let large = replay(&entries, &generator, 6, |shard| shard);
+        let small = replay(&entries, &generator, 6, |mut shard| {
+            shard.machine.shrink_caches(4);
+            shard
+        });
+        assert_eq!(small, large, "seed {seed}");
+    }
+}
+
+/// The reference is `chat` itself, on an in-memory model without rows or caches.
+#[test]
+fn shard_matches_the_reference_model() {
+    let mut expired = 0;
+    for seed in 0..30 {
+        let generator = CommandGenerator::new(seed);
+        let mut shard = TestShard::new();
+        let mut conversations: BTreeMap<ConversationId, Option<Conversation>> = BTreeMap::new();
+        let mut model = ReferenceModel::default();
+        for at in (0..12_000).step_by(30) {
+            let command = generator.command();
+            let Command::Conversation { id, command: inner } = &command else { continue };
+            let conversation = conversations.entry(*id).or_default();
+            let prefetched = model.prefetch(*id, inner);
+            let expected =
+                chat::apply(conversation, *id, Timestamp(at), inner.clone(), &prefetched);
+            model.record(*id, inner, &expected);
+            let entry = entry(at, std::slice::from_ref(&command));
+            let outcomes = shard.apply(&[entry]).expect("storage does not fail");
+            assert_eq!(outcomes, [[expected.outcome]], "seed {seed}: {command:?}");
+        }
+        for (id, conversation) in conversations {
+            assert_eq!(
+                shard.reader().conversation(id).expect("no error"),
+                conversation,
+                "seed {seed}"
+            );
+        }
+        let all = |id| shard.reader().messages(id, Seq(0), None, 999, false).expect("no error");
+        for (id, up_to) in &model.expired {
+            let old = all(*id).into_iter().filter(|message| message.seq <= *up_to);
+            assert!(old.into_iter().all(|message| message.body.text.is_empty()), "seed {seed}");
+            let overlays = shard.reader().overlays(*id, Seq(1), *up_to).expect("no error");
+            assert!(overlays.is_empty(), "seed {seed}");
+            expired += 1;
+        }
+        for ((id, seq), overlay) in model.overlays {
+            let read = shard.reader().overlays(id, seq, seq).expect("no error");
+            assert_eq!(read.get(&seq), Some(&overlay), "seed {seed}");
+        }
+    }
+    assert!(expired > 10, "only {expired} conversations had something to expire");
+}
+
+#[test]
+fn linked_conversation_is_reported_as_touched() {
+    let mut shard = TestShard::new();
+    shard.run(&[register("bob")]);
+    let conversation = direct("alice", "bob");
+    let to = LinkTarget::Peer(user("alice"));
+    let command = UserCommand::Link { conversation, to, joined: ChangeNumber(0) };
+    shard.run(&[Command::User { user: user("bob"), command }]);
+    assert_eq!(shard.listener.1.lock().iter().collect::<Vec<_>>(), [&conversation]);
+}
+
+/// An in-memory record of all messages and changes.
+#[derive(Default)]
+struct ReferenceModel {
+    send_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), SendDedupRecord>,
+    change_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), ChangeDedupRecord>,
+    messages: BTreeMap<(ConversationId, Seq), Arc<Message>>,
+    overlays: BTreeMap<(ConversationId, Seq), Overlay>,
+    expired: BTreeMap<ConversationId, Seq>,
+}
+
+impl ReferenceModel {
+    /// Returns the messages up to `up_to` that have not expired yet.
+    fn expiring(&self, id: ConversationId, up_to: Seq) -> Vec<MessageWithOverlay> {
+        let from = self.expired.get(&id).map_or(Seq(1), |expired| expired.next());
+        let due = self.messages.range((id, from)..=(id, up_to.max(from)));
+        let subject =
+            |((id, seq), message): (&(ConversationId, Seq), &Arc<Message>)| MessageWithOverlay {
+                message: Arc::clone(message),
+                overlay: self.overlays.get(&(*id, *seq)).cloned().unwrap_or_default(),
+            };
+        due.map(subject).filter(|one| one.message.seq <= up_to).collect()
+    }
+
+    fn prefetch(&self, id: ConversationId, command: &chat::Command) -> PrefetchedRows {
+        let mut prefetched = PrefetchedRows::default();
+        match command {
+            chat::Command::Send(send) => {
+                let key = (id, send.device, send.message_id.clone());
+                prefetched.prior_send = self.send_dedup.get(&key).map(|record| {
+                    let has_content = self.messages[&(id, record.seq)].erased.is_none();
+                    SendDedupRecord { digest: record.digest.filter(|_| has_content), ..*record }
+                });
+            }
+            chat::Command::Change(change) => {
+                let key = (id, change.device, change.change_id.clone());
+                prefetched.prior_change = self.change_dedup.get(&key).copied();
+                let overlay = self.overlays.get(&(id, change.seq)).cloned().unwrap_or_default();
+                let message = self.messages.get(&(id, change.seq)).cloned();
+                prefetched.target = message.map(|message| MessageWithOverlay { message, overlay });
+            }
+            chat::Command::Expire { up_to } => prefetched.expiring = self.expiring(id, *up_to),
+            _ => {}
+        }
+        prefetched
+    }
+
+    fn record(&mut self, id: ConversationId, command: &chat::Command, applied: &ApplyResult) {
+        if let (Some(message), Some(dedup_record)) = (&applied.writes.message, applied.writes.dedup)
+        {
+            let key = (id, message.device, message.message_id.clone());
+            self.send_dedup.insert(key, dedup_record);
+            self.messages.insert((id, message.seq), Arc::clone(message));
+        }
+        if let Some(expired) = &applied.writes.expired {
+            self.expired.insert(id, expired.up_to);
+            let erased = expired.messages.iter().cloned();
+            self.messages.extend(erased.map(|message| ((id, message.seq), message)));
+            expired.removed_overlays.iter().for_each(|seq| drop(self.overlays.remove(&(id, *seq))));
+        }
+        let (chat::Command::Change(change), Some(recorded)) = (command, &applied.writes.change)
+        else {
+            return;
+        };
+        let dedup_record =
+            recorded.dedup.expect("a change of a message has a deduplication record");
+        self.change_dedup.insert((id, change.device, change.change_id.clone()), dedup_record);
+        self.overlays.extend(recorded.overlay.clone().map(|overlay| ((id, change.seq), overlay)));
+        self.messages
+            .extend(recorded.erased_message.clone().map(|message| ((id, change.seq), message)));
+    }
+}
+
+#[test]
+fn outcomes_are_returned_only_when_requested() {
+    let mut shard = TestShard::new();
+    let mut unwanted = committed(0, entry(1000, &[send_direct("alice", "bob", 1, "m1", None)]));
+    unwanted.wants_outcomes = false;
+    let wanted = committed(1, entry(1000, &[send_direct("alice", "bob", 1, "m2", None)]));
+    let outcomes = shard.machine.apply(vec![unwanted, wanted]).expect("storage does not fail");
+    assert_eq!((outcomes[0].len(), outcomes[1].len()), (0, 1));
+}
+
+#[test]
+fn blank_and_membership_entries_advance_the_applied_state() {
+    let mut shard = TestShard::new();
+    let mut blank = committed(0, Bytes::new());
+    blank.payload = CommittedPayload::Blank;
+    let mut membership = committed(1, Bytes::new());
+    membership.payload = CommittedPayload::Membership(Bytes::from_static(b"new"));
+    membership.applied_membership = Bytes::from_static(b"new");
+    shard.machine.apply(vec![blank, membership]).expect("storage does not fail");
+    let applied = shard.reopen().machine.applied_state().expect("the applied state is available");
+    assert_eq!(applied.position.map(|at| at.index), Some(1));
+    assert_eq!(applied.membership, "new");
+}
+
+#[test]
+fn gap_in_the_log_is_fatal() {
+    let mut shard = TestShard::new();
+    shard.run(&[]);
+    assert!(shard.machine.apply(vec![committed(2, entry(1000, &[]))]).is_err());
+    assert!(
+        shard.machine.apply(vec![committed(0, entry(1000, &[]))]).is_err(),
+        "a repeated index is fatal too"
+    );
+}
+
+#[test]
+fn undecodable_committed_command_is_fatal() {
+    for bytes in [&b"\xff\xff"[..], b""] {
+        let entry = proto::encode_entry(1000, &[Bytes::from_static(bytes)]);
+        let mut shard = TestShard::new();
+        let before = shard.rows();
+        assert!(shard.apply(&[entry]).is_err(), "{bytes:?}");
+        assert_eq!(shard.rows(), before, "nothing was written");
+    }
+}
+
+#[test]
+fn command_for_unowned_slot_returns_moved_and_writes_nothing() {
+    let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
+    let slot = direct("alice", "bob").slot();
+    assert_ne!(slot, user("alice").slot(), "the test needs names in different slots");
+    let mut shard = TestShard::open(Arc::clone(&tables));
+    let listener = Arc::new(RecordingListener::default());
+    let outbox =
+        Outbox::new(GROUP, Arc::clone(&tables), Router::new(Arc::new(StoppedRoute)), max_level());
+    let owners = SlotOwners::default();
+    shard.machine =
+        ShardStateMachine::open(GROUP, slot..slot + 1, tables, listener, outbox.handle(), owners)
+            .expect("no error");
+    let responses = shard.run_raw(&[
+        send_direct("alice", "bob", 1, "m1", None),
+        send_direct("alice", "carol", 1, "m1", None),
+        register("alice"),
+    ]);
+    assert!(matches!(responses[0], CommandResponse::Outcome(Outcome::Accepted(_))));
+    assert_eq!(responses[1..], [CommandResponse::Moved, CommandResponse::Moved]);
+    let owned = proto::keys::slot_range(slot, slot + 1);
+    let is_owned = |key: &Bytes| owned.contains(key) || proto::keys::reserved_range().contains(key);
+    assert!(shard.rows().iter().all(|(key, _)| is_owned(key)), "nothing was written elsewhere");
+}

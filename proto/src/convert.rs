@@ -1,0 +1,176 @@
+//! Field-level conversions between the generated protobuf types and the types of `chat`.
+//!
+//! The validating functions take the name of the field to report in a [`DecodeError`]. None of them
+//! panics.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::{
+    AssetId, Body, Chain, ConversationId, DeviceId, Digest, GroupId, LinkTarget, MessageId, Order,
+    Salt, Seq, UserId,
+};
+
+use crate::{DecodeError, frames, sealed};
+
+pub(crate) fn user(field: &'static str, text: &str) -> Result<UserId, DecodeError> {
+    UserId::parse(text).map_err(DecodeError::for_field(field))
+}
+
+pub(crate) fn group(field: &'static str, text: &str) -> Result<GroupId, DecodeError> {
+    GroupId::parse(text).map_err(DecodeError::for_field(field))
+}
+
+pub(crate) fn message_id(field: &'static str, text: &str) -> Result<MessageId, DecodeError> {
+    MessageId::parse(text).map_err(DecodeError::for_field(field))
+}
+
+pub(crate) fn conversation(
+    field: &'static str,
+    bytes: &[u8],
+) -> Result<ConversationId, DecodeError> {
+    ConversationId::from_bytes(bytes).map_err(DecodeError::for_field(field))
+}
+
+pub(crate) fn asset(field: &'static str, bytes: &[u8]) -> Result<AssetId, DecodeError> {
+    AssetId::from_bytes(bytes).map_err(DecodeError::for_field(field))
+}
+
+pub(crate) fn digest(field: &'static str, bytes: &[u8]) -> Result<Digest, DecodeError> {
+    array(field, bytes).map(Digest)
+}
+
+/// Parses a digest. An empty field means `None`.
+pub(crate) fn optional_digest(
+    field: &'static str,
+    bytes: &[u8],
+) -> Result<Option<Digest>, DecodeError> {
+    if bytes.is_empty() { Ok(None) } else { digest(field, bytes).map(Some) }
+}
+
+pub(crate) fn chain(field: &'static str, bytes: &[u8]) -> Result<Chain, DecodeError> {
+    array(field, bytes).map(Chain)
+}
+
+/// Validates that `from..end` is a non-empty range of existing slots.
+pub(crate) fn slots(field: &'static str, from: u32, end: u32) -> Result<Range<u16>, DecodeError> {
+    match (u16::try_from(from), u16::try_from(end)) {
+        (Ok(from), Ok(end)) if from < end && end <= chat::SLOTS => Ok(from..end),
+        _ => Err(DecodeError::new(field, format!("invalid slot range {from}..{end}"))),
+    }
+}
+
+/// Parses a device id. Rejects 0, which is how protobuf decodes a missing id.
+pub(crate) fn device(field: &'static str, number: u64) -> Result<DeviceId, DecodeError> {
+    if number == 0 { Err(DecodeError::missing(field)) } else { Ok(DeviceId(number)) }
+}
+
+/// Parses an order number. 0 means that the sender does not number its messages.
+pub(crate) fn order(number: u64) -> Option<Order> {
+    (number != 0).then_some(Order(number))
+}
+
+pub(crate) fn body(
+    field: &'static str,
+    body: Option<frames::MessageBody>,
+) -> Result<Body, DecodeError> {
+    let body = body.ok_or_else(|| DecodeError::missing(field))?;
+    let mentions = body.mentions.iter().map(|name| user("body.mentions", name));
+    Ok(Body {
+        mentions: mentions.collect::<Result<_, _>>()?,
+        text: body.text,
+        client_timestamp: body.client_timestamp,
+        attachment: body.attachment,
+        attachment_uris: body.attachment_uris,
+        reply_to: optional_seq(body.reply_to),
+        thread: optional_seq(body.thread),
+        encrypted: body.sealed.map(sealed::from_wire).transpose()?,
+        salt: Salt::default(),
+    })
+}
+
+/// Parses a body together with its salt, which is a separate field. An empty `salt` means none.
+pub(crate) fn salted_body(
+    field: &'static str,
+    content: Option<frames::MessageBody>,
+    salt: &[u8],
+) -> Result<Body, DecodeError> {
+    let salt = match salt {
+        [] => Salt::default(),
+        salt => Salt(salt.try_into().map_err(|_| DecodeError::new("salt", "expected 16 bytes"))?),
+    };
+    Ok(Body { salt, ..body(field, content)? })
+}
+
+/// Returns the `salt` field that [`salted_body`] parses.
+pub(crate) fn salt_bytes(salt: &Salt) -> &[u8] {
+    if *salt == Salt::default() { &[] } else { &salt.0 }
+}
+
+/// Parses a seq. 0 means `None`.
+fn optional_seq(number: u64) -> Option<Seq> {
+    (number != 0).then_some(Seq(number))
+}
+
+/// Parses the target of a conversation list entry. Exactly one of `peer` and `group_id` must be
+/// non-empty.
+pub(crate) fn link_target(
+    field: &'static str,
+    peer: &str,
+    group_id: &str,
+) -> Result<LinkTarget, DecodeError> {
+    match (peer, group_id) {
+        ("", "") => Err(DecodeError::missing(field)),
+        (peer, "") => user(field, peer).map(LinkTarget::Peer),
+        ("", group_id) => group(field, group_id).map(LinkTarget::Group),
+        _ => Err(DecodeError::new(field, "only one of peer and group may be set")),
+    }
+}
+
+/// Returns the `(peer, group)` fields that [`link_target`] parses.
+pub(crate) fn link_fields(to: &LinkTarget) -> (String, String) {
+    match to {
+        LinkTarget::Peer(peer) => (peer.as_str().to_owned(), String::new()),
+        LinkTarget::Group(group) => (String::new(), group.as_str().to_owned()),
+    }
+}
+
+pub(crate) fn conversation_bytes(id: ConversationId) -> Bytes {
+    Bytes::copy_from_slice(id.as_bytes())
+}
+
+fn array(field: &'static str, bytes: &[u8]) -> Result<[u8; 32], DecodeError> {
+    bytes.try_into().map_err(|_| DecodeError::new(field, "expected 32 bytes"))
+}
+
+impl From<Body> for frames::MessageBody {
+    fn from(body: Body) -> frames::MessageBody {
+        frames::MessageBody {
+            text: body.text,
+            client_timestamp: body.client_timestamp,
+            attachment: body.attachment,
+            attachment_uris: body.attachment_uris,
+            reply_to: body.reply_to.unwrap_or_default().0,
+            thread: body.thread.unwrap_or_default().0,
+            mentions: body.mentions.iter().map(|user| user.as_str().to_owned()).collect(),
+            sealed: body.encrypted.map(|sealed| Arc::unwrap_or_clone(sealed).into()),
+        }
+    }
+}
+
+/// Returns the `issuer` field for an account's origin. It is empty for a password account.
+pub(crate) fn issuer_field(origin: &chat::AccountOrigin) -> String {
+    match origin {
+        chat::AccountOrigin::Password => String::new(),
+        chat::AccountOrigin::Issuer(issuer) => issuer.clone(),
+    }
+}
+
+/// The inverse of [`issuer_field`].
+pub(crate) fn account_origin(issuer: String) -> chat::AccountOrigin {
+    match issuer.is_empty() {
+        true => chat::AccountOrigin::Password,
+        false => chat::AccountOrigin::Issuer(issuer),
+    }
+}

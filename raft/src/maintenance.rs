@@ -1,0 +1,201 @@
+//! The periodic maintenance task for all groups of a node.
+//!
+//! It enforces proposal timeouts, starts elections in leaderless groups, transfers leadership back
+//! to preferred leaders and away from this node while it is unhealthy, and triggers snapshots and
+//! log purges. Urgent work is event-driven and does not wait for this task.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::RwLock;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use crate::{GroupId, NodeHealth, replica::Replica};
+
+/// How often all groups are checked. Short enough to go unnoticed by users, and cheap.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum leadership transfers that an unhealthy node starts per tick.
+const TRANSFERS_PER_TICK_MAX: usize = 4;
+/// Snapshots and purges are considered once per this many ticks.
+const COMPACTION_TICKS: u64 = 10;
+/// When one group is due for a snapshot, so is every group that has reached its threshold divided
+/// by this. The groups share the tables, so one flush serves them all.
+const EARLY_SNAPSHOT_DIVISOR: u64 = 4;
+/// The minimum number of entries that is worth a purge.
+const PURGE_ENTRIES_MIN: u64 = 64;
+
+/// This node's current health flags, shared by all groups.
+#[derive(Default)]
+pub(crate) struct LocalHealth {
+    slow_disk: AtomicBool,
+    low_disk: AtomicBool,
+    critical_disk: AtomicBool,
+    pub(crate) shutting_down: AtomicBool,
+}
+
+impl LocalHealth {
+    pub(crate) fn load(&self) -> NodeHealth {
+        let flags = [&self.shutting_down, &self.critical_disk, &self.low_disk, &self.slow_disk];
+        let [shutting_down, critical_disk, low_disk, slow_disk] =
+            flags.map(|flag| flag.load(Ordering::Acquire));
+        NodeHealth { shutting_down, critical_disk, diverged: false, low_disk, slow_disk }
+    }
+
+    fn check_disk(&self, journal: &store::Journal) {
+        let slow = journal.check_disk_health();
+        if self.slow_disk.swap(slow, Ordering::AcqRel) != slow {
+            match slow {
+                true => {
+                    tracing::warn!("journal disk is slow: transferring leadership to other nodes")
+                }
+                false => tracing::info!("journal disk is no longer slow"),
+            }
+        }
+        let free_bytes = || journal.stats().free_bytes;
+        let low = journal.is_disk_low();
+        if self.low_disk.swap(low, Ordering::AcqRel) != low {
+            match low {
+                true => tracing::warn!(
+                    free_bytes = free_bytes(),
+                    "journal disk space is low: less than the reserve is free"
+                ),
+                false => tracing::info!("journal disk space recovered"),
+            }
+        }
+        let critical = journal.is_disk_critically_low();
+        if self.critical_disk.swap(critical, Ordering::AcqRel) != critical {
+            match critical {
+                true => tracing::warn!(
+                    free_bytes = free_bytes(),
+                    "journal disk almost full: less than half of the reserve is free"
+                ),
+                false => tracing::info!("journal disk space is no longer critically low"),
+            }
+        }
+    }
+}
+
+/// The running replicas of a node, by group.
+pub(crate) type ReplicaMap = RwLock<BTreeMap<GroupId, Arc<Replica>>>;
+
+/// Runs the maintenance loop until `groups` is dropped.
+pub(crate) async fn run(
+    groups: Weak<ReplicaMap>,
+    journal: store::Journal,
+    health: Arc<LocalHealth>,
+) {
+    let mut ticks = interval(TICK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick_count = 0u64;
+    loop {
+        let now = ticks.tick().await;
+        let Some(groups) = groups.upgrade() else {
+            return;
+        };
+        let replicas: Vec<_> = groups.read().values().cloned().collect();
+        health.check_disk(&journal);
+        for replica in &replicas {
+            replica.tick(now);
+        }
+        transfer_to_preferred(&replicas, now);
+        transfer_if_unhealthy(&replicas);
+        tick_count += 1;
+        if tick_count.is_multiple_of(COMPACTION_TICKS) {
+            take_snapshots(&replicas);
+            replicas.iter().for_each(purge_log);
+            let leader_count =
+                replicas.iter().filter(|replica| replica.status.borrow().is_leader).count();
+            metrics::gauge!("raft_groups_led").set(leader_count as f64);
+        }
+    }
+}
+
+/// Transfers one group back to its preferred leader. At most one per tick, so that a returning node
+/// is not flooded.
+fn transfer_to_preferred(replicas: &[Arc<Replica>], now: Instant) {
+    let mut due = replicas
+        .iter()
+        .filter(|replica| replica.is_healthy() && replica.should_transfer_to_preferred(now));
+    let Some(replica) = due.next() else {
+        return;
+    };
+    let replica = replica.clone();
+    replica.runtime.clone().spawn(async move {
+        if let Err(error) = replica.transfer_leader(replica.preferred_leader()).await {
+            tracing::debug!(group = %replica.id, %error, "leadership transfer to the preferred leader failed");
+        }
+    });
+}
+
+/// Transfers leadership to a healthier voter if this node is unhealthy or its replica has diverged.
+/// Only a few groups move per tick, so that they do not all pause at once; 256 groups take less
+/// than seven seconds.
+fn transfer_if_unhealthy(replicas: &[Arc<Replica>]) {
+    let unhealthy = replicas.iter().filter(|replica| !replica.is_healthy());
+    let transfers =
+        unhealthy.filter_map(|replica| Some((replica.clone(), replica.choose_successor()?)));
+    for (replica, to) in transfers.take(TRANSFERS_PER_TICK_MAX) {
+        replica.runtime.clone().spawn(async move {
+            tracing::info!(group = %replica.id, %to, "this replica is unhealthy; transferring leadership");
+            if let Err(error) = replica.transfer_leader(to).await {
+                tracing::info!(group = %replica.id, %to, %error, "leadership transfer failed");
+            }
+        });
+    }
+}
+
+fn take_snapshots(replicas: &[Arc<Replica>]) {
+    if !replicas.iter().any(|replica| is_snapshot_due(replica, 1)) {
+        return;
+    }
+    for replica in
+        replicas.iter().filter(|replica| is_snapshot_due(replica, EARLY_SNAPSHOT_DIVISOR))
+    {
+        let engine = replica.engine.clone();
+        replica.runtime.spawn(async move {
+            // `watch_engine` reports it if openraft has stopped.
+            let _ = engine.trigger().snapshot().await;
+        });
+    }
+}
+
+/// Returns whether the group has reached a snapshot threshold divided by `divisor`.
+fn is_snapshot_due(replica: &Replica, divisor: u64) -> bool {
+    let snapshot = replica.engine.metrics().borrow_watched().snapshot.map_or(0, |at| at.index);
+    let entries = replica.state_machine.applied_index().unwrap_or(0).saturating_sub(snapshot);
+    let bytes = replica.log.bytes_since_snapshot();
+    entries > 0
+        && (entries >= replica.config.snapshot_entries / divisor
+            || bytes >= replica.config.snapshot_bytes / divisor)
+}
+
+/// Purges entries that the snapshot covers, but retains a tail for replicas that were briefly
+/// offline.
+fn purge_log(replica: &Arc<Replica>) {
+    let (snapshot, purged) = {
+        let metrics = replica.engine.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.snapshot.map(|at| at.index), metrics.purged.map_or(0, |at| at.index + 1))
+    };
+    let Some(snapshot) = snapshot else {
+        return;
+    };
+    let by_count = (snapshot + 1).saturating_sub(replica.config.retain_entries);
+    let by_bytes = replica.log.tail_start_index(replica.config.retain_bytes);
+    let retain_from = by_count.max(by_bytes).min(snapshot + 1);
+    if retain_from < purged + PURGE_ENTRIES_MIN.min(replica.config.retain_entries.max(1)) {
+        return;
+    }
+    let (engine, up_to) = (replica.engine.clone(), retain_from - 1);
+    replica.runtime.spawn(async move {
+        // `watch_engine` reports it if openraft has stopped.
+        let _ = engine.trigger().purge_log(up_to).await;
+    });
+}

@@ -1,0 +1,5 @@
+//! Who votes and who leads: bootstrap, membership changes, failover and leader transfer.
+
+pub(crate) mod bootstrap;
+pub(crate) mod leadership;
+pub(crate) mod reconfiguration;

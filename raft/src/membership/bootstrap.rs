@@ -1,0 +1,74 @@
+//! Bootstraps a group from existing state, such as a backup or a shard split, instead of from an
+//! empty log.
+//!
+//! The group starts as if a snapshot had been installed and the log before it purged. A replica
+//! that joins later therefore receives a snapshot, rather than a log that would not reproduce the
+//! state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::mpsc;
+
+use bytes::Bytes;
+use openraft::EmptyNode;
+use store::{Journal, LogPosition};
+
+use crate::storage::state_machine_handle::to_applied_state;
+use crate::type_config::{Membership, StoredMembership, log_id};
+use crate::{AppliedState, Error, FatalError, GroupId, NodeId, Position, codec};
+
+/// Returns the initial applied state of a group of `members` whose state machine already has rows.
+/// It is the same on every bootstrap node.
+///
+/// The log starts after `index`, which must be above every index of the group that the rows came
+/// from. The term is 0, so every elected leader is newer.
+///
+/// # Errors
+/// If `members` is empty or otherwise not a valid membership.
+pub fn bootstrap_state(members: &BTreeSet<NodeId>, index: u64) -> Result<AppliedState, Error> {
+    let voters: BTreeSet<u64> = members.iter().map(|node| node.0).collect();
+    let nodes: BTreeMap<u64, EmptyNode> = voters.iter().map(|node| (*node, EmptyNode {})).collect();
+    if voters.is_empty() {
+        return Err(Error::NotReady("a group needs at least one member".into()));
+    }
+    let membership = Membership::new(vec![voters], nodes)
+        .map_err(|e| Error::NotReady(format!("invalid initial membership: {e}")))?;
+    let at = Position { term: 0, node: 0, index };
+    Ok(to_applied_state(at, &StoredMembership::new(Some(log_id(at)), membership)))
+}
+
+/// Returns the initial applied state of a group that is split off another at `index` of the
+/// parent's log. `membership` is the parent's [`AppliedState::membership`] at that entry. The
+/// position has term 0, and the result is the same on every replica.
+///
+/// # Errors
+/// If `membership` cannot be decoded.
+pub fn split_state(membership: &Bytes, index: u64) -> Result<AppliedState, Error> {
+    let members = codec::decode_membership(membership.clone())?;
+    let at = Position { term: 0, node: 0, index };
+    let members = StoredMembership::new(Some(log_id(at)), members.membership().clone());
+    Ok(to_applied_state(at, &members))
+}
+
+/// Creates the log of `group` so that it starts after `state`, and blocks until that is durable.
+/// The state machine must already hold `state` durably.
+///
+/// # Errors
+/// If the group already has a log, `state` has no position, or the disk fails.
+pub fn bootstrap_log(
+    journal: &Journal,
+    group: GroupId,
+    state: &AppliedState,
+) -> Result<(), FatalError> {
+    let log = journal.group(group.0);
+    if log.state() != store::GroupState::default() {
+        return Err(FatalError::new(format!("group {group} already has a log")));
+    }
+    let at = state
+        .position
+        .ok_or_else(|| FatalError::new("the initial state of a group must have a log position"))?;
+    let up_to = LogPosition { term: at.term, node: at.node, index: at.index };
+    let (done, durable) = mpsc::channel();
+    log.purge(up_to, Box::new(move |result| drop(done.send(result))));
+    let result = durable.recv().unwrap_or(Err(store::StoreError::Closed));
+    Ok(result?)
+}

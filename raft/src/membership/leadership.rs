@@ -1,0 +1,328 @@
+//! Fast failover and leadership transfer.
+//!
+//! openraft's election timers are long and serve only as a fallback. When the node-level failure
+//! detector reports that a leader is dead, the live voters rank themselves deterministically. The
+//! first one campaigns immediately, and the others follow at staggered delays if no leader emerges.
+//!
+//! A campaign starts with a pre-vote, so a node that cannot win does not increase the term. Voters
+//! reject candidates during a leader's lease, but a voter whose own failure detector considers that
+//! leader dead releases the lease first (see `inbound`). This is safe because no read relies on a
+//! lease.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::membership::reconfiguration::CAUGHT_UP_LAG_MAX;
+use crate::replica::{EngineView, Replica};
+use crate::type_config::{LeaderId, TransferLeaderRequest};
+use crate::{Error, NodeId};
+
+/// The delay between successive candidates: an election takes two round trips and four fsyncs.
+const CAMPAIGN_STAGGER: Duration = Duration::from_millis(60);
+/// The maximum pause between two campaigns of one replica. Long enough for an election on slow
+/// disks.
+const CAMPAIGN_BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// Maximum attempts per `campaign` call. The maintenance task starts over if there is still no
+/// leader.
+const CAMPAIGNS_MAX: u32 = 8;
+/// How long a group may be without a leader before the maintenance task starts a campaign. Longer
+/// than an election takes.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long the target of a leadership transfer has to take over before another replica campaigns.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long a node's disk must have had enough space before leadership is transferred back to it.
+/// Table compaction makes free space fluctuate.
+const LOW_DISK_COOLDOWN: Duration = Duration::from_secs(30);
+
+/// How long a leader waits for the transfer target to catch up before it fails the transfer.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often the leader checks the target's progress meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Election and transfer state that openraft does not track.
+#[derive(Default)]
+pub(crate) struct LeadershipState {
+    campaigning: AtomicBool,
+    /// The target of the leadership transfer in progress, and the term in which it started.
+    transfer_target: Mutex<Option<(NodeId, u64)>>,
+    /// When the group was first seen without a live leader.
+    leaderless_since: Mutex<Option<Instant>>,
+    /// When the preferred leader became ready to take over. In the future during the low-disk
+    /// cooldown.
+    preferred_ready_since: Mutex<Option<Instant>>,
+}
+
+impl LeadershipState {
+    /// Returns the target of the leadership transfer in progress. openraft never cancels a transfer
+    /// within a term.
+    pub(crate) fn transfer_target(&self, is_leader: bool, term: u64) -> Option<NodeId> {
+        let mut transfer_target = self.transfer_target.lock();
+        transfer_target.take_if(|(_, transfer_term)| !is_leader || *transfer_term != term);
+        transfer_target.map(|(to, _)| to)
+    }
+}
+
+impl Replica {
+    /// Starts campaigning in the background, unless this replica already does or its log is
+    /// suspect. `outgoing` is a leader that is still alive but began a transfer that has not
+    /// completed.
+    pub(crate) fn campaign(self: &Arc<Self>, outgoing: Option<LeaderId>) {
+        if self.suspicion.is_active() || self.leadership.campaigning.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let replica = self.clone();
+        self.runtime.spawn(async move {
+            replica.run_campaigns(outgoing).await;
+            replica.leadership.campaigning.store(false, Ordering::Release);
+        });
+    }
+
+    async fn run_campaigns(&self, outgoing: Option<LeaderId>) {
+        let view = self.engine_view();
+        let Some(rank) = self.campaign_rank(&view) else {
+            return;
+        };
+        let cycle = CAMPAIGN_STAGGER * u32::try_from(view.voters.len()).unwrap_or(1);
+        sleep(CAMPAIGN_STAGGER * rank).await;
+        if self.engine_view().term > view.term {
+            // Another replica is already campaigning; let it finish.
+            self.wait_for_new_leader(outgoing, cycle).await;
+        }
+        for attempt in 0..CAMPAIGNS_MAX {
+            let view = self.engine_view();
+            if self.has_new_leader(&view, outgoing) || !self.has_live_quorum() {
+                return;
+            }
+            metrics::counter!("raft_campaigns_total").increment(1);
+            if outgoing.is_some() && outgoing == view.current_leader_id() {
+                self.take_over_transfer(&view).await;
+            } else {
+                self.campaign_now(&view).await;
+            }
+            self.wait_for_new_leader(outgoing, (cycle * (1 << attempt)).min(CAMPAIGN_BACKOFF_MAX))
+                .await;
+        }
+    }
+
+    /// Starts an election immediately, with a pre-vote first.
+    pub(crate) async fn campaign_now(&self, view: &EngineView) {
+        if self.suspicion.is_active() {
+            return;
+        }
+        self.release_lease(view).await;
+        // `watch_engine` reports it if openraft has stopped.
+        let _ = self.engine.trigger().elect(true).await;
+    }
+
+    /// Campaigns in place of a transfer target that did not take over. The outgoing leader would
+    /// reject pre-votes while a quorum has recently acknowledged it, but it grants a vote request
+    /// that is marked as a leadership transfer.
+    async fn take_over_transfer(&self, view: &EngineView) {
+        let request = TransferLeaderRequest::new(view.vote, self.node.0, None);
+        // `watch_engine` reports it if openraft has stopped.
+        let _ = self.engine.handle_transfer_leader(request).await;
+    }
+
+    /// Returns whether there is a live leader that is newer than `outgoing`.
+    fn has_new_leader(&self, view: &EngineView, outgoing: Option<LeaderId>) -> bool {
+        self.live_leader(view).is_some()
+            && (outgoing.is_none() || view.current_leader_id() > outgoing)
+    }
+
+    async fn wait_for_new_leader(&self, outgoing: Option<LeaderId>, max_wait: Duration) {
+        let mut server = self.engine.server_metrics();
+        let elected = async {
+            while !self.has_new_leader(&self.engine_view(), outgoing)
+                && server.changed().await.is_ok()
+            {}
+        };
+        // The caller checks the result and handles a timeout.
+        let _ = timeout(max_wait, elected).await;
+    }
+
+    /// Releases the lease that this replica grants to its current leader.
+    pub(crate) async fn release_lease(&self, view: &EngineView) {
+        if view.leader.is_none() {
+            return;
+        }
+        /// No node has this id, so the transfer request only releases the lease.
+        const NO_NODE: u64 = u64::MAX;
+        let request = TransferLeaderRequest::new(view.vote, NO_NODE, None);
+        // `watch_engine` reports it if openraft has stopped.
+        let _ = self.engine.handle_transfer_leader(request).await;
+    }
+
+    /// Returns this replica's position in the campaign order of the live voters: by health, then
+    /// the preferred leader first, then by hash. Nodes with the same information compute the same
+    /// order.
+    fn campaign_rank(&self, view: &EngineView) -> Option<u32> {
+        let mut live: Vec<_> = view.voters.iter().filter(|node| self.is_alive(**node)).collect();
+        let preferred = self.preferred_leader();
+        live.sort_by_key(|node| {
+            (self.health_of(**node), **node != preferred, self.tiebreak_hash(**node))
+        });
+        let rank = live.iter().position(|node| **node == self.node)?;
+        // A node that is shutting down goes last. The others may not know yet and still leave its
+        // turn free.
+        let rank = if self.health.load().shutting_down { live.len() } else { rank };
+        u32::try_from(rank).ok()
+    }
+
+    /// Hashes the seed, the group and `node`, so that a failed node's groups spread over the other
+    /// nodes.
+    fn tiebreak_hash(&self, node: NodeId) -> u64 {
+        let mut x = self.config.seed ^ (u64::from(self.id.0) << 32) ^ node.0;
+        // The SplitMix64 finalizer: every input bit affects every output bit.
+        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        x ^ (x >> 31)
+    }
+
+    /// Handles the failure detector's report that `node` went down or came back.
+    pub(crate) fn liveness_changed(self: &Arc<Self>, node: NodeId, alive: bool) {
+        self.refresh_status();
+        let view = self.engine_view();
+        if alive && view.is_leader {
+            let engine = self.engine.clone();
+            self.runtime.spawn(async move {
+                // `watch_engine` reports it if openraft has stopped.
+                let _ = engine.trigger().reset_backoff([node.0]).await;
+            });
+        }
+        if !alive && view.leader == Some(node) || alive && self.live_leader(&view).is_none() {
+            self.campaign(None);
+        }
+    }
+
+    /// Watches a transfer announced by `outgoing`, and campaigns if no new leader emerges in time.
+    pub(crate) fn watch_transfer(self: &Arc<Self>, outgoing: LeaderId) {
+        let replica = self.clone();
+        self.runtime.spawn(async move {
+            replica.wait_for_new_leader(Some(outgoing), TRANSFER_TIMEOUT).await;
+            if !replica.has_new_leader(&replica.engine_view(), Some(outgoing)) {
+                replica.campaign(Some(outgoing));
+            }
+        });
+    }
+
+    /// Transfers leadership to `to` and waits for a new leader.
+    pub(crate) async fn transfer_leader(&self, to: NodeId) -> Result<(), Error> {
+        let leader_view = || {
+            let view = Some(self.engine_view()).filter(|view| view.is_leader);
+            view.ok_or_else(|| Error::NotReady("this replica is not the leader".into()))
+        };
+        let view = leader_view()?;
+        if to == self.node {
+            return Ok(());
+        }
+        if !view.voters.contains(&to) || !self.wait_for_catch_up(to).await {
+            return Err(Error::NotReady(format!(
+                "node {to} is not a reachable, caught-up voter and cannot become the leader"
+            )));
+        }
+        // Leadership or the term may have changed during the wait.
+        let view = leader_view()?;
+        *self.leadership.transfer_target.lock() = Some((to, view.term));
+        self.refresh_status();
+        let triggered = self.engine.trigger().transfer_leader(to.0).await;
+        triggered.map_err(|_| Error::Stopped)?;
+        self.wait_for_new_leader(view.current_leader_id(), self.config.election_timeout_min).await;
+        if self.engine_view().is_leader && self.engine_view().term == view.term {
+            return Err(Error::NotReady(format!("node {to} did not take over leadership in time")));
+        }
+        metrics::counter!("raft_transfers_total").increment(1);
+        Ok(())
+    }
+
+    /// Waits until `to` could take over immediately, and returns false if it is dead or does not
+    /// catch up in time. The leader accepts proposals during this wait, but not once the transfer
+    /// has started.
+    async fn wait_for_catch_up(&self, to: NodeId) -> bool {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while !self.can_take_over(to) {
+            if !self.is_alive(to) || Instant::now() >= deadline {
+                return false;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+
+    /// Starts a campaign if the group has had no leader for too long and a quorum is alive.
+    pub(crate) fn tick_election(self: &Arc<Self>, now: Instant, leaderless: bool) {
+        let leaderless = {
+            let mut since = self.leadership.leaderless_since.lock();
+            if !leaderless {
+                *since = None;
+                return;
+            }
+            now.duration_since(*since.get_or_insert(now))
+        };
+        if leaderless >= LEADERLESS_TIMEOUT && self.has_live_quorum() {
+            self.campaign(None);
+        }
+    }
+
+    /// Returns whether this leader should transfer leadership to the preferred leader now.
+    pub(crate) fn should_transfer_to_preferred(&self, now: Instant) -> bool {
+        let ready = self.preferred_is_ready();
+        let mut since = self.leadership.preferred_ready_since.lock();
+        if !ready {
+            since.take_if(|since| *since <= now);
+            if self.health_of(self.preferred_leader()).low_disk {
+                *since = Some(now + LOW_DISK_COOLDOWN);
+            }
+            return false;
+        }
+        now.duration_since(*since.get_or_insert(now)) >= self.config.rebalance_delay
+    }
+
+    fn preferred_is_ready(&self) -> bool {
+        let preferred = self.preferred_leader();
+        preferred != self.node
+            && self.health_of(preferred).is_healthy()
+            && self.can_take_over(preferred)
+    }
+
+    /// Returns whether `node` is a live, reachable voter that has nearly all of this leader's log.
+    fn can_take_over(&self, node: NodeId) -> bool {
+        if !self.is_alive(node) || !self.network.is_connected(node) {
+            return false;
+        }
+        let metrics = self.engine.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref().and_then(|all| all.get(&node.0)?.as_ref());
+        let voter = metrics.membership_config.voter_ids().any(|id| id == node.0);
+        let lag = |matched: u64| metrics.last_log_index.unwrap_or(0).saturating_sub(matched);
+        voter && matched.is_some_and(|matched| lag(matched.index) <= CAUGHT_UP_LAG_MAX)
+    }
+
+    /// Chooses the best voter to take over from this leader, among those that are healthier, caught
+    /// up and not shutting down. Returns `None` if there is none, this replica is not the leader,
+    /// or a transfer is already in progress.
+    pub(crate) fn choose_successor(&self) -> Option<NodeId> {
+        let view = self.engine_view();
+        if !view.is_leader || self.leadership.transfer_target(view.is_leader, view.term).is_some() {
+            return None;
+        }
+        let own_health = self.health_of(self.node);
+        let better = |node: &NodeId| {
+            let health = self.health_of(*node);
+            !health.shutting_down && health < own_health && self.can_take_over(*node)
+        };
+        let preferred = self.preferred_leader();
+        let order =
+            |node: &NodeId| (self.health_of(*node), *node != preferred, self.tiebreak_hash(*node));
+        view.voters.iter().copied().filter(better).min_by_key(order)
+    }
+}

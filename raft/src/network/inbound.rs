@@ -1,0 +1,228 @@
+//! Handles Raft RPCs from other replicas.
+//!
+//! Append and vote requests are enqueued with openraft on the caller's thread, in order of arrival;
+//! only waiting for the response is asynchronous. The sender's identity comes from the connection,
+//! and a request that carries another node's vote is rejected.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use tokio::time::timeout;
+
+use crate::codec::{self, RpcRequest, RpcResponse};
+use crate::network::catch_up::is_far_behind;
+use crate::recovery::suspect_log;
+use crate::replica::{EngineView, Replica};
+use crate::storage::log_store;
+use crate::type_config::{AppendEntriesResponse, Entry, EntryPayload, VoteRequest, VoteResponse};
+use crate::{Error, NodeId, ReadError, eager};
+
+/// Error code: the group does not run on this node, or not yet.
+pub(crate) const NO_SUCH_GROUP: &str = "no_such_group";
+/// Error code: the group has stopped.
+const STOPPED: &str = "stopped";
+/// How long a lagging follower delays its response while it applies the entries. Shorter than the
+/// leader's RPC timeout.
+const APPLY_WAIT_MAX: Duration = Duration::from_millis(300);
+/// Error code: the disk is too full to accept entries with commands.
+pub(crate) const DISK_FULL: &str = "no_room";
+/// Error code: this replica accepts no new entries while it waits for a snapshot.
+const RESYNCING: &str = "renewing";
+/// Error code: this replica's log may lack entries that it acknowledged.
+const SUSPECT_LOG: &str = "suspect_log";
+/// Error code: no leader could confirm a read.
+const UNAVAILABLE: &str = "unavailable";
+
+type ResponseFuture = BoxFuture<'static, Result<Bytes, Error>>;
+
+fn respond(response: &RpcResponse) -> Result<Bytes, Error> {
+    Ok(codec::encode_response(response))
+}
+
+fn failure(code: &str) -> RpcResponse {
+    RpcResponse::Failure(code.to_owned())
+}
+
+/// Returns a ready failure response with the given error code.
+pub(crate) fn reject(code: &str) -> ResponseFuture {
+    std::future::ready(respond(&failure(code))).boxed()
+}
+
+/// Returns an error code if this replica must reject an `AppendEntries` request: it contains new
+/// commands and the disk is critically full, or it contains any new entry and the replica is
+/// resyncing.
+///
+/// A full disk does not block votes, heartbeats or a new leader's blank entry, which are small and
+/// are needed to establish a leader. Entries that are already in the log are always accepted,
+/// because a new leader resends some of them to find the match index.
+pub(crate) fn rejection_code(
+    replica: &Replica,
+    journal: &store::Journal,
+    rpc: &RpcRequest,
+) -> Option<&'static str> {
+    let RpcRequest::AppendEntries(append) = rpc else { return None };
+    let resyncing = replica.state_machine.is_resyncing();
+    if resyncing {
+        replica.track_leader_commit(append);
+    }
+    let is_restricted =
+        |entry: &&Entry| resyncing || matches!(entry.payload, EntryPayload::Normal(_));
+    let mut entries = append.entries.iter().filter(is_restricted).peekable();
+    entries.peek()?;
+    let code = match resyncing {
+        true => RESYNCING,
+        false if journal.is_disk_critically_low() => DISK_FULL,
+        false => return None,
+    };
+    let log = journal.group(replica.id.0);
+    entries.any(|entry| !log_store::contains_entry(&log, &entry.log_id)).then_some(code)
+}
+
+impl Replica {
+    pub(crate) fn handle_request(
+        self: &Arc<Self>,
+        from: NodeId,
+        rpc: RpcRequest,
+    ) -> ResponseFuture {
+        if let Err(error) = verify_sender(from, &rpc) {
+            return std::future::ready(Err(error)).boxed();
+        }
+        let replica = self.clone();
+        match rpc {
+            RpcRequest::AppendEntries(append) if !self.suspicion.admits(append.vote.leader_id) => {
+                reject(SUSPECT_LOG)
+            }
+            RpcRequest::AppendEntries(append) => {
+                // A lagging replica receives entries that are already committed, so they will be
+                // applied.
+                let last = append.entries.last().filter(|_| is_far_behind(&append));
+                let last = last.map(|entry| entry.log_id.index);
+                eager::start(async move {
+                    let response = replica.engine.append_entries(append).await;
+                    // Rejected entries are never applied, and the leader needs the response to back
+                    // off to an earlier index.
+                    let is_stored = matches!(response, Ok(AppendEntriesResponse::Success));
+                    if let Some(last) = last.filter(|_| is_stored) {
+                        // Applying is most of the cost, and the leader derives its catch-up delay
+                        // from the response time.
+                        let _ =
+                            timeout(APPLY_WAIT_MAX, replica.state_machine.wait_applied(last)).await;
+                    }
+                    respond(&response.map_or_else(|_| failure(STOPPED), RpcResponse::AppendEntries))
+                })
+            }
+            RpcRequest::Vote(request) => {
+                eager::start(async move { respond(&replica.handle_vote(from, request).await) })
+            }
+            RpcRequest::PreVote(request) if suspect_log::is_query(&request) => {
+                self.spawn_handler(async move { replica.handle_log_query(from, request).await })
+            }
+            RpcRequest::PreVote(request) => {
+                eager::start(async move { respond(&replica.handle_pre_vote(from, request).await) })
+            }
+            RpcRequest::TransferLeader(request) => {
+                if self.suspicion.is_active() && *request.to_node_id() == self.node.0 {
+                    return reject(SUSPECT_LOG);
+                }
+                self.watch_transfer(*request.from_leader().leader_id());
+                self.spawn_handler(async move {
+                    let result = replica.engine.handle_transfer_leader(request).await;
+                    result.map_or_else(|_| failure(STOPPED), |_| RpcResponse::TransferLeader)
+                })
+            }
+            RpcRequest::FetchState { min_index } => {
+                std::future::ready(respond(&self.handle_fetch_state(from, min_index))).boxed()
+            }
+            RpcRequest::ReadIndex => self.spawn_handler(async move {
+                match replica.read_index().await {
+                    Ok(at) => RpcResponse::ReadIndex(at),
+                    Err(ReadError::Unavailable) => failure(UNAVAILABLE),
+                    Err(ReadError::Stopped) => failure(STOPPED),
+                }
+            }),
+        }
+    }
+
+    /// Runs `response` on the group's runtime. Used for handlers that wait for timers or other
+    /// replicas.
+    fn spawn_handler(
+        &self,
+        response: impl Future<Output = RpcResponse> + Send + 'static,
+    ) -> ResponseFuture {
+        let task = self.runtime.spawn(response);
+        async move { respond(&task.await.unwrap_or_else(|_| failure(STOPPED))) }.boxed()
+    }
+
+    /// Returns whether the current leader's lease can be ignored: either that leader is itself the
+    /// candidate, so it no longer leads, or the local failure detector considers it dead.
+    fn lease_is_void(&self, from: NodeId, view: &EngineView) -> bool {
+        match view.leader {
+            Some(leader) if leader == self.node => false,
+            Some(leader) => leader == from || !self.is_alive(leader),
+            None => false,
+        }
+    }
+
+    async fn handle_vote(&self, from: NodeId, mut request: VoteRequest) -> RpcResponse {
+        request.leadership_transfer |= self.lease_is_void(from, &self.engine_view());
+        match self.engine.vote(self.suspicion.filter_vote_request(request)).await {
+            Ok(response) => RpcResponse::Vote(response),
+            Err(_) => failure(STOPPED),
+        }
+    }
+
+    async fn handle_pre_vote(self: &Arc<Self>, from: NodeId, request: VoteRequest) -> RpcResponse {
+        let view = self.engine_view();
+        let lease_void = self.lease_is_void(from, &view);
+        if lease_void {
+            // A pre-vote has no `leadership_transfer` flag to override the lease, so release the
+            // lease itself.
+            self.release_lease(&view).await;
+        }
+        let original = request.clone();
+        match self.engine.pre_vote(self.suspicion.filter_vote_request(request)).await {
+            Ok(response) => {
+                if lease_void && self.has_newer_log(&original, &response) {
+                    let replica = self.clone();
+                    self.runtime
+                        .spawn(async move { replica.campaign_now(&replica.engine_view()).await });
+                }
+                RpcResponse::Vote(response)
+            }
+            Err(_) => failure(STOPPED),
+        }
+    }
+
+    /// Answers the query of a suspect replica with this replica's vote and last log id.
+    async fn handle_log_query(&self, from: NodeId, query: VoteRequest) -> RpcResponse {
+        // The sender's log may end before what it acknowledged, so let its match index go back.
+        // The error is ignored: a replica that is not the leader has no progress to reset.
+        let _ = self.engine.trigger().allow_next_revert(&from.0, true).await;
+        self.engine.pre_vote(query).await.map_or_else(|_| failure(STOPPED), RpcResponse::Vote)
+    }
+
+    /// Returns whether the candidate was rejected and this replica's log is more up to date, in
+    /// which case this replica should campaign.
+    fn has_newer_log(&self, request: &VoteRequest, response: &VoteResponse) -> bool {
+        !response.vote_granted && response.last_log_id > request.last_log_id
+    }
+}
+
+/// Checks that the vote in a request belongs to the node that sent it.
+fn verify_sender(from: NodeId, rpc: &RpcRequest) -> Result<(), Error> {
+    let vote = match rpc {
+        RpcRequest::AppendEntries(append) => &append.vote,
+        RpcRequest::Vote(request) | RpcRequest::PreVote(request) => &request.vote,
+        RpcRequest::TransferLeader(request) => request.from_leader(),
+        RpcRequest::FetchState { .. } | RpcRequest::ReadIndex => return Ok(()),
+    };
+    if vote.leader_id().node_id == from.0 {
+        Ok(())
+    } else {
+        Err(Error::Refused(format!(
+            "node {from} sent a request with the vote of node {}",
+            vote.leader_id().node_id
+        )))
+    }
+}

@@ -1,0 +1,537 @@
+//! The proposal queue of one group, which batches commands into log entries.
+//!
+//! The queue is bounded in commands and bytes, and commands are proposed in the order of `submit`.
+//! At most one entry is in flight; when it completes, the commands that queued up meanwhile form
+//! the next entry. An idle queue dispatches from a spawned task, so that commands submitted back to
+//! back share an entry.
+//!
+//! Invariant: `NotLeader`, `Overloaded`, `LowDiskSpace`, `Unavailable` and `Stopped` are only
+//! returned for commands that were never appended. A command without an outcome that may still
+//! commit fails with `Unknown`.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, sync::oneshot, time::Instant};
+
+use crate::{
+    Clock, Config, FatalError, NodeId, OriginFn, ProposeError, UsesReserveFn,
+    fatal_latch::FatalLatch,
+    stats,
+    type_config::{Completion, EntryData, WriteResult},
+};
+
+mod linger;
+mod result;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use linger::LingerSchedule;
+use linger::{LoadDetector, has_concurrent_writers};
+use result::EntryResult;
+
+/// The suggested retry delay when the queue is full: a few commit rounds of a busy group.
+const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Maximum in-flight entries from earlier terms whose outcome may still arrive. Each expires after
+/// `commit_timeout`, so exceeding this takes many leader changes within that time.
+const ORPHANS_MAX: usize = 16;
+
+pub(crate) type OutcomeSender = oneshot::Sender<Result<Bytes, ProposeError>>;
+pub(crate) type OutcomeReceiver = oneshot::Receiver<Result<Bytes, ProposeError>>;
+/// Passes an entry to openraft, to be appended only if this node is still the leader of the given
+/// term.
+pub(crate) type ProposeFn = Box<dyn Fn(u64, EntryData, Completion<WriteResult>) + Send + Sync>;
+/// Schedules a call of [`ProposalQueue::dispatch`] outside of the submitter's call stack.
+pub(crate) type ScheduleFn = Box<dyn Fn(Arc<ProposalQueue>) + Send + Sync>;
+
+/// Dispatches from a task on the group's runtime, which has to wake up for the entry anyway.
+pub(crate) fn schedule_on(runtime: Handle) -> ScheduleFn {
+    Box::new(move |queue| drop(runtime.spawn(async move { queue.dispatch() })))
+}
+
+/// This replica's role as far as proposals are concerned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplicaRole {
+    /// Not the leader, or transferring leadership.
+    Follower { leader: Option<NodeId> },
+    /// The leader of this term. It proposes only after its blank entry is applied.
+    Leader { term: u64 },
+    /// The group has stopped.
+    Stopped,
+}
+
+/// Which commands the voters have disk space for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DiskSpace {
+    /// All commands are accepted.
+    Sufficient,
+    /// This node is low on space: only commands that may use the disk reserve are accepted.
+    ReserveOnly(NodeId),
+    /// This node is critically low on space: no command is accepted.
+    Exhausted(NodeId),
+}
+
+pub(crate) struct ProposalQueue {
+    limits: QueueLimits,
+    uses_reserve: UsesReserveFn,
+    origin_of: OriginFn,
+    clock: Arc<dyn Clock>,
+    linger_schedule: LingerSchedule,
+    fatal_latch: FatalLatch,
+    hooks: OnceLock<(ProposeFn, ScheduleFn)>,
+    state: Mutex<QueueState>,
+}
+
+struct QueueLimits {
+    commands_max: usize,
+    bytes_max: usize,
+    entry_commands_max: usize,
+    entry_bytes_max: usize,
+    commit_timeout: Duration,
+}
+
+struct QueueState {
+    role: ReplicaRole,
+    role_since: Instant,
+    /// The last term in which this node's own blank entry was applied.
+    established_term: Option<u64>,
+    /// Whether the failure detector sees a live quorum.
+    has_quorum: bool,
+    disk_space: DiskSpace,
+    /// The entry in flight, or this leader's blank entry, has exceeded the commit timeout.
+    stalled: bool,
+    queued: VecDeque<QueuedCommand>,
+    /// The number of commands and bytes that are queued or in flight.
+    usage: (usize, usize),
+    in_flight: Option<InFlightEntry>,
+    /// The next entry is delayed until this time to collect more commands.
+    linger_until: Option<Instant>,
+    load_detector: LoadDetector,
+    /// Entries that were in flight when this replica's leadership ended.
+    orphans: Vec<InFlightEntry>,
+    last_entry_id: u64,
+}
+
+struct QueuedCommand {
+    command: Bytes,
+    reply: OutcomeSender,
+}
+
+/// An entry that was passed to openraft and has not completed.
+struct InFlightEntry {
+    entry_id: u64,
+    proposed_at: Instant,
+    is_concurrent: bool,
+    waiters: Arc<EntryWaiters>,
+}
+
+/// The submitters waiting for an entry. The code that takes `replies` must release their queue
+/// capacity.
+struct EntryWaiters {
+    replies: Mutex<Vec<OutcomeSender>>,
+    bytes: usize,
+}
+
+/// An entry that was taken from the queue and is about to be proposed.
+struct OutgoingEntry {
+    term: u64,
+    entry_id: u64,
+    commands: Vec<Bytes>,
+    waiters: Arc<EntryWaiters>,
+}
+
+/// Submitters to fail, with their error, once the lock is released.
+type DeferredReplies = (Vec<OutcomeSender>, ProposeError);
+
+impl ProposalQueue {
+    /// `uses_reserve` selects the commands that are still accepted when disk space is low.
+    pub(crate) fn new(
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        linger_schedule: LingerSchedule,
+        fatal_latch: FatalLatch,
+        uses_reserve: UsesReserveFn,
+        origin_of: OriginFn,
+    ) -> Arc<Self> {
+        let limits = QueueLimits {
+            commands_max: config.propose_commands_max,
+            bytes_max: config.propose_bytes_max,
+            entry_commands_max: config.entry_commands_max,
+            entry_bytes_max: config.entry_bytes_max,
+            commit_timeout: config.commit_timeout,
+        };
+        let state = Mutex::new(QueueState {
+            role: ReplicaRole::Follower { leader: None },
+            role_since: Instant::now(),
+            established_term: None,
+            has_quorum: true,
+            disk_space: DiskSpace::Sufficient,
+            stalled: false,
+            queued: VecDeque::new(),
+            usage: (0, 0),
+            in_flight: None,
+            linger_until: None,
+            load_detector: LoadDetector::default(),
+            orphans: Vec::new(),
+            last_entry_id: 0,
+        });
+        let hooks = OnceLock::new();
+        Arc::new(Self {
+            limits,
+            uses_reserve,
+            origin_of,
+            clock,
+            linger_schedule,
+            fatal_latch,
+            hooks,
+            state,
+        })
+    }
+
+    /// Connects the queue to openraft. Must be called once, before openraft runs.
+    pub(crate) fn connect(&self, propose: ProposeFn, schedule: ScheduleFn) {
+        assert!(self.hooks.set((propose, schedule)).is_ok(), "the queue is connected only once");
+    }
+
+    fn hooks(&self) -> &(ProposeFn, ScheduleFn) {
+        self.hooks.get().expect("the queue is connected before the replica becomes leader")
+    }
+
+    /// Admits and enqueues a command.
+    pub(crate) fn submit(
+        self: &Arc<Self>,
+        command: Bytes,
+    ) -> Result<OutcomeReceiver, ProposeError> {
+        let mut state = self.state.lock();
+        self.admit(&state, &command).inspect_err(count_error)?;
+        let (reply, outcome) = oneshot::channel();
+        state.usage.0 += 1;
+        state.usage.1 += command.len();
+        state.queued.push_back(QueuedCommand { command, reply });
+        // Only the first command and the one that fills an entry schedule a dispatch. For the
+        // others one is already due: scheduled by the first, or triggered by a completed entry, the
+        // applied blank entry or the linger timer.
+        let is_first_or_full = [1, self.limits.entry_commands_max].contains(&state.queued.len());
+        let should_dispatch = is_first_or_full && state.in_flight.is_none();
+        drop(state);
+        if should_dispatch {
+            let (_, schedule) = self.hooks();
+            schedule(Arc::clone(self));
+        }
+        Ok(outcome)
+    }
+
+    /// Proposes the next entry if one is ready.
+    pub(crate) fn dispatch(self: &Arc<Self>) {
+        let outgoing = self.take_next_entry(&mut self.state.lock());
+        self.propose_entry(outgoing);
+    }
+
+    fn admit(&self, state: &QueueState, command: &[u8]) -> Result<(), ProposeError> {
+        match state.role {
+            ReplicaRole::Follower { leader } => return Err(ProposeError::NotLeader { leader }),
+            ReplicaRole::Stopped => return Err(ProposeError::Stopped),
+            ReplicaRole::Leader { .. } => {}
+        }
+        if !state.has_quorum {
+            return Err(ProposeError::Unavailable);
+        }
+        match state.disk_space {
+            DiskSpace::Sufficient => {}
+            DiskSpace::ReserveOnly(_) if (self.uses_reserve)(command) => {}
+            DiskSpace::ReserveOnly(node) | DiskSpace::Exhausted(node) => {
+                return Err(ProposeError::LowDiskSpace { node });
+            }
+        }
+        // Checked after disk space, because a full disk is the more useful explanation of a stall.
+        if state.stalled {
+            return Err(ProposeError::Unavailable);
+        }
+        let (commands, used_bytes) = state.usage;
+        let bytes = used_bytes + command.len();
+        if commands >= self.limits.commands_max || bytes > self.limits.bytes_max {
+            return Err(ProposeError::Overloaded { retry_after: OVERLOAD_RETRY_DELAY });
+        }
+        Ok(())
+    }
+
+    /// Takes up to one entry's worth of commands and marks them as in flight. Returns `None` if
+    /// nothing can be proposed now.
+    fn take_next_entry(&self, state: &mut QueueState) -> Option<OutgoingEntry> {
+        let ReplicaRole::Leader { term } = state.role else {
+            return None;
+        };
+        if !state.is_established_leader() || state.in_flight.is_some() || state.queued.is_empty() {
+            return None;
+        }
+        let is_lingering =
+            |until| state.queued.len() < self.limits.entry_commands_max && Instant::now() < until;
+        if state.linger_until.is_some_and(is_lingering) {
+            return None;
+        }
+        state.linger_until = None;
+        let (mut commands, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while let Some(queued) = state.queued.front() {
+            let size = queued.command.len();
+            let full = commands.len() >= self.limits.entry_commands_max
+                || bytes + size > self.limits.entry_bytes_max;
+            if !commands.is_empty() && full {
+                break;
+            }
+            let queued = state.queued.pop_front().expect("the queue is not empty");
+            bytes += size;
+            commands.push(queued.command);
+            replies.push(queued.reply);
+        }
+        state.last_entry_id += 1;
+        let entry_id = state.last_entry_id;
+        let waiters = Arc::new(EntryWaiters { replies: Mutex::new(replies), bytes });
+        let is_concurrent =
+            has_concurrent_writers(commands.iter().filter_map(|command| (self.origin_of)(command)));
+        state.in_flight = Some(InFlightEntry {
+            entry_id,
+            proposed_at: Instant::now(),
+            is_concurrent,
+            waiters: waiters.clone(),
+        });
+        Some(OutgoingEntry { term, entry_id, commands, waiters })
+    }
+
+    fn propose_entry(self: &Arc<Self>, outgoing: Option<OutgoingEntry>) {
+        let Some(OutgoingEntry { term, entry_id, commands, waiters }) = outgoing else {
+            return;
+        };
+        stats::ENTRIES_PROPOSED.increment(1);
+        stats::ENTRY_COMMANDS.record(commands.len() as f64);
+        let data = EntryData(proto::encode_entry(self.clock.now_ms(), &commands));
+        let queue = self.clone();
+        let done =
+            Completion::new(move |result| queue.on_entry_completed(entry_id, &waiters, result));
+        let (propose, _) = self.hooks();
+        propose(term, data, done);
+    }
+
+    /// Handles openraft's result for an entry: proposes the next one and replies to the submitters.
+    fn on_entry_completed(
+        self: &Arc<Self>,
+        entry_id: u64,
+        waiters: &EntryWaiters,
+        result: Option<WriteResult>,
+    ) {
+        let entry_result = EntryResult::from_write_result(result);
+        let replies = std::mem::take(&mut *waiters.replies.lock());
+        if let EntryResult::Applied(outcomes) = &entry_result
+            && !replies.is_empty()
+            && outcomes.len() != replies.len()
+        {
+            let text = format!("{} outcomes for {} commands", outcomes.len(), replies.len());
+            self.fatal_latch.report(FatalError::new(text));
+        }
+        let mut state = self.state.lock();
+        state.release(&replies, waiters.bytes);
+        if let Some(flight) = state.in_flight.take_if(|flight| flight.entry_id == entry_id) {
+            state.stalled = false;
+            let elapsed = flight.proposed_at.elapsed();
+            stats::COMMIT_SECONDS.record(elapsed.as_secs_f64());
+            if flight.is_concurrent {
+                self.linger_if_busy(&mut state, elapsed);
+            }
+        }
+        state.orphans.retain(|flight| flight.entry_id != entry_id);
+        if matches!(entry_result, EntryResult::EngineStopped) {
+            state.role = ReplicaRole::Stopped;
+        }
+        let rejected = match state.role {
+            ReplicaRole::Stopped => state.reject_queued(ProposeError::Stopped),
+            ReplicaRole::Follower { .. } | ReplicaRole::Leader { .. } => None,
+        };
+        let outgoing = self.take_next_entry(&mut state);
+        drop(state);
+        self.propose_entry(outgoing);
+        entry_result.send_replies(replies);
+        send_errors(rejected);
+    }
+
+    /// Called after an entry with many independent writers. If the load is sustained, delays the
+    /// next entry so that it collects more commands. Does nothing outside of a runtime, where no
+    /// timer could be set.
+    fn linger_if_busy(self: &Arc<Self>, state: &mut QueueState, elapsed: Duration) {
+        let now = Instant::now();
+        if !state.load_detector.record_entry(now, elapsed) {
+            return;
+        }
+        let until = self.linger_schedule.linger_until(now, elapsed);
+        let Ok(runtime) = Handle::try_current() else { return };
+        state.linger_until = Some(until);
+        let queue = Arc::clone(self);
+        runtime.spawn(async move {
+            tokio::time::sleep_until(until).await;
+            queue.dispatch();
+        });
+    }
+
+    /// Called when this node's blank entry of `term` is applied, after which it may propose.
+    pub(crate) fn on_term_established(self: &Arc<Self>, term: u64) {
+        let mut state = self.state.lock();
+        state.established_term = Some(term);
+        state.stalled &= state.in_flight.is_some();
+        let outgoing = self.take_next_entry(&mut state);
+        drop(state);
+        self.propose_entry(outgoing);
+    }
+
+    /// Updates the role, and fails the queued commands if this replica is no longer the leader.
+    pub(crate) fn set_role(self: &Arc<Self>, role: ReplicaRole) {
+        let mut state = self.state.lock();
+        if state.role == role || state.role == ReplicaRole::Stopped {
+            return;
+        }
+        let still_follower = matches!(
+            (state.role, role),
+            (ReplicaRole::Follower { .. }, ReplicaRole::Follower { .. })
+        );
+        state.role = role;
+        state.role_since = Instant::now();
+        state.stalled = false;
+        if !still_follower && let Some(flight) = state.in_flight.take() {
+            // Its outcome may still arrive, but it must not block proposals in a new term.
+            state.orphans.push(flight);
+        }
+        let excess = state.orphans.len().saturating_sub(ORPHANS_MAX);
+        let evicted: Vec<_> = state.orphans.drain(..excess).collect();
+        let abandoned: Vec<_> = evicted.iter().map(|flight| state.abandon(flight)).collect();
+        let rejected = match role {
+            ReplicaRole::Follower { leader } => {
+                state.reject_queued(ProposeError::NotLeader { leader })
+            }
+            ReplicaRole::Stopped => state.reject_queued(ProposeError::Stopped),
+            ReplicaRole::Leader { .. } => None,
+        };
+        let outgoing = self.take_next_entry(&mut state);
+        drop(state);
+        self.propose_entry(outgoing);
+        send_errors(rejected);
+        abandoned.into_iter().for_each(|rejected| send_errors(Some(rejected)));
+    }
+
+    /// Records whether the failure detector sees a quorum. When the quorum is lost, queued commands
+    /// fail with `Unavailable` and those in flight with `Unknown`, since their submitters can learn
+    /// the outcome sooner from the next leader.
+    pub(crate) fn set_quorum(&self, has_quorum: bool) {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.has_quorum, has_quorum) == has_quorum || has_quorum {
+            return;
+        }
+        // The entry stays in flight, so that no later entry can overtake it.
+        let flight = state.in_flight.take();
+        let abandoned = flight.as_ref().map(|flight| state.abandon(flight));
+        state.in_flight = flight;
+        let rejected = state.reject_queued(ProposeError::Unavailable);
+        drop(state);
+        send_errors(abandoned);
+        send_errors(rejected);
+    }
+
+    /// Updates the disk space used for admission. Already queued commands are still proposed, since
+    /// they take little space.
+    pub(crate) fn set_disk_space(&self, disk_space: DiskSpace) {
+        self.state.lock().disk_space = disk_space;
+    }
+
+    /// Enforces the commit timeout. Overdue entries fail with `Unknown`, and while the queue is
+    /// stalled, queued commands fail with `Unavailable`.
+    pub(crate) fn tick(&self, now: Instant) {
+        let mut state = self.state.lock();
+        let is_overdue = |flight: &InFlightEntry| {
+            now.duration_since(flight.proposed_at) > self.limits.commit_timeout
+        };
+        let mut abandoned = Vec::new();
+        let mut orphans = std::mem::take(&mut state.orphans);
+        orphans.retain(|flight| {
+            let keep = !is_overdue(flight);
+            if !keep {
+                abandoned.push(state.abandon(flight));
+            }
+            keep
+        });
+        state.orphans = orphans;
+        if let Some(flight) = state.in_flight.take() {
+            if is_overdue(&flight) {
+                abandoned.push(state.abandon(&flight));
+            }
+            // The entry stays in flight, so that no later entry can overtake it.
+            state.in_flight = Some(flight);
+        }
+        let entry_overdue = state.in_flight.as_ref().is_some_and(is_overdue);
+        let awaits_blank_entry =
+            matches!(state.role, ReplicaRole::Leader { .. }) && !state.is_established_leader();
+        let blank_entry_overdue =
+            awaits_blank_entry && now.duration_since(state.role_since) > self.limits.commit_timeout;
+        state.stalled = entry_overdue || blank_entry_overdue;
+        if state.stalled {
+            abandoned.extend(state.reject_queued(ProposeError::Unavailable));
+        }
+        drop(state);
+        abandoned.into_iter().for_each(|rejected| send_errors(Some(rejected)));
+    }
+}
+
+impl QueueState {
+    fn is_established_leader(&self) -> bool {
+        matches!(self.role, ReplicaRole::Leader { term } if self.established_term == Some(term))
+    }
+
+    /// Releases the queue capacity of the commands whose `replies` were just taken.
+    fn release(&mut self, replies: &[OutcomeSender], bytes: usize) {
+        if !replies.is_empty() {
+            self.usage.0 -= replies.len();
+            self.usage.1 -= bytes;
+        }
+    }
+
+    /// Removes all queued commands. The error is definite, because none of them was proposed.
+    fn reject_queued(&mut self, error: ProposeError) -> Option<DeferredReplies> {
+        if self.queued.is_empty() {
+            return None;
+        }
+        let queued = std::mem::take(&mut self.queued);
+        let bytes = queued.iter().map(|queued| queued.command.len()).sum();
+        let replies: Vec<_> = queued.into_iter().map(|queued| queued.reply).collect();
+        self.release(&replies, bytes);
+        Some((replies, error))
+    }
+
+    /// Stops waiting for a proposed entry. Its submitters get `Unknown`.
+    fn abandon(&mut self, flight: &InFlightEntry) -> DeferredReplies {
+        let replies = std::mem::take(&mut *flight.waiters.replies.lock());
+        self.release(&replies, flight.waiters.bytes);
+        (replies, ProposeError::Unknown)
+    }
+}
+
+fn send_errors(rejected: Option<DeferredReplies>) {
+    let Some((replies, error)) = rejected else {
+        return;
+    };
+    for reply in replies {
+        count_error(&error);
+        // The submitter may have stopped waiting.
+        let _ = reply.send(Err(error.clone()));
+    }
+}
+
+fn count_error(error: &ProposeError) {
+    let result = match error {
+        ProposeError::NotLeader { .. } => "not_leader",
+        ProposeError::Overloaded { .. } | ProposeError::LowDiskSpace { .. } => "overloaded",
+        ProposeError::Unavailable => "unavailable",
+        ProposeError::Unknown => "unknown",
+        ProposeError::Stopped => "stopped",
+    };
+    metrics::counter!("raft_proposals_total", "result" => result).increment(1);
+}

@@ -1,0 +1,225 @@
+//! Restores a lost state machine from another replica's snapshot before the group starts. This is
+//! needed when the tables were damaged and quarantined while the log and the vote are intact.
+//!
+//! It is an ordinary Raft snapshot, except that the receiver requests it. The snapshot must be at
+//! or after the last purged entry of the local log. The vote and the log are retained, so the
+//! replica forgets no vote and no entry that it acknowledged after the snapshot. The sender need
+//! not be the leader, because any applied state is committed. The replica does not take part in the
+//! group until the snapshot is installed.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use crate::codec::{self, RpcRequest, RpcResponse, SnapshotHeader};
+use crate::multi_raft::RaftInner;
+use crate::network::outbound::encode_chunks;
+use crate::replica::Replica;
+use crate::snapshot::receiver::{ChunkStream, StagedSnapshot};
+use crate::startup::is_bootstrap_position;
+use crate::storage::log_store::LogStore;
+use crate::storage::state_machine_handle::{StateMachineHandle, to_applied_state};
+use crate::type_config::{Vote, log_id, position};
+use crate::{Error, FatalError, GroupId, NodeId, Position};
+
+/// Timeout for a peer's response to a `FetchState` request.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for a snapshot to start arriving before all peers are asked again.
+const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Maximum queued snapshot offers. The first valid one is installed and the others are refused.
+const OFFERS_MAX: usize = 4;
+
+/// An incoming snapshot for a group that has not started yet.
+pub(crate) struct SnapshotOffer {
+    header: SnapshotHeader,
+    chunks: ChunkStream,
+    reply: oneshot::Sender<Result<Bytes, Error>>,
+}
+
+pub(crate) type OfferSender = mpsc::Sender<SnapshotOffer>;
+
+/// Passes an incoming snapshot to the group that waits for one. Resolves to the response for the
+/// sender.
+pub(crate) fn offer_snapshot(
+    offers: &OfferSender,
+    header: SnapshotHeader,
+    chunks: ChunkStream,
+) -> BoxFuture<'static, Result<Bytes, Error>> {
+    let (reply, response) = oneshot::channel();
+    let busy = || Error::Refused("another snapshot is being received".into());
+    match offers.try_send(SnapshotOffer { header, chunks, reply }) {
+        Ok(()) => async move { response.await.unwrap_or_else(|_| Err(busy())) }.boxed(),
+        Err(_) => std::future::ready(Err(busy())).boxed(),
+    }
+}
+
+/// Returns whether the log is purged beyond a state machine that is empty or holds only the initial
+/// state of a split.
+///
+/// The latter happens when the parent group was restored from a snapshot that predates the split,
+/// so that the split was applied again, while this group's log had advanced. Any other state that
+/// is behind the purged log indicates a bug rather than disk damage, and must not be repaired
+/// silently.
+fn needs_snapshot(state_machine: &StateMachineHandle, log: &LogStore) -> bool {
+    let Some(purged) = log.last_purged() else { return false };
+    state_machine
+        .state()
+        .position
+        .is_none_or(|at| is_bootstrap_position(at) && at.index < purged.index)
+}
+
+/// Fetches a snapshot if the state machine needs one, then discards the log if it conflicts with
+/// the state machine.
+pub(crate) async fn restore_and_reconcile(
+    inner: &Arc<RaftInner>,
+    group: GroupId,
+    state_machine: &Arc<StateMachineHandle>,
+    log: &LogStore,
+) -> Result<(), Error> {
+    if needs_snapshot(state_machine, log) {
+        restore_from_peer(inner, group, state_machine, log).await?;
+    }
+    Ok(reconcile_log(state_machine, log).await?)
+}
+
+/// Requests snapshots from other nodes until one is installed.
+async fn restore_from_peer(
+    inner: &Arc<RaftInner>,
+    group: GroupId,
+    state_machine: &Arc<StateMachineHandle>,
+    log: &LogStore,
+) -> Result<(), Error> {
+    let purged_index = log.last_purged().map_or(0, |at| at.index);
+    tracing::warn!(%group, purged_index, "group state is lost; requesting a snapshot from other nodes");
+    let (offers, mut incoming) = mpsc::channel(OFFERS_MAX);
+    inner.rebuilding.lock().insert(group, offers);
+    let rebuilt = loop {
+        request_snapshot(inner, group, purged_index).await;
+        let Ok(Some(offer)) = timeout(FETCH_RETRY_INTERVAL, incoming.recv()).await else {
+            continue;
+        };
+        match accept_offer(offer, purged_index, state_machine).await {
+            Ok(at) => break Ok(at),
+            Err(Error::Fatal(fatal)) => break Err(Error::Fatal(fatal)),
+            Err(error) => {
+                tracing::info!(%group, %error, "cannot restore group state from a snapshot; retrying")
+            }
+        }
+    };
+    inner.rebuilding.lock().remove(&group);
+    let at = rebuilt?;
+    metrics::counter!("raft_states_rebuilt_total").increment(1);
+    tracing::warn!(%group, index = at.index, "group state restored from a snapshot");
+    Ok(())
+}
+
+/// Asks all known nodes for a snapshot. Each one that has a recent enough state starts sending.
+async fn request_snapshot(inner: &Arc<RaftInner>, group: GroupId, min_index: u64) {
+    let known: BTreeSet<NodeId> = inner.known_nodes.lock().clone();
+    let requests = known.into_iter().filter(|node| *node != inner.config.node).map(|node| {
+        let request = codec::encode_request(group, RpcRequest::FetchState { min_index });
+        timeout(FETCH_TIMEOUT, inner.network.call(node, request, FETCH_TIMEOUT))
+    });
+    join_all(requests).await;
+}
+
+async fn accept_offer(
+    offer: SnapshotOffer,
+    purged_index: u64,
+    state_machine: &Arc<StateMachineHandle>,
+) -> Result<Position, Error> {
+    let SnapshotOffer { header, chunks, reply } = offer;
+    let installed = install_snapshot(&header, chunks, purged_index, state_machine).await;
+    let response = match &installed {
+        Ok(_) => Ok(codec::encode_vote(&header.vote)),
+        Err(error) => Err(Error::Refused(error.to_string())),
+    };
+    // The sender may have disconnected.
+    let _ = reply.send(response);
+    installed
+}
+
+async fn install_snapshot(
+    header: &SnapshotHeader,
+    chunks: ChunkStream,
+    purged_index: u64,
+    state_machine: &Arc<StateMachineHandle>,
+) -> Result<Position, Error> {
+    let at = position(&header.last);
+    if at.index < purged_index {
+        return Err(Error::Refused(format!(
+            "the snapshot ends at index {}, but the log is purged up to index {purged_index}",
+            at.index
+        )));
+    }
+    let staging_id = state_machine.start_staging().await?;
+    match state_machine.stage_chunks(staging_id, 0, chunks).await? {
+        StagedSnapshot::Complete => {
+            state_machine.install(to_applied_state(at, &header.membership)).await?
+        }
+        StagedSnapshot::Partial(_) => {
+            return Err(Error::Refused(
+                "a snapshot that restores lost state must be sent in a single transfer".into(),
+            ));
+        }
+    }
+    Ok(at)
+}
+
+/// Reconciles the log with the state machine's position, which is committed. A different entry at
+/// that index was never committed, so it and all later entries are discarded.
+async fn reconcile_log(
+    state_machine: &StateMachineHandle,
+    log: &LogStore,
+) -> Result<(), FatalError> {
+    match state_machine.state().position {
+        Some(at) => Ok(log.reconcile_with(at).await?),
+        None => Ok(()),
+    }
+}
+
+impl Replica {
+    /// Handles a `FetchState` request from a member whose state is lost or diverged. Starts sending
+    /// a snapshot if this replica has applied `min_index`.
+    pub(crate) fn handle_fetch_state(self: &Arc<Self>, to: NodeId, min_index: u64) -> RpcResponse {
+        let view = self.engine_view();
+        if !view.voters.contains(&to) && !view.learners.contains(&to) {
+            return RpcResponse::Failure("not_a_member".to_owned());
+        }
+        if self.state_machine.applied_index().is_none_or(|applied| applied < min_index) {
+            if view.is_leader && self.is_healthy() {
+                // The group may be idle. Append a blank entry so that the requester's next attempt
+                // succeeds.
+                let engine = self.engine.clone();
+                self.runtime.spawn(async move { drop(engine.write_blank().await) });
+            }
+            return RpcResponse::Failure("behind".to_owned());
+        }
+        let replica = self.clone();
+        self.runtime.spawn(async move {
+            if let Err(error) = replica.send_state(to).await {
+                tracing::info!(group = %replica.id, %to, %error, "cannot send the requested snapshot");
+            }
+        });
+        RpcResponse::FetchState
+    }
+
+    async fn send_state(&self, to: NodeId) -> Result<(), Error> {
+        let permit = self.snapshot_permits.acquire().await;
+        let _permit = permit.map_err(|_| Error::Stopped)?;
+        let (state, rows) = self.state_machine.view().await?;
+        let last = log_id(state.position.expect("the state machine has applied an entry"));
+        let membership = codec::decode_membership(state.membership)?;
+        // This vote is not a claim to leadership. It names the leader that wrote the last applied
+        // entry, which is committed.
+        let vote = Vote { leader_id: last.leader_id, committed: true };
+        let header = SnapshotHeader { group: self.id, vote, last, membership, row_offset: 0 };
+        let rows = encode_chunks(rows, self.config.chunk_bytes).boxed();
+        self.network.send_snapshot(to, codec::encode_snapshot_header(&header), rows).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,249 @@
+//! Protocol-aware recovery (Alagappan et al., FAST 2018) of a *suspect* replica: one whose journal
+//! discarded, at startup, a damaged last batch that may have been acknowledged.
+//! See `docs/decisions/0046-damaged-last-batch.md`.
+//!
+//! Raft elects only a leader that has every committed entry because each voter compares the
+//! candidate's log with its own. A suspect replica may have lost such an entry, so its own log
+//! proves nothing. It asks the others where their logs end and derives a *floor*: a log id such
+//! that every log which reaches it holds all that this replica may have helped to commit. The floor
+//! is the end of the leader's log or, without a leader, of the longest log of *all* other voters.
+//!
+//! The replica votes only for candidates that reach the floor, and does not campaign. Once its own
+//! log reaches the floor it is an ordinary replica again. Suspect replicas answer such queries too,
+//! so a group in which every replica is suspect elects the one with the longest log.
+//!
+//! The query is a pre-vote for term 0, which no election uses. It changes no vote, and the answer
+//! carries the peer's vote and last log id.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use store::GroupLog;
+use tokio::time::{sleep, timeout};
+
+use crate::NodeId;
+use crate::codec::{self, RpcRequest, RpcResponse};
+use crate::replica::{Replica, voters};
+use crate::storage::log_store::journal_log_id;
+use crate::type_config::{
+    LeaderId, LogId, StoredMembership, Vote, VoteRequest, VoteResponse, leader_id,
+};
+
+/// The pause between two rounds of queries.
+const QUERY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a peer may take to answer a query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The term of a query. Elections begin with term 1.
+const QUERY_TERM: u64 = 0;
+
+/// The responses of one round of queries.
+type QueryResponses = BTreeMap<NodeId, VoteResponse>;
+
+/// Whether a replica is suspect, and what it has learned about the others.
+pub(crate) struct Suspicion(Mutex<Option<VerificationProgress>>);
+
+#[derive(Debug, Default)]
+struct VerificationProgress {
+    /// `None` until enough peers have answered.
+    floor: Option<LogFloor>,
+    /// Voters that did not answer in the last round.
+    unresponsive: BTreeSet<NodeId>,
+    /// The leader that may replicate to this replica: it knows that this log may have shrunk.
+    leader: Option<LeaderId>,
+    /// The last node whose entries were rejected. It is queried even if it is not a known voter.
+    last_rejected: Option<NodeId>,
+}
+
+/// The last log id that a log must reach; `None` for the empty log.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct LogFloor(Option<LogId>);
+
+impl LogFloor {
+    fn is_reached_by(self, last: Option<LogId>) -> bool {
+        last >= self.0
+    }
+}
+
+impl VerificationProgress {
+    /// Processes one round of responses. `vote` is this replica's own, and `others` are the other
+    /// voters.
+    fn update(&mut self, vote: &Vote, others: &BTreeSet<NodeId>, responses: &QueryResponses) {
+        self.unresponsive =
+            others.iter().copied().filter(|node| !responses.contains_key(node)).collect();
+        let leader = current_leader(responses);
+        if let Some(leader) = leader {
+            self.leader = Some(leader.vote.leader_id);
+        }
+        // A leader older than this replica's vote may lack what a newer one committed.
+        if let Some(leader) = leader.filter(|leader| leader.vote.leader_id >= vote.leader_id) {
+            self.floor = Some(LogFloor(leader.last_log_id));
+        } else if self.unresponsive.is_empty() {
+            let ends = others.iter().filter_map(|node| responses.get(node)?.last_log_id);
+            self.floor = Some(LogFloor(ends.max()));
+        }
+    }
+}
+
+/// Returns the response of the leader, unless another peer knows of a later election.
+fn current_leader(responses: &QueryResponses) -> Option<&VoteResponse> {
+    let latest = responses.values().map(|response| response.vote.leader_id).max()?;
+    let response = responses.get(&NodeId(latest.node_id))?;
+    (response.vote.committed && response.vote.leader_id == latest).then_some(response)
+}
+
+/// The replicas whose logs make up the floor: the other voters. The only voter commits by itself,
+/// so it asks its learners, which may have applied what it lost.
+fn peers_to_query(membership: &StoredMembership, node: NodeId) -> BTreeSet<NodeId> {
+    let mut peers = voters(membership);
+    if peers.iter().eq([&node]) {
+        peers.extend(membership.nodes().map(|(id, _)| NodeId(*id)));
+    }
+    peers.remove(&node);
+    peers
+}
+
+/// Whether a pre-vote request is the query of a suspect replica.
+pub(crate) fn is_query(request: &VoteRequest) -> bool {
+    request.vote.leader_id.term == QUERY_TERM
+}
+
+impl Suspicion {
+    pub(crate) fn new(is_suspect: bool) -> Self {
+        Self(Mutex::new(is_suspect.then(VerificationProgress::default)))
+    }
+
+    /// Whether the replica is suspect. If so, it must not campaign.
+    pub(crate) fn is_active(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    /// The voters that the replica waits for; empty if it is not suspect or knows its floor.
+    pub(crate) fn awaited_voters(&self) -> BTreeSet<NodeId> {
+        let progress = self.0.lock();
+        let waiting = progress.as_ref().filter(|progress| progress.floor.is_none());
+        waiting.map(|progress| progress.unresponsive.clone()).unwrap_or_default()
+    }
+
+    /// Presents a candidate that does not reach the floor as one with an empty log. The engine
+    /// then rejects it and answers with its own vote and log, as for any candidate that is behind.
+    pub(crate) fn filter_vote_request(&self, mut request: VoteRequest) -> VoteRequest {
+        if let Some(progress) = &*self.0.lock()
+            && !progress.floor.is_some_and(|floor| floor.is_reached_by(request.last_log_id))
+        {
+            request.last_log_id = None;
+        }
+        request
+    }
+
+    /// Whether `leader` may replicate to this replica. It must have answered a query first: the
+    /// engine treats a follower whose log has shrunk as a broken invariant unless it was warned.
+    pub(crate) fn admits(&self, leader: LeaderId) -> bool {
+        let mut progress = self.0.lock();
+        let Some(progress) = progress.as_mut().filter(|known| known.leader != Some(leader)) else {
+            return true;
+        };
+        progress.last_rejected = Some(NodeId(leader.node_id));
+        false
+    }
+}
+
+impl Replica {
+    /// Queries the other replicas until this replica's `log_store` reaches the floor or the group
+    /// ends.
+    pub(crate) async fn verify_log(self: Arc<Self>, log: GroupLog) {
+        let node = self.node;
+        while !self.stopped.load(Ordering::Acquire) {
+            // Not from the metrics, which are empty until the engine has published them once.
+            let state = self.engine.with_raft_state(move |state| {
+                (*state.vote_ref(), peers_to_query(state.membership_state.effective(), node))
+            });
+            let Ok((vote, others)) = state.await else { return };
+            let last_rejected =
+                self.suspicion.0.lock().as_ref().and_then(|progress| progress.last_rejected);
+            let responses =
+                self.query_all(others.iter().copied().chain(last_rejected).collect()).await;
+            let floor = self.suspicion.0.lock().as_mut().and_then(|progress| {
+                progress.update(&vote, &others, &responses);
+                progress.floor
+            });
+            let last = log.state().last.map(journal_log_id);
+            if floor.is_some_and(|floor| floor.is_reached_by(last)) {
+                return self.end_suspicion(&log, others.is_empty());
+            }
+            sleep(QUERY_INTERVAL).await;
+        }
+    }
+
+    fn end_suspicion(self: &Arc<Self>, log: &GroupLog, is_only_replica: bool) {
+        *self.suspicion.0.lock() = None;
+        log.clear_suspicion();
+        self.engine.runtime_config().elect(true);
+        self.campaign(None);
+        if is_only_replica {
+            tracing::warn!(group = %self.id, "no other replica can restore the truncated journal batch; its entries may be \
+                 lost");
+        } else {
+            tracing::info!(group = %self.id, "suspect log verified; this replica votes normally again");
+        }
+    }
+
+    async fn query_all(&self, nodes: BTreeSet<NodeId>) -> QueryResponses {
+        let reachable = nodes.into_iter().filter(|node| self.is_alive(*node));
+        let responses = join_all(reachable.map(|node| self.query(node))).await;
+        responses.into_iter().flatten().collect()
+    }
+
+    async fn query(&self, node: NodeId) -> Option<(NodeId, VoteResponse)> {
+        let vote = Vote { leader_id: leader_id(QUERY_TERM, self.node.0), committed: false };
+        let request =
+            codec::encode_request(self.id, RpcRequest::PreVote(VoteRequest::new(vote, None)));
+        let response =
+            timeout(QUERY_TIMEOUT, self.network.call(node, request, QUERY_TIMEOUT)).await;
+        match codec::decode_response(response.ok()?.ok()?) {
+            Ok(RpcResponse::Vote(response)) => Some((node, response)),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Position, type_config::log_id};
+
+    fn vote(term: u64, node: u64, committed: bool) -> Vote {
+        Vote { leader_id: leader_id(term, node), committed }
+    }
+
+    fn end(index: u64) -> Option<LogId> {
+        Some(log_id(Position { term: 1, node: 1, index }))
+    }
+
+    /// The floor of node 3, which voted for node 1 in term 2, after these answers of nodes 1 and 2.
+    fn floor(responses: &[(u64, Vote, u64)]) -> Option<LogFloor> {
+        let response = |(node, vote, index): &(u64, Vote, u64)| {
+            (NodeId(*node), VoteResponse::new(*vote, end(*index), false))
+        };
+        let (mut progress, others) =
+            (VerificationProgress::default(), [NodeId(1), NodeId(2)].into());
+        progress.update(&vote(2, 1, true), &others, &responses.iter().map(response).collect());
+        progress.floor
+    }
+
+    #[test]
+    fn floor_needs_a_current_leader_or_all_other_voters() {
+        let (current, stale) = (vote(2, 1, true), vote(1, 2, true));
+        assert_eq!(floor(&[]), None);
+        assert_eq!(floor(&[(2, current, 5)]), None, "a follower may be behind");
+        assert_eq!(floor(&[(2, stale, 5)]), None, "a deposed leader may be behind");
+        assert_eq!(floor(&[(2, vote(3, 2, false), 5)]), None, "a candidate may be behind");
+        assert_eq!(floor(&[(1, current, 9)]), Some(LogFloor(end(9))));
+        let superseded = [(1, current, 5), (2, vote(3, 2, false), 9)];
+        assert_eq!(floor(&superseded), Some(LogFloor(end(9))), "the longest log");
+    }
+}

@@ -1,0 +1,5 @@
+//! Snapshot transfer to a replica that is behind the purged part of the log.
+
+pub(crate) mod admission;
+pub(crate) mod receiver;
+pub(crate) mod sender;

@@ -1,0 +1,116 @@
+//! Sends a snapshot in resumable parts.
+//!
+//! Each part stays in memory until the receiver acknowledges it, so a broken connection costs only
+//! that part. All parts are read from the same view.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use tokio::task::yield_now;
+
+use crate::codec::{self, SnapshotHeader};
+use crate::network::outbound::{GroupNetwork, encode_chunks};
+use crate::{Error, FatalError, NetworkError, NodeId, RowReader};
+
+/// Chunks per part, which bounds a transfer's memory: 8 MiB with chunks of 256 KiB.
+const PART_CHUNKS: usize = 32;
+/// How long the connection may be down before the transfer is abandoned and restarted from a newer
+/// snapshot.
+pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay before a part is resent.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Retries are limited by count rather than time, because the last part is acknowledged only after
+/// the installation, which may take minutes.
+const RETRIES_MAX: u128 = RECONNECT_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis();
+
+/// A sequence of encoded chunks that is sent and acknowledged as a unit.
+struct SnapshotPart {
+    chunks: Vec<Bytes>,
+    /// The number of rows in this and all earlier parts.
+    end_offset: u64,
+    is_last: bool,
+}
+
+impl SnapshotPart {
+    /// Reads the next part, yielding to other tasks between chunks.
+    async fn read(
+        rows: &mut dyn RowReader,
+        row_offset: u64,
+        chunk_bytes: usize,
+    ) -> Result<Self, FatalError> {
+        let (mut chunks, mut end_offset) = (Vec::new(), row_offset);
+        // The first part has only one chunk, so that little is read if the receiver refuses the
+        // snapshot.
+        let chunks_max = if row_offset == 0 { 1 } else { PART_CHUNKS };
+        while chunks.len() < chunks_max {
+            let Some(batch) = rows.next_chunk(chunk_bytes)? else {
+                chunks.push(codec::encode_end(end_offset));
+                return Ok(Self { chunks, end_offset, is_last: true });
+            };
+            end_offset += batch.len() as u64;
+            chunks.push(codec::encode_rows(batch));
+            yield_now().await;
+        }
+        chunks.push(codec::encode_end_of_part(end_offset));
+        Ok(Self { chunks, end_offset, is_last: false })
+    }
+}
+
+impl GroupNetwork {
+    /// Sends `rows` in parts and returns the receiver's encoded vote. Stops early if that vote is
+    /// higher than the sender's.
+    pub(crate) async fn send_parts(
+        &self,
+        to: NodeId,
+        mut header: SnapshotHeader,
+        mut rows: Box<dyn RowReader>,
+    ) -> Result<Bytes, Error> {
+        loop {
+            let part = SnapshotPart::read(&mut *rows, header.row_offset, self.chunk_bytes).await?;
+            let response = self.send_part(to, &header, &part).await?;
+            if part.is_last || codec::decode_vote(response.clone())? > header.vote {
+                return Ok(response);
+            }
+            header.row_offset = part.end_offset;
+        }
+    }
+
+    /// Sends one part, and resends all of it if the connection breaks.
+    async fn send_part(
+        &self,
+        to: NodeId,
+        header: &SnapshotHeader,
+        part: &SnapshotPart,
+    ) -> Result<Bytes, Error> {
+        let mut retries = 0;
+        loop {
+            let chunks = stream::iter(part.chunks.clone()).map(Ok).boxed();
+            let sent =
+                self.network.send_snapshot(to, codec::encode_snapshot_header(header), chunks).await;
+            match sent {
+                Ok(response) => return Ok(response),
+                Err(error @ NetworkError::Refused(_)) => return Err(error.into()),
+                // The first part is not retried, because restarting from a newer snapshot loses
+                // nothing.
+                Err(error) if header.row_offset == 0 || retries == RETRIES_MAX => {
+                    return Err(error.into());
+                }
+                Err(_) => metrics::counter!("raft_snapshot_parts_repeated_total").increment(1),
+            }
+            retries += 1;
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Sends `rows` in a single transfer, for older nodes that do not support parts.
+    pub(crate) async fn send_unsplit(
+        &self,
+        to: NodeId,
+        header: &SnapshotHeader,
+        rows: Box<dyn RowReader>,
+    ) -> Result<Bytes, Error> {
+        let chunks = encode_chunks(rows, self.chunk_bytes).boxed();
+        Ok(self.network.send_snapshot(to, codec::encode_snapshot_header(header), chunks).await?)
+    }
+}

@@ -1,0 +1,210 @@
+//! Starts this node's replica of a group.
+//!
+//! A new group is bootstrapped by writing the same first entry on every initial voter, so their
+//! logs cannot conflict. An existing group is reopened from its log. A joining replica stays empty
+//! until the leader replicates to it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
+};
+
+use openraft::EmptyNode;
+use tokio::{runtime::Handle, sync::watch};
+
+use crate::membership::leadership::LeadershipState;
+use crate::multi_raft::RaftInner;
+use crate::network::outbound::GroupNetwork;
+use crate::proposal::queue::{ProposalQueue, ProposeFn, schedule_on};
+use crate::proposal::read_index::ReadRounds;
+use crate::recovery::lost_state;
+use crate::recovery::suspect_log::Suspicion;
+use crate::replica::Replica;
+use crate::storage::apply::StateMachineAdapter;
+use crate::storage::log_store::{LogStore, SharedLogState};
+use crate::storage::state_machine_handle::StateMachineHandle;
+use crate::type_config::{Engine, Entry, EntryPayload, Membership, leader_id, log_id};
+use crate::{
+    Error, FatalError, GroupId, GroupStatus, NodeId, Position, StartMode, StateMachine,
+    ThreadingMode, eager,
+};
+
+/// The log id of a group's first entry. No leader wrote it, and it precedes every term.
+const BOOTSTRAP_POSITION: Position = Position { term: 0, node: 0, index: 0 };
+
+/// The parameters for starting one group.
+pub(crate) struct GroupStartup {
+    pub(crate) group: GroupId,
+    pub(crate) machine: Box<dyn StateMachine>,
+    pub(crate) mode: StartMode,
+    pub(crate) preferred: NodeId,
+    pub(crate) runtime: Handle,
+}
+
+impl GroupStartup {
+    /// Starts the replica. Must run on the group's runtime, where openraft spawns its tasks.
+    pub(crate) async fn run(self, inner: &Arc<RaftInner>) -> Result<Arc<Replica>, Error> {
+        let (group, config) = (self.group, inner.config.clone());
+        let (clock, flush_notifier) = (inner.clock.clone(), inner.threads.flush_notifier(group));
+        let log = SharedLogState::new(group, inner.fatal_latch.clone(), flush_notifier, clock);
+        let store = LogStore::new(inner.journal.group(group.0), log.clone());
+        let (uses_reserve, origin_of) = (self.machine.uses_reserve(), self.machine.origin_of());
+        let (fatal_latch, use_blocking_pool) =
+            (inner.fatal_latch.clone(), config.threading != ThreadingMode::Simulation);
+        let state_machine = StateMachineHandle::open(
+            group,
+            self.machine,
+            log.clone(),
+            fatal_latch,
+            use_blocking_pool,
+        )
+        .await?;
+        match store.is_new() {
+            true => initialize_log(group, &self.mode, &state_machine, &store).await?,
+            false => {
+                lost_state::restore_and_reconcile(inner, group, &state_machine, &store).await?
+            }
+        }
+        let (clock, fatal_latch) = (inner.clock.clone(), inner.fatal_latch.clone());
+        let queue = ProposalQueue::new(
+            &config,
+            clock,
+            inner.linger_schedule,
+            fatal_latch,
+            uses_reserve,
+            origin_of,
+        );
+        let adapter =
+            StateMachineAdapter::open(&config, state_machine.clone(), log.clone(), queue.clone())?;
+        let status = watch::Sender::new(GroupStatus::default());
+        let network = group_network(inner, group, status.subscribe());
+        let engine =
+            Engine::build(config.node.0, inner.engine_config.clone(), network, store, adapter)
+                .await;
+        let engine = engine
+            .map_err(|e| FatalError::new(format!("cannot start raft for group {group}: {e}")))?;
+        let schedule = schedule_on(self.runtime.clone());
+        queue.connect(propose_fn(engine.clone(), config.node.0, self.runtime.clone()), schedule);
+        let replica = Arc::new(Replica {
+            id: group,
+            node: config.node,
+            preferred_leader: AtomicU64::new(self.preferred.0),
+            config,
+            engine,
+            queue,
+            state_machine,
+            log,
+            network: inner.network.clone(),
+            snapshot_permits: inner.snapshot_permits.clone(),
+            runtime: self.runtime,
+            status,
+            read_rounds: ReadRounds::default(),
+            leadership: LeadershipState::default(),
+            suspicion: Suspicion::new(inner.journal.suspect_groups().contains(&group.0)),
+            membership_lock: tokio::sync::Mutex::default(),
+            fatal_latch: inner.fatal_latch.clone(),
+            health: inner.health.clone(),
+            diverged: parking_lot::Mutex::default(),
+            shutting_down: AtomicBool::new(false),
+            stopped: AtomicBool::new(false),
+            leader_term: Arc::default(),
+        });
+        start_replica(inner, &replica);
+        Ok(replica)
+    }
+}
+
+fn group_network(
+    inner: &RaftInner,
+    group: GroupId,
+    status: watch::Receiver<GroupStatus>,
+) -> GroupNetwork {
+    GroupNetwork {
+        node: inner.config.node,
+        group,
+        network: inner.network.clone(),
+        snapshot_permits: inner.snapshot_permits.clone(),
+        chunk_bytes: inner.config.chunk_bytes,
+        status,
+    }
+}
+
+/// Registers a new replica with the node and starts its engine and tasks.
+fn start_replica(inner: &RaftInner, replica: &Arc<Replica>) {
+    let group = replica.id;
+    inner.groups.write().insert(group, replica.clone());
+    replica.state_machine.mark_running();
+    if replica.suspicion.is_active() {
+        replica.engine.runtime_config().elect(false);
+        replica.runtime.spawn(replica.clone().verify_log(inner.journal.group(group.0)));
+    }
+    replica.engine.run();
+    replica.runtime.spawn(replica.clone().watch_engine());
+    if replica.preferred_leader() == replica.node {
+        replica.campaign(None);
+    }
+}
+
+/// Initializes the log of a group that has none on this node.
+async fn initialize_log(
+    group: GroupId,
+    mode: &StartMode,
+    state_machine: &StateMachineHandle,
+    store: &LogStore,
+) -> Result<(), Error> {
+    match (mode, state_machine.state().position) {
+        // Opening the handle flushed this state, so the log can rely on it.
+        (StartMode::Split, Some(at)) if is_bootstrap_position(at) => {
+            store.start_after(at).await.map_err(FatalError::from)?;
+        }
+        (_, Some(_)) => {
+            let text =
+                format!("group {group}: the state machine has state, but the raft log is missing");
+            return Err(FatalError::new(text).into());
+        }
+        (StartMode::Bootstrap(members), None) => {
+            store.bootstrap(bootstrap_entry(members)?).await.map_err(FatalError::from)?;
+        }
+        (StartMode::Split | StartMode::Join, None) => {}
+    }
+    Ok(())
+}
+
+/// Returns whether `at` is the initial position of a bootstrapped or split group. No leader has
+/// term 0.
+pub(crate) fn is_bootstrap_position(at: Position) -> bool {
+    (at.term, at.node) == (BOOTSTRAP_POSITION.term, BOOTSTRAP_POSITION.node)
+}
+
+/// Builds the entry with the initial membership, which is identical on every bootstrap node.
+fn bootstrap_entry(members: &BTreeSet<NodeId>) -> Result<Entry, Error> {
+    let voters: BTreeSet<u64> = members.iter().map(|node| node.0).collect();
+    let nodes: BTreeMap<u64, EmptyNode> = voters.iter().map(|node| (*node, EmptyNode {})).collect();
+    if voters.is_empty() {
+        return Err(Error::NotReady("a group needs at least one member".into()));
+    }
+    let membership = Membership::new(vec![voters], nodes)
+        .map_err(|e| Error::NotReady(format!("invalid initial membership: {e}")))?;
+    Ok(Entry { log_id: log_id(BOOTSTRAP_POSITION), payload: EntryPayload::Membership(membership) })
+}
+
+/// Returns the function through which the queue proposes entries. It calls openraft on the caller's
+/// thread, and spawns a task only if openraft's channel is full.
+fn propose_fn(engine: Engine, node: u64, runtime: Handle) -> ProposeFn {
+    Box::new(move |term, data, done| {
+        let engine = engine.clone();
+        let mut write = eager::start(async move {
+            // openraft rejects the entry before appending it if the leader has changed meanwhile.
+            let leadership = leader_id(term, node);
+            // An error means that openraft has stopped. Dropping `done` has then notified the
+            // queue.
+            let _ = engine.write(data).with_leader(leadership).responder(done).await;
+        });
+        if futures::FutureExt::now_or_never(&mut write).is_none() {
+            runtime.spawn(write);
+        }
+    })
+}

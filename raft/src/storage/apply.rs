@@ -1,0 +1,248 @@
+//! Implements openraft's `RaftStateMachine` on top of a [`crate::StateMachine`].
+//!
+//! Committed entries are applied in batches, and each proposer gets its outcomes as soon as its
+//! batch is applied. Snapshots are not stored separately: building one flushes the state machine,
+//! and sending one streams a lazy view of its rows. Entry payloads are opaque here.
+
+use std::{fmt::Display, io, sync::Arc};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
+use openraft::{
+    OptionalSend, RaftSnapshotBuilder,
+    storage::{EntryResponder, RaftStateMachine},
+};
+use tokio::time::Instant;
+
+use crate::proposal::queue::ProposalQueue;
+use crate::storage::log_store::SharedLogState;
+use crate::storage::state_machine_handle::{StateMachineHandle, to_applied_state, to_engine_state};
+use crate::type_config::{
+    Entry, EntryData, EntryOutcomes, EntryPayload, LogId, Snapshot, SnapshotMeta, StoredMembership,
+    TypeConfig, position,
+};
+use crate::{
+    AppliedState, CommittedEntry, CommittedPayload, Config, FatalError, RowReader, codec, stats,
+};
+
+/// Maximum entries per batch. Bounds how long other groups on the thread have to wait.
+const BATCH_ENTRIES_MAX: usize = 256;
+/// Maximum payload bytes per batch, for the same reason.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+type ApplyResponder = openraft::storage::ApplyResponder<TypeConfig>;
+
+/// Adapts a state machine to the interface that openraft expects.
+pub(crate) struct StateMachineAdapter {
+    node: u64,
+    state_machine: Arc<StateMachineHandle>,
+    log: Arc<SharedLogState>,
+    queue: Arc<ProposalQueue>,
+    /// The membership in effect after the last applied entry. `membership_bytes` is its encoding.
+    membership: StoredMembership,
+    membership_bytes: Bytes,
+}
+
+/// The data of a snapshot, on the sending or the receiving side.
+pub(crate) enum SnapshotContent {
+    /// The state machine was flushed up to the snapshot's last entry. No rows are needed.
+    Flushed,
+    /// Rows to send.
+    View(Box<dyn RowReader>),
+    /// Rows that were received and staged, identified by their staging id.
+    Staged(u64),
+}
+
+/// Committed entries to apply together, each with its proposer's responder, if any.
+#[derive(Default)]
+struct ApplyBatch {
+    entries: Vec<CommittedEntry>,
+    responders: Vec<Option<ApplyResponder>>,
+    bytes: usize,
+    /// The term of the last blank entry in the batch that this node appended as the new leader.
+    own_blank_term: Option<u64>,
+}
+
+impl StateMachineAdapter {
+    pub(crate) fn open(
+        config: &Config,
+        state_machine: Arc<StateMachineHandle>,
+        log: Arc<SharedLogState>,
+        queue: Arc<ProposalQueue>,
+    ) -> Result<Self, FatalError> {
+        let membership_bytes = state_machine.state().membership;
+        let membership = codec::decode_membership(membership_bytes.clone())
+            .map_err(|e| FatalError::new(format!("cannot decode the applied membership: {e}")))?;
+        Ok(Self { node: config.node.0, state_machine, log, queue, membership, membership_bytes })
+    }
+
+    /// Converts an entry, adds it to `batch`, and tracks the membership in effect after it.
+    fn add_to_batch(
+        &mut self,
+        batch: &mut ApplyBatch,
+        entry: Entry,
+        responder: Option<ApplyResponder>,
+    ) {
+        let at = position(&entry.log_id);
+        let payload = match entry.payload {
+            EntryPayload::Normal(EntryData(bytes)) => {
+                batch.bytes += bytes.len();
+                CommittedPayload::Commands(bytes)
+            }
+            EntryPayload::Blank => {
+                if at.node == self.node {
+                    batch.own_blank_term = Some(at.term);
+                }
+                CommittedPayload::Blank
+            }
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                self.membership_bytes = codec::encode_membership(&self.membership);
+                CommittedPayload::Membership(self.membership_bytes.clone())
+            }
+        };
+        batch.entries.push(CommittedEntry {
+            position: at,
+            payload,
+            applied_membership: self.membership_bytes.clone(),
+            wants_outcomes: responder.is_some(),
+        });
+        batch.responders.push(responder);
+    }
+
+    /// Applies a batch, then sends the outcomes to the proposers.
+    async fn apply_batch(&mut self, batch: ApplyBatch) -> Result<(), io::Error> {
+        let Some(last) = batch.entries.last().map(|entry| entry.position) else {
+            return Ok(());
+        };
+        let first = batch.entries[0].position;
+        let expected = self.state_machine.applied_index().map_or(0, |index| index + 1);
+        assert_eq!(first.index, expected, "entries must be applied in order, without gaps");
+        let count = batch.entries.len();
+        self.log.times.record_applying(last.index);
+        let started = Instant::now();
+        let outcomes = self.state_machine.apply(batch.entries).await.map_err(io::Error::other)?;
+        stats::APPLY_SECONDS.record(started.elapsed().as_secs_f64());
+        stats::APPLY_ENTRIES.record(count as f64);
+        if outcomes.len() != count {
+            let text = format!("returned outcomes for {} of {count} entries", outcomes.len());
+            return Err(self.report_fatal(&text));
+        }
+        let state =
+            AppliedState { position: Some(last), membership: self.membership_bytes.clone() };
+        self.state_machine.set_applied(state, false);
+        for (responder, outcomes) in batch.responders.into_iter().zip(outcomes) {
+            if let Some(responder) = responder {
+                responder.send(EntryOutcomes(outcomes));
+            }
+        }
+        if let Some(term) = batch.own_blank_term {
+            self.queue.on_term_established(term);
+        }
+        self.state_machine.serve_pending_views().await.map_err(io::Error::other)
+    }
+
+    fn report_fatal(&self, reason: &impl Display) -> io::Error {
+        io::Error::other(self.state_machine.report_fatal(reason))
+    }
+
+    fn snapshot_meta(state: &AppliedState) -> Result<SnapshotMeta, io::Error> {
+        let (last_log_id, last_membership) = to_engine_state(state)?;
+        Ok(SnapshotMeta { last_log_id, last_membership })
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
+    type SnapshotData = SnapshotContent;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        to_engine_state(&self.state_machine.state())
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut batch = ApplyBatch::default();
+        while let Some(item) = entries.next().await {
+            let (entry, responder) = item?;
+            let view_requested = self.state_machine.pending_views.is_requested(entry.log_id.index);
+            self.add_to_batch(&mut batch, entry, responder);
+            let full = batch.entries.len() >= BATCH_ENTRIES_MAX || batch.bytes >= BATCH_BYTES_MAX;
+            if full || view_requested {
+                self.apply_batch(std::mem::take(&mut batch)).await?;
+                // A long backlog must not starve the other groups on this thread.
+                tokio::task::yield_now().await;
+            }
+        }
+        self.apply_batch(batch).await
+    }
+
+    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
+        Some(self.get_snapshot_builder().await)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder { state_machine: self.state_machine.clone(), log: self.log.clone() }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotContent,
+    ) -> Result<(), io::Error> {
+        let SnapshotContent::Staged(staging_id) = snapshot else {
+            return Err(self.report_fatal(&"asked to install a snapshot that was not received"));
+        };
+        // The receiving task holds the install lock, so no newer transfer can start until this
+        // returns.
+        self.state_machine.check_staging(staging_id).map_err(|e| self.report_fatal(&e))?;
+        let Some(last) = meta.last_log_id else {
+            return Err(self.report_fatal(&"asked to install a snapshot without a last log id"));
+        };
+        let state = to_applied_state(position(&last), &meta.last_membership);
+        self.membership = meta.last_membership.clone();
+        self.membership_bytes = state.membership.clone();
+        self.state_machine.install(state).await.map_err(io::Error::other)?;
+        self.log.snapshot_taken();
+        self.state_machine.serve_pending_views().await.map_err(io::Error::other)
+    }
+
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> Result<Option<Snapshot<SnapshotContent>>, io::Error> {
+        if self.state_machine.state().position.is_none() {
+            return Ok(None);
+        }
+        let (state, snapshot) = if self.state_machine.is_running() {
+            let (state, rows) = self.state_machine.view().await.map_err(io::Error::other)?;
+            (state, SnapshotContent::View(rows))
+        } else {
+            // During startup openraft only needs the snapshot's log id. Committed entries may have
+            // been reapplied by then, so flush as for any other snapshot.
+            (self.state_machine.flush().await.map_err(io::Error::other)?, SnapshotContent::Flushed)
+        };
+        Ok(Some(Snapshot { meta: Self::snapshot_meta(&state)?, snapshot }))
+    }
+}
+
+/// Builds a snapshot by flushing the state machine.
+pub(crate) struct SnapshotBuilder {
+    state_machine: Arc<StateMachineHandle>,
+    log: Arc<SharedLogState>,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotContent;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot<SnapshotContent>, io::Error> {
+        let state = self.state_machine.flush().await.map_err(io::Error::other)?;
+        self.log.snapshot_taken();
+        metrics::counter!("raft_snapshots_total").increment(1);
+        Ok(Snapshot {
+            meta: StateMachineAdapter::snapshot_meta(&state)?,
+            snapshot: SnapshotContent::Flushed,
+        })
+    }
+}

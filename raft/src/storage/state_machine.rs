@@ -1,0 +1,150 @@
+//! The trait for replicated state machines. The state machine interprets commands and persists
+//! their effects; this crate supplies the committed entries in order.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::CommandOrigin;
+
+use crate::FatalError;
+
+/// Flushes a state machine. When it returns, everything applied before the call is on stable
+/// storage.
+pub type FlushFn = Arc<dyn Fn() -> Result<(), FatalError> + Send + Sync>;
+
+/// Returns whether a command is still accepted when disk space is low, because it frees or ends
+/// something, or is rare and small.
+pub type UsesReserveFn = fn(&[u8]) -> bool;
+
+/// Returns the user and conversation of a command, if it should count towards the detection of
+/// concurrent writers for adaptive batching (decision 0008).
+pub type OriginFn = fn(&[u8]) -> Option<CommandOrigin<'_>>;
+
+/// A log id: the index of an entry and the `(term, node)` of the leader that appended it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Position {
+    /// The term of the leader that proposed the entry.
+    pub term: u64,
+    /// The node id of that leader.
+    pub node: u64,
+    /// The log index. Indexes are consecutive from 0, and entry 0 is the group's initial
+    /// membership.
+    pub index: u64,
+}
+
+/// The last applied log id and membership. The state machine stores it atomically with the effects
+/// of that entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AppliedState {
+    /// The last applied entry, or `None` if there is none.
+    pub position: Option<Position>,
+    /// The membership in effect at that entry, in an encoding that is private to this crate. Empty
+    /// if there is none yet.
+    pub membership: Bytes,
+}
+
+/// The payload of a committed entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CommittedPayload {
+    /// An encoded `proto::log::Commands` with commands for the state machine.
+    Commands(Bytes),
+    /// A membership change. The state machine only records it as applied.
+    Membership(Bytes),
+    /// The no-op entry that a new leader appends.
+    Blank,
+}
+
+/// A committed entry to apply to the state machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommittedEntry {
+    /// The entry's log id. Entries arrive in order and without gaps.
+    pub position: Position,
+    /// The entry's payload.
+    pub payload: CommittedPayload,
+    /// The value to store as [`AppliedState::membership`] together with this entry.
+    pub applied_membership: Bytes,
+    /// Whether a local proposer waits for the outcomes of this entry.
+    pub wants_outcomes: bool,
+}
+
+/// A replicated state machine.
+///
+/// Methods may block on storage: slow calls are made on a blocking thread. They are never called
+/// concurrently.
+pub trait StateMachine: Send + 'static {
+    /// Returns the function that selects commands that may use the disk reserve. It must tolerate
+    /// bytes that are not a valid command.
+    fn uses_reserve(&self) -> UsesReserveFn {
+        |_| false
+    }
+
+    /// Returns the function that extracts a command's origin. It must tolerate bytes that are not a
+    /// valid command.
+    fn origin_of(&self) -> OriginFn;
+
+    /// Returns the function that flushes the state machine. It may run concurrently with `apply`.
+    ///
+    /// # Errors
+    /// The returned function fails only on a disk failure.
+    fn flusher(&self) -> FlushFn;
+
+    /// Returns the applied state. After a restart, this is the state that was persisted.
+    ///
+    /// # Errors
+    /// Only if the tables cannot be read.
+    fn applied_state(&self) -> Result<AppliedState, FatalError>;
+
+    /// Applies entries in order, and writes all effects and the last entry's applied state in one
+    /// atomic batch. Returns one list per entry: an outcome for each command if the entry has
+    /// `wants_outcomes` set, otherwise an empty list.
+    ///
+    /// # Errors
+    /// Only on a disk failure or a violation of determinism. The process then stops.
+    fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, FatalError>;
+
+    /// Returns whether the next `apply` may block on the disk, in which case it runs on a blocking
+    /// thread.
+    fn may_block(&self) -> bool {
+        false
+    }
+
+    /// Returns a consistent view of the whole state at the applied position, for use as a snapshot.
+    ///
+    /// # Errors
+    /// Only if the tables cannot be read.
+    fn view(&self) -> Result<Box<dyn RowReader>, FatalError>;
+
+    /// Prepares to receive a snapshot, and discards the rows staged by an earlier, unfinished one.
+    ///
+    /// # Errors
+    /// Only on a disk failure.
+    fn begin_install(&mut self) -> Result<(), FatalError>;
+
+    /// Stages snapshot rows without changing the visible state. Rows arrive in key order, but the
+    /// most recent ones may be repeated.
+    ///
+    /// # Errors
+    /// Only on a disk failure.
+    fn stage(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), FatalError>;
+
+    /// Atomically and durably replaces the state with the staged rows and `applied`. After a crash,
+    /// the installation either rolls forward or leaves the old state.
+    ///
+    /// # Errors
+    /// Only on a disk failure.
+    fn install(&mut self, applied: AppliedState) -> Result<(), FatalError>;
+
+    /// Passes the term in which this replica is the leader, or `None` if it is not. A hint for
+    /// leader-only work.
+    fn set_leader_term(&mut self, term: Option<u64>);
+}
+
+/// A lazy reader over the rows of a consistent view, in key order.
+pub trait RowReader: Send + 'static {
+    /// Returns the next key-value pairs: about `bytes_max` bytes and at least one row. Returns
+    /// `None` at the end.
+    ///
+    /// # Errors
+    /// Only if the tables cannot be read.
+    fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Vec<(Bytes, Bytes)>>, FatalError>;
+}

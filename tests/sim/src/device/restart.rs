@@ -1,0 +1,100 @@
+//! Restarts of a client without a store: it abandons its unanswered sends and forgets its order
+//! numbers, while the network still holds some of those sends and delivers them later.
+//!
+//! The history records each message under the device's own count, which survives a restart, so the
+//! `session` check sees an abandoned send that is stored after a later one.
+
+use chat::{Fingerprint, MessageId};
+use proto::frames;
+
+use super::{Device, DeviceContext};
+use crate::network::{MS, Time};
+
+/// The node sees the old connection close this long after its last frame.
+const CLOSE_DELAY: Time = 200 * MS;
+
+/// What a restart makes a device forget about a conversation.
+#[derive(Debug, Default)]
+pub(super) struct Numbering {
+    /// The device's own count minus the order number; `None` until a send is acknowledged.
+    skipped: Option<u64>,
+    /// The fingerprint of its last stored message, as far as it knows.
+    pub(super) last: u64,
+}
+
+impl Numbering {
+    /// The order number of the message with count `count`; 0 lets the cluster assign it.
+    pub(super) fn order(&self, count: u64) -> u64 {
+        self.skipped.map_or(0, |skipped| count.saturating_sub(skipped))
+    }
+
+    /// Whether more than one send may be in flight.
+    pub(super) fn pipelines(&self) -> bool {
+        self.skipped.is_some()
+    }
+
+    pub(super) fn on_stored(&mut self, count: u64, id: &str, order: u64) {
+        self.skipped.get_or_insert(count.saturating_sub(order));
+        self.last = fingerprint(id);
+    }
+
+    /// Learns from a refusal; returns whether the send is to be repeated.
+    pub(super) fn on_refused(&mut self, problem: &frames::Problem, is_oldest: bool) -> bool {
+        match problem.code.as_str() {
+            "wrong_predecessor" => self.last = problem.expected,
+            "conflict" | "out_of_order" => self.skipped = self.skipped.filter(|_| !is_oldest),
+            _ => return problem.retryable || problem.unknown,
+        }
+        true
+    }
+}
+
+pub(super) fn fingerprint(id: &str) -> u64 {
+    Fingerprint::from_id(&MessageId::parse(id).expect("a valid id")).0
+}
+
+/// The next step towards a restart.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Restart {
+    #[default]
+    Unscheduled,
+    /// The network starts to hold back the device's frames at this time.
+    StallAt(Time),
+    /// The device restarts at `at`; its frames arrive at `released`.
+    Due { at: Time, released: Time },
+}
+
+impl Device {
+    /// Restarts every few seconds, in runs that draw it.
+    pub(super) fn restart_when_due(&mut self, ctx: &mut DeviceContext<'_>) {
+        let is_drawn = ctx.settings.restarts && !self.overrides.scripted_restarts;
+        if !is_drawn || !ctx.workload_active || self.is_second_connection() {
+            return;
+        }
+        let now = ctx.now;
+        self.restart = match self.restart {
+            Restart::Unscheduled => Restart::StallAt(now + self.rng.between(100, 4000) * MS),
+            Restart::StallAt(at) if now >= at => {
+                let at = now + self.rng.between(20, 800) * MS;
+                let released = at + self.rng.between(20, 800) * MS;
+                ctx.network.stall(self.index, self.node(), released);
+                Restart::Due { at, released }
+            }
+            Restart::Due { at, released } if now >= at => {
+                self.restart(released, ctx);
+                Restart::Unscheduled
+            }
+            waiting => waiting,
+        };
+    }
+
+    /// Restarts now. The frames that it has sent arrive by `released`.
+    pub(crate) fn restart(&mut self, released: Time, ctx: &mut DeviceContext<'_>) {
+        ctx.network.stall(self.index, self.node(), released + CLOSE_DELAY);
+        self.disconnect(ctx);
+        for lane in self.lanes.iter_mut().filter(|lane| lane.numbering.is_some()) {
+            lane.abandon_all(self.device_ref, ctx.now, ctx.run_log);
+            lane.numbering = Some(Numbering::default());
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! The settings that a seed draws before a run starts: cluster, node configuration, workload and
+//! faults (swarm testing).
+//!
+//! A run is a function of its [`Plan`]: a seed, and optionally what shrinking has left out.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chat::{ConversationId, UserId};
+use node::MailboxConfig;
+use raft::NodeId;
+
+use crate::device::user_name;
+use crate::faults::{self, Fault, ScheduledFault};
+use crate::network::{LatencyRange, MS, SECOND, Time};
+use crate::rng::SeededRng;
+
+/// How many nodes the faults of a run may affect at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FaultMode {
+    NoFaults,
+    /// At most a minority of the nodes is faulty at any time.
+    Minority,
+    /// Any number of nodes may be faulty at once. Only safety is required until the faults are
+    /// healed.
+    Unrestricted,
+}
+
+/// Specifies one run. With the default values, everything that the seed draws is run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The seed from which all settings and faults are drawn.
+    pub seed: u64,
+    /// The numbers of the faults to leave out.
+    pub skipped_faults: BTreeSet<usize>,
+    /// The maximum number of devices; 0 for no limit.
+    pub devices: usize,
+    /// The maximum length of the fault phase in milliseconds; 0 for no limit.
+    pub fault_phase_ms: u64,
+}
+
+/// The parameters of a run, drawn from its seed.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) seed: u64,
+    pub(crate) nodes: usize,
+    pub(crate) shards: u32,
+    pub(crate) fault_mode: FaultMode,
+    pub(crate) tick: Time,
+    pub(crate) delays: LatencyRange,
+    pub(crate) fsync_latency: (Time, Time),
+    pub(crate) segment_bytes: u64,
+    pub(crate) segments_max: usize,
+    pub(crate) cache_bytes: usize,
+    pub(crate) snapshot_entries: u64,
+    pub(crate) keep_entries: u64,
+    pub(crate) heartbeat: Duration,
+    pub(crate) election: (Duration, Duration),
+    pub(crate) entry_commands: usize,
+    pub(crate) balance_after: Duration,
+    pub(crate) users: usize,
+    pub(crate) devices: usize,
+    pub(crate) groups: usize,
+    pub(crate) think_time: Time,
+    pub(crate) window: usize,
+    pub(crate) changes_members: bool,
+    pub(crate) goes_offline: bool,
+    /// The mean time between a device's history reads, in units of 10 ms.
+    pub(crate) read_interval: u64,
+    pub(crate) text_bytes: u64,
+    pub(crate) mailboxes: Option<MailboxConfig>,
+    /// The number of devices that hold two connections at once.
+    pub(crate) second_connections: usize,
+    /// Whether the workload may start before all devices have connected and caught up.
+    pub(crate) late_connections: bool,
+    /// Whether devices edit, delete and react to messages.
+    pub(crate) changes_messages: bool,
+    /// Whether some conversations are end-to-end encrypted.
+    pub(crate) encrypts: bool,
+    /// Devices restart now and then, and abandon sends that are still in flight.
+    pub(crate) restarts: bool,
+    /// The length of the fault phase.
+    pub(crate) fault_phase: Time,
+    pub(crate) faults: Vec<ScheduledFault>,
+}
+
+fn mailboxes(hints_max: usize, missed_every: Option<u64>) -> Option<MailboxConfig> {
+    Some(MailboxConfig { hints_max, drop_every: missed_every })
+}
+
+impl Settings {
+    /// Draws the settings from the plan's seed, then applies the plan's limits.
+    pub(crate) fn from_plan(plan: &Plan) -> Self {
+        let mut rng = SeededRng::new(plan.seed, "swarm");
+        let nodes = *rng.pick(&[1, 3, 3, 3, 3, 5]);
+        let fault_mode = *rng.pick(&[
+            FaultMode::NoFaults,
+            FaultMode::Minority,
+            FaultMode::Minority,
+            FaultMode::Unrestricted,
+        ]);
+        let delay_max_ms = *rng.pick(&[2, 5, 20, 60]);
+        let election_ms = *rng.pick(&[1000, 4000]);
+        let users = rng.index(4) + 2;
+        let mut settings = Self {
+            seed: plan.seed,
+            nodes,
+            shards: u32::try_from(rng.between(1, 4)).expect("at most 4 shards"),
+            fault_mode,
+            tick: *rng.pick(&[1, 1, 2]) * MS,
+            delays: LatencyRange { min: MS / 4, max: delay_max_ms * MS },
+            fsync_latency: (MS / 5, *rng.pick(&[1, 4, 15]) * MS),
+            segment_bytes: *rng.pick(&[64 << 10, 64 << 10, 256 << 10]),
+            segments_max: *rng.pick(&[2, 4, 16]),
+            cache_bytes: *rng.pick(&[0, 4 << 10, 1 << 20]),
+            snapshot_entries: *rng.pick(&[8, 20, 50, 200_000]),
+            keep_entries: *rng.pick(&[0, 4, 30]),
+            heartbeat: Duration::from_millis(election_ms / 4),
+            election: (
+                Duration::from_millis(election_ms),
+                Duration::from_millis(election_ms * 3 / 2),
+            ),
+            entry_commands: *rng.pick(&[8, 64, 512]),
+            balance_after: Duration::from_millis(*rng.pick(&[500, 3000])),
+            users,
+            devices: users + rng.index(users + 1),
+            groups: rng.index(3),
+            think_time: *rng.pick(&[20, 60, 200]) * MS,
+            window: *rng.pick(&[1, 2, 8]),
+            changes_members: rng.chance(500),
+            goes_offline: rng.chance(600),
+            read_interval: rng.between(20, 300),
+            text_bytes: *rng.pick(&[10, 200, 3000]),
+            mailboxes: *rng.pick(&[
+                None,
+                mailboxes(1, None),
+                mailboxes(3, None),
+                mailboxes(8, Some(5)),
+            ]),
+            second_connections: rng.index(3),
+            late_connections: rng.chance(250),
+            changes_messages: rng.chance(500),
+            // Settings that were added later use their own streams, so that existing seeds keep
+            // their other settings.
+            encrypts: SeededRng::new(plan.seed, "encrypts").chance(400),
+            restarts: SeededRng::new(plan.seed, "restarts").chance(300),
+            fault_phase: rng.between(5, 14) * SECOND,
+            faults: Vec::new(),
+        };
+        let mut faults = faults::draw_schedule(&settings, &mut SeededRng::new(plan.seed, "faults"));
+        faults
+            .extend(faults::draw_shard_splits(&settings, &mut SeededRng::new(plan.seed, "halves")));
+        let mut crash_rng = SeededRng::new(plan.seed, "damaged majority crash");
+        faults.extend(faults::draw_damaged_majority_crash(&settings, &faults, &mut crash_rng));
+        let is_included =
+            |(number, _): &(usize, ScheduledFault)| !plan.skipped_faults.contains(number);
+        settings.faults =
+            faults.into_iter().enumerate().filter(is_included).map(|(_, fault)| fault).collect();
+        if plan.devices > 0 {
+            settings.devices = settings.devices.min(plan.devices);
+        }
+        if plan.fault_phase_ms > 0 {
+            settings.fault_phase = settings.fault_phase.min(plan.fault_phase_ms * MS);
+        }
+        settings
+    }
+
+    /// Returns whether this conversation is end-to-end encrypted. In runs with encryption, that of
+    /// the first two users always is, so that there is something to check.
+    pub(crate) fn is_encrypted(&self, id: ConversationId) -> bool {
+        let user = |index| UserId::parse(&user_name(index)).expect("a valid name");
+        let first = || ConversationId::direct(&user(0), &user(1));
+        let drawn = || SeededRng::new(self.seed, &id.to_string()).chance(600);
+        self.encrypts && (drawn() || id == first())
+    }
+
+    /// Returns whether devices use order numbers in this conversation. They must if the network can
+    /// reorder forwarded commands, and in encrypted conversations, where a message is resent with
+    /// new keys under the same number.
+    pub(crate) fn is_numbered(&self, id: ConversationId) -> bool {
+        let is_flaky_network =
+            |planned: &ScheduledFault| matches!(planned.fault, Fault::FlakyNetwork { .. });
+        let drawn = || SeededRng::new(self.seed, &format!("numbered {id}")).chance(500);
+        self.is_encrypted(id) || self.faults.iter().any(is_flaky_network) || drawn()
+    }
+
+    /// Returns how many nodes can fail without the cluster losing its quorum.
+    pub(crate) fn minority(&self) -> usize {
+        (self.nodes - 1) / 2
+    }
+
+    pub(crate) fn raft_config(&self, index: usize) -> raft::Config {
+        raft::Config {
+            threading: raft::ThreadingMode::Simulation,
+            heartbeat_interval: self.heartbeat,
+            election_timeout_min: self.election.0,
+            election_timeout_max: self.election.1,
+            entry_commands_max: self.entry_commands,
+            snapshot_entries: self.snapshot_entries,
+            retain_entries: self.keep_entries,
+            chunk_bytes: 4 << 10,
+            rebalance_delay: self.balance_after,
+            seed: self.seed,
+            ..raft::Config::new(NodeId(index as u64 + 1))
+        }
+    }
+
+    /// Returns the text of a node's config file. Its addresses and certificates are never used.
+    pub(crate) fn config_file(&self, index: usize) -> String {
+        let address = |node: usize, port: usize| format!("127.0.0.1:{}", 2000 + node * 10 + port);
+        let mut file = format!(
+            "node = {}\ndata = \"/nowhere\"\n[listen]\nclient = \"{}\"\npeer = \"{}\"\noperations = \"{}\"\n[tls]\n",
+            index + 1,
+            address(index, 0),
+            address(index, 1),
+            address(index, 2),
+        );
+        for name in ["ca_file", "client_certificate", "client_key", "peer_certificate", "peer_key"]
+        {
+            file.push_str(&format!("{name} = \"/nowhere\"\n"));
+        }
+        file.push_str(&format!(
+            "[cluster]\nid = \"simulated\"\nshards = {}\nreplication = {}\n",
+            self.shards, self.nodes
+        ));
+        for node in 0..self.nodes {
+            file.push_str(&format!(
+                "[[cluster.nodes]]\nid = {}\nclient = \"{}\"\npeer = \"{}\"\noperations = \"{}\"\n",
+                node + 1,
+                address(node, 0),
+                address(node, 1),
+                address(node, 2),
+            ));
+        }
+        file
+    }
+}

@@ -1,0 +1,152 @@
+//! The final REST queries of a drained run.
+//!
+//! Reads conversation lists and encryption state at every node. Then takes one user offline
+//! permanently and reads presence. By that time the nodes must have compared their replicas.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::ConversationId;
+use checkers::{InboxEntry, OpValue};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::World;
+use crate::device::user_name;
+use crate::network::{SECOND, Time};
+
+/// An idle node must respond within this time.
+const QUERY_TIMEOUT: Time = 10 * SECOND;
+/// A user must be shown as offline at most 5 s plus 1 s after their last frame. The rest allows for
+/// that frame's network delay.
+const OFFLINE_WAIT: Time = 8 * SECOND;
+/// The largest allowed page of the conversation list. No simulated user has more conversations.
+const LIST_PAGE_MAX: usize = 100;
+
+/// Receives the status and body of a REST response.
+pub(crate) type ResponseSlot = Arc<Mutex<Option<(u16, Bytes)>>>;
+
+/// A request to one node about one of several subjects.
+struct PendingQuery {
+    node: usize,
+    subject: usize,
+    slot: ResponseSlot,
+}
+
+impl World {
+    pub(super) fn run_final_queries(&mut self) {
+        let users = self.settings.users.min(self.settings.devices);
+        let list_path = format!("/v1/conversations?limit={LIST_PAGE_MAX}");
+        let lists = self.query_all_nodes(users, |user| (user, list_path.clone()));
+        for (node, user, body) in lists {
+            self.record_conversation_list(node, user, &body);
+        }
+        self.query_encryption_state();
+        let departed = users - 1;
+        for device in self.devices.iter_mut().filter(|device| device.belongs_to(departed)) {
+            device.offline_until = Time::MAX;
+        }
+        let end = self.now + OFFLINE_WAIT;
+        while self.now < end {
+            self.step();
+        }
+        let presences =
+            self.query_all_nodes(users, |user| (0, format!("/v1/presence/{}", user_name(user))));
+        for (node, user, body) in presences {
+            let Some(online) = body["online"].as_bool() else { continue };
+            let (observer, user_ref) =
+                (self.devices[0].device_ref, self.run_log.recorder().user(&user_name(user)));
+            self.run_log.observe(
+                self.now,
+                node,
+                OpValue::Presence { observer, user: user_ref, online },
+            );
+        }
+        self.check_replicas_were_compared();
+    }
+
+    /// Asks every node for the encryption state that a device joining a conversation would start
+    /// from.
+    fn query_encryption_state(&mut self) {
+        let all = self.conversations().into_iter();
+        let encrypted: Vec<_> = all.filter(|id| self.settings.is_encrypted(*id)).collect();
+        let requesters: Vec<usize> = encrypted.iter().map(|id| self.member_device(*id)).collect();
+        let path = |id| format!("/v1/conversations/{id}/encryption");
+        let responses = self
+            .query_all_nodes(encrypted.len(), |index| (requesters[index], path(encrypted[index])));
+        let number = |body: &Value, name: &str| body[name].as_u64().unwrap_or(u64::MAX);
+        let parse_state = |(node, index, body): (usize, usize, Value)| {
+            ((node, encrypted[index]), (number(&body, "epoch"), number(&body, "sequence")))
+        };
+        self.reported_epochs = Some(responses.into_iter().map(parse_state).collect());
+    }
+
+    /// Returns the index of a device whose user is a member of the conversation.
+    fn member_device(&self, id: ConversationId) -> usize {
+        let views = self.servers.iter().filter_map(|server| server.view());
+        let members: BTreeSet<_> = views.flat_map(|view| view.members(id)).flatten().collect();
+        self.devices.iter().position(|device| members.contains(&device.user)).unwrap_or(0)
+    }
+
+    /// Checks that the nodes compared their replicas at least once; otherwise they could not have
+    /// detected a divergence.
+    fn check_replicas_were_compared(&mut self) {
+        let views = self.servers.iter().filter_map(|server| server.view());
+        let count: u64 = views.map(|view| view.matching_comparisons()).sum();
+        let has_diverged =
+            self.run_log.violations.iter().any(|violation| violation.contains("digest: "));
+        if self.settings.nodes > 1 && count == 0 && !has_diverged {
+            self.run_log
+                .record_violation(self.now, "digest: the nodes never compared their replicas");
+        }
+        self.notes.push(format!("replica digests matched {count} times"));
+    }
+
+    /// Sends `count` GET requests to every ready node. `request_for` maps a subject in `0..count`
+    /// to the requesting device and the path. Returns (node, subject, body) for each response with
+    /// status 200.
+    fn query_all_nodes(
+        &mut self,
+        count: usize,
+        request_for: impl Fn(usize) -> (usize, String),
+    ) -> Vec<(usize, usize, Value)> {
+        let mut queries = Vec::new();
+        for node in 0..self.servers.len() {
+            for subject in 0..count {
+                let (device, path) = request_for(subject);
+                let token = self.devices[device].token.clone().unwrap_or_default();
+                let Some(slot) = self.servers[node].rest_get(&path, &token) else { continue };
+                queries.push(PendingQuery { node, subject, slot });
+            }
+        }
+        let answered = |_: &Self| queries.iter().all(|query| query.slot.lock().is_some());
+        if !self.run_until(self.now + QUERY_TIMEOUT, answered) {
+            self.run_log.record_violation(self.now, "liveness: an idle node does not respond");
+        }
+        let take_response = |query: &PendingQuery| {
+            let (status, body) = query.slot.lock().take()?;
+            let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
+            (status == 200).then_some((query.node, query.subject, body))
+        };
+        queries.iter().filter_map(take_response).collect()
+    }
+
+    fn record_conversation_list(&mut self, node: usize, user: usize, body: &Value) {
+        let number = |item: &Value, name: &str| item[name].as_u64().unwrap_or(u64::MAX);
+        let items = body["conversations"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let entries = items
+            .iter()
+            .map(|item| InboxEntry {
+                conv: self
+                    .run_log
+                    .recorder()
+                    .conversation(item["conversationId"].as_str().unwrap_or("")),
+                last_seq: number(item, "lastSequence"),
+                unread: number(item, "unread"),
+            })
+            .collect();
+        let user_ref = self.run_log.recorder().user(&user_name(user));
+        self.run_log.observe(self.now, node, OpValue::Inbox { user: user_ref, entries });
+    }
+}

@@ -1,0 +1,217 @@
+//! Invariants that are checked while a run is in progress: terms, applied indexes and cursors never
+//! decrease within an incarnation, a node stops only when a fault explains it, and a node stops
+//! after a failed fsync.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chat::ConversationId;
+use checkers::OpValue;
+
+use crate::network::{MS, SECOND, Time};
+use crate::run_log::RunLog;
+use crate::server::{Server, ServerState};
+use crate::settings::Settings;
+
+/// Nodes are not checked on every tick, because that would cost more than running them.
+const CHECK_INTERVAL: Time = 10 * MS;
+
+/// A node must exit within this time after a failed fsync.
+const FSYNC_EXIT_TIMEOUT: Time = SECOND;
+const CURSOR_CHECK_INTERVAL: Time = 250 * MS;
+/// The first observer id for cursor samples, above all process numbers.
+const OBSERVER_ID_BASE: u32 = 1 << 30;
+
+/// A failed fsync: the incarnation that it hit, and the time by which that must have exited.
+#[derive(Clone, Copy)]
+struct FailedFsync {
+    incarnation: u64,
+    deadline: Time,
+}
+
+/// The state that the checks keep between samples.
+#[derive(Default)]
+pub(crate) struct InvariantMonitor {
+    next_check: Time,
+    /// The (term, leader) that a majority of nodes last reported, by shard.
+    leaders: BTreeMap<u32, (u64, u64)>,
+    /// The last (term, applied index), by (node, incarnation, group).
+    last_seen: BTreeMap<(usize, u64, u32), (u64, u64)>,
+    damaged: BTreeSet<usize>,
+    /// For each node, the number of failed fsyncs so far, and the one that it has yet to exit for.
+    failed_fsyncs: BTreeMap<usize, (u64, Option<FailedFsync>)>,
+    next_cursor_check: Time,
+    /// The divergences that the nodes have reported so far.
+    diverged: BTreeSet<String>,
+}
+
+impl InvariantMonitor {
+    /// Records that this node's disk may be corrupted.
+    pub(crate) fn mark_damaged(&mut self, node: usize) {
+        self.damaged.insert(node);
+    }
+
+    pub(crate) fn is_damaged(&self, node: usize) -> bool {
+        self.damaged.contains(&node)
+    }
+
+    /// Returns whether any disk may have lost acknowledged data. Other nodes may then detect that
+    /// and stop.
+    pub(crate) fn has_damage(&self) -> bool {
+        !self.damaged.is_empty()
+    }
+
+    /// Checks all nodes, at most once per `CHECK_INTERVAL`.
+    pub(crate) fn check_nodes(&mut self, now: Time, servers: &[Server], run_log: &mut RunLog) {
+        if now < self.next_check {
+            return;
+        }
+        self.next_check = now + CHECK_INTERVAL;
+        servers.iter().for_each(|server| self.check_failed_fsyncs(now, server, run_log));
+        for server in servers.iter().filter(|server| server.state == ServerState::Up) {
+            let (Some(view), Some(incarnation)) = (server.view(), server.incarnation()) else {
+                continue;
+            };
+            for group in view.groups() {
+                let applied = group.applied_index.unwrap_or(0);
+                let key = (server.index, incarnation, group.group);
+                let previous =
+                    self.last_seen.insert(key, (group.term, applied)).unwrap_or_default();
+                if group.term < previous.0 || applied < previous.1 {
+                    run_log.record_violation(
+                        now,
+                        format!(
+                            "the term or applied index of node {} decreased: {group:?} after \
+                             {previous:?}",
+                            server.index + 1
+                        ),
+                    );
+                }
+            }
+        }
+        self.record_leaders(now, servers, run_log);
+        self.check_divergences(now, servers, run_log);
+    }
+
+    /// Records a violation for each divergence that the nodes' own digest comparison reports.
+    fn check_divergences(&mut self, now: Time, servers: &[Server], run_log: &mut RunLog) {
+        for server in servers.iter().filter(|server| server.state == ServerState::Up) {
+            for divergence in server.view().iter().flat_map(|view| view.divergences()) {
+                if self.diverged.insert(divergence.clone()) {
+                    run_log.record_violation(now, format!("digest: {divergence}"));
+                }
+            }
+        }
+    }
+
+    /// Checks that a failed fsync is fatal: its data may be lost, and a later successful fsync
+    /// proves nothing about it.
+    fn check_failed_fsyncs(&mut self, now: Time, server: &Server, run_log: &mut RunLog) {
+        let (known, failed) = self.failed_fsyncs.entry(server.index).or_default();
+        let count = server.disk.failed_syncs();
+        if std::mem::replace(known, count) < count {
+            *failed = server
+                .incarnation()
+                .map(|incarnation| FailedFsync { incarnation, deadline: now + FSYNC_EXIT_TIMEOUT });
+        }
+        let Some(FailedFsync { incarnation, deadline }) = *failed else { return };
+        if server.incarnation() != Some(incarnation) {
+            *failed = None;
+        } else if server.state == ServerState::Paused {
+            *failed = Some(FailedFsync { incarnation, deadline: now + FSYNC_EXIT_TIMEOUT });
+        } else if now > deadline {
+            *failed = None;
+            run_log.record_violation(
+                now,
+                format!("fsync: node {} keeps running after a failed fsync", server.index + 1),
+            );
+        }
+    }
+
+    /// Returns whether cursors are due to be sampled, and if so schedules the next sample.
+    pub(crate) fn is_time_for_cursors(&mut self, now: Time) -> bool {
+        let is_time = now >= self.next_cursor_check;
+        if is_time {
+            self.next_cursor_check = now + CURSOR_CHECK_INTERVAL;
+        }
+        is_time
+    }
+
+    /// Records every replica's cursors, which must not decrease within an incarnation. Each
+    /// incarnation of each node is a separate observer.
+    pub(crate) fn sample_cursors(
+        &mut self,
+        now: Time,
+        servers: &[Server],
+        conversations: &[ConversationId],
+        run_log: &mut RunLog,
+    ) {
+        for server in servers.iter().filter(|server| server.state == ServerState::Up) {
+            let (Some(view), Some(incarnation)) = (server.view(), server.incarnation()) else {
+                continue;
+            };
+            let incarnation = u32::try_from(incarnation).expect("the incarnation fits in u32");
+            let observer = OBSERVER_ID_BASE
+                + incarnation * 16
+                + u32::try_from(server.index).expect("the node index fits in u32");
+            for id in conversations {
+                // Read errors are ignored: the node detects a failing disk itself.
+                let cursors = view.cursors(*id).unwrap_or_default();
+                for (device, cursor) in cursors {
+                    let conv = run_log.conversation_ref(*id);
+                    let device_ref = run_log.device_ref(cursor.user.as_str(), device.0);
+                    let (delivered, read) = (cursor.delivered.0, cursor.read.0);
+                    let op = OpValue::Cursor {
+                        conv,
+                        device: device_ref,
+                        delivered,
+                        read,
+                        is_final: false,
+                    };
+                    run_log.observe_as(now, observer, server.index, op);
+                }
+            }
+        }
+    }
+
+    /// Records the leader that a majority of nodes report for each shard. Skipped once a disk may
+    /// be corrupted, because its node may have forgotten a vote.
+    fn record_leaders(&mut self, now: Time, servers: &[Server], run_log: &mut RunLog) {
+        if self.has_damage() {
+            return;
+        }
+        let mut reports: BTreeMap<(u32, u64, u64), usize> = BTreeMap::new();
+        for server in servers.iter().filter(|server| server.state == ServerState::Up) {
+            for group in server.view().iter().flat_map(|view| view.groups()) {
+                let Some(leader) = group.leader else { continue };
+                *reports.entry((group.group, group.term, leader)).or_default() += 1;
+            }
+        }
+        reports.retain(|_, count| *count * 2 > servers.len());
+        for (shard, term, leader) in reports.into_keys() {
+            if self.leaders.insert(shard, (term, leader)) != Some((term, leader)) {
+                let node = u8::try_from(leader).expect("the node id fits in u8");
+                let observer = usize::from(node - 1);
+                run_log.observe(now, observer, OpValue::Leader { shard, node, term });
+            }
+        }
+    }
+
+    /// Records a violation if a node exits or refuses to start and no fault explains it.
+    pub(crate) fn check_stop_is_explained(
+        &self,
+        node: usize,
+        reason: &str,
+        now: Time,
+        settings: &Settings,
+        run_log: &mut RunLog,
+    ) {
+        let explained =
+            self.has_damage() || settings.faults.iter().any(|planned| planned.fault.may_stop(node));
+        if !explained {
+            run_log.record_violation(
+                now,
+                format!("node {} stopped without a fault: {reason}", node + 1),
+            );
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Tests obtaining a public certificate from a real ACME server, `pebble`, which Linux
+//! distributions package.
+//!
+//! Run it with `cargo test --workspace --features tests/acme --test acme`. Plain `cargo
+//! test` skips it, so that it needs only Rust.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use serde_json::json;
+use tests::{Cluster, ClusterOptions, http, ports::free};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use transport::ca::CertificateAuthority;
+
+/// The only name that resolves to this host on every machine.
+const HOST_NAME: &str = "localhost";
+/// Time for the nodes to agree on the feature level, for one to order the certificate, and for all
+/// to serve it.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The ACME server process, killed on drop.
+struct AcmeServer(Child);
+
+impl Drop for AcmeServer {
+    fn drop(&mut self) {
+        // Ignore errors: the process may have exited already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts an ACME server that serves its directory at `directory` and its root certificate at
+/// `roots`, and validates challenges at the port of `challenge_address`.
+fn start_acme_server(
+    dir: &Path,
+    [directory, roots]: [SocketAddr; 2],
+    challenge_address: SocketAddr,
+) -> AcmeServer {
+    let (ca, issued) = CertificateAuthority::create("directory").expect("generated");
+    let server_identity = ca.issue_server_certificate(&[HOST_NAME.to_owned()]).expect("signed");
+    let write = |name: &str, text: &str| {
+        let path = dir.join(name);
+        std::fs::write(&path, text).expect("writable");
+        path
+    };
+    write("directory.pem", &issued.certificate_pem);
+    let settings = json!({ "pebble": {
+        "listenAddress": directory,
+        "managementListenAddress": roots,
+        "certificate": write("server.pem", &server_identity.certificate_pem),
+        "privateKey": write("server.key", &server_identity.key_pem),
+        "httpPort": 1,
+        "tlsPort": challenge_address.port(),
+    }});
+    let settings = write("server.json", &settings.to_string());
+    let mut command = Command::new("pebble");
+    // By default, pebble sleeps for several seconds before each validation.
+    command.arg("-config").arg(settings).env("PEBBLE_VA_NOSLEEP", "1");
+    let log = std::fs::File::create(dir.join("server.log")).expect("writable");
+    command.stdout(log).stderr(Stdio::null());
+    AcmeServer(command.spawn().expect("`pebble` is installed"))
+}
+
+/// Opens a TLS connection to [`HOST_NAME`], trusting only the CAs in `pem`.
+async fn connect(address: SocketAddr, pem: &[u8]) -> Option<TlsStream<TcpStream>> {
+    let mut roots = rustls::RootCertStore::empty();
+    for root in CertificateDer::pem_slice_iter(pem) {
+        roots.add(root.expect("PEM")).expect("a root");
+    }
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let connector = TlsConnector::from(Arc::new(config));
+    let stream = TcpStream::connect(address).await.ok()?;
+    let name = ServerName::try_from(HOST_NAME).expect("a name");
+    connector.connect(name, stream).await.ok()
+}
+
+async fn wait_for<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(value) = poll().await {
+            return value;
+        }
+        assert!(start.elapsed() < TIMEOUT, "{description}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_orders_the_acme_certificate_and_every_node_serves_it() {
+    let (directory, roots) = (free(), free());
+    let extra_config = format!(
+        "[acme]\nnames = [\"{HOST_NAME}\"]\ndirectory = \"https://{HOST_NAME}:{}/dir\"\n\
+         contact = \"operator@example.org\"\nca_file = \"../directory.pem\"\n",
+        directory.port()
+    );
+    let mut cluster = Cluster::prepare_named("test", ClusterOptions::default(), &extra_config);
+    let dir = cluster.node_dir(1).parent().expect("the cluster directory").to_owned();
+    // The CA validates the challenge at node 3, whichever node placed the order.
+    let _server = start_acme_server(&dir, [directory, roots], cluster.client_address(3));
+    for node in 1..=3 {
+        cluster.start_node(node);
+    }
+    let directory_ca = std::fs::read(dir.join("directory.pem")).expect("written above");
+    let root = wait_for("the ACME server serves its root certificate", async || {
+        let stream = connect(roots, &directory_ca).await?;
+        let response = http::request_over(stream, ("GET", "/roots/0"), None, "").await?;
+        (response.status == 200).then_some(response.body)
+    })
+    .await;
+    for node in 1..=3 {
+        let address = cluster.client_address(node);
+        wait_for("the node serves the public certificate", async || connect(address, &root).await)
+            .await;
+    }
+    let metrics =
+        http::status_and_body(cluster.operations_address(2), "GET", "/metrics", None, "").await;
+    let metrics = String::from_utf8(metrics.expect("the node responds").1).expect("text");
+    assert!(
+        metrics.contains("synod_certificate_expires_timestamp_seconds{certificate=\"public\"}")
+    );
+    cluster.stop().await;
+}

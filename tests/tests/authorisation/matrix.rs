@@ -1,0 +1,96 @@
+//! Counts the cells of the authorisation matrix and collects the failures, so that one run reports
+//! all of them.
+
+use std::fmt;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use proto::ProblemCode;
+
+/// The actual or expected result of one call.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The call was allowed.
+    Allowed,
+    /// The call was refused with this error code.
+    Refused(String),
+}
+
+impl Verdict {
+    pub(crate) fn refused(code: impl Into<String>) -> Self {
+        Self::Refused(code.into())
+    }
+}
+
+impl Verdict {
+    /// Returns the HTTP status of a refusal's code.
+    pub(crate) fn status(&self) -> Option<u16> {
+        match self {
+            Self::Refused(code) => ProblemCode::from_code(code).map(ProblemCode::status),
+            Self::Allowed => None,
+        }
+    }
+
+    /// Returns whether this is a retryable error, which says nothing about authorisation.
+    pub(crate) fn is_retryable(&self) -> bool {
+        let is_retryable_code = |is_retryable_code: &str| {
+            ProblemCode::from_code(is_retryable_code).is_some_and(ProblemCode::retryable)
+        };
+        matches!(self, Self::Refused(refused) if is_retryable_code(refused))
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Allowed => f.write_str("allowed"),
+            Self::Refused(code) => f.write_str(code),
+        }
+    }
+}
+
+/// The results of all cells checked so far.
+#[derive(Debug, Default)]
+pub(crate) struct AuthzMatrix {
+    cells: AtomicUsize,
+    failures: Mutex<Vec<String>>,
+}
+
+impl AuthzMatrix {
+    /// Counts one cell, and records a failure if the verdict is not the expected one.
+    pub(crate) fn check_cell(
+        &self,
+        call: &str,
+        caller: impl fmt::Debug,
+        expected: &Verdict,
+        actual: &Verdict,
+    ) {
+        self.cells.fetch_add(1, Ordering::Relaxed);
+        if expected != actual {
+            self.record_failure(format!("{call} by {caller:?}: got {actual}, expected {expected}"));
+        }
+    }
+
+    /// Records a failure unless `holds`. For checks other than a cell's verdict.
+    pub(crate) fn check_invariant(&self, holds: bool, describe: impl FnOnce() -> String) {
+        if !holds {
+            self.record_failure(describe());
+        }
+    }
+
+    fn record_failure(&self, failure: String) {
+        self.failures.lock().expect("the lock is not poisoned").push(failure);
+    }
+
+    /// Asserts that the whole matrix passed.
+    ///
+    /// # Panics
+    /// If any check failed, or fewer than `cells_min` cells were checked.
+    pub(crate) fn assert_passed(self, cells_min: usize) {
+        let cells = self.cells.into_inner();
+        let failures = self.failures.into_inner().expect("the lock is not poisoned");
+        println!("{cells} cells, {} failed", failures.len());
+        assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
+        assert!(cells >= cells_min, "only {cells} cells were checked");
+    }
+}

@@ -1,0 +1,400 @@
+//! Tests of end-to-end encryption with the Rust client against three nodes: several devices per
+//! user, restarts, membership changes, and the absence of plaintext on the nodes' disks.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{DeviceId, GroupId, UserId};
+use client::store::{SqliteStore, Store as _, StoreOwner};
+use client::{
+    Client, ClientEvent, Config, Credentials, EncryptError, EncryptionStatus, Inbox,
+    OutgoingMessage, Recipient,
+};
+use serde_json::json;
+use store::{DataCipher, FsDisk, Journal, JournalConfig, NodeKey, SystemEntropy, journal};
+use tests::{Cluster, ExternalClient, SharedCluster, payload_items, with_timeout};
+
+use crate::offline::DeviceProcess as Process;
+use crate::process_cluster::ProcessCluster;
+
+const KILL_ROUNDS: u64 = 12;
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+fn user_id(name: &str) -> UserId {
+    UserId::parse(name).expect("valid")
+}
+
+/// A client with a persistent store.
+struct E2eeDevice {
+    client: Client,
+    inbox: Inbox,
+    /// The texts received and decrypted so far.
+    decrypted: Vec<String>,
+}
+
+impl E2eeDevice {
+    /// Opens the store at `path` and connects, trying the node with index `first` first.
+    fn open(nodes: &Cluster, first: usize, account: &ExternalClient, path: &Path) -> E2eeDevice {
+        let mut addresses = nodes.client_addresses();
+        addresses.rotate_left(first);
+        let config = Config::new(addresses, nodes.ca_pem());
+        let credentials = Credentials {
+            user: user_id(&account.user),
+            device: account.device.parse::<DeviceId>().expect("an id"),
+            access_token: account.token.clone(),
+            refresh_token: account.refresh.clone(),
+            expires_at: None,
+        };
+        let store = Box::new(SqliteStore::open(path).expect("a store"));
+        let (client, inbox) =
+            Client::connect_with_store(config, credentials, store).expect("started");
+        E2eeDevice { client, inbox, decrypted: Vec::new() }
+    }
+
+    /// Receives messages until the latest one has this text.
+    async fn wait_for_text(&mut self, text: &str) {
+        while self.decrypted.last().is_none_or(|last| last != text) {
+            let item = with_timeout(self.inbox.next()).await.expect("the client is running");
+            let ClientEvent::Message(message) = item else { continue };
+            match EncryptionStatus::of(&message) {
+                EncryptionStatus::Decrypted => {
+                    self.decrypted.push(message.body.expect("a body").text)
+                }
+                EncryptionStatus::Handshake => {}
+                other => panic!("{other:?} at {}", message.seq),
+            }
+        }
+    }
+
+    /// Receives messages until a handshake from `sender` arrives. Messages sent before that may
+    /// still be encrypted for the previous set of devices.
+    async fn wait_for_handshake_from(&mut self, sender: &str) {
+        loop {
+            let item = with_timeout(self.inbox.next()).await.expect("the client is running");
+            let ClientEvent::Message(message) = item else { continue };
+            if EncryptionStatus::of(&message) == EncryptionStatus::Handshake
+                && message.sender == sender
+            {
+                return;
+            }
+        }
+    }
+
+    async fn send_text(&self, to: Recipient, text: &str) {
+        let sent = with_timeout(self.client.send_message(OutgoingMessage::text(to, text))).await;
+        sent.unwrap_or_else(|error| panic!("{text}: {error}"));
+    }
+}
+
+/// Waits until `devices` of the user's devices have published key packages, so that they can be
+/// added to conversations.
+async fn wait_for_key_packages(account: &ExternalClient, devices: usize) {
+    let path = format!("/v1/users/{}/key-packages", account.user);
+    let count = async || {
+        account.request_ok("GET", &path, None).await["keyPackages"].as_array().map_or(0, Vec::len)
+    };
+    with_timeout(async {
+        while count().await < devices {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
+}
+
+/// Returns the decrypted log entries of all groups of a stopped node. The journal is encrypted at
+/// rest, so searching its raw files would prove nothing.
+fn read_journal_entries(data: &Path) -> Vec<Vec<u8>> {
+    let key = NodeKey::load(&data.join("node.key")).expect("the node key loads");
+    let sealer = DataCipher::open(&data.join("data.keys"), key, Box::new(SystemEntropy));
+    let inspection = journal::inspect(&FsDisk::read_only(data.join("journal")))
+        .expect("the journal is readable");
+    let mut config = JournalConfig::new(inspection.identity);
+    config.cipher = Some(Arc::new(sealer.expect("the key ring opens")));
+    let disk = FsDisk::open(data.join("journal")).expect("the journal is not locked");
+    let journal = Journal::open(Arc::new(disk), config).expect("the journal opens");
+    let groups = journal
+        .groups()
+        .into_iter()
+        .flat_map(|group| journal.group(group).read(0, u64::MAX, usize::MAX).expect("intact"));
+    groups.map(|record| record.payload.to_vec()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_devices_of_two_users_decrypt_and_nodes_store_no_plaintext() {
+    let mut nodes = ProcessCluster::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = ExternalClient::register(nodes.plain_address(1), "enc-anna").await;
+    let ben = ExternalClient::register(nodes.plain_address(2), "enc-ben").await;
+    let accounts = [
+        anna.clone(),
+        anna.new_device("laptop").await,
+        ben.clone(),
+        ben.new_device("tablet").await,
+    ];
+    let path = |index: usize| -> PathBuf { dir.path().join(format!("{index}.db")) };
+    let open = |nodes: &ProcessCluster, index: usize| {
+        E2eeDevice::open(nodes.cluster(), index % 3, &accounts[index], &path(index))
+    };
+    let mut devices: Vec<E2eeDevice> =
+        (0..accounts.len()).map(|index| open(&nodes, index)).collect();
+    wait_for_key_packages(&anna, 2).await;
+    wait_for_key_packages(&ben, 2).await;
+
+    let (to_anna, to_ben) =
+        (Recipient::User(user_id("enc-anna")), Recipient::User(user_id("enc-ben")));
+    with_timeout(devices[0].client.encrypt(to_ben.clone())).await.expect("encrypted");
+    devices[0].send_text(to_ben.clone(), "meet me at the old mill").await;
+    for device in &mut devices[1..] {
+        device.wait_for_text("meet me at the old mill").await;
+    }
+    devices[3].send_text(to_anna.clone(), "bring the blue lantern").await;
+    for index in [0, 1, 2] {
+        devices[index].wait_for_text("bring the blue lantern").await;
+    }
+    let number = devices[0].client.safety_number(&user_id("enc-ben")).await.expect("requested");
+    assert!(number.is_some());
+    assert_eq!(
+        number,
+        devices[2].client.safety_number(&user_id("enc-anna")).await.expect("requested")
+    );
+
+    // Kill and restart a node, and reopen a device from its store.
+    nodes.kill(3).await;
+    devices[2].client.stop().await;
+    drop(devices.remove(2));
+    devices[0].send_text(to_ben.clone(), "he is away").await;
+    nodes.restart(&[3]).await;
+    devices.insert(2, open(&nodes, 2));
+    devices[2].wait_for_text("he is away").await;
+    // The last message was never confirmed, so it is delivered again. It must come from the store,
+    // because its keys have been deleted.
+    assert_eq!(devices[2].decrypted, ["bring the blue lantern", "he is away"]);
+    let conversation = to_ben.conversation(&user_id("enc-anna"));
+    for index in [0, 2] {
+        let stored =
+            devices[index].client.stored_history(conversation, None, 100).await.expect("stored");
+        let texts = stored
+            .messages
+            .iter()
+            .filter(|message| EncryptionStatus::of(message) == EncryptionStatus::Decrypted);
+        let texts: Vec<&str> =
+            texts.filter_map(|it| Some(it.body.as_ref()?.text.as_str())).collect();
+        let expected = ["meet me at the old mill", "bring the blue lantern", "he is away"];
+        assert_eq!(texts, expected, "device {index}");
+    }
+
+    // Check what the nodes serve and store, with an unencrypted message as a control.
+    let served = payload_items(&anna.request_ok("GET", "/messages/enc-ben", None).await);
+    assert!(served.iter().all(|message| message["messageText"] == ""), "{served:?}");
+    let carl = ExternalClient::register(nodes.plain_address(1), "enc-carl").await;
+    devices[0].send_text(Recipient::User(user_id(&carl.user)), "this was said in the clear").await;
+    for device in &devices {
+        device.client.stop().await;
+    }
+    nodes.stop_all().await;
+    let data = |node| nodes.cluster().node_dir(node).join("data");
+    let entries: Vec<_> = (1..=3).flat_map(|node| read_journal_entries(&data(node))).collect();
+    let journals_contain = |text: &str| {
+        entries.iter().any(|entry| entry.windows(text.len()).any(|part| part == text.as_bytes()))
+    };
+    assert!(
+        journals_contain("this was said in the clear"),
+        "the search finds the unencrypted control message"
+    );
+    for secret in ["old mill", "blue lantern", "he is away"] {
+        assert!(!journals_contain(secret), "{secret}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_can_decrypt_only_messages_sent_during_their_membership() {
+    let nodes = ProcessCluster::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut accounts = Vec::new();
+    for (index, name) in (1..).zip(["out-anna", "out-ben", "out-eve", "out-dora"]) {
+        accounts.push(ExternalClient::register(nodes.plain_address(1 + index % 3), name).await);
+    }
+    let path = |index: usize| dir.path().join(format!("{index}.db"));
+    let mut devices: Vec<E2eeDevice> = (0..4)
+        .map(|index| E2eeDevice::open(nodes.cluster(), index % 3, &accounts[index], &path(index)))
+        .collect();
+    for account in &accounts {
+        wait_for_key_packages(account, 1).await;
+    }
+    let club = GroupId::parse("out-club").expect("valid");
+    let members = [user_id("out-ben"), user_id("out-eve")];
+    let created = devices[0].client.create_group(Some(&club), "Club", &members, false).await;
+    created.expect("created");
+    let to = || Recipient::Group(club.clone());
+    with_timeout(devices[0].client.encrypt(to())).await.expect("encrypted");
+    devices[0].send_text(to(), "all of us").await;
+    for index in [1, 2] {
+        devices[index].wait_for_text("all of us").await;
+    }
+    devices[0].client.remove_member(&club, &user_id("out-eve")).await.expect("removed");
+    devices[1].send_text(to(), "without eve").await;
+    devices[0].wait_for_text("without eve").await;
+    devices[0].client.add_members(&club, &[user_id("out-dora")]).await.expect("added");
+    devices[0].send_text(to(), "with dora").await;
+    devices[3].wait_for_text("with dora").await;
+    assert_eq!(devices[3].decrypted, ["with dora"]);
+    devices[3].send_text(to(), "thank you").await;
+    devices[1].wait_for_text("thank you").await;
+    let stored =
+        devices[2].client.stored_history(to().conversation(&user_id("out-eve")), None, 100).await;
+    let stored = stored.expect("stored").messages;
+    let decrypted_count = stored
+        .iter()
+        .filter(|message| EncryptionStatus::of(message) == EncryptionStatus::Decrypted)
+        .count();
+    assert_eq!(decrypted_count, 1, "eve has only the message from before her removal");
+    let (status, _) = accounts[2].request_err("GET", "/messages/out-club", None).await;
+    assert!(status == 403 || status == 404, "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invited_device_joins_the_mls_group_itself_and_reads_later_messages() {
+    let nodes = SharedCluster::acquire().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = nodes.create_user(1, "link-anna").await;
+    let ben = nodes.create_user(2, "link-ben").await;
+    let cara = nodes.create_user(3, "link-cara").await;
+    let open = |first: usize, account: &ExternalClient| {
+        E2eeDevice::open(&nodes, first, account, &dir.path().join(format!("{}.db", account.user)))
+    };
+    let (mut anna_device, _ben_device, mut cara_device) =
+        (open(0, &anna), open(1, &ben), open(2, &cara));
+    wait_for_key_packages(&ben, 1).await;
+    let club = GroupId::parse("link-club").expect("valid");
+    let created =
+        anna_device.client.create_group(Some(&club), "Club", &[user_id("link-ben")], false).await;
+    let path = format!("/v1/conversations/{}/encryption", created.expect("created").conversation);
+    let to = || Recipient::Group(club.clone());
+    with_timeout(anna_device.client.encrypt(to())).await.expect("encrypted");
+    let epoch = async || anna.request_ok("GET", &path, None).await["epoch"].clone();
+    let before = epoch().await;
+    let invitation = anna_device.client.create_invitation(&club, None).await.expect("invited");
+    let joined = cara_device.client.accept_invitation(&invitation).await.expect("accepted");
+    assert_eq!(joined.group, club);
+    // No message is sent and no other device adds cara's, so it must join by itself.
+    with_timeout(async {
+        while epoch().await == before {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
+    cara_device.send_text(to(), "here I am").await;
+    anna_device.wait_for_text("here I am").await;
+    anna_device.send_text(to(), "welcome").await;
+    cara_device.wait_for_text("welcome").await;
+    assert_eq!(cara_device.decrypted, ["welcome"], "only messages sent after she joined");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_device_joins_on_listing_conversations_and_reads_the_next_message() {
+    let nodes = SharedCluster::acquire().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = nodes.create_user(1, "roll-anna").await;
+    let ben = nodes.create_user(2, "roll-ben").await;
+    let open = |account: &ExternalClient, name: &str| {
+        E2eeDevice::open(&nodes, 1, account, &dir.path().join(name))
+    };
+    let mut anna_device = open(&anna, "anna.db");
+    let to = Recipient::User(user_id("roll-ben"));
+    let early = with_timeout(anna_device.client.check_can_encrypt(&to)).await;
+    assert_eq!(early, Err(EncryptError::NoRecipients), "ben has no device that could decrypt");
+    let mut ben_device = open(&ben, "ben.db");
+    wait_for_key_packages(&ben, 1).await;
+    with_timeout(anna_device.client.check_can_encrypt(&to))
+        .await
+        .expect("ben has published a key package");
+    with_timeout(anna_device.client.encrypt(to.clone())).await.expect("encrypted");
+    anna_device.send_text(to.clone(), "before the tablet").await;
+    ben_device.wait_for_text("before the tablet").await;
+
+    let mut tablet = open(&ben.new_device("tablet").await, "tablet.db");
+    tablet.client.conversations(100).await.expect("listed");
+    // No message is sent and no other device adds the tablet, so it must join by itself.
+    anna_device.wait_for_handshake_from("roll-ben").await;
+    anna_device.send_text(to, "welcome, tablet").await;
+    tablet.wait_for_text("welcome, tablet").await;
+    assert_eq!(tablet.decrypted, ["welcome, tablet"]);
+    let to_anna = Recipient::User(user_id("roll-anna"));
+    assert_eq!(tablet.client.is_encrypted(&to_anna).await, Ok(Some(true)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_device_sends_and_receives_encrypted_messages_once_in_order() {
+    let nodes = SharedCluster::acquire().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = nodes.create_user(1, "die-anna").await;
+    let ben = nodes.create_user(2, "die-ben").await;
+    let mut ben_device = E2eeDevice::open(&nodes, 1, &ben, &dir.path().join("ben.db"));
+    wait_for_key_packages(&ben, 1).await;
+    let store = dir.path().join("anna.db");
+    let addresses = nodes.client_addresses();
+    let config = json!({
+        "nodes": addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "ca": String::from_utf8(nodes.ca_pem()).expect("PEM is text"),
+        "user": anna.user, "device": anna.device, "access": anna.token, "refresh": anna.refresh,
+        "peer": ben.user, "store": store, "encrypts": true,
+    });
+    let file = dir.path().join("anna.json");
+    std::fs::write(&file, config.to_string()).expect("the directory is writable");
+    let file = file.to_str().expect("the path is UTF-8");
+    let (mut enqueued, mut last_seq) = (Vec::new(), 0);
+    for round in 0..KILL_ROUNDS {
+        let name = format!("r{round:02}");
+        let mut device = Process::start(&["send", file, &name]);
+        // Kill it at varying points while it encrypts, sends or receives.
+        let kind =
+            ["sent", "pending", "received"][if round == 0 { 0 } else { (round % 3) as usize }];
+        let mut remaining = if kind == "received" { 1 } else { 1 + round * 7 % 30 };
+        while let Some(line) = device.next_line().await {
+            enqueued.extend(line.strip_prefix("pending ").map(|id| format!("text of {id}")));
+            remaining = u64::saturating_sub(remaining, u64::from(line.starts_with(kind)));
+            if remaining == 0 {
+                device.kill();
+            }
+        }
+        if round == 0 {
+            // Once ben has decrypted this, he has the keys too.
+            ben_device.wait_for_text("text of r00-0000").await;
+        }
+        let message =
+            OutgoingMessage::text(Recipient::User(user_id(&anna.user)), format!("answer {round}"));
+        last_seq = with_timeout(ben_device.client.send_message(message)).await.expect("sent").seq.0;
+    }
+    Process::run_to_completion(&["finish", file, &last_seq.to_string()]).await;
+
+    let mut store = SqliteStore::open(&store).expect("the store is not locked");
+    let device = anna.device.parse::<DeviceId>().expect("an id");
+    store.load(&StoreOwner { user: user_id(&anna.user), device }).expect("permitted");
+    let conversation = Recipient::User(user_id(&ben.user)).conversation(&user_id(&anna.user));
+    let page = store.history(conversation, None, usize::MAX).expect("readable");
+    assert!(page.complete);
+    let texts = |own: bool| -> Vec<String> {
+        let messages = page
+            .messages
+            .iter()
+            .filter(|it| EncryptionStatus::of(it) != EncryptionStatus::Handshake);
+        let messages = messages.filter(|it| (it.device == device.0) == own).inspect(|it| {
+            assert_eq!(
+                EncryptionStatus::of(it),
+                EncryptionStatus::Decrypted,
+                "{} of {}",
+                it.seq,
+                it.sender
+            );
+        });
+        messages.map(|it| it.body.clone().expect("a body").text).collect()
+    };
+    let replies: Vec<String> = (0..KILL_ROUNDS).map(|round| format!("answer {round}")).collect();
+    assert_eq!(texts(false), replies, "anna has all of ben's messages, in order");
+    let own = texts(true);
+    assert!(own.is_sorted_by(|one, next| one < next), "once, in order");
+    assert!(enqueued.iter().all(|text| own.contains(text)), "every enqueued message was sent");
+    ben_device.wait_for_text(own.last().expect("anna sent a message")).await;
+    assert_eq!(ben_device.decrypted, own, "ben decrypted the same messages");
+}

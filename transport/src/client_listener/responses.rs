@@ -1,0 +1,91 @@
+//! Memory accounting for HTTP responses.
+//!
+//! A large response is charged to the memory budget and handed to hyper in small chunks, so it
+//! stays charged until it has been written.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use axum::{body::Body, response::Response};
+use bytes::Bytes;
+use hyper::body::{Body as _, Frame, SizeHint};
+use proto::problem::{Problem, ProblemCode};
+
+use super::websocket_upgrade::problem_response;
+use crate::memory_budget::{MemoryReservation, UNCOUNTED_BYTES};
+
+/// Bytes handed to hyper at a time; it takes no more until they are written. Responses up to this
+/// size are not charged.
+const WRITE_CHUNK_BYTES: usize = 16 << 10;
+/// Maximum chunk size of a streamed response body, such as a file, which has no known length and
+/// buffers one chunk at a time. Also the most of a request body that is in memory at once.
+pub const BODY_CHUNK_BYTES_MAX: usize = 256 << 10;
+
+/// Charges `response` to the memory budget, or replaces it with an `overloaded` problem if the
+/// budget is exhausted.
+pub(super) fn charge_response(response: Response, mut reservation: MemoryReservation) -> Response {
+    let length = response.body().size_hint().exact();
+    let length = length.and_then(|length| usize::try_from(length).ok());
+    let bytes = length.unwrap_or(BODY_CHUNK_BYTES_MAX);
+    if bytes <= WRITE_CHUNK_BYTES {
+        return response;
+    }
+    // Cancel out the uncounted allowance: one HTTP/2 connection can have many responses in flight.
+    if !reservation.try_resize(bytes + UNCOUNTED_BYTES) {
+        let detail = "too many large responses are waiting to be read; read them and retry";
+        return problem_response(&Problem::new(ProblemCode::Overloaded, detail));
+    }
+    response.map(|body| {
+        Body::new(ReservedBody {
+            body,
+            unsent: Bytes::new(),
+            remaining: length,
+            _reservation: reservation,
+        })
+    })
+}
+
+/// A response body that holds its memory reservation until it is dropped.
+struct ReservedBody {
+    body: Body,
+    /// Data read from `body` and not yet handed to hyper.
+    unsent: Bytes,
+    /// Total bytes not yet handed to hyper, if known.
+    remaining: Option<usize>,
+    _reservation: MemoryReservation,
+}
+
+impl hyper::body::Body for ReservedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if self.unsent.is_empty() {
+            let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+            match frame {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => self.unsent = data,
+                    Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+                },
+                end => return Poll::Ready(end),
+            }
+        }
+        // A body of unknown length is charged as one chunk until it ends, so it need not be split.
+        let bytes = self.unsent.len().min(self.remaining.map_or(usize::MAX, |_| WRITE_CHUNK_BYTES));
+        self.remaining = self.remaining.map(|length| length.saturating_sub(bytes));
+        Poll::Ready(Some(Ok(Frame::data(self.unsent.split_to(bytes)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.remaining == Some(0)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.remaining.map_or_else(SizeHint::default, |length| SizeHint::with_exact(length as u64))
+    }
+}

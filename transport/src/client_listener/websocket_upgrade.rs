@@ -1,0 +1,265 @@
+//! The `/chat` route: upgrades an HTTP/1.1 (RFC 6455) or HTTP/2 (RFC 8441) request to a WebSocket
+//! connection.
+//!
+//! This module validates the handshake and hands the byte stream to a framed connection. No
+//! extension or subprotocol is ever negotiated, so compression stays off. Authentication is left to
+//! the connection handler.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{Request, State},
+    http::{
+        HeaderMap, HeaderValue, Method, StatusCode, Version,
+        header::{
+            AUTHORIZATION, CONNECTION, CONTENT_TYPE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
+            SEC_WEBSOCKET_VERSION, UPGRADE,
+        },
+    },
+    response::Response,
+    routing::{MethodFilter, on},
+};
+use hyper::{
+    ext::Protocol,
+    upgrade::{OnUpgrade, Upgraded},
+};
+use hyper_util::{rt::TokioIo, server::conn::auto::upgrade::downcast};
+use proto::problem::{Problem, ProblemCode};
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::server::TlsStream;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+
+use super::{
+    ListenerState, TaskGuard, count_refusal, tcp::TcpConnection, timeouts::WriteTimeoutStream,
+};
+use crate::{
+    Encoding, FrameReader, FrameWriter, FramedConnection, TransportKind,
+    connection::{
+        ConnectionTimeouts, ReaderKind, WriterKind,
+        stop::StopSignal,
+        websocket::{self, Role, WebSocketIo},
+    },
+};
+
+/// Header with the resume token from the device's previous connection. Clients that authenticate
+/// with `Authorization` use it because they send no authentication frame.
+const RESUME_HEADER: &str = "synod-resume";
+/// The only WebSocket protocol version (RFC 6455).
+const WEBSOCKET_VERSION: &str = "13";
+
+/// Adds the `/chat` route to the caller's router.
+pub(super) fn add_route(router: Router, state: &Arc<ListenerState>) -> Router {
+    let route =
+        on(MethodFilter::GET.or(MethodFilter::CONNECT), upgrade).fallback(method_not_allowed);
+    router.route("/chat", route.with_state(Arc::clone(state)))
+}
+
+async fn method_not_allowed() -> Response {
+    problem_response(&Problem::from_code(ProblemCode::MethodNotAllowed))
+}
+
+async fn upgrade(State(state): State<Arc<ListenerState>>, mut request: Request) -> Response {
+    let encoding = match parse_encoding(request.uri().query().unwrap_or_default()) {
+        Ok(encoding) => encoding,
+        Err(problem) => return problem_response(&problem),
+    };
+    let accepted = match accept_handshake(&request) {
+        Ok(accepted) => accepted,
+        Err(detail) => {
+            let mut response = problem_response(&Problem::new(ProblemCode::InvalidRequest, detail));
+            // Tell the client which protocol version is supported (RFC 6455, 4.4).
+            response
+                .headers_mut()
+                .insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static(WEBSOCKET_VERSION));
+            return response;
+        }
+    };
+    let Some(connection) = request.extensions().get::<Arc<TcpConnection>>().cloned() else {
+        return problem_response(&Problem::new(ProblemCode::Internal, "no connection to upgrade"));
+    };
+    let client = state.proxies.request_client(connection.peer, request.headers());
+    // After an upgrade on HTTP/1.1 a proxy's connection carries this one client.
+    let is_dedicated = client != connection.peer && request.version() != Version::HTTP_2;
+    if is_dedicated && !connection.permit.reassign(client.ip()) {
+        count_refusal("address");
+        let detail = "this address has too many connections; close one and try again";
+        return problem_response(&Problem::new(ProblemCode::Overloaded, detail));
+    }
+    let params = UpgradeParams::from_headers(request.headers(), encoding, client);
+    let upgrade = hyper::upgrade::on(&mut request);
+    state.spawn_connection(|guard| run_upgraded(guard, connection, upgrade, params));
+    accepted
+}
+
+/// Waits for hyper to complete the upgrade, then runs the connection until it ends or is evicted.
+async fn run_upgraded(
+    guard: TaskGuard,
+    connection: Arc<TcpConnection>,
+    upgrade: OnUpgrade,
+    params: UpgradeParams,
+) {
+    let state = &*guard.state;
+    let Ok(Ok(upgraded)) = timeout(state.limits.first_request_timeout, upgrade).await else {
+        tracing::debug!(peer = %connection.peer, "WebSocket upgrade failed or timed out");
+        return;
+    };
+    let framed = framed_connection(state, upgraded, params, &connection);
+    let running = state.run_connection(framed);
+    tokio::select! {
+        biased;
+        () = connection.permit.evicted() => {}
+        () = running => {}
+    }
+    // The admission permit is held until here.
+    drop(connection);
+}
+
+fn framed_connection(
+    state: &ListenerState,
+    upgraded: Upgraded,
+    params: UpgradeParams,
+    connection: &TcpConnection,
+) -> FramedConnection {
+    let UpgradeParams { encoding, client, bearer, resume } = params;
+    let (io, buffered) = unwrap_io(upgraded);
+    let stop = StopSignal::child_of(&state.stop);
+    let timeouts = ConnectionTimeouts {
+        keepalive: state.limits.keepalive_timeout,
+        write: state.limits.write_timeout,
+    };
+    let (reader, mut writer) =
+        websocket::new_halves(io, &buffered, Role::Server, encoding, timeouts, stop);
+    reader.set_reservation(state.memory_budget.reservation_for(client.ip()));
+    writer.set_reservation(state.memory_budget.reservation_for(client.ip()));
+    if bearer.is_none() {
+        reader.limit_first_message();
+    }
+    FramedConnection {
+        reader: FrameReader::new(ReaderKind::WebSocket(reader)),
+        writer: FrameWriter::new(WriterKind::WebSocket(writer)),
+        encoding,
+        kind: TransportKind::WebSocket,
+        peer: Some(client),
+        bearer,
+        resume_token: resume,
+        permit: Some(connection.permit.clone()),
+    }
+}
+
+/// Connection parameters taken from the upgrade request.
+struct UpgradeParams {
+    encoding: Encoding,
+    client: SocketAddr,
+    bearer: Option<String>,
+    resume: Option<String>,
+}
+
+impl UpgradeParams {
+    fn from_headers(headers: &HeaderMap, encoding: Encoding, client: SocketAddr) -> Self {
+        let resume = headers.get(RESUME_HEADER).and_then(|value| value.to_str().ok());
+        Self {
+            encoding,
+            client,
+            bearer: bearer_token(headers),
+            resume: resume.map(|text| text.trim().to_owned()),
+        }
+    }
+}
+
+/// Extracts the underlying stream from hyper's wrappers, with any bytes that hyper read past the
+/// handshake.
+fn unwrap_io(upgraded: Upgraded) -> (WebSocketIo, bytes::Bytes) {
+    type Tls = TokioIo<WriteTimeoutStream<TlsStream<TcpStream>>>;
+    type Plain = TokioIo<WriteTimeoutStream<TcpStream>>;
+    let upgraded = match downcast::<Tls>(upgraded) {
+        Ok(parts) => {
+            return (
+                WebSocketIo::ServerTls(Box::new(parts.io.into_inner().into_inner())),
+                parts.read_buf,
+            );
+        }
+        Err(upgraded) => upgraded,
+    };
+    match downcast::<Plain>(upgraded) {
+        Ok(parts) => (WebSocketIo::Plain(parts.io.into_inner().into_inner()), parts.read_buf),
+        Err(upgraded) => (WebSocketIo::Http2(TokioIo::new(upgraded)), bytes::Bytes::new()),
+    }
+}
+
+/// Parses `encoding=text` (the default) or `encoding=binary` from the query. The last occurrence
+/// wins.
+fn parse_encoding(query: &str) -> Result<Encoding, Problem> {
+    let value = query.split('&').filter_map(|pair| pair.strip_prefix("encoding=")).next_back();
+    match value {
+        None | Some("text") => Ok(Encoding::Text),
+        Some("binary") => Ok(Encoding::Binary),
+        Some(_) => {
+            Err(Problem::new(ProblemCode::InvalidRequest, "encoding must be text or binary")
+                .with_field("encoding"))
+        }
+    }
+}
+
+/// Validates the WebSocket handshake. Returns the accepting response, or a description of the
+/// error.
+fn accept_handshake(request: &Request) -> Result<Response, &'static str> {
+    let headers = request.headers();
+    let is_http_2 = request.version() == Version::HTTP_2;
+    if is_http_2 {
+        let protocol = request.extensions().get::<Protocol>().map(Protocol::as_str);
+        if request.method() != Method::CONNECT || protocol != Some("websocket") {
+            return Err("a WebSocket over HTTP/2 requires CONNECT with :protocol websocket");
+        }
+    } else if request.method() != Method::GET
+        || !header_has_token(headers, &CONNECTION, "upgrade")
+        || !header_has_token(headers, &UPGRADE, "websocket")
+    {
+        return Err("a WebSocket over HTTP/1.1 requires GET with Upgrade: websocket");
+    }
+    if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != WEBSOCKET_VERSION) {
+        return Err("Sec-WebSocket-Version must be 13");
+    }
+    if is_http_2 {
+        return Ok(Response::new(Body::empty()));
+    }
+    let key = headers.get(SEC_WEBSOCKET_KEY).ok_or("Sec-WebSocket-Key is missing")?;
+    // 16 bytes in base64.
+    if key.len() != 24 {
+        return Err("Sec-WebSocket-Key must be 16 bytes in base64");
+    }
+    let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()))
+        .map_err(|_| "Sec-WebSocket-Key is invalid")?;
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
+    Ok(response)
+}
+
+/// Whether a comma-separated header contains `token`, ignoring case.
+fn header_has_token(headers: &HeaderMap, name: &axum::http::HeaderName, token: &str) -> bool {
+    headers
+        .get_all(name)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .any(|item| item.trim().eq_ignore_ascii_case(token))
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<String> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
+}
+
+/// Builds an RFC 9457 problem response.
+pub(super) fn problem_response(problem: &Problem) -> Response {
+    let mut response = Response::new(Body::from(problem.to_json()));
+    *response.status_mut() = StatusCode::from_u16(problem.code.status())
+        .expect("the list of problem codes holds valid statuses");
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(Problem::MEDIA_TYPE));
+    response
+}

@@ -1,0 +1,434 @@
+//! Framing over WebSocket, for both client and server.
+//!
+//! The reader and writer share the socket behind a mutex, because TLS has one state for both
+//! directions. The mutex is uncontended as long as both halves are used from one task. No task is
+//! spawned.
+//!
+//! System calls are batched. Receiving costs one `recv` per 4 KiB of ciphertext (about twelve
+//! 300-byte messages). Sending costs one `send` per [`Writer::send`] call, up to 64 KiB. No write
+//! timer is set unless the socket blocks.
+
+mod codec;
+#[cfg(feature = "fuzzing")]
+mod fuzz;
+mod io;
+mod keepalive;
+
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use tokio::{
+    io::AsyncWrite,
+    time::{Instant, timeout, timeout_at},
+};
+use tokio_util::io::poll_read_buf;
+
+use self::{
+    codec::{Decoder, Encoder, Event},
+    keepalive::KeepAlive,
+};
+use super::{
+    CLOSE_TIMEOUT, CloseReason, ConnectionTimeouts, Encoding, FRAME_BYTES_MAX, TransportError,
+    WRITE_BATCH_BYTES, stop::StopSignal, write_deadline,
+};
+use crate::memory_budget::MemoryReservation;
+
+pub(crate) use codec::Role;
+#[cfg(feature = "fuzzing")]
+pub use fuzz::fuzz_decoder;
+pub(crate) use io::WebSocketIo;
+
+/// Read buffer size for light traffic, such as pings, acknowledgements and short messages. It is
+/// small because most connections are idle and each retains its buffer.
+const IDLE_READ_BYTES: usize = 512;
+/// Read buffer size after a read that filled the buffer.
+const BUSY_READ_BYTES: usize = 4 << 10;
+/// The buffer is grown before a read if it has less spare capacity than this.
+const READ_BYTES_MIN: usize = 256;
+/// A write buffer that grew beyond this is freed once it is empty.
+const RETAINED_BUFFER_BYTES_MAX: usize = 8 << 10;
+/// Maximum incoming bytes discarded while closing.
+const DRAIN_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug)]
+struct Socket {
+    io: WebSocketIo,
+    role: Role,
+    encoding: Encoding,
+    decoder: Decoder,
+    encoder: Encoder,
+    inbound: BytesMut,
+    /// The buffer grew beyond the idle size, so it is freed once it is empty.
+    inbound_grew: bool,
+    /// The last read filled the buffer.
+    inbound_full: bool,
+    out: Vec<u8>,
+    /// Bytes of `out` already written.
+    out_written: usize,
+    keepalive: KeepAlive,
+    /// The writer is blocked on the socket. It flushes control frames too, so the reader must not
+    /// flush and replace its waker.
+    writer_blocked: bool,
+    close_sent: bool,
+    close_received: bool,
+    ended: bool,
+    /// The memory reserved for the partially received message.
+    reservation: MemoryReservation,
+}
+
+/// The receiving half.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    socket: Arc<Mutex<Socket>>,
+    timer: keepalive::Timer,
+    pub(super) stop: StopSignal,
+}
+
+/// The sending half.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    socket: Arc<Mutex<Socket>>,
+    write_timeout: Duration,
+    closed: bool,
+    /// The memory reserved for frames blocked on the socket.
+    reservation: MemoryReservation,
+}
+
+/// Creates the reader and writer for a stream whose handshake is complete. `buffered` holds any
+/// bytes already read past the handshake.
+pub(crate) fn new_halves(
+    io: WebSocketIo,
+    buffered: &[u8],
+    role: Role,
+    encoding: Encoding,
+    timeouts: ConnectionTimeouts,
+    stop: StopSignal,
+) -> (Reader, Writer) {
+    let now = Instant::now();
+    let socket = Arc::new(Mutex::new(Socket {
+        io,
+        role,
+        encoding,
+        decoder: Decoder::new(role, encoding),
+        encoder: Encoder::new(role, encoding),
+        inbound: BytesMut::from(buffered),
+        inbound_grew: buffered.len() > IDLE_READ_BYTES,
+        inbound_full: false,
+        out: Vec::new(),
+        out_written: 0,
+        keepalive: KeepAlive::new(role, timeouts.keepalive, now),
+        writer_blocked: false,
+        close_sent: false,
+        close_received: false,
+        ended: false,
+        reservation: MemoryReservation::default(),
+    }));
+    let timer = keepalive::Timer::new(socket.lock().keepalive.next_check());
+    (
+        Reader { socket: Arc::clone(&socket), timer, stop },
+        Writer {
+            socket,
+            write_timeout: timeouts.write,
+            closed: false,
+            reservation: MemoryReservation::default(),
+        },
+    )
+}
+
+impl Reader {
+    /// Applies a lower size limit to the first message, for a client that is not authenticated yet.
+    pub(crate) fn limit_first_message(&self) {
+        self.socket.lock().decoder.limit_first_message();
+    }
+
+    /// Charges this reader's buffers to a memory budget.
+    pub(crate) fn set_reservation(&self, reservation: MemoryReservation) {
+        self.socket.lock().reservation = reservation;
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, TransportError> {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    /// Returns a frame that has already arrived. Keep-alives and shutdown are left to
+    /// [`Reader::next`].
+    pub(crate) fn try_next(&mut self) -> Option<Result<Option<Bytes>, TransportError>> {
+        poll_fn(|cx| self.socket.lock().poll_next(cx)).now_or_never()
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, TransportError>> {
+        let mut socket = self.socket.lock();
+        if let Poll::Ready(result) = socket.poll_next(cx) {
+            return Poll::Ready(result);
+        }
+        while self.timer.poll(cx) {
+            if let Err(error) = socket.check_keepalive() {
+                socket.ended = true;
+                return Poll::Ready(Err(error));
+            }
+            self.timer.reset(socket.keepalive.next_check());
+        }
+        if self.stop.poll(cx) {
+            socket.ended = true;
+            return Poll::Ready(Err(TransportError::ShuttingDown));
+        }
+        socket.flush_control(cx);
+        Poll::Pending
+    }
+}
+
+impl Socket {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, TransportError>> {
+        if self.ended {
+            return Poll::Ready(Err(TransportError::Lost(
+                "the connection is already closed".into(),
+            )));
+        }
+        let result = ready!(self.poll_message(cx));
+        self.ended = !matches!(result, Ok(Some(_)));
+        Poll::Ready(result)
+    }
+
+    fn poll_message(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Bytes>, TransportError>> {
+        loop {
+            match self.decoder.decode(&mut self.inbound) {
+                Ok(Some(Event::Message(frame))) => return Poll::Ready(Ok(Some(frame))),
+                Ok(Some(Event::Pong)) => {}
+                Ok(Some(Event::Ping(payload))) => {
+                    self.keepalive.record_ping()?;
+                    self.encoder.pong(&payload, &mut self.out);
+                    if self.out.len() > WRITE_BATCH_BYTES {
+                        return Poll::Ready(Err(TransportError::Flood("pings")));
+                    }
+                }
+                Ok(Some(Event::Close(code))) => {
+                    return Poll::Ready(self.handle_close_frame(cx, code));
+                }
+                Ok(None) => ready!(self.poll_fill(cx))?,
+                Err(error) => return Poll::Ready(Err(error)),
+            }
+        }
+    }
+
+    /// Reads once into the buffer.
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
+        if self.inbound_grew && self.inbound.is_empty() {
+            self.inbound = BytesMut::new();
+            self.inbound_grew = false;
+        }
+        if self.inbound.capacity() - self.inbound.len() < READ_BYTES_MIN {
+            // Grow with the bytes that have arrived, not with the length that the header claims.
+            let buffered = self.inbound.len();
+            let min_size = if self.inbound_full { BUSY_READ_BYTES } else { IDLE_READ_BYTES };
+            let additional = self.decoder.missing_bytes(buffered).min(buffered).max(min_size);
+            self.inbound_grew |= additional > IDLE_READ_BYTES;
+            self.inbound.reserve(additional);
+        }
+        if !self.reservation.try_resize(self.inbound.capacity() + self.decoder.fragment_bytes()) {
+            return Poll::Ready(Err(TransportError::MemoryBudgetExceeded));
+        }
+        match ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut self.inbound)) {
+            Ok(0) => {
+                let detail = if self.decoder.is_between_messages() && self.inbound.is_empty() {
+                    "the connection ended without a close frame"
+                } else {
+                    "the connection ended inside a frame"
+                };
+                Poll::Ready(Err(TransportError::Lost(detail.into())))
+            }
+            Ok(_) => {
+                self.inbound_full = self.inbound.len() == self.inbound.capacity();
+                self.keepalive.record_activity();
+                Poll::Ready(Ok(()))
+            }
+            Err(error) => Poll::Ready(Err(TransportError::Lost(error.to_string()))),
+        }
+    }
+
+    /// Handles the peer's close frame: replies once, without blocking.
+    fn handle_close_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        code: Option<u16>,
+    ) -> Result<Option<Bytes>, TransportError> {
+        self.close_received = true;
+        if !self.close_sent {
+            self.close_sent = true;
+            self.encoder.close(CloseReason::Normal, &mut self.out);
+        }
+        self.flush_control(cx);
+        match code {
+            None | Some(1000) => Ok(None),
+            // A browser sends 1001 when the user leaves the page. From a server it means shutdown.
+            Some(1001) if self.role == Role::Server => Ok(None),
+            Some(code) => Err(TransportError::Closed { code: code.into() }),
+        }
+    }
+
+    fn check_keepalive(&mut self) -> Result<(), TransportError> {
+        if self.keepalive.check()? && !self.close_sent {
+            self.encoder.ping(&mut self.out);
+        }
+        Ok(())
+    }
+
+    /// Flushes pending control frames unless the writer is already flushing. Errors surface on the
+    /// next read.
+    fn flush_control(&mut self, cx: &mut Context<'_>) {
+        if !self.writer_blocked && !self.out.is_empty() {
+            let _ = self.poll_flush(cx);
+        }
+    }
+
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
+        while self.out_written < self.out.len() {
+            let rest = &self.out[self.out_written..];
+            match ready!(Pin::new(&mut self.io).poll_write(cx, rest)) {
+                Ok(0) => {
+                    return Poll::Ready(Err(TransportError::Lost(
+                        "the socket accepted no bytes".into(),
+                    )));
+                }
+                Ok(written) => self.out_written += written,
+                Err(error) => return Poll::Ready(Err(TransportError::Lost(error.to_string()))),
+            }
+        }
+        self.out_written = 0;
+        self.out.clear();
+        if self.out.capacity() > RETAINED_BUFFER_BYTES_MAX {
+            self.out = Vec::new();
+        }
+        Pin::new(&mut self.io)
+            .poll_flush(cx)
+            .map_err(|error| TransportError::Lost(error.to_string()))
+    }
+}
+
+impl Writer {
+    /// Charges this writer's blocked frames to a memory budget.
+    pub(crate) fn set_reservation(&mut self, reservation: MemoryReservation) {
+        self.reservation = reservation;
+    }
+
+    pub(crate) async fn send(
+        &mut self,
+        frames: &mut VecDeque<Bytes>,
+    ) -> Result<(), TransportError> {
+        let bytes = frames.iter().map(Bytes::len).sum();
+        let mut deadline = None;
+        while !frames.is_empty() {
+            self.encode(frames)?;
+            let mut guard = FlushGuard { socket: &self.socket };
+            // Fast path: no timer is needed while the socket accepts data.
+            let flushed = poll_fn(|cx| Poll::Ready(guard.poll_flush(cx))).await;
+            if let Poll::Ready(result) = flushed {
+                result?;
+                continue;
+            }
+            if !self.reservation.try_resize(bytes) {
+                return Err(TransportError::SlowReader);
+            }
+            let deadline =
+                *deadline.get_or_insert_with(|| write_deadline(bytes, self.write_timeout));
+            timeout_at(deadline, poll_fn(|cx| guard.poll_flush(cx)))
+                .await
+                .map_err(|_| TransportError::SlowReader)??;
+        }
+        self.reservation.try_resize(0);
+        Ok(())
+    }
+
+    /// Moves frames into the socket's buffer until it holds a batch.
+    fn encode(&self, frames: &mut VecDeque<Bytes>) -> Result<(), TransportError> {
+        let socket = &mut *self.socket.lock();
+        if socket.close_sent {
+            return Err(TransportError::Lost("the connection is already closed".into()));
+        }
+        while socket.out.len() < WRITE_BATCH_BYTES {
+            let Some(frame) = frames.pop_front() else {
+                break;
+            };
+            if frame.len() > FRAME_BYTES_MAX {
+                return Err(TransportError::TooLarge { limit: FRAME_BYTES_MAX });
+            }
+            debug_assert!(
+                socket.encoding == Encoding::Binary || std::str::from_utf8(&frame).is_ok(),
+                "frames on a text connection are UTF-8"
+            );
+            socket.encoder.encode_message(&frame, &mut socket.out);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn close(&mut self, reason: CloseReason) {
+        if std::mem::replace(&mut self.closed, true) {
+            return;
+        }
+        {
+            let socket = &mut *self.socket.lock();
+            if !socket.close_sent {
+                socket.close_sent = true;
+                socket.encoder.close(reason, &mut socket.out);
+            }
+        }
+        // An error here only means that the peer is already gone.
+        let _ = timeout(CLOSE_TIMEOUT, self.finish_close()).await;
+    }
+
+    /// Flushes, shuts down the write side, and drains input until EOF unless the peer has already
+    /// sent its close frame. Closing a socket with unread data would reset it and could discard
+    /// what was just sent.
+    async fn finish_close(&mut self) -> Result<(), TransportError> {
+        let mut guard = FlushGuard { socket: &self.socket };
+        poll_fn(|cx| guard.poll_flush(cx)).await?;
+        let lost = |error: std::io::Error| TransportError::Lost(error.to_string());
+        poll_fn(|cx| Pin::new(&mut self.socket.lock().io).poll_shutdown(cx)).await.map_err(lost)?;
+        let mut drained = if self.socket.lock().close_received { DRAIN_BYTES_MAX } else { 0 };
+        while drained < DRAIN_BYTES_MAX {
+            let read = poll_fn(|cx| {
+                let socket = &mut *self.socket.lock();
+                socket.inbound.clear();
+                socket.inbound.reserve(BUSY_READ_BYTES);
+                poll_read_buf(Pin::new(&mut socket.io), cx, &mut socket.inbound)
+            });
+            match read.await.map_err(lost)? {
+                0 => break,
+                bytes => drained += bytes,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Marks the writer as blocked during a flush. Dropping it lets the reader flush again, even if the
+/// write was cancelled.
+struct FlushGuard<'a> {
+    socket: &'a Mutex<Socket>,
+}
+
+impl FlushGuard<'_> {
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
+        let mut socket = self.socket.lock();
+        let flushed = socket.poll_flush(cx);
+        socket.writer_blocked = flushed.is_pending();
+        flushed
+    }
+}
+
+impl Drop for FlushGuard<'_> {
+    fn drop(&mut self) {
+        self.socket.lock().writer_blocked = false;
+    }
+}

@@ -1,0 +1,210 @@
+//! WebSocket keep-alive: when to ping an idle peer, when to time it out, and how many pings to
+//! accept.
+//!
+//! An active peer is never pinged. The server pings after two fifths of the timeout without input,
+//! repeats at that interval, and gives up after the full timeout. A client waits three fifths, so
+//! on an idle connection it pings only if the server is late. Times come from the tokio clock, and
+//! an idle connection wakes once per ping.
+
+use std::{
+    future::Future,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::codec::Role;
+use crate::TransportError;
+
+/// Maximum pings accepted per interval. Browsers send none, and libraries one every few seconds.
+const PINGS_MAX: u32 = 64;
+
+#[derive(Debug)]
+pub(super) struct KeepAlive {
+    timeout: Duration,
+    interval: Duration,
+    last_received: Instant,
+    /// When the first ping since the last received data was sent.
+    unanswered_ping_at: Option<Instant>,
+    next_check: Instant,
+    pings: u32,
+    ping_window_start: Instant,
+}
+
+impl KeepAlive {
+    pub(super) fn new(role: Role, timeout: Duration, now: Instant) -> Self {
+        // 2 s and 3 s with the default timeout of 5 s.
+        let interval = match role {
+            Role::Server => timeout * 2 / 5,
+            Role::Client => timeout * 3 / 5,
+        };
+        let next_check = now + interval;
+        Self {
+            timeout,
+            interval,
+            last_received: now,
+            unanswered_ping_at: None,
+            next_check,
+            pings: 0,
+            ping_window_start: now,
+        }
+    }
+
+    pub(super) fn next_check(&self) -> Instant {
+        self.next_check
+    }
+
+    /// Records that bytes were received. Any data shows that the peer is alive.
+    pub(super) fn record_activity(&mut self) {
+        self.last_received = Instant::now();
+        self.unanswered_ping_at = None;
+    }
+
+    /// Counts a ping from the peer, and fails if there are too many.
+    pub(super) fn record_ping(&mut self) -> Result<(), TransportError> {
+        let now = Instant::now();
+        if now - self.ping_window_start > self.interval {
+            self.ping_window_start = now;
+            self.pings = 0;
+        }
+        self.pings += 1;
+        if self.pings > PINGS_MAX { Err(TransportError::Flood("pings")) } else { Ok(()) }
+    }
+
+    /// Returns true if a ping is due, or an error if the peer has timed out. Call it at
+    /// `next_check`, after reading all available input.
+    ///
+    /// A peer never times out before it was pinged, so a session that did not read for a while does
+    /// not blame the peer for its own stall.
+    pub(super) fn check(&mut self) -> Result<bool, TransportError> {
+        let now = Instant::now();
+        let due = self.last_received + self.interval;
+        if self.unanswered_ping_at.is_none() && now < due {
+            self.next_check = due;
+            return Ok(false);
+        }
+        let unanswered_ping_at = *self.unanswered_ping_at.get_or_insert(now);
+        let deadline = (self.last_received + self.timeout)
+            .max(unanswered_ping_at + (self.timeout - self.interval));
+        if now >= deadline {
+            return Err(TransportError::KeepAliveTimeout);
+        }
+        self.next_check = (now + self.interval).min(deadline);
+        Ok(true)
+    }
+}
+
+/// The keep-alive timer of a connection.
+#[derive(Debug)]
+pub(super) struct Timer(Pin<Box<Sleep>>);
+
+impl Timer {
+    pub(super) fn new(at: Instant) -> Self {
+        Self(Box::pin(sleep_until(at)))
+    }
+
+    pub(super) fn reset(&mut self, at: Instant) {
+        self.0.as_mut().reset(at);
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> bool {
+        self.0.as_mut().poll(cx) == Poll::Ready(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep_until;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// Sleeps until the next check. Returns its time in seconds since `start`, and its result.
+    async fn next_check_result(
+        keepalive: &mut KeepAlive,
+        start: Instant,
+    ) -> (f64, Result<bool, TransportError>) {
+        sleep_until(keepalive.next_check()).await;
+        ((Instant::now() - start).as_secs_f64().round(), keepalive.check())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dead_peer_is_pinged_twice_and_times_out_after_five_seconds() {
+        let start = Instant::now();
+        let mut keepalive = KeepAlive::new(Role::Server, TIMEOUT, start);
+        assert_eq!(next_check_result(&mut keepalive, start).await, (2.0, Ok(true)));
+        assert_eq!(next_check_result(&mut keepalive, start).await, (4.0, Ok(true)));
+        assert_eq!(
+            next_check_result(&mut keepalive, start).await,
+            (5.0, Err(TransportError::KeepAliveTimeout))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_pings_later_but_has_the_same_timeout() {
+        let start = Instant::now();
+        let mut keepalive = KeepAlive::new(Role::Client, TIMEOUT, start);
+        assert_eq!(next_check_result(&mut keepalive, start).await, (3.0, Ok(true)));
+        assert_eq!(
+            next_check_result(&mut keepalive, start).await,
+            (5.0, Err(TransportError::KeepAliveTimeout))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn active_peer_is_never_pinged() {
+        let start = Instant::now();
+        let mut keepalive = KeepAlive::new(Role::Server, TIMEOUT, start);
+        for _ in 0..100 {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            keepalive.record_activity();
+            if keepalive.next_check() <= Instant::now() {
+                assert_eq!(keepalive.check(), Ok(false));
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn received_data_resets_the_timeout() {
+        let start = Instant::now();
+        let mut keepalive = KeepAlive::new(Role::Server, TIMEOUT, start);
+        assert_eq!(next_check_result(&mut keepalive, start).await, (2.0, Ok(true)));
+        tokio::time::advance(Duration::from_secs(1)).await;
+        keepalive.record_activity();
+        assert_eq!(next_check_result(&mut keepalive, start).await, (4.0, Ok(false)));
+        assert_eq!(next_check_result(&mut keepalive, start).await, (5.0, Ok(true)));
+        assert_eq!(next_check_result(&mut keepalive, start).await, (7.0, Ok(true)));
+        assert_eq!(
+            next_check_result(&mut keepalive, start).await,
+            (8.0, Err(TransportError::KeepAliveTimeout))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn peer_does_not_time_out_before_it_is_pinged() {
+        let start = Instant::now();
+        let mut keepalive = KeepAlive::new(Role::Server, TIMEOUT, start);
+        // The session was busy elsewhere and did not read for a minute.
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(keepalive.check(), Ok(true));
+        assert_eq!(next_check_result(&mut keepalive, start).await, (62.0, Ok(true)));
+        assert_eq!(
+            next_check_result(&mut keepalive, start).await,
+            (63.0, Err(TransportError::KeepAliveTimeout))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn occasional_pings_are_allowed_but_a_flood_is_not() {
+        let mut keepalive = KeepAlive::new(Role::Server, TIMEOUT, Instant::now());
+        for _ in 0..1000 {
+            keepalive.record_ping().unwrap();
+            tokio::time::advance(Duration::from_millis(100)).await;
+        }
+        let flood = (0..1000).find_map(|_| keepalive.record_ping().err());
+        assert_eq!(flood, Some(TransportError::Flood("pings")));
+    }
+}

@@ -1,0 +1,46 @@
+//! Classifies IP addresses as public or not, for SSRF protection.
+//!
+//! Loopback, private and other special-purpose ranges (RFC 6890 and its registries) are not public.
+//! An IPv6 address that embeds an IPv4 address is classified as that address.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// Whether `address` is globally routable.
+pub(super) fn is_public(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => is_public_v4(address),
+        IpAddr::V6(address) => is_public_v6(address),
+    }
+}
+
+fn is_public_v4(address: Ipv4Addr) -> bool {
+    let [a, b, c, _] = address.octets();
+    let special = match (a, b, c) {
+        // This network, loopback, multicast and everything above it.
+        (0 | 127 | 224.., _, _) => true,
+        // Carrier-grade NAT (RFC 6598), protocol assignments, benchmarking (RFC 2544).
+        (100, 64..=127, _) | (192, 0, 0) | (198, 18 | 19, _) => true,
+        _ => false,
+    };
+    !(special || address.is_private() || address.is_link_local() || address.is_documentation())
+}
+
+fn is_public_v6(address: Ipv6Addr) -> bool {
+    let segments = address.segments();
+    if let Some(inner) = address.to_ipv4_mapped() {
+        return is_public_v4(inner);
+    }
+    let embedded = |high: u16, low: u16| {
+        let ([a, b], [c, d]) = (high.to_be_bytes(), low.to_be_bytes());
+        is_public_v4(Ipv4Addr::new(a, b, c, d))
+    };
+    match segments {
+        // NAT64 and 6to4 embed an IPv4 address.
+        [0x64, 0xff9b, 0, 0, 0, 0, high, low] => embedded(high, low),
+        [0x2002, high, low, ..] => embedded(high, low),
+        // Teredo, other protocol assignments, documentation.
+        [0x2001, 0..=0x01ff, ..] | [0x2001, 0x0db8, ..] | [0x3fff, 0..=0x0fff, ..] => false,
+        // Of the rest, only global unicast (2000::/3) is allocated.
+        [first, ..] => first & 0xe000 == 0x2000,
+    }
+}

@@ -1,0 +1,305 @@
+//! REST through the client listener: requests, problem responses, keep-alive and plain HTTP.
+
+use axum::{
+    Json, Router,
+    body::Body,
+    extract::ConnectInfo,
+    http::HeaderMap,
+    routing::{get, post},
+};
+use bytes::Bytes;
+use futures::{SinkExt, StreamExt, TryStreamExt, stream};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use serde_json::{Value, json};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+};
+use tokio_rustls::TlsAcceptor;
+use tokio_tungstenite::tungstenite::Message;
+use transport::{
+    Certainty, ClientTls, DialError, Encoding,
+    ca::CertificateAuthority,
+    client_listener::{self, BODY_CHUNK_BYTES_MAX, Limits},
+    dial,
+    http::{Client, Method},
+};
+
+use crate::support::{NOW_MS, raw_tls_stream, start, start_with, wait_for};
+
+fn router() -> Router {
+    Router::new()
+        .route(
+            "/mirror",
+            post(|headers: HeaderMap, body: Json<Value>| async move {
+                let bearer = headers["authorization"].to_str().unwrap().to_owned();
+                (axum::http::StatusCode::CREATED, Json(json!({"bearer": bearer, "body": body.0})))
+            }),
+        )
+        .route(
+            "/port",
+            get(|peer: ConnectInfo<SocketAddr>| async move { peer.0.port().to_string() }),
+        )
+        .route("/large", get(|| async { vec![0_u8; (16 << 20) + 1] }))
+}
+
+#[tokio::test]
+async fn request_carries_bearer_token_and_json() {
+    let server = start_with(Limits::default(), router()).await;
+    let client = Client::new(server.tls.clone());
+    let body = Some(Bytes::from(r#"{"userId":"alice"}"#));
+    let response =
+        client.request(Method::POST, server.address, "/mirror", Some("t0ken"), body).await.unwrap();
+    assert_eq!(response.status, 201);
+    let response: Value = serde_json::from_slice(&response.body).unwrap();
+    assert_eq!(response, json!({"bearer": "Bearer t0ken", "body": {"userId": "alice"}}));
+}
+
+#[tokio::test]
+async fn streamed_transfers_may_exceed_the_buffered_body_limit() {
+    let count = |body: Body| async {
+        let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+        body.len().to_string()
+    };
+    let server = start_with(Limits::default(), router().route("/count", post(count))).await;
+    let client = Client::new(server.tls.clone());
+    let file = (17 << 20, stream::iter(vec![Bytes::from(vec![7_u8; 1 << 20]); 17]));
+    let sent = client.transfer(Method::POST, server.address, "/count", Some("t0ken"), file);
+    let response = wait_for("a response", sent).await.unwrap();
+    assert_eq!(response.status(), 200);
+    let counted: Vec<Bytes> = response.into_body().try_collect().await.unwrap();
+    assert_eq!(counted.concat(), (17 << 20).to_string().as_bytes());
+
+    let empty_body = (0, stream::empty());
+    let large = client.transfer(Method::GET, server.address, "/large", None, empty_body);
+    let mut large = wait_for("a response", large).await.unwrap().into_body();
+    let mut length = 0;
+    while let Some(chunk) = wait_for("a chunk", large.try_next()).await.unwrap() {
+        length += chunk.len();
+    }
+    assert_eq!(length, (16 << 20) + 1);
+}
+
+#[tokio::test]
+async fn unread_responses_hold_the_memory_budget_until_disconnect() {
+    /// Larger than all buffers of a connection together.
+    const LONG: usize = 15 << 20;
+    let streamed = || async {
+        let chunk = |_| Ok::<_, Infallible>(vec![7_u8; BODY_CHUNK_BYTES_MAX]);
+        Body::from_stream(futures::stream::iter((0..LONG / BODY_CHUNK_BYTES_MAX).map(chunk)))
+    };
+    let router = Router::new().route("/long", get(|| async { vec![7_u8; LONG] }));
+    let router = router.route("/made", get(streamed));
+    for (path, budget_bytes) in [("/long", LONG), ("/made", BODY_CHUNK_BYTES_MAX)] {
+        let limits = Limits { buffered_bytes_per_address_max: budget_bytes, ..Limits::default() };
+        let server = start_with(limits, router.clone()).await;
+        let mut idle = raw_tls_stream(&server, &["http/1.1"]).await;
+        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
+        idle.write_all(request.as_bytes()).await.unwrap();
+        idle.flush().await.unwrap();
+        wait_for("the start of the response", idle.read_u8()).await.unwrap();
+
+        let client = Client::new(server.tls.clone());
+        let send = || client.request(Method::GET, server.address, path, None, None);
+        let refused = send().await.unwrap();
+        assert_eq!(refused.status, 503);
+        let problem: Value = serde_json::from_slice(&refused.body).unwrap();
+        assert_eq!(problem["code"], "overloaded");
+        drop(idle);
+        let response = wait_for("the budget to be released", async {
+            loop {
+                match send().await.unwrap() {
+                    response if response.status == 200 => break response.body,
+                    _ => tokio::task::yield_now().await,
+                }
+            }
+        });
+        assert!(response.await == vec![7_u8; LONG], "{path} must arrive complete");
+    }
+}
+
+#[tokio::test]
+async fn large_requests_in_flight_hold_the_per_address_memory_budget() {
+    let limits =
+        Limits { buffered_bytes_per_address_max: BODY_CHUNK_BYTES_MAX, ..Limits::default() };
+    let server = start_with(limits, router()).await;
+    let mut slow = raw_tls_stream(&server, &["http/1.1"]).await;
+    let body = format!("Content-Type: application/json\r\nContent-Length: {BODY_CHUNK_BYTES_MAX}");
+    let head = format!("POST /mirror HTTP/1.1\r\nHost: x\r\n{body}\r\n\r\n");
+    slow.write_all(head.as_bytes()).await.unwrap();
+    slow.flush().await.unwrap();
+
+    let client = Client::new(server.tls.clone());
+    let body = Bytes::from(json!({ "text": "x".repeat(BODY_CHUNK_BYTES_MAX / 4) }).to_string());
+    let retry_until = async |status: u16| loop {
+        let body = Some(body.clone());
+        let pending = client.request(Method::POST, server.address, "/mirror", Some("t0ken"), body);
+        let response = pending.await.unwrap();
+        if response.status == status {
+            break response.body;
+        }
+    };
+    let refused = wait_for("a refusal", retry_until(503)).await;
+    let problem: Value = serde_json::from_slice(&refused).unwrap();
+    assert_eq!(problem["code"], "overloaded");
+    drop(slow);
+    wait_for("the budget to be released", retry_until(201)).await;
+}
+
+#[tokio::test]
+async fn connections_are_reused_between_requests() {
+    let server = start_with(Limits::default(), router()).await;
+    let client = Client::new(server.tls.clone());
+    let mut ports = Vec::new();
+    for _ in 0..3 {
+        let response =
+            client.request(Method::GET, server.address, "/port", None, None).await.unwrap();
+        ports.push(response.body);
+    }
+    assert!(ports.windows(2).all(|pair| pair[0] == pair[1]), "{ports:?}");
+}
+
+#[tokio::test]
+async fn closed_idle_connection_is_replaced() {
+    let limits =
+        Limits { idle_timeout: std::time::Duration::from_millis(100), ..Limits::default() };
+    let server = start_with(limits, router()).await;
+    let client = Client::new(server.tls.clone());
+    let port = || async {
+        client.request(Method::GET, server.address, "/port", None, None).await.unwrap().body
+    };
+    let first = port().await;
+    // Once the server has closed the idle connection, a request comes from a new port.
+    wait_for("another connection", async {
+        while port().await == first {
+            tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+        }
+    })
+    .await;
+}
+
+/// Reads one request without a body.
+async fn read_request(stream: &mut (impl AsyncReadExt + Unpin)) {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap());
+    }
+}
+
+/// The server closes the connection before responding and stops listening, so a retry would wrongly
+/// report a definite failure.
+#[tokio::test]
+async fn write_lost_on_a_pooled_connection_has_unknown_outcome() {
+    let (ca, _) = CertificateAuthority::create("test").unwrap();
+    let issued = ca.issue_server_certificate(&[]).unwrap();
+    let chain = CertificateDer::pem_slice_iter(issued.certificate_pem.as_bytes());
+    let key = PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain.collect::<Result<_, _>>().unwrap(), key)
+        .unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap();
+        read_request(&mut stream).await;
+        stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+        stream.flush().await.unwrap();
+        read_request(&mut stream).await;
+        drop(listener);
+    });
+    let tls = ClientTls::from_ca_pem(ca.certificate_pem().as_bytes()).unwrap();
+    let client = Client::new(tls);
+    let send = |method| client.request(method, address, "/", None, None);
+    wait_for("a response", send(Method::GET)).await.unwrap();
+    let lost = wait_for("the end of the connection", send(Method::DELETE)).await.unwrap_err();
+    assert_eq!(lost.certainty(), Certainty::Unknown, "{lost:?}");
+}
+
+#[tokio::test]
+async fn oversized_response_is_rejected() {
+    let server = start_with(Limits::default(), router()).await;
+    let client = Client::new(server.tls.clone());
+    let response = client.request(Method::GET, server.address, "/large", None, None).await;
+    assert!(matches!(response, Err(DialError::Interrupted(_))), "{:?}", response.map(|a| a.status));
+}
+
+#[tokio::test]
+async fn closed_port_is_unreachable() {
+    let server = start().await;
+    let address = server.address;
+    server.stop.cancel();
+    wait_for("the listener to stop", server.handle.stopped()).await;
+    let client = Client::new(server.tls.clone());
+    let response = client.request(Method::GET, address, "/", None, None).await.unwrap_err();
+    assert!(matches!(response, DialError::Unreachable { .. }), "{response:?}");
+    assert_eq!(response.certainty(), transport::Certainty::Definite);
+    let error = dial::websocket(&server.tls, address, Encoding::Text, None).await.unwrap_err();
+    assert!(matches!(error, DialError::Unreachable { .. }), "{error:?}");
+}
+
+#[tokio::test]
+async fn invalid_chat_upgrade_returns_a_problem() {
+    let mut server = start().await;
+    let client = Client::new(server.tls.clone());
+    for path in ["/chat", "/chat?encoding=xml", "/chat?encoding=text&encoding=BINARY"] {
+        let response = client.request(Method::GET, server.address, path, None, None).await.unwrap();
+        assert_eq!(response.status, 400, "{path}");
+        assert_eq!(response.headers["content-type"], "application/problem+json");
+        let problem: Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!(problem["code"], "invalid_request");
+        assert_eq!(problem["retryable"], false);
+        assert_eq!(problem["field"] == "encoding", path != "/chat");
+    }
+    let response = client.request(Method::POST, server.address, "/chat", None, None).await.unwrap();
+    assert_eq!(response.status, 405);
+    let problem: Value = serde_json::from_slice(&response.body).unwrap();
+    assert_eq!(problem["code"], "method_not_allowed");
+    assert!(server.has_no_new_connection());
+}
+
+#[tokio::test]
+async fn plain_http_serves_rest_and_websocket_on_loopback() {
+    let server = start_with(Limits::default(), router()).await;
+    let mut stream = TcpStream::connect(server.plain).await.unwrap();
+    stream.write_all(b"GET /port HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
+    let mut response = String::new();
+    wait_for("a response", stream.read_to_string(&mut response)).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+
+    let stream = TcpStream::connect(server.plain).await.unwrap();
+    let url = format!("ws://{}/chat", server.plain);
+    let (mut socket, _) = tokio_tungstenite::client_async(url, stream).await.unwrap();
+    socket.send(Message::text("plain")).await.unwrap();
+    let echoed = wait_for("an echo", socket.next()).await.unwrap().unwrap();
+    assert_eq!(echoed, Message::text("plain"));
+}
+
+#[tokio::test]
+async fn plain_http_requires_a_loopback_address() {
+    let (ca, _) = transport::ca::CertificateAuthority::create("test").unwrap();
+    let issued = ca.issue_server_certificate(&[]).unwrap();
+    let tls = transport::ServerIdentity::from_pem(
+        issued.certificate_pem.as_bytes(),
+        issued.key_pem.as_bytes(),
+    )
+    .unwrap();
+    let config = client_listener::Config {
+        listen: "127.0.0.1:0".parse().unwrap(),
+        plain_listen: Some("0.0.0.0:0".parse().unwrap()),
+        tls,
+        browser_identity: transport::BrowserIdentity::generate(NOW_MS).unwrap(),
+        limits: Limits::default(),
+        proxies: Default::default(),
+        background_runtime: None,
+    };
+    let on_connection: transport::ConnectionHandler = std::sync::Arc::new(|_| Box::pin(async {}));
+    let refused =
+        client_listener::serve(config, Router::new(), on_connection, Default::default()).await;
+    assert!(matches!(refused, Err(client_listener::Error::PlainNotLoopback(_))), "{refused:?}");
+}

@@ -1,0 +1,45 @@
+<!-- Dialog that starts a direct conversation or creates a group. -->
+<script lang="ts">
+  import type { Chat } from './chat.svelte'
+  import Sheet from './Sheet.svelte'
+
+  const { chat, close }: { chat: Chat; close: () => void } = $props()
+  let names = $state('')
+  let title = $state('')
+  let problem = $state('')
+  const people = $derived([...new Set(names.split(/[\s,;]+/).filter(Boolean))])
+  const isGroup = $derived(people.length > 1 || title.trim() !== '')
+
+  async function submit(event: SubmitEvent) {
+    event.preventDefault()
+    problem = await chat.attempt(async () => {
+      if (isGroup) {
+        chat.show(await chat.client.createGroup(title.trim() || people.join(', '), people.filter((name) => name !== chat.me)))
+      } else {
+        const name = people[0]!
+        const isKnown = chat.conversations.some(({ peer }) => peer.kind === 'direct' && peer.name === name)
+        if (!isKnown) await chat.client.rest.user(name)
+        chat.show({ kind: 'direct', name })
+      }
+    })
+    if (!problem) close()
+  }
+</script>
+
+<Sheet title="New conversation" {close}>
+  <form onsubmit={submit}>
+    <label>Participants
+      <input bind:value={names} required autocapitalize="none" spellcheck="false" placeholder="bob, or several names for a group" />
+    </label>
+    <label>Group name (optional)
+      <input bind:value={title} maxlength="100" />
+    </label>
+    {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
+    <button class="main" disabled={people.length === 0}>{isGroup ? 'Create group' : 'Start conversation'}</button>
+  </form>
+</Sheet>
+
+<style>
+  form, label { display: grid; gap: 0.3rem; }
+  form { gap: 1rem; }
+</style>

@@ -1,0 +1,83 @@
+// Formatting of times, sizes, problems and messages for display.
+
+import type { Message, Problem, UserPresence } from '../client'
+
+const clock = new Intl.DateTimeFormat(undefined, { hour: '2-digit', minute: '2-digit' })
+const weekday = new Intl.DateTimeFormat(undefined, { weekday: 'short' })
+const date = new Intl.DateTimeFormat(undefined, { day: 'numeric', month: 'short' })
+const dateTime = new Intl.DateTimeFormat(undefined, { dateStyle: 'full', timeStyle: 'short' })
+const long = new Intl.DateTimeFormat(undefined, { weekday: 'long', day: 'numeric', month: 'long' })
+const relative = new Intl.RelativeTimeFormat(undefined, { numeric: 'auto' })
+
+const DAY_MS = 86_400_000
+
+export const formatTime = (at: number): string => clock.format(at)
+export const formatDateTime = (at: number): string => dateTime.format(at)
+
+/** Formats a time compactly, for lists. */
+export function formatShortDate(at: number, now = Date.now()): string {
+  if (at === 0) return ''
+  if (new Date(at).toDateString() === new Date(now).toDateString()) return clock.format(at)
+  return now - at < 6 * DAY_MS ? weekday.format(at) : date.format(at)
+}
+
+export function formatDay(at: number, now = Date.now()): string {
+  const days = Math.round((new Date(at).setHours(12, 0, 0, 0) - new Date(now).setHours(12, 0, 0, 0)) / DAY_MS)
+  return days >= -1 ? capitalize(relative.format(days, 'day')) : long.format(at)
+}
+
+export function formatPresence(presence: UserPresence | undefined, now = Date.now()): string {
+  if (!presence?.allowed) return ''
+  if (presence.online) return 'Online'
+  if (presence.lastSeen === 0) return 'Offline'
+  const minutes = Math.round((presence.lastSeen - now) / 60_000)
+  if (minutes > -1) return 'Last seen just now'
+  if (minutes > -60) return `Last seen ${relative.format(minutes, 'minute')}`
+  return minutes > -24 * 60 ? `Last seen ${relative.format(Math.round(minutes / 60), 'hour')}` : `Last seen ${formatShortDate(presence.lastSeen, now)}`
+}
+
+export function formatSize(bytes: number): string {
+  const [size, unit] = bytes >= 1 << 20 ? [bytes / (1 << 20), 'megabyte'] : [Math.max(1, bytes / 1024), 'kilobyte']
+  return new Intl.NumberFormat(undefined, { style: 'unit', unit: unit as string, maximumFractionDigits: 1 }).format(size as number)
+}
+
+const PROBLEMS: Record<string, string> = {
+  wrong_credentials: 'Wrong name or password.',
+  name_taken: 'This name is taken. Choose another one, or sign in if it is yours.',
+  not_allowed: 'You may not do this here.',
+  not_a_member: 'You are not a member of this conversation any more.',
+  too_large: 'This is too large to be sent.',
+  quota_exceeded: 'Your file storage is full.',
+  too_many_devices: 'You have reached the device limit. Sign out on one of them first.',
+  rate_limited: 'That was a little too fast. Try again in a moment.',
+  unsupported_media_type: 'The contents of this file do not match its type.',
+  unavailable: 'The server cannot be reached right now.',
+  encrypted_only: 'This is not possible in an encrypted conversation.',
+  no_reader: 'No other member can receive encrypted messages yet. They need to sign in once with a client that supports encryption.',
+  no_such_message: 'The message you replied to no longer exists.',
+}
+
+export function formatProblem({ code, detail }: Problem): string { return PROBLEMS[code] ?? `${capitalize(detail)}${/[.!?]$/.test(detail) ? '' : '.'}` }
+
+/** Returns a one-line summary, for previews and quotes. */
+export function messageSummary({ deleted, seal, text, uris }: Message): string {
+  if (deleted) return 'Message deleted'
+  if (seal === 'invalid') return 'Invalid key change'
+  if (seal && seal !== 'opened') return 'Encrypted message'
+  return text || (uris[0] ? fileMetadata(uris[0]).name : '')
+}
+
+/** Splits text into plain parts and http(s) links. Nothing is interpreted as markup. */
+export function splitLinks(text: string): { text: string; href?: string }[] {
+  return text.split(/(https?:\/\/[^\s<>"]+[^\s<>".,;:!?)\]}'])/g).filter(Boolean).map((part) => {
+    return /^https?:\/\//.test(part) && URL.canParse(part) ? { text: part, href: part } : { text: part }
+  })
+}
+
+/** Parses file metadata from a URI fragment. The sender controls it, so render it as text only. */
+export function fileMetadata(uri: string): { name: string; type: string; size: number } {
+  const metadata = new URLSearchParams(uri.split('#')[1] ?? '')
+  return { name: metadata.get('name') || 'File', type: metadata.get('type') ?? '', size: Number(metadata.get('size') ?? 0) || 0 }
+}
+
+function capitalize(text: string): string { return text.charAt(0).toUpperCase() + text.slice(1) }

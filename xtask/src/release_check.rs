@@ -1,0 +1,125 @@
+//! `cargo xtask release-check`: the checks that are too long for every change.
+//!
+//! Every step has a fixed number of seeds or scenarios and can run alone. A step passes only with
+//! exit code 0: a release is not checked by a step that was skipped. Logs and a Markdown report go
+//! to `target/release-check`.
+
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use crate::{paths, subprocess};
+
+/// The name of each step, and its arguments to `cargo`.
+const STEPS: [(&str, &str); 12] = [
+    ("build", "build --release --locked --package synod --package jepsen"),
+    ("demo", "xtask jepsen demo --runs 2 --seconds 30"),
+    // `xtask jepsen` runs release builds, which are fast enough to expose races that debug builds
+    // hide.
+    ("faults", "xtask jepsen matrix --tier ci --seed 1"),
+    ("bit-flips", "xtask jepsen run bit-flip-minority --seed 1"),
+    ("snapshots", "xtask jepsen run snapshots --seed 1"),
+    ("membership", "xtask jepsen run membership --seed 1"),
+    // The integration tests again, with each node in its own process instead of a task.
+    ("processes", "test --workspace --test integration"),
+    ("seeds", "xtask sim sweep --from 1 --count 1000 --planted none"),
+    ("planted-bugs", "xtask sim canaries"),
+    // Without `--seed`, each run tries new inputs.
+    ("fuzz", "xtask fuzz --seconds 30 --jobs 2"),
+    ("third-party-clients", "xtask external-clients --built target/release"),
+    ("s3", "xtask s3"),
+];
+
+/// Prints each step with the command that it runs.
+pub(crate) fn list() -> bool {
+    STEPS.iter().for_each(|(name, arguments)| println!("{name:<20} cargo {arguments}"));
+    true
+}
+
+/// Runs the named steps, or all if none is named, even after one fails. True if all of them passed.
+pub(crate) fn run(names: &[String]) -> bool {
+    let steps = match select(names) {
+        Ok(steps) => steps,
+        Err(unknown) => {
+            eprintln!("unknown step `{unknown}`; see `cargo xtask release-check --list`");
+            return false;
+        }
+    };
+    run_steps(&steps, &paths::target_dir().join("release-check")).unwrap_or_else(|error| {
+        eprintln!("release-check could not run: {error}");
+        false
+    })
+}
+
+fn select(names: &[String]) -> Result<Vec<(&'static str, &'static str)>, &str> {
+    if names.is_empty() {
+        return Ok(STEPS.to_vec());
+    }
+    let find = |name| STEPS.into_iter().find(|(known, _)| *known == name).ok_or(name);
+    names.iter().map(String::as_str).map(find).collect()
+}
+
+#[expect(clippy::disallowed_methods, reason = "reports how long real commands take")]
+fn run_steps(steps: &[(&str, &str)], logs: &Path) -> io::Result<bool> {
+    fs::create_dir_all(logs)?;
+    let mut report = format!("# Release check of {}\n\n", source_state()?);
+    report.push_str("| Step | Command | Result | Seconds |\n| --- | --- | --- | --: |\n");
+    let mut failures = 0;
+    for (name, arguments) in steps {
+        let path = logs.join(format!("{name}.log"));
+        println!("{name}: cargo {arguments} > {}", path.display());
+        let (log, started_at) = (File::create(&path)?, Instant::now());
+        let status = subprocess::cargo()
+            .args(arguments.split(' '))
+            .env("SYNOD_TEST_NODE", paths::target_dir().join("debug/test_node"))
+            .current_dir(paths::workspace_root())
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .status()?;
+        let seconds = started_at.elapsed().as_secs();
+        let result = if status.success() { "passed".into() } else { format!("FAILED ({status})") };
+        failures += usize::from(!status.success());
+        println!("{name}: {result} after {seconds} s");
+        let _ = writeln!(report, "| {name} | `cargo {arguments}` | {result} | {seconds} |");
+    }
+    let _ = writeln!(report, "\n{} of {} steps ran; {failures} failed.", steps.len(), STEPS.len());
+    fs::write(logs.join("report.md"), &report)?;
+    print!("\n{report}");
+    Ok(failures == 0)
+}
+
+/// The commit, marked `-dirty` if tracked files differ from it.
+fn source_state() -> io::Result<String> {
+    let describe = ["describe", "--always", "--dirty", "--abbrev=10"];
+    let output =
+        Command::new("git").args(describe).current_dir(paths::workspace_root()).output()?;
+    let commit = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    Ok(if output.status.success() { commit } else { "an unknown commit".to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_selected_by_name_and_a_misspelled_name_is_an_error() {
+        assert_eq!(select(&[]), Ok(STEPS.to_vec()));
+        assert_eq!(select(&["faults".to_owned()]), Ok(vec![STEPS[2]]));
+        assert_eq!(select(&["faults".to_owned(), "fuz".to_owned()]), Err("fuz"));
+    }
+
+    #[test]
+    fn a_failed_step_fails_the_run_and_later_steps_still_run() {
+        let logs = paths::target_dir().join(format!("release-check-test-{}", std::process::id()));
+        let passed = run_steps(&[("bad", "--no-such-flag"), ("good", "--version")], &logs);
+        let report = fs::read_to_string(logs.join("report.md")).expect("a report");
+        fs::remove_dir_all(&logs).expect("the test created the directory");
+        assert!(!passed.expect("cargo starts"));
+        assert!(report.contains("`cargo --no-such-flag` | FAILED"), "{report}");
+        assert!(report.contains("`cargo --version` | passed"), "{report}");
+    }
+}
