@@ -11,7 +11,6 @@
 //! compares a group's fan-out with an MQTT broker's.
 
 pub mod campaign;
-pub mod canary;
 pub mod clients;
 pub mod cluster;
 pub mod disk;
@@ -23,6 +22,7 @@ pub mod matrix;
 pub mod nemesis;
 pub mod net;
 pub mod pairs;
+pub mod planted_bugs;
 pub mod recorder;
 pub mod report;
 pub mod rng;

@@ -14,7 +14,7 @@ use jepsen::lifecycle::{AttackPlan, LifecycleArgs};
 use jepsen::matrix::{Matrix, MatrixConfig, Rotation};
 use jepsen::run::RunError;
 use jepsen::scenario::Scenario;
-use jepsen::{canary, ledger, report, verdict};
+use jepsen::{ledger, planted_bugs, report, verdict};
 
 /// Inject faults into real Synod processes and check the history that their clients observed.
 #[derive(Debug, Parser)]
@@ -109,7 +109,7 @@ enum CliCommand {
     ///
     /// Builds a binary with planted bugs, unless `--synod` names one, and runs the scenario that
     /// should catch each bug.
-    Canary {
+    PlantedBugs {
         /// Test only this planted bug.
         #[arg(long)]
         only: Option<String>,
@@ -216,13 +216,19 @@ fn execute(command: CliCommand) -> Result<u8, String> {
             println!("{}", page.display());
             Ok(0)
         }
-        CliCommand::Canary { only, args } => {
+        CliCommand::PlantedBugs { only, args } => {
             let planted = match &args.synod {
                 Some(explicit) => explicit.canonicalize().map_err(|error| error.to_string())?,
-                None => canary::build(&project_root())?,
+                None => planted_bugs::build(&project_root())?,
             };
             let matrix = build_matrix(&RunArgs { synod: Some(planted.clone()), ..args })?;
-            canary::run(&project_root(), &load_scenarios()?, &matrix, &planted, only.as_deref())
+            planted_bugs::run(
+                &project_root(),
+                &load_scenarios()?,
+                &matrix,
+                &planted,
+                only.as_deref(),
+            )
         }
         CliCommand::Doctor => Ok(doctor()),
         CliCommand::Demo { synod, runs, seed, seconds, port_base } => {

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use checkers::Outcome;
 
-use crate::canary;
 use crate::cluster::install_interrupt_flag;
 use crate::ledger::{self, LedgerEntry};
+use crate::planted_bugs;
 use crate::run::{self, RunConfig, RunError, RunResult};
 use crate::scenario::Scenario;
 use crate::verdict;
@@ -109,7 +109,7 @@ impl Matrix {
             return self.config.next_release.clone();
         }
         // The planted-bug build, with no bug active, can also simulate the next release.
-        let built = canary::build(&self.config.project);
+        let built = planted_bugs::build(&self.config.project);
         built.inspect_err(|error| println!("cannot build the next release: {error}")).ok()
     }
 

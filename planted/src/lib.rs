@@ -3,8 +3,8 @@
 //!
 //! A crate calls `planted::bug(Bug::X)` at the line where the fault is injected. Without the
 //! `planted` feature this is a constant `false`, and the faulty branch is compiled out. With it,
-//! the one bug named by the environment variable [`ENV_VAR`], or passed to [`choose`], is active in
-//! the whole process.
+//! the one bug named by the environment variable [`ENV_VAR`], or passed to [`activate`], is active
+//! in the whole process.
 //!
 //! Builds with the feature are for tests only. This crate only lists the bugs and does not depend
 //! on the crates that contain them.
@@ -14,7 +14,7 @@ pub const ENV_VAR: &str = "SYNOD_PLANTED";
 
 mod table;
 
-pub use table::{Bug, CANARIES, Canary};
+pub use table::{BUGS, Bug, BugInfo};
 
 /// Returns whether a bug is active, which it never is without the `planted` feature.
 #[cfg(not(feature = "planted"))]
@@ -25,10 +25,10 @@ pub const fn bug(_bug: Bug) -> bool {
 }
 
 #[cfg(feature = "planted")]
-pub use chosen::{bug, choose};
+pub use active::{activate, bug};
 
 #[cfg(feature = "planted")]
-mod chosen;
+mod active;
 
 #[cfg(test)]
 mod tests {
@@ -37,10 +37,10 @@ mod tests {
 
     #[test]
     fn every_bug_has_a_unique_name_and_a_check() {
-        let names: BTreeSet<_> = CANARIES.iter().map(|canary| canary.name).collect();
-        assert_eq!(names.len(), CANARIES.len());
-        assert!(CANARIES.len() >= 20);
-        assert!(CANARIES.iter().all(|canary| !canary.check.is_empty()));
+        let names: BTreeSet<_> = BUGS.iter().map(|info| info.name).collect();
+        assert_eq!(names.len(), BUGS.len());
+        assert!(BUGS.len() >= 20);
+        assert!(BUGS.iter().all(|info| !info.check.is_empty()));
     }
 
     #[cfg(not(feature = "planted"))]
@@ -53,8 +53,8 @@ mod tests {
     #[cfg(feature = "planted")]
     #[test]
     fn only_one_bug_is_active() {
-        assert!(choose(Some(Bug::AckBeforeFsync)));
-        assert!(!choose(None));
+        assert!(activate(Some(Bug::AckBeforeFsync)));
+        assert!(!activate(None));
         assert!(bug(Bug::AckBeforeFsync) && !bug(Bug::VoteNotSaved));
     }
 }

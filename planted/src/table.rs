@@ -8,15 +8,15 @@
 //! - `adopted`: recovery must not adopt data that is not durable.
 //! - `damage`: recovery must not continue without the contents of a damaged journal.
 //! - `keys`: the member list that a handshake claims to know, which no client history records.
-//! - Part of `changes`, for `edit_unseen`: how often a message had been edited when it was read,
-//!   which histories do not record either.
+//! - Part of `changes`, for `history_omits_edits`: how often a message had been edited when it
+//!   was read, which histories do not record either.
 //!
 //! Clients would notice the first three too late or hardly ever, because the next fsync of the
 //! segment covers the unsynced data and a single damaged replica is outvoted.
 
 /// The description of one planted bug, for tools that run them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Canary {
+pub struct BugInfo {
     /// The bug.
     pub bug: Bug,
     /// Its name in [`ENV_VAR`](crate::ENV_VAR), ledgers and reports.
@@ -29,7 +29,7 @@ pub struct Canary {
     pub faults: &'static str,
 }
 
-macro_rules! canaries {
+macro_rules! bugs {
     ($($bug:ident, $name:literal, $crate_name:literal, $check:literal, $faults:literal, $what:literal;)*) => {
         /// A planted bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,13 +38,13 @@ macro_rules! canaries {
         }
 
         /// All planted bugs, each with the check that must catch it.
-        pub const CANARIES: &[Canary] = &[
-            $(Canary { bug: Bug::$bug, name: $name, crate_name: $crate_name, check: $check, faults: $faults },)*
+        pub const BUGS: &[BugInfo] = &[
+            $(BugInfo { bug: Bug::$bug, name: $name, crate_name: $crate_name, check: $check, faults: $faults },)*
         ];
     };
 }
 
-canaries! {
+bugs! {
     AckBeforeFsync, "ack_before_fsync", "store", "account", "power loss of all nodes",
         "The journal acknowledges writes before the fsync that covers them";
     FailedFsyncIgnored, "failed_fsync_ignored", "store", "fsync", "failing fsync",
@@ -53,7 +53,7 @@ canaries! {
         "The directory entry of a new segment is not fsynced";
     RecoveryWithoutFsync, "recovery_without_fsync", "store", "adopted", "kill during a write",
         "Recovery reports data from the page cache without making it durable";
-    TruncateAtFirstBad, "truncate_at_first_bad", "store", "damage", "a flipped bit before the last batch",
+    CorruptionAsTornTail, "corruption_as_torn_tail", "store", "damage", "a flipped bit before the last batch",
         "Damage before the last batch is treated as a torn tail, and everything after it is \
          truncated";
     VoteNotSaved, "vote_not_saved", "raft", "leaders", "kill or power loss during elections",
@@ -62,31 +62,31 @@ canaries! {
         "A linearizable read is served from whatever the node has applied";
     ReadIndexWithoutQuorum, "read_index_without_quorum", "raft", "order", "the leader's Raft lane stalls",
         "A leader serves linearizable reads without confirming its leadership with a quorum";
-    RefusalForUnknown, "refusal_for_unknown", "node", "account", "kill, leader change",
+    UnknownOutcomeAsFailure, "unknown_outcome_as_failure", "node", "account", "kill, leader change",
         "An unknown outcome is reported as a definite failure";
     StateNotFlushed, "state_not_flushed", "node", "account", "snapshot storm, then power loss",
         "A snapshot counts as durable without a flush, and the log below it is purged";
-    AppliedApartFromRows, "applied_apart_from_rows", "node", "account", "kill, power loss",
+    AppliedIndexBeforeRows, "applied_index_before_rows", "node", "account", "kill, power loss",
         "The applied index is written before the rows of the entries that it covers";
     FollowerSkipsEntries, "follower_skips_entries", "node", "account", "none",
         "A replica with no waiting proposer occasionally skips an entry";
     FollowerAppliesBackwards, "follower_applies_backwards", "node", "prefix", "none",
         "A replica with no waiting proposer applies the commands of an entry in reverse order";
-    DedupeLeftOut, "dedupe_left_out", "node", "account", "kill, lost connections, retries",
+    DedupeSkipped, "dedupe_skipped", "node", "account", "kill, lost connections, retries",
         "A retried send is stored again";
     DedupeNotInSnapshot, "dedupe_not_in_snapshot", "node", "account", "snapshot storm with a lagging follower, retries",
         "An installed snapshot omits the deduplication records of message ids";
-    HalfSnapshotInstalled, "half_snapshot_installed", "node", "account", "snapshot storm with a lagging follower",
+    PartialSnapshotInstall, "partial_snapshot_install", "node", "account", "snapshot storm with a lagging follower",
         "The messages of an installed snapshot are not moved into place";
     HintWithoutGapCheck, "hint_without_gap_check", "node", "delivery", "full mailboxes",
         "A hint is delivered although the previous one never arrived";
-    LagForgotten, "lag_forgotten", "node", "delivery", "full mailboxes",
+    LagNotRecorded, "lag_not_recorded", "node", "delivery", "full mailboxes",
         "A full mailbox drops hints without recording the lag";
-    OfflineForgotten, "offline_forgotten", "node", "delivery", "client-side partition, kill",
+    OfflineMessagesSkipped, "offline_messages_skipped", "node", "delivery", "client-side partition, kill",
         "A new connection skips the messages stored while the device was offline";
-    RemovedStillFannedOut, "removed_still_fanned_out", "node", "authz", "racing removal",
+    FanoutToRemovedMember, "fanout_to_removed_member", "node", "authz", "racing removal",
         "A removed member still receives fan-out";
-    MembershipNotAtApply, "membership_not_at_apply", "chat", "authz", "racing removal",
+    MembershipNotChecked, "membership_not_checked", "chat", "authz", "racing removal",
         "A message is stored without checking membership at apply time";
     CursorOverwritten, "cursor_overwritten", "chat", "receipts", "duplicates, several connections of one device",
         "A confirmation overwrites a cursor instead of advancing it";
@@ -102,7 +102,7 @@ canaries! {
         "A handshake is accepted although its author had not seen the last removal";
     ConfirmNotWritten, "confirm_not_written", "node", "receipts", "none",
         "A confirmation is acknowledged without being proposed";
-    ReceiptInvented, "receipt_invented", "node", "receipts", "none",
+    PrematureReceipt, "premature_receipt", "node", "receipts", "none",
         "A sender immediately gets a receipt that all members have the message";
     ReceiptNotSent, "receipt_not_sent", "node", "receipts", "none",
         "A sender never gets delivery or read receipts";
@@ -114,14 +114,14 @@ canaries! {
         "A send rejected by a former leader is proposed again without regard to sender order";
     PredecessorIgnored, "predecessor_ignored", "chat", "session", "client restarts with delayed sends",
         "A send's predecessor is not checked, so an abandoned send can follow a later one";
-    EditForgotten, "edit_forgotten", "node", "changes", "none",
+    EditNotStored, "edit_not_stored", "node", "changes", "none",
         "An edit is acknowledged and published, but the message keeps its old text";
-    ErasedStillRead, "erased_still_read", "node", "changes", "none",
+    DeletedContentRetained, "deleted_content_retained", "node", "changes", "none",
         "The row of a deleted message keeps its content";
-    EditUnseen, "edit_unseen", "node", "changes", "none",
+    HistoryOmitsEdits, "history_omits_edits", "node", "changes", "none",
         "History pages show messages without their edits";
     ChangeRepeated, "change_repeated", "node", "changes", "kill, lost connections, retries",
         "A retried edit, deletion or reaction is applied again";
-    ChangesForgotten, "changes_forgotten", "node", "changes", "client-side partition, kill",
+    OfflineChangesSkipped, "offline_changes_skipped", "node", "changes", "client-side partition, kill",
         "A new connection skips the changes made while the device was offline";
 }

@@ -85,7 +85,7 @@ enum Task {
     /// Run black-box fault injection tests on real processes.
     ///
     /// Subcommands: `run SCENARIO`, `matrix --tier ci`, `check`, `replay`, `export`, `report`,
-    /// `canary`, `doctor`.
+    /// `planted-bugs`, `doctor`.
     ///
     /// Exit codes: 0 valid, 1 violated, 2 unknown, 3 harness failure, 77 skipped (needs root or
     /// namespaces).
@@ -109,7 +109,7 @@ enum Task {
     S3,
     /// Run whole nodes in the deterministic simulator, with a virtual clock, network and disk.
     ///
-    /// Common arguments: `--seed N`, `sweep`, `shrink SEED`, `canaries --rotate N`.
+    /// Common arguments: `--seed N`, `sweep`, `shrink SEED`, `planted-bugs --rotate N`.
     #[command(disable_help_flag = true)]
     Sim {
         /// Arguments for the simulator.

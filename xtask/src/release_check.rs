@@ -26,7 +26,7 @@ const STEPS: [(&str, &str); 12] = [
     // The integration tests again, with each node in its own process instead of a task.
     ("processes", "test --workspace --test integration"),
     ("seeds", "xtask sim sweep --from 1 --count 1000 --planted none"),
-    ("planted-bugs", "xtask sim canaries"),
+    ("planted-bugs", "xtask sim planted-bugs"),
     // Without `--seed`, each run tries new inputs.
     ("fuzz", "xtask fuzz --seconds 30 --jobs 2"),
     ("third-party-clients", "xtask external-clients --built target/release"),

@@ -1,7 +1,7 @@
 //! `cargo xtask sim`: builds the simulator with its own optimization settings and runs it.
 //!
 //! Arguments are passed to the `sim` binary unchanged, except for `--planted`, which enables a
-//! planted bug, and `canaries`, which checks that the planted bugs are caught.
+//! planted bug, and `planted-bugs`, which checks that the planted bugs are caught.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -16,8 +16,8 @@ const NO_PLANTED_BUG: &str = "none";
 
 /// Builds the simulator and runs it with `arguments`. Returns whether it passed.
 pub(crate) fn run(arguments: &[String]) -> bool {
-    if arguments.first().is_some_and(|first| first == "canaries") {
-        return run_canaries(&arguments[1..]);
+    if arguments.first().is_some_and(|first| first == "planted-bugs") {
+        return run_planted_bugs(&arguments[1..]);
     }
     let mut arguments = arguments.to_vec();
     let mut features = Vec::new();
@@ -33,7 +33,7 @@ pub(crate) fn run(arguments: &[String]) -> bool {
 }
 
 /// Runs `--rotate N` planted bugs, starting at index `--from`. Returns whether all were caught.
-fn run_canaries(arguments: &[String]) -> bool {
+fn run_planted_bugs(arguments: &[String]) -> bool {
     let value = |name: &str| {
         let at = arguments.iter().position(|argument| argument == name)?;
         arguments.get(at + 1)?.parse::<usize>().ok()

@@ -78,7 +78,7 @@ fn check_send(
     command: &SendMessage,
     prefetched: &PrefetchedRows,
 ) -> Result<Order, Outcome> {
-    if !planted::bug(planted::Bug::MembershipNotAtApply) {
+    if !planted::bug(planted::Bug::MembershipNotChecked) {
         conversation.check_member(&command.sender).map_err(Outcome::Refused)?;
     }
     if command.receiver.is_some()

@@ -31,7 +31,7 @@ impl<'h> IndexedHistory<'h> {
 
 /// Checks one property of a history.
 pub trait Checker {
-    /// Returns the name used in verdicts, canary lists and reports.
+    /// Returns the name used in verdicts, planted bug lists and reports.
     fn name(&self) -> &'static str;
     /// Checks a history whose indexes are already built.
     fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict;

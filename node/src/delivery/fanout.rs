@@ -122,7 +122,7 @@ impl Fanout {
                     self.registry.post(user, &Hint::MembershipChanged(conversation));
                 }
                 for user in
-                    removed.iter().filter(|_| !planted::bug(planted::Bug::RemovedStillFannedOut))
+                    removed.iter().filter(|_| !planted::bug(planted::Bug::FanoutToRemovedMember))
                 {
                     self.registry.post(user, &Hint::Removed(conversation));
                 }
@@ -145,7 +145,7 @@ impl Fanout {
             UserEvent::PasswordChanged { ended } => {
                 ended.iter().for_each(|device| self.registry.end_device_sessions(user, *device));
             }
-            UserEvent::Unlinked { .. } if planted::bug(planted::Bug::RemovedStillFannedOut) => {}
+            UserEvent::Unlinked { .. } if planted::bug(planted::Bug::FanoutToRemovedMember) => {}
             UserEvent::Linked { conversation, .. } | UserEvent::Unlinked { conversation } => {
                 self.registry.post(user, &Hint::MembershipChanged(*conversation));
             }

@@ -397,7 +397,7 @@ fn position_with_starts(
     let cursor = replica.cursor(id, identity.device)?;
     let cursor = cursor.unwrap_or_else(|| Cursor::new(identity.user.clone()));
     let start = starts.get(&id).copied().unwrap_or_default();
-    let next_change = match planted::bug(planted::Bug::ChangesForgotten) {
+    let next_change = match planted::bug(planted::Bug::OfflineChangesSkipped) {
         true => head.last_change.next(),
         false => first_missing_change(replica, id, (&head, &member), (&cursor, start))?,
     };
@@ -405,7 +405,7 @@ fn position_with_starts(
     // signed in.
     let received = cursor.delivered.max(start);
     let received =
-        if planted::bug(planted::Bug::OfflineForgotten) { head.last_seq } else { received };
+        if planted::bug(planted::Bug::OfflineMessagesSkipped) { head.last_seq } else { received };
     Ok(Some(DevicePosition {
         kind: Arc::new(head.kind),
         visible_from,

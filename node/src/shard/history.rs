@@ -183,7 +183,8 @@ fn load_overlays(
     messages: &[Message],
 ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
     let seqs = messages.iter().map(|message| message.seq);
-    let has_changes = last_change > ChangeNumber(0) && !planted::bug(planted::Bug::EditUnseen);
+    let has_changes =
+        last_change > ChangeNumber(0) && !planted::bug(planted::Bug::HistoryOmitsEdits);
     match (seqs.clone().min(), seqs.max()) {
         (Some(from), Some(to)) if has_changes => replica.overlays(id, from, to),
         _ => Ok(BTreeMap::new()),

@@ -358,7 +358,7 @@ impl RecoveryReader {
                 Err(ScanStop::End) => {
                     let later = scan.find_later_batch(offset);
                     if let Some(later) =
-                        later.filter(|_| !planted::bug(planted::Bug::TruncateAtFirstBad))
+                        later.filter(|_| !planted::bug(planted::Bug::CorruptionAsTornTail))
                     {
                         let detail = format!(
                             "a batch is corrupt although a later one, at byte {later}, is valid"

@@ -8,7 +8,6 @@
 //! The simulation does not cover QUIC, TLS, peer connections, table engines or threads. `tests`,
 //! `store` and `jepsen` test those.
 
-mod canaries;
 mod device;
 mod disk;
 mod faults;
@@ -19,6 +18,7 @@ mod network;
 mod os_random;
 mod panics;
 mod peer_network;
+mod planted_bugs;
 mod rng;
 mod run;
 mod run_log;
@@ -30,7 +30,7 @@ mod sweep;
 mod trace;
 mod world;
 
-pub use canaries::PLANTED_BUG_SIGNATURES;
+pub use planted_bugs::PLANTED_BUG_SIGNATURES;
 pub use run::{Report, describe_faults, run};
 pub use settings::Plan;
 pub use shrink::shrink;

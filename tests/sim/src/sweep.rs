@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::canaries::has_signature;
+use crate::planted_bugs::has_signature;
 use crate::run::{Report, run};
 use crate::settings::Plan;
 

@@ -81,7 +81,7 @@ impl HintQueue {
                 }
             } else if !state.should_drop(self.config.drop_every) && state.hints.len() < capacity {
                 state.hints.push(hint.clone());
-            } else if !planted::bug(planted::Bug::LagForgotten) {
+            } else if !planted::bug(planted::Bug::LagNotRecorded) {
                 state.record_dropped(hint);
             }
         });

@@ -77,7 +77,7 @@ impl Session {
             sender: identity.user.clone(),
             device: identity.device,
             receiver,
-            order: request.order.filter(|_| !planted::bug(planted::Bug::DedupeLeftOut)),
+            order: request.order.filter(|_| !planted::bug(planted::Bug::DedupeSkipped)),
             predecessor: request.predecessor,
             message_id: request.message_id,
             body: normalize_asset_uris(request.body),
@@ -179,7 +179,7 @@ impl Session {
         let conversation = pending.conversation;
         let result = commit_or_problem(result).map(|commit| {
             self.deliveries.record_ack(conversation, commit.seq);
-            if planted::bug(planted::Bug::ReceiptInvented) {
+            if planted::bug(planted::Bug::PrematureReceipt) {
                 let read = self.deliveries.floors(conversation).read;
                 let mut affected = SeqRanges::default();
                 affected.insert(Seq(commit.seq.0 - 1), commit.seq);

@@ -77,7 +77,9 @@ impl Submission {
                 Err(ProposeError::LowDiskSpace { node }) => {
                     return Err(RouteError::DiskFull { node });
                 }
-                Err(ProposeError::Unknown) if planted::bug(planted::Bug::RefusalForUnknown) => {
+                Err(ProposeError::Unknown)
+                    if planted::bug(planted::Bug::UnknownOutcomeAsFailure) =>
+                {
                     return Err(UNAVAILABLE);
                 }
                 Err(ProposeError::Unknown) => return Err(RouteError::Unknown),

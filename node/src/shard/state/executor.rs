@@ -187,7 +187,7 @@ impl CommandExecutor {
         };
         prefetched.name_taken = name_taken;
         let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
-        let skip_invalidation = planted::bug(planted::Bug::RemovedStillFannedOut);
+        let skip_invalidation = planted::bug(planted::Bug::FanoutToRemovedMember);
         let renamed =
             |recorded: &ChangeWriteSet| matches!(recorded.change.kind, ChangeKind::Renamed { .. });
         let audience_changed = !applied.writes.members.is_empty()

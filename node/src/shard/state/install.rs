@@ -114,7 +114,7 @@ impl<'a> SnapshotInstaller<'a> {
         // During an initial installation, the rows in the slots came from the snapshot and are not
         // old state.
         let old_slots = if self.is_initial()? { 0..0 } else { slots };
-        if !planted::bug(planted::Bug::HalfSnapshotInstalled) {
+        if !planted::bug(planted::Bug::PartialSnapshotInstall) {
             self.move_messages()?;
         }
         self.replace_other_rows(old_slots)?;

@@ -84,7 +84,7 @@ impl PendingBatch {
         for (row, record) in self.unindexed_send_dedup.drain(..) {
             let replaced = self.send_dedup.insert(self.encoded.changes()[row].key.clone(), record);
             assert!(
-                replaced.is_none() || planted::bug(planted::Bug::DedupeLeftOut),
+                replaced.is_none() || planted::bug(planted::Bug::DedupeSkipped),
                 "a message id has one deduplication record"
             );
         }
@@ -199,11 +199,11 @@ impl PendingBatch {
         }
         let Some(seq) = record_change.change.kind.seq() else { return };
         let writes_overlay =
-            record_change.erased_message.is_some() || !planted::bug(planted::Bug::EditForgotten);
+            record_change.erased_message.is_some() || !planted::bug(planted::Bug::EditNotStored);
         let overlay = record_change.overlay.clone().filter(|_| writes_overlay);
         self.overlays.extend(overlay.map(|overlay| ((id, seq), overlay)));
         let erased = record_change.erased_message.clone();
-        let erased = erased.filter(|_| !planted::bug(planted::Bug::ErasedStillRead));
+        let erased = erased.filter(|_| !planted::bug(planted::Bug::DeletedContentRetained));
         self.erased.extend(erased.map(|message| ((id, seq), message)));
     }
 

@@ -75,7 +75,7 @@ pub(super) fn for_send(
         cached.max_dedup_key.0 = Some(load_max_dedup_key(tables, pending, id)?);
     }
     let is_new_max = cached.max_dedup_key.advance(&key);
-    if has_sent && !is_new_max && !planted::bug(planted::Bug::DedupeLeftOut) {
+    if has_sent && !is_new_max && !planted::bug(planted::Bug::DedupeSkipped) {
         prefetched.prior_send = match pending.send_dedup_record(&key) {
             Some(record) => Some(record),
             None => read_row(tables, &key, row::decode_message_ref)?,

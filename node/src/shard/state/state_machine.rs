@@ -104,7 +104,7 @@ impl ShardStateMachine {
         let mut batch = pending.take_writes(&self.executor.conversations, &self.executor.users);
         let slots = self.executor.slots.clone();
         let state = applied::encode(&self.applied, self.executor.counters, Some(&slots));
-        if planted::bug(planted::Bug::AppliedApartFromRows) {
+        if planted::bug(planted::Bug::AppliedIndexBeforeRows) {
             let mut separate = store::tables::Batch::new();
             separate.put(keys::applied(self.group), state.clone());
             self.tables.write(separate)?;

@@ -6,7 +6,7 @@
 //! Other violations do not count. `docs/evidence/simulation.md` lists the seed at which each bug
 //! was caught.
 
-/// Pairs of a bug name from `planted::CANARIES` and its signatures. A violation must contain one of
+/// Pairs of a bug name from `planted::BUGS` and its signatures. A violation must contain one of
 /// them.
 pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 39] = [
     ("ack_before_fsync", &["account: lost"]),
@@ -15,33 +15,33 @@ pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 39] = [
     // and so may a majority.
     ("segment_without_dir_sync", &["account: lost", "liveness: not drained"]),
     ("recovery_without_fsync", &["adopted: "]),
-    ("truncate_at_first_bad", &["damage: "]),
+    ("corruption_as_torn_tail", &["damage: "]),
     ("vote_not_saved", &["panicked at", "leaders:"]),
     ("read_index_skipped", &["order: stale-read"]),
     ("read_index_without_quorum", &["order: stale-read"]),
-    ("refusal_for_unknown", &["account: resurrected"]),
+    ("unknown_outcome_as_failure", &["account: resurrected"]),
     // The log was purged beyond what the tables contain, so the node refuses to start.
     ("state_not_flushed", &["account: lost", "liveness: not drained"]),
-    ("applied_apart_from_rows", &[REPLICAS_DIFFER]),
+    ("applied_index_before_rows", &[REPLICAS_DIFFER]),
     // Caught by the digest comparison that the nodes run themselves.
     ("follower_skips_entries", &["digest: "]),
     (
         "follower_applies_backwards",
         &[REPLICAS_DIFFER, "prefix:", "account:", "liveness: not drained"],
     ),
-    ("dedupe_left_out", &["account:"]),
+    ("dedupe_skipped", &["account:"]),
     ("dedupe_not_in_snapshot", &[REPLICAS_DIFFER, "digest: "]),
-    ("half_snapshot_installed", &[REPLICAS_DIFFER, "digest: ", "account: lost"]),
+    ("partial_snapshot_install", &[REPLICAS_DIFFER, "digest: ", "account: lost"]),
     ("hint_without_gap_check", &["delivery: skip"]),
-    ("lag_forgotten", &["delivery: unseen"]),
-    ("offline_forgotten", &["delivery: skip", "delivery: unseen"]),
-    ("removed_still_fanned_out", &["authz: read-after-removal"]),
-    ("membership_not_at_apply", &["authz: write-after-removal"]),
+    ("lag_not_recorded", &["delivery: unseen"]),
+    ("offline_messages_skipped", &["delivery: skip", "delivery: unseen"]),
+    ("fanout_to_removed_member", &["authz: read-after-removal"]),
+    ("membership_not_checked", &["authz: write-after-removal"]),
     ("cursor_overwritten", &["receipts: cursor-back", "receipts: lost-receipt"]),
     ("time_not_clamped", &["clock: time-back"]),
     ("chain_not_extended", &["prefix: chain-unchanged", "chain: "]),
     ("confirm_not_written", &["receipts: lost-receipt"]),
-    ("receipt_invented", &["receipts: invented-receipt"]),
+    ("premature_receipt", &["receipts: invented-receipt"]),
     ("receipt_not_sent", &["receipts: undelivered-receipt"]),
     ("outbox_not_drained", &["inbox: inbox-missing"]),
     ("always_online", &["presence: stale-presence"]),
@@ -51,11 +51,11 @@ pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 39] = [
     ("retry_ignores_order", &["session: overtaken"]),
     ("predecessor_ignored", &["session: nonmonotonic-writes"]),
     // A deletion does not erase an edit that it does not know about.
-    ("edit_forgotten", &["changes: undone-edit", "changes: unerased"]),
-    ("erased_still_read", &["changes: unerased"]),
-    ("edit_unseen", &["changes: undone:"]),
+    ("edit_not_stored", &["changes: undone-edit", "changes: unerased"]),
+    ("deleted_content_retained", &["changes: unerased"]),
+    ("history_omits_edits", &["changes: undone:"]),
     ("change_repeated", &["changes: doubled-change"]),
-    ("changes_forgotten", &["changes: undelivered-change"]),
+    ("offline_changes_skipped", &["changes: undelivered-change"]),
 ];
 
 /// Signature of two replicas with different rows at the same applied index.
@@ -77,13 +77,10 @@ mod tests {
     #[test]
     fn every_planted_bug_has_a_signature() {
         for (name, signatures) in PLANTED_BUG_SIGNATURES {
-            assert!(planted::CANARIES.iter().any(|canary| canary.name == name), "{name}");
+            assert!(planted::BUGS.iter().any(|bug| bug.name == name), "{name}");
             assert!(!signatures.is_empty(), "{name} has no signature");
         }
         let caught = |name: &str| PLANTED_BUG_SIGNATURES.iter().any(|(caught, _)| *caught == name);
-        assert!(
-            planted::CANARIES.iter().all(|canary| caught(canary.name)),
-            "a planted bug is not listed"
-        );
+        assert!(planted::BUGS.iter().all(|bug| caught(bug.name)), "a planted bug is not listed");
     }
 }

@@ -1,6 +1,6 @@
 //! Selects the planted bug that is active in this process.
 
-use super::{Bug, CANARIES, ENV_VAR};
+use super::{BUGS, Bug, ENV_VAR};
 use std::sync::OnceLock;
 
 static ACTIVE_BUG: OnceLock<Option<Bug>> = OnceLock::new();
@@ -13,12 +13,12 @@ pub fn bug(bug: Bug) -> bool {
 
 /// Activates a bug, or none, for this process. Returns `false` if it is too late because a bug was
 /// already selected or queried.
-pub fn choose(bug: Option<Bug>) -> bool {
+pub fn activate(bug: Option<Bug>) -> bool {
     ACTIVE_BUG.set(bug).is_ok()
 }
 
 fn from_environment() -> Option<Bug> {
     let name = std::env::var(ENV_VAR).ok().filter(|name| !name.is_empty())?;
-    let canary = CANARIES.iter().find(|canary| canary.name == name);
-    Some(canary.unwrap_or_else(|| panic!("{ENV_VAR} is not the name of a planted bug: {name}")).bug)
+    let info = BUGS.iter().find(|info| info.name == name);
+    Some(info.unwrap_or_else(|| panic!("{ENV_VAR} is not the name of a planted bug: {name}")).bug)
 }

@@ -1,5 +1,5 @@
-//! Mutation testing of the checkers: runs a binary with one planted bug (a canary) through the
-//! scenario that should detect it. A canary that survives shows a gap in the tests.
+//! Mutation testing of the checkers: runs a binary with one planted bug through the
+//! scenario that should detect it. A bug that survives shows a gap in the tests.
 //!
 //! The bugs are in the `planted` crate, behind a Cargo feature that no other build enables. An
 //! environment variable of the nodes selects the active bug.
@@ -13,20 +13,20 @@ use serde::Deserialize;
 use crate::matrix::Matrix;
 use crate::scenario::Scenario;
 
-/// The list of canaries that the black-box tests can detect, relative to the project root.
-const CANARIES_FILE: &str = "jepsen/canaries.toml";
+/// The list of bugs that the black-box tests can detect, relative to the project root.
+const BUGS_FILE: &str = "jepsen/planted-bugs.toml";
 /// A separate directory for the planted binary, so that it is not mistaken for the real one.
 const PLANTED_DIR: &str = "target/planted";
 /// The environment variable that selects the active planted bug in a node.
 pub const ACTIVE_BUG_ENV: &str = "SYNOD_PLANTED";
 
-/// Total fault time allowed for detecting one canary, divided among its tries.
+/// Total fault time allowed for detecting one bug, divided among its tries.
 const FAULT_SECONDS_MAX: u64 = 300;
 
 /// A planted bug and the scenario that should detect it.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Canary {
+pub struct PlantedBug {
     /// The bug's name in the `planted` crate.
     pub name: String,
     /// The scenario that should detect the bug.
@@ -34,26 +34,26 @@ pub struct Canary {
     /// The checker that should report a violation. If omitted, any violation counts.
     #[serde(default)]
     pub check: Option<String>,
-    /// The number of seeds to try before the canary counts as surviving.
+    /// The number of seeds to try before the bug counts as surviving.
     #[serde(default = "default_tries")]
     pub tries: u64,
 }
 
 #[derive(Debug, Deserialize)]
-struct CanariesFile {
+struct BugsFile {
     #[serde(default)]
-    canary: Vec<Canary>,
+    bug: Vec<PlantedBug>,
 }
 
 fn default_tries() -> u64 {
     3
 }
 
-/// Runs all canaries, or the one named by `only`, using the binary from [`build`]. Returns the exit
+/// Runs all bugs, or the one named by `only`, using the binary from [`build`]. Returns the exit
 /// code: 0 if all were caught, 1 if one survived, 2 if there is none to run.
 ///
 /// # Errors
-/// If the canary list cannot be read or a run fails.
+/// If the bug list cannot be read or a run fails.
 pub fn run(
     project: &Path,
     scenarios: &[Scenario],
@@ -61,46 +61,44 @@ pub fn run(
     planted: &Path,
     only: Option<&str>,
 ) -> Result<u8, String> {
-    let selected: Vec<Canary> = load_canaries(project)?
+    let selected: Vec<PlantedBug> = load_bugs(project)?
         .into_iter()
-        .filter(|canary| only.is_none_or(|name| name == canary.name))
+        .filter(|bug| only.is_none_or(|name| name == bug.name))
         .collect();
     if selected.is_empty() {
-        println!("no matching canary in {CANARIES_FILE}");
+        println!("no matching bug in {BUGS_FILE}");
         return Ok(2);
     }
     let mut survivors = Vec::new();
-    for canary in &selected {
-        let scenario = scenarios.iter().find(|scenario| scenario.name == canary.scenario);
-        let scenario = scenario.ok_or_else(|| {
-            format!("canary {}: unknown scenario {:?}", canary.name, canary.scenario)
-        })?;
-        let matrix =
-            matrix.with_binary(write_wrapper_script(project, planted, &canary.name)?, false);
-        if !is_caught(canary, scenario, &matrix)? {
-            survivors.push(canary.name.as_str());
+    for bug in &selected {
+        let scenario = scenarios.iter().find(|scenario| scenario.name == bug.scenario);
+        let scenario = scenario
+            .ok_or_else(|| format!("bug {}: unknown scenario {:?}", bug.name, bug.scenario))?;
+        let matrix = matrix.with_binary(write_wrapper_script(project, planted, &bug.name)?, false);
+        if !is_caught(bug, scenario, &matrix)? {
+            survivors.push(bug.name.as_str());
         }
     }
-    println!("{} of {} canaries caught", selected.len() - survivors.len(), selected.len());
+    println!("{} of {} bugs caught", selected.len() - survivors.len(), selected.len());
     for survivor in &survivors {
         println!("survived: {survivor}");
     }
     Ok(u8::from(!survivors.is_empty()))
 }
 
-fn is_caught(canary: &Canary, scenario: &Scenario, matrix: &Matrix) -> Result<bool, String> {
+fn is_caught(bug: &PlantedBug, scenario: &Scenario, matrix: &Matrix) -> Result<bool, String> {
     let mut scenario = scenario.clone();
-    scenario.fault_seconds = scenario.fault_seconds.min(FAULT_SECONDS_MAX / canary.tries.max(1));
-    for seed in 1..=canary.tries {
+    scenario.fault_seconds = scenario.fault_seconds.min(FAULT_SECONDS_MAX / bug.tries.max(1));
+    for seed in 1..=bug.tries {
         let result =
             matrix.run_for_entry(scenario.clone(), seed).map_err(|failure| failure.to_string())?;
         let fired =
             |check: &String| result.notes.iter().any(|note| note.starts_with(check.as_str()));
-        if result.verdict == "violated" && canary.check.as_ref().is_none_or(fired) {
-            println!("{} caught at seed {seed}: {}", canary.name, result.notes.join("; "));
+        if result.verdict == "violated" && bug.check.as_ref().is_none_or(fired) {
+            println!("{} caught at seed {seed}: {}", bug.name, result.notes.join("; "));
             return Ok(true);
         }
-        println!("{} not caught at seed {seed}: {}", canary.name, result.verdict);
+        println!("{} not caught at seed {seed}: {}", bug.name, result.verdict);
     }
     Ok(false)
 }
@@ -119,13 +117,11 @@ fn write_wrapper_script(project: &Path, planted: &Path, name: &str) -> Result<Pa
     Ok(path)
 }
 
-fn load_canaries(project: &Path) -> Result<Vec<Canary>, String> {
-    let path = project.join(CANARIES_FILE);
-    let text =
-        std::fs::read_to_string(&path).map_err(|error| format!("{CANARIES_FILE}: {error}"))?;
-    let file: CanariesFile =
-        toml::from_str(&text).map_err(|error| format!("{CANARIES_FILE}: {error}"))?;
-    Ok(file.canary)
+fn load_bugs(project: &Path) -> Result<Vec<PlantedBug>, String> {
+    let path = project.join(BUGS_FILE);
+    let text = std::fs::read_to_string(&path).map_err(|error| format!("{BUGS_FILE}: {error}"))?;
+    let file: BugsFile = toml::from_str(&text).map_err(|error| format!("{BUGS_FILE}: {error}"))?;
+    Ok(file.bug)
 }
 
 /// Builds the binary that contains all planted bugs, none of them active by default, and returns
@@ -163,14 +159,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_canary_names_an_existing_scenario() {
+    fn every_bug_names_an_existing_scenario() {
         let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
         let project = crate_dir.parent().expect("the crate should be inside the project");
         let scenarios =
             Scenario::load_all(&crate_dir.join("scenarios")).expect("the scenarios should load");
-        for canary in load_canaries(project).expect("the canary list should load") {
-            let known = scenarios.iter().any(|scenario| scenario.name == canary.scenario);
-            assert!(known, "{}: {}", canary.name, canary.scenario);
+        for bug in load_bugs(project).expect("the bug list should load") {
+            let known = scenarios.iter().any(|scenario| scenario.name == bug.scenario);
+            assert!(known, "{}: {}", bug.name, bug.scenario);
         }
     }
 }
