@@ -1,42 +1,22 @@
 //! Random values: a seeded generator for reproducible runs, and seeds and secrets from the
 //! operating system.
 
-/// A SplitMix64 generator. It gives the same sequence on every machine and is not cryptographically
-/// secure.
-#[derive(Debug, Clone)]
-pub(crate) struct SeededRng(u64);
+use std::time::Duration;
 
-impl SeededRng {
-    /// Creates a generator. Different streams of the same seed give different sequences.
-    pub(crate) fn new(seed: u64, stream: u64) -> SeededRng {
-        let mut rng = SeededRng(seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        rng.next_u64();
-        rng
-    }
+use rand::{Rng, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
 
-    pub(crate) fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
+/// Creates a generator that gives the same sequence on every machine. Different streams of the same
+/// seed give different sequences.
+pub(crate) fn seeded_rng(seed: u64, stream: u64) -> ChaCha8Rng {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    rng.set_stream(stream);
+    rng
+}
 
-    /// Returns a number below `bound`, which must not be 0. The modulo bias is negligible.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.next_u64() % bound
-    }
-
-    /// Picks an element of a non-empty slice.
-    pub(crate) fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
-        let index = self.below(items.len() as u64);
-        &items[usize::try_from(index).expect("the index is below a slice length")]
-    }
-
-    /// Returns a duration of `low_ms..=high_ms` whole milliseconds.
-    pub(crate) fn duration_between(&mut self, low_ms: u64, high_ms: u64) -> std::time::Duration {
-        std::time::Duration::from_millis(low_ms + self.below(high_ms - low_ms + 1))
-    }
+/// Returns a duration of `low_ms..=high_ms` whole milliseconds.
+pub(crate) fn duration_between(rng: &mut impl Rng, (low_ms, high_ms): (u64, u64)) -> Duration {
+    Duration::from_millis(rng.random_range(low_ms..=high_ms))
 }
 
 /// Returns a random seed from the operating system.
@@ -63,10 +43,7 @@ mod tests {
 
     #[test]
     fn sequence_depends_only_on_seed_and_stream() {
-        let sequence = |seed, stream| {
-            let mut rng = SeededRng::new(seed, stream);
-            (0..8).map(|_| rng.next_u64()).collect::<Vec<_>>()
-        };
+        let sequence = |seed, stream| seeded_rng(seed, stream).random::<[u64; 8]>();
         assert_eq!(sequence(7, 1), sequence(7, 1));
         assert_ne!(sequence(7, 1), sequence(7, 2));
         assert_ne!(sequence(7, 1), sequence(8, 1));

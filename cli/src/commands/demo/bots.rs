@@ -13,6 +13,8 @@ use client::{
 };
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
+use rand::seq::IndexedRandom as _;
+use rand_chacha::ChaCha8Rng;
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -28,7 +30,7 @@ use super::{
 };
 use crate::{
     exit::{Exit, Failure},
-    random::SeededRng,
+    random::duration_between,
 };
 
 /// Messages in flight per bot.
@@ -107,7 +109,7 @@ impl SharedBotState {
         client: &Client,
         bot: BotIndex,
         chat: ChatIndex,
-        rng: &mut SeededRng,
+        rng: &mut ChaCha8Rng,
     ) -> Option<SendFuture> {
         if !*self.enabled.borrow() {
             return None;
@@ -207,7 +209,7 @@ pub(crate) struct BotRunner {
     pub(crate) bot: BotIndex,
     pub(crate) client: Client,
     pub(crate) inbox: Inbox,
-    pub(crate) rng: SeededRng,
+    pub(crate) rng: ChaCha8Rng,
     pub(crate) rate: SendRate,
 }
 
@@ -243,7 +245,7 @@ async fn send_loop(
     shared: Arc<SharedBotState>,
     bot: BotIndex,
     client: Client,
-    mut rng: SeededRng,
+    mut rng: ChaCha8Rng,
     rate: SendRate,
 ) {
     let conversations = shared.roster.conversations_of(bot);
@@ -255,8 +257,8 @@ async fn send_loop(
         tokio::select! {
             Some(result) = in_flight.next() => shared.on_send_result(result),
             () = sleep_until(next_at), if may_send => {
-                next_at = Instant::now() + rng.duration_between(rate.pause_ms.0, rate.pause_ms.1);
-                let chat = *rng.pick(&conversations);
+                next_at = Instant::now() + duration_between(&mut rng, rate.pause_ms);
+                let chat = *conversations.choose(&mut rng).expect("every bot has a conversation");
                 in_flight.extend(shared.send(&client, bot, chat, &mut rng));
             }
             changed = enabled.changed() => if changed.is_err() {

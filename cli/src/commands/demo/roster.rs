@@ -4,9 +4,9 @@
 //! identifies messages by that tag alone. Messages from human users have none.
 
 use chat::{ConversationId, GroupId, UserId};
+use rand::{Rng, seq::IndexedRandom as _};
 
 use super::checker::{BotIndex, ChatIndex, MessageTag};
-use crate::random::SeededRng;
 
 const BOT_NAMES: [&str; 6] = ["ada", "ben", "cleo", "dan", "eva", "finn"];
 
@@ -135,8 +135,9 @@ impl Roster {
 }
 
 /// Returns a random phrase followed by the tag.
-pub(crate) fn tagged_text(rng: &mut SeededRng, tag: MessageTag) -> String {
-    format!("{} #{}.{}.{}", rng.pick(&PHRASES), tag.chat, tag.bot, tag.number)
+pub(crate) fn tagged_text(rng: &mut impl Rng, tag: MessageTag) -> String {
+    let phrase = PHRASES.choose(rng).expect("the list is not empty");
+    format!("{phrase} #{}.{}.{}", tag.chat, tag.bot, tag.number)
 }
 
 /// Splits a text into its tag, if any, and the text before it.
@@ -161,7 +162,7 @@ mod tests {
     #[test]
     fn tag_round_trips_and_ordinary_text_has_none() {
         let tag = MessageTag { chat: 7, bot: 2, number: 123 };
-        let text = tagged_text(&mut SeededRng::new(1, 1), tag);
+        let text = tagged_text(&mut crate::random::seeded_rng(1, 1), tag);
         let (parsed_tag, line) = parse_tag(&text);
         assert_eq!(parsed_tag, Some(tag));
         assert!(PHRASES.contains(&line));

@@ -37,7 +37,7 @@ use crate::commands::operator;
 use crate::context::{self, Context};
 use crate::exit::Failure;
 use crate::operations;
-use crate::random::{self, SeededRng};
+use crate::random;
 
 /// Length of a round. Verifying this often keeps the bots' log small.
 const ROUND_LENGTH: Duration = Duration::from_secs(60);
@@ -176,7 +176,7 @@ impl DemoRun<'_> {
             Arc::new(SharedBotState::new(roster, self.dashboard.clone(), self.clock.clone()));
         let mut tasks = JoinSet::new();
         for (bot, inbox) in inboxes.into_iter().enumerate() {
-            let rng = SeededRng::new(self.seed, 100 + bot as u64);
+            let rng = random::seeded_rng(self.seed, 100 + bot as u64);
             let is_background = self.args.no_chaos && self.args.run_for.is_none();
             let rate = if is_background { BACKGROUND_RATE } else { NORMAL_RATE };
             let client = clients[bot].clone();

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::random::SeededRng;
+use rand::Rng as _;
+use rand_chacha::ChaCha8Rng;
+
+use crate::random::{duration_between, seeded_rng};
 
 /// A kind of fault. The names appear in the JSON verdict and must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,27 +59,26 @@ pub(crate) const RUN_TIME_MIN: Duration = Duration::from_secs(5);
 
 /// An endless sequence of faults.
 pub(crate) struct FaultSchedule {
-    rng: SeededRng,
+    rng: ChaCha8Rng,
     generated: u64,
 }
 
 impl FaultSchedule {
     pub(crate) fn new(seed: u64) -> FaultSchedule {
-        FaultSchedule { rng: SeededRng::new(seed, 1), generated: 0 }
+        FaultSchedule { rng: seeded_rng(seed, 1), generated: 0 }
     }
 
     /// Returns the next fault. Kills and partitions alternate. The first of each kind hits the
     /// busiest leader; later ones may hit any node.
     pub(crate) fn next_fault(&mut self, nodes: usize) -> PlannedFault {
-        let (low, high) = if self.generated == 0 { FIRST_PAUSE_MS } else { PAUSE_MS };
-        let pause = self.rng.duration_between(low, high);
+        let pause_ms = if self.generated == 0 { FIRST_PAUSE_MS } else { PAUSE_MS };
+        let pause = duration_between(&mut self.rng, pause_ms);
         let kind =
             if self.generated.is_multiple_of(2) { FaultKind::Kill } else { FaultKind::Partition };
-        let index =
-            usize::try_from(self.rng.below(nodes as u64)).expect("a node index fits in usize");
-        let busiest = self.generated < 2 || self.rng.below(3) > 0;
+        let index = self.rng.random_range(0..nodes);
+        let busiest = self.generated < 2 || self.rng.random_ratio(2, 3);
         let target = if busiest { FaultTarget::BusiestLeader } else { FaultTarget::Node(index) };
-        let duration = self.rng.duration_between(DURATION_MS.0, DURATION_MS.1);
+        let duration = duration_between(&mut self.rng, DURATION_MS);
         self.generated += 1;
         PlannedFault { pause, kind, target, duration }
     }
