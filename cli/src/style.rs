@@ -3,9 +3,11 @@
 
 use std::io::IsTerminal as _;
 
+use anstyle::{AnsiColor, Style};
+use ratatui::{style::Stylize as _, text::Line};
 use unicode_width::UnicodeWidthChar as _;
 
-/// A semantic text style. Only this module maps styles to escape codes.
+/// A semantic text style. Only this module maps styles to colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TextStyle {
     Plain,
@@ -32,36 +34,51 @@ impl Painter {
     }
 
     pub(crate) fn paint(self, style: TextStyle, text: &str) -> String {
-        let code = match style {
-            TextStyle::Plain => "",
-            TextStyle::Strong => "1",
-            TextStyle::Faint => "2",
-            TextStyle::Good => "32",
-            TextStyle::Warning => "33",
-            TextStyle::Bad => "1;31",
-            TextStyle::Accent => "36",
+        let style = match if self.0 { style } else { TextStyle::Plain } {
+            TextStyle::Plain => Style::new(),
+            TextStyle::Strong => Style::new().bold(),
+            TextStyle::Faint => Style::new().dimmed(),
+            TextStyle::Good => AnsiColor::Green.on_default(),
+            TextStyle::Warning => AnsiColor::Yellow.on_default(),
+            TextStyle::Bad => AnsiColor::Red.on_default().bold(),
+            TextStyle::Accent => AnsiColor::Cyan.on_default(),
         };
-        if self.0 && !code.is_empty() {
-            format!("\x1b[{code}m{text}\x1b[0m")
-        } else {
-            text.to_owned()
-        }
+        format!("{style}{text}{style:#}")
     }
 
-    /// Renders one line. Each span is sanitised and truncated to `width` before it is coloured.
+    /// Renders one line for printing, sanitised and truncated to `width`.
     pub(crate) fn render_line(self, spans: &[Span], width: usize) -> String {
-        let mut line = String::from(" ");
-        let mut remaining = width.saturating_sub(2);
-        for (style, text) in spans {
-            let text = truncate_to_width(&sanitize(text), remaining);
-            remaining = remaining.saturating_sub(display_width(&text));
-            line.push_str(&self.paint(*style, &text));
-            if remaining == 0 {
-                break;
-            }
-        }
-        line
+        fit_line(spans, width).iter().map(|(style, text)| self.paint(*style, text)).collect()
     }
+
+    /// Like [`Self::render_line`], for a ratatui frame.
+    pub(crate) fn frame_line(self, spans: &[Span], width: usize) -> Line<'static> {
+        let styled = |(style, text): Span| match if self.0 { style } else { TextStyle::Plain } {
+            TextStyle::Plain => ratatui::text::Span::raw(text),
+            TextStyle::Strong => text.bold(),
+            TextStyle::Faint => text.dim(),
+            TextStyle::Good => text.green(),
+            TextStyle::Warning => text.yellow(),
+            TextStyle::Bad => text.red().bold(),
+            TextStyle::Accent => text.cyan(),
+        };
+        fit_line(spans, width).into_iter().map(styled).collect()
+    }
+}
+
+/// Sanitises a line and truncates it to `width`, with a margin of one column on each side.
+fn fit_line(spans: &[Span], width: usize) -> Vec<Span> {
+    let mut line = vec![(TextStyle::Plain, " ".to_owned())];
+    let mut remaining = width.saturating_sub(2);
+    for (style, text) in spans {
+        let text = truncate_to_width(&sanitize(text), remaining);
+        remaining = remaining.saturating_sub(display_width(&text));
+        line.push((*style, text));
+        if remaining == 0 {
+            break;
+        }
+    }
+    line
 }
 
 /// Returns whether `TERM` names a terminal without cursor movement.
@@ -76,8 +93,10 @@ pub(crate) fn can_redraw() -> bool {
 
 /// Returns the terminal's columns and rows, or 80 × 24 if they are unknown.
 pub(crate) fn size() -> (usize, usize) {
-    terminal_size::terminal_size()
-        .map_or((80, 24), |(width, height)| (usize::from(width.0), usize::from(height.0)))
+    match crossterm::terminal::size() {
+        Ok((width @ 1.., height @ 1..)) => (width.into(), height.into()),
+        _ => (80, 24),
+    }
 }
 
 /// Replaces the characters of untrusted text that could control the terminal with spaces.
@@ -97,6 +116,8 @@ pub(crate) fn char_width(c: char) -> usize {
     match c {
         // Variation selector 16 turns the preceding character into a wider emoji.
         '\u{fe0f}' => 1,
+        // ratatui gives each halfwidth sound mark a cell of its own.
+        '\u{ff9e}' | '\u{ff9f}' => 1,
         c => c.width().unwrap_or(0),
     }
 }

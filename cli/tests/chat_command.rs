@@ -252,11 +252,11 @@ async fn probe_cursors(alice: &Client, bob: &Client) {
     for guess in ["4711", "4712"] {
         let page = loop {
             let page = bob.search(guess, None, 1).await.expect("a page");
-            if page["messages"][0].is_object() {
+            if !page.messages.is_empty() {
                 break page;
             }
         };
-        assert_eq!(page["next_before"], Value::Null, "{page}");
+        assert_eq!(page.next_before, None, "{page:?}");
     }
     let consistency = Consistency::Linearizable;
     let query =
@@ -331,6 +331,28 @@ fn offline_messages_are_sent_once_after_reconnecting() {
     eventually("the outbox is acknowledged", || chat("").status.success());
 }
 
+/// Replays terminal output and returns the text on the screen. The UI writes only the cells that
+/// changed, so its output cannot be searched directly. The screen grows as needed, because the UI
+/// takes its size from the controlling terminal if the tests run in one.
+fn replay_screen(output: &str) -> String {
+    let (mut rows, mut row, mut column) = (Vec::<Vec<char>>::new(), 1, 1);
+    for sequence in output.split("\x1b[").skip(1) {
+        let Some(end) = sequence.find(|c: char| c.is_ascii_alphabetic()) else { continue };
+        let (command, text) = sequence.split_at(end + 1);
+        if let Some((y, x)) = command.strip_suffix('H').and_then(|to| to.split_once(';')) {
+            (row, column) = (y.parse().expect("a row"), x.parse().expect("a column"));
+        }
+        rows.resize(rows.len().max(row), Vec::new());
+        let cells = &mut rows[row - 1];
+        for c in text.chars() {
+            cells.resize(cells.len().max(column), ' ');
+            cells[column - 1] = c;
+            column += 1;
+        }
+    }
+    rows.join(&'\n').into_iter().collect()
+}
+
 #[test]
 fn interactive_chat_shows_send_status_and_restores_the_terminal() {
     let home = TestHome::new();
@@ -361,18 +383,26 @@ fn interactive_chat_shows_send_status_and_restores_the_terminal() {
             drawn.lock().expect("the lock is not poisoned").extend_from_slice(&bytes[..length]);
         }
     });
-    let shows = |text: &str| {
+    let output = || {
         let shown = shown.lock().expect("the lock is not poisoned");
-        String::from_utf8_lossy(&shown).contains(text)
+        String::from_utf8_lossy(&shown).into_owned()
     };
+    let shows = |text: &str| replay_screen(&output()).contains(text);
 
     eventually("the history is shown", || shows("bob: are you there?"));
     assert!(!modes().contains(LocalModes::ICANON), "the terminal is in raw mode");
-    keys.write_all(b"yes\r").expect("the write succeeds");
+    // Bob has no keys, so `/encrypt` fails, and the lines typed after it must not be sent.
+    let typeahead = format!("/encrypt\r{}", "secret\r".repeat(200));
+    keys.write_all(typeahead.as_bytes()).expect("the write succeeds");
+    eventually("the failure is shown", || shows("no other member has a device"));
+    // Invalid UTF-8, a character split across writes, Backspace, Up (unbound), Home and a paste.
+    for bytes in [&b"\xffes\xe2"[..], b"\x82\xac\x7f\x1b[A\x1bOH", b"\x1b[200~y\x03\x1b[201~\r"] {
+        keys.write_all(bytes).expect("the write succeeds");
+    }
     eventually("the message is shown as sent", || shows("alice: yes  ✓ sent"));
     keys.write_all(b"\x03").expect("the write succeeds");
     assert_eq!(child.wait().expect("waiting for the child succeeds").code(), Some(0));
     assert_eq!(modes(), before, "the terminal modes are restored");
-    eventually("the alternate screen is left", || shows("\u{1b}[?1049l"));
+    eventually("the alternate screen is left", || output().contains("\u{1b}[?1049l"));
     assert_eq!(users.history(), ["are you there?", "yes"]);
 }

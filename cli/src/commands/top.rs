@@ -5,12 +5,13 @@
 
 mod report;
 
-use std::{
-    io::{IsTerminal as _, Write as _},
-    time::Duration,
-};
+use std::{io::IsTerminal as _, time::Duration};
 
 use chat::Timestamp;
+use crossterm::{
+    cursor::MoveTo,
+    terminal::{Clear, ClearType},
+};
 use futures::future::join_all;
 use node::{Clock as _, SystemClock};
 use proto::spec_json::rfc3339;
@@ -23,14 +24,13 @@ use crate::commands::status::{self, ClusterStatus};
 use crate::exit::{CommandResult, Exit, Failure};
 use crate::node_clients::NodeClients;
 use crate::operations::{self, StatusWithMetrics};
+use crate::output::table;
 use report::{ClusterReport, ClusterSample, GroupReport, NodeReport};
 
 /// Number of groups shown, the busiest first.
 const GROUPS_SHOWN: usize = 10;
 /// Minimum refresh interval. A shorter one would be unreadable and would add load to the nodes.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
-/// The escape sequence that clears the screen and moves the cursor to the top.
-const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 /// Runs `synod top`.
 pub(crate) async fn run(args: TopArgs) -> CommandResult {
@@ -52,14 +52,13 @@ pub(crate) async fn run(args: TopArgs) -> CommandResult {
             true => report_json(&report).to_string(),
             false => view.render(&report, after.no_node_responded().then(|| SystemClock.now())),
         };
-        if !live {
-            outln!("{text}");
-            if run_once {
-                return Ok(Exit::Ok);
+        match live {
+            true => {
+                outln!("{}{}{text}\n\nPress Ctrl-C to quit", MoveTo(0, 0), Clear(ClearType::All))
             }
-        } else if write!(std::io::stdout().lock(), "{CLEAR_SCREEN}{text}\n\nPress Ctrl-C to quit\n")
-            .is_err()
-        {
+            false => outln!("{text}"),
+        }
+        if run_once {
             return Ok(Exit::Ok);
         }
         before = after;
@@ -165,14 +164,7 @@ fn report_json(report: &ClusterReport) -> Value {
 }
 
 fn render_page(report: &ClusterReport) -> String {
-    let mut lines = vec![format!(
-        "cluster {}: {}, {} groups",
-        report.cluster.as_deref().unwrap_or("?"),
-        report.health,
-        report.groups.len()
-    )];
-    lines.push(format!(
-        "{:<5} {:>5} {:>6} {:>8} {:>8} {:>10} {:>10} {:>9} {:>5} {:>8} {:>9}  {}",
+    let headers = [
         "node",
         "leads",
         "conns",
@@ -184,15 +176,12 @@ fn render_page(report: &ClusterReport) -> String {
         "cpu",
         "memory",
         "disk free",
-        report.address_kind
-    ));
-    for node in &report.nodes {
-        let Some(id) = node.node else {
-            lines.push(format!("?     down{:>83}  {}", "", node.address));
-            continue;
-        };
-        lines.push(format!(
-            "{id:<5} {:>5} {:>6} {:>8} {:>8} {:>10} {:>10} {:>9} {:>5} {:>8} {:>9}  {}",
+        report.address_kind,
+    ];
+    let nodes = report.nodes.iter().map(|node| match node.node {
+        None => row!["?", "down", "", "", "", "", "", "", "", "", "", node.address],
+        Some(id) => row![
+            id,
             node.leads,
             node.connections,
             format_number(node.sent_per_s),
@@ -204,16 +193,20 @@ fn render_page(report: &ClusterReport) -> String {
             format_bytes(node.resident_bytes),
             format_bytes(node.disk_free_bytes),
             node.address,
-        ));
-    }
-    lines.push(String::new());
-    lines.push(format!("{:<6} {:>6} {:>10} {:>6}", "group", "leader", "entries/s", "lag"));
-    for group in report.groups.iter().take(GROUPS_SHOWN) {
+        ],
+    });
+    let groups = report.groups.iter().take(GROUPS_SHOWN).map(|group| {
         let leader = group.leader.map_or("none".to_owned(), |leader| leader.to_string());
-        let entries = format_number(Some(group.entries_per_s));
-        lines.push(format!("{:<6} {leader:>6} {entries:>10} {:>6}", group.id, group.lag));
-    }
-    lines.join("\n")
+        row![group.id, leader, format_number(Some(group.entries_per_s)), group.lag]
+    });
+    format!(
+        "cluster {}: {}, {} groups\n{}\n\n{}",
+        report.cluster.as_deref().unwrap_or("?"),
+        report.health,
+        report.groups.len(),
+        table(&headers, nodes),
+        table(&["group", "leader", "entries/s", "lag"], groups)
+    )
 }
 
 fn format_number(value: Option<f64>) -> String {

@@ -1,4 +1,4 @@
-//! Reads stdin asynchronously, as raw chunks or as lines.
+//! Reads lines from stdin asynchronously.
 
 use std::io::{ErrorKind, Read as _};
 

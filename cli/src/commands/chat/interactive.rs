@@ -1,7 +1,7 @@
 //! The event loop of the full-screen chat UI.
 //!
 //! It handles key presses, incoming events and responses from the cluster one at a time, and
-//! redraws the screen after each.
+//! redraws the screen whenever no input is waiting.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,15 +13,11 @@ use client::{
 };
 use futures::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
 use proto::frames::Message;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::{Instant, sleep_until},
-};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     editor::LineEditor,
-    input,
-    keys::{Key, KeyDecoder},
+    keys::{self, Key},
     list,
     raw_terminal::{self, RawTerminal},
     resolve_recipient,
@@ -84,30 +80,29 @@ struct ChatApp<'a> {
 /// Runs the UI until the user quits.
 pub(super) async fn run(client: &Client, mut inbox: Inbox, with: Option<&str>) -> CommandResult {
     let signals = ShutdownSignals::listen()?;
-    let mut resizes = signal(SignalKind::window_change()).map_err(Failure::internal)?;
     let mut app = ChatApp::new(client).await?;
     match with {
         Some(name) => app.open_conversation(name).await?,
         None => app.show_list().await,
     }
     let paint = Painter::detect(&std::io::stdout());
-    let mut tty = RawTerminal::enter()?;
-    let (mut stdin, mut decoder) = (input::spawn_reader(), KeyDecoder::default());
+    let failed = |error| Failure::internal(format!("cannot use the terminal: {error}"));
+    let mut tty = RawTerminal::enter().map_err(failed)?;
     loop {
-        tty.draw(&view::render(&app.ui, style::size(), paint))?;
+        if tty.events.is_empty() {
+            tty.draw(|frame| view::render(&app.ui, frame, paint)).map_err(failed)?;
+        }
         let reload_at = app.reload_at;
         tokio::select! {
-            bytes = stdin.recv() => {
-                // End of input: the terminal was closed.
-                let Some(bytes) = bytes else { return Ok(Exit::Ok) };
-                for key in decoder.feed(&bytes) {
+            event = tty.events.recv() => {
+                let Some(event) = event else { return Ok(Exit::Ok) };
+                for key in keys::from_event(event) {
                     if app.on_key(key).await {
                         return Ok(Exit::Ok);
                     }
-                    if std::mem::take(&mut app.discard_typeahead) {
-                        while stdin.try_recv().is_ok() {}
-                        break;
-                    }
+                }
+                if std::mem::take(&mut app.discard_typeahead) {
+                    tty.discard_typeahead().await.map_err(failed)?;
                 }
             }
             incoming = inbox.next() => match incoming {
@@ -118,7 +113,6 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, with: Option<&str>) -
             () = sleep_until(reload_at.unwrap_or_else(Instant::now)), if reload_at.is_some() => {
                 app.reload().await;
             }
-            _ = resizes.recv() => {}
             () = signals.graceful.cancelled() => return Ok(Exit::Ok),
         }
     }
@@ -536,7 +530,7 @@ mod tests {
     }
 
     fn screen_text(app: &ChatApp<'_>) -> String {
-        view::render(&app.ui, (80, 20), Painter(false)).lines.join("\n")
+        view::tests::screen_text(&app.ui, (80, 20))
     }
 
     #[tokio::test]

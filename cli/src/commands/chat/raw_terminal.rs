@@ -1,21 +1,30 @@
-//! Puts the terminal into raw mode on the alternate screen, and draws frames on it.
+//! Puts the terminal into raw mode on the alternate screen, draws frames and reads events.
 //!
 //! The original settings are restored on drop and on panic.
 
 use std::{
-    io::{self, IsTerminal as _, Write as _},
+    io::{self, IsTerminal as _},
     process::Command,
+    time::Duration,
 };
 
-use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
+use crossterm::{
+    event::{self, DisableBracketedPaste, EnableBracketedPaste, Event},
+    execute,
+    terminal::{self, DisableLineWrap, EnableLineWrap, EnterAlternateScreen, LeaveAlternateScreen},
+};
+use ratatui::{
+    DefaultTerminal, Frame, TerminalOptions, Viewport, backend::CrosstermBackend, layout::Rect,
+};
+use rustix::termios::{QueueSelector, tcflush};
+use tokio::{sync::mpsc, time::timeout};
 
-use super::view::ScreenFrame;
-use crate::{exit::Failure, style};
+use crate::style;
 
-/// Switches to the alternate screen, enables bracketed paste and disables line wrapping.
-const ENTER_SEQUENCE: &str = "\x1b[?1049h\x1b[?2004h\x1b[?7l";
-/// Undoes `ENTER_SEQUENCE`.
-const LEAVE_SEQUENCE: &str = "\x1b[?7h\x1b[?2004l\x1b[?1049l";
+/// Events that are read ahead of the UI.
+const QUEUED_EVENTS_MAX: usize = 4096;
+/// Typed-ahead input has ended once no event arrives for this long.
+const TYPEAHEAD_GAP: Duration = Duration::from_millis(50);
 
 /// Returns whether stdin is a terminal and stdout is one that can be redrawn.
 pub(super) fn is_interactive() -> bool {
@@ -24,71 +33,62 @@ pub(super) fn is_interactive() -> bool {
 
 /// A guard that holds the terminal in raw mode.
 pub(super) struct RawTerminal {
-    original_settings: Termios,
-    last_output: String,
+    screen: DefaultTerminal,
+    /// Key presses, pastes and resizes. The channel closes on a read error.
+    pub(super) events: mpsc::Receiver<Event>,
 }
 
 impl RawTerminal {
-    pub(super) fn enter() -> Result<RawTerminal, Failure> {
-        let failed =
-            |error| Failure::internal(format!("cannot switch the terminal to raw mode: {error}"));
-        let original_settings = tcgetattr(io::stdin()).map_err(failed)?;
-        let mut raw = original_settings.clone();
-        raw.make_raw();
+    pub(super) fn enter() -> io::Result<RawTerminal> {
         // A panic message is printed before destructors run, so restore the terminal first to keep
         // it visible.
-        let (previous_hook, saved) = (std::panic::take_hook(), original_settings.clone());
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            restore(&saved);
+            restore();
             previous_hook(panic);
         }));
-        let guard = RawTerminal { original_settings, last_output: String::new() };
-        tcsetattr(io::stdin(), OptionalActions::Now, &raw).map_err(failed)?;
-        guard.write(ENTER_SEQUENCE)?;
+        // `draw` sets the size, because ratatui draws nothing on a terminal that reports none.
+        let options = TerminalOptions { viewport: Viewport::Fixed(Rect::ZERO) };
+        let screen = DefaultTerminal::with_options(CrosstermBackend::new(io::stdout()), options)?;
+        let (sender, events) = mpsc::channel(QUEUED_EVENTS_MAX);
+        let guard = RawTerminal { screen, events };
+        terminal::enable_raw_mode()?;
+        execute!(io::stdout(), EnterAlternateScreen, EnableBracketedPaste, DisableLineWrap)?;
+        // Polling an `EventStream` can block on an incomplete escape sequence or a closed terminal,
+        // and the UI would then miss signals. The process exits without waiting for this thread.
+        tokio::task::spawn_blocking(move || {
+            while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {}
+        });
         Ok(guard)
     }
 
-    /// Draws the frame, unless it equals the previous one.
-    pub(super) fn draw(&mut self, frame: &ScreenFrame) -> Result<(), Failure> {
-        // Use a single write inside a synchronized update, to avoid flicker.
-        let mut text = String::from("\x1b[?2026h\x1b[H");
-        for line in &frame.lines {
-            text.push_str(line);
-            text.push_str("\x1b[K\r\n");
+    pub(super) fn draw(&mut self, render: impl FnOnce(&mut Frame<'_>)) -> io::Result<()> {
+        let (width, height) = style::size();
+        let area = Rect::new(0, 0, width as u16, height as u16);
+        if area != self.screen.get_frame().area() {
+            self.screen.resize(area)?;
         }
-        // Let the terminal save and restore the cursor position, since only it knows the exact
-        // character widths.
-        let (before, after) = &frame.input;
-        text.push_str(&format!("{before}\x1b7{after}\x1b[K\x1b8\x1b[?2026l"));
-        if text != self.last_output {
-            self.write(&text)?;
-            self.last_output = text;
-        }
-        Ok(())
+        self.screen.draw(render).map(drop)
     }
 
-    fn write(&self, text: &str) -> Result<(), Failure> {
-        write_stdout(text)
-            .map_err(|error| Failure::internal(format!("cannot write to the terminal: {error}")))
+    /// Drops all input that was typed but not yet handled.
+    pub(super) async fn discard_typeahead(&mut self) -> io::Result<()> {
+        while let Ok(Some(_)) = timeout(TYPEAHEAD_GAP, self.events.recv()).await {}
+        // crossterm can leave the end of a long burst in the kernel until the next key press.
+        Ok(tcflush(io::stdin(), QueueSelector::IFlush)?)
     }
 }
 
 impl Drop for RawTerminal {
     fn drop(&mut self) {
-        restore(&self.original_settings);
+        restore();
     }
 }
 
-fn restore(settings: &Termios) {
+fn restore() {
     // Ignore errors: a closed terminal needs no restoring.
-    let _ = write_stdout(LEAVE_SEQUENCE);
-    let _ = tcsetattr(io::stdin(), OptionalActions::Now, settings);
-}
-
-fn write_stdout(text: &str) -> io::Result<()> {
-    let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes())?;
-    stdout.flush()
+    let _ = execute!(io::stdout(), EnableLineWrap, DisableBracketedPaste, LeaveAlternateScreen);
+    let _ = terminal::disable_raw_mode();
 }
 
 /// Returns the local UTC offset in milliseconds, according to `date +%z`, or 0 if that fails.

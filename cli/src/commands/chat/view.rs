@@ -1,10 +1,11 @@
-//! Renders the chat UI's state as lines of text for a terminal of a given size. Does no IO.
+//! Renders the chat UI's state into a ratatui frame. Does no IO.
 
 use std::collections::BTreeMap;
 
 use chat::{Seq, Timestamp};
 use client::Recipient;
 use proto::spec_json::rfc3339;
+use ratatui::{Frame, style::Style};
 
 use super::{
     editor::LineEditor,
@@ -58,18 +59,11 @@ pub(super) struct ChatPane {
     pub(super) is_encrypted: bool,
 }
 
-/// One rendered screen.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct ScreenFrame {
-    /// All rows but the last.
-    pub(super) lines: Vec<String>,
-    /// The input row, split at the cursor.
-    pub(super) input: (String, String),
-}
-
-/// Renders the UI for a terminal of `width` × `height` cells.
-pub(super) fn render(ui: &UiState, (width, height): (usize, usize), paint: Painter) -> ScreenFrame {
-    let width = width.max(WIDTH_MIN);
+/// Renders the UI and places the cursor in the input row.
+pub(super) fn render(ui: &UiState, frame: &mut Frame<'_>, paint: Painter) {
+    let area = frame.area();
+    let Some(last_row) = area.height.checked_sub(1) else { return };
+    let (width, height) = (usize::from(area.width).max(WIDTH_MIN), usize::from(area.height));
     let notice = notice_rows(ui, width);
     let rows = height.saturating_sub(RESERVED_ROWS);
     let content_rows = rows.saturating_sub(notice.len());
@@ -87,10 +81,14 @@ pub(super) fn render(ui: &UiState, (width, height): (usize, usize), paint: Paint
     lines.extend(notice);
     lines.resize(rows + 1, Vec::new());
     lines.push(footer(ui));
-    ScreenFrame {
-        lines: lines.iter().map(|line| paint.render_line(line, width)).collect(),
-        input: input_row(&ui.input, width),
+    let buffer = frame.buffer_mut();
+    for (row, line) in (0..last_row).zip(&lines) {
+        buffer.set_line(0, row, &paint.frame_line(line, width), area.width);
     }
+    let prompt = input_before_cursor(&ui.input, width);
+    let (column, _) = buffer.set_stringn(0, last_row, prompt, width, Style::new());
+    buffer.set_string(column, last_row, sanitize(&ui.input.after), Style::new());
+    frame.set_cursor_position((column, last_row));
 }
 
 /// Returns the seq of the oldest fully visible message. The previous page ends just before it.
@@ -231,19 +229,17 @@ fn entry_rows(entry: &TranscriptEntry, time: &str, width: usize) -> Vec<Vec<Span
     lines.into_iter().enumerate().map(row).collect()
 }
 
-/// Renders the input row: as much text before the cursor as fits, then as much after it.
-fn input_row(line: &LineEditor, width: usize) -> (String, String) {
+/// Returns the prompt and as much of the text before the cursor as fits.
+fn input_before_cursor(line: &LineEditor, width: usize) -> String {
     let mut remaining = width.saturating_sub(3);
-    let mut fits = |c: &char| {
+    let fits = |c: &char| {
         let fits = char_width(*c) <= remaining;
         remaining = remaining.saturating_sub(char_width(*c));
         fits
     };
-    let mut before: Vec<char> =
-        sanitize(&line.before).chars().rev().take_while(&mut fits).collect();
+    let mut before: Vec<char> = sanitize(&line.before).chars().rev().take_while(fits).collect();
     before.extend([' ', '>']);
-    let after = sanitize(&line.after).chars().take_while(&mut fits).collect();
-    (before.iter().rev().collect(), after)
+    before.iter().rev().collect()
 }
 
 /// Returns the local date and time of day.
@@ -279,8 +275,9 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use chat::UserId;
+    use ratatui::{Terminal, backend::TestBackend};
 
     use super::*;
 
@@ -309,9 +306,19 @@ mod tests {
         }
     }
 
-    fn screen_text(ui: &UiState, size: (usize, usize)) -> String {
-        let frame = render(ui, size, Painter(false));
-        frame.lines.join("\n") + "\n" + &frame.input.0 + "|" + &frame.input.1
+    /// Returns the screen with one symbol for each cell, and `|` before the cell with the cursor.
+    pub(crate) fn screen_text(ui: &UiState, (width, height): (usize, usize)) -> String {
+        let (width, height) = (width as u16, height as u16);
+        let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
+        let Ok(_) = terminal.draw(|frame| render(ui, frame, Painter(false)));
+        let Ok(cursor) = terminal.get_cursor_position();
+        let buffer = terminal.backend().buffer();
+        let mark = |x, y| if (x, y) == (cursor.x, cursor.y) { "|" } else { "" };
+        let row = |y: u16| {
+            let cells = (0..width).flat_map(|x| [mark(x, y), buffer[(x, y)].symbol()]);
+            cells.collect::<String>().trim_end().to_owned()
+        };
+        (0..height).map(row).collect::<Vec<_>>().join("\n")
     }
 
     #[test]
@@ -328,7 +335,7 @@ mod tests {
             " 01:01 bob: how are",
             "       you?",
             " 01:03 alice: fine  ✓✓ delivered",
-            " ",
+            "",
             " new: carol 2",
             "> and y|ou?",
         ];
@@ -359,14 +366,12 @@ mod tests {
         ui.notice.push(hostile.clone());
         ui.offline_reason = Some(hostile.clone());
         ui.input.before = hostile;
-        for size in [(0, 0), (20, 5), (80, 24), (200, 60)] {
-            let frame = render(&ui, size, Painter(false));
-            assert_eq!(frame.lines.len(), size.1.max(RESERVED_ROWS) - 1, "{size:?}");
-            let widest = frame.lines.iter().map(|line| display_width(line)).max();
-            assert!(widest <= Some(size.0.max(WIDTH_MIN)), "{size:?}");
-            let input_width = display_width(&frame.input.0);
-            assert!(input_width < size.0.max(WIDTH_MIN), "{size:?}");
-            assert!(!screen_text(&ui, size).contains(['\u{1b}', '\u{9b}', '\r']), "{size:?}");
+        for size in [(0, 0), (1, 1), (20, 5), (80, 24), (200, 60)] {
+            let shown = screen_text(&ui, size);
+            assert!(!shown.contains(['\u{1b}', '\u{9b}', '\r']), "{size:?}");
+            assert_eq!(shown.lines().count(), size.1, "{size:?}");
+            let is_intact = shown.contains("\n /help\n> x") && shown.ends_with("x|");
+            assert!(is_intact || size.0 < WIDTH_MIN, "{shown}");
         }
     }
 

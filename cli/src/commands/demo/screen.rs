@@ -1,4 +1,7 @@
 //! Displays the demo's dashboard: redrawn in place on a terminal, and as log lines otherwise.
+//!
+//! It uses crossterm directly. ratatui's inline viewport has a fixed height, and clears the screen
+//! when the window narrows, which would erase the passwords printed above the dashboard.
 
 use std::{
     io::{self, Write as _},
@@ -6,6 +9,15 @@ use std::{
     time::Duration,
 };
 
+use crossterm::{
+    cursor::{MoveToColumn, MoveUp},
+    queue,
+    style::Print,
+    terminal::{
+        BeginSynchronizedUpdate, Clear, ClearType, DisableLineWrap, EnableLineWrap,
+        EndSynchronizedUpdate,
+    },
+};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -117,27 +129,23 @@ fn wrapped_rows(line: &str, width: usize) -> usize {
 /// dashboard and never redrawn, so that the user can select and copy them.
 fn redraw(permanent: &[String], lines: &[String], drawn: usize) -> io::Result<()> {
     // Use a single write inside a synchronized update, to avoid flicker.
-    let mut out = String::from("\x1b[?2026h\r");
-    if drawn > 0 {
-        out.push_str(&format!("\x1b[{drawn}A"));
-    }
-    if !permanent.is_empty() {
-        out.push_str("\x1b[J");
+    let mut out = Vec::new();
+    queue!(out, BeginSynchronizedUpdate, MoveToColumn(0))?;
+    if let Ok(rows @ 1..) = u16::try_from(drawn) {
+        queue!(out, MoveUp(rows))?;
     }
     for line in permanent {
-        out.push_str(line);
-        out.push('\n');
+        queue!(out, Clear(ClearType::FromCursorDown), Print(line), Print('\n'))?;
     }
     // Disable wrapping, so that a line that is wider than computed is clipped instead of shifting
     // the rest.
-    out.push_str("\x1b[?7l");
+    queue!(out, DisableLineWrap)?;
     for line in lines {
-        out.push_str(line);
-        out.push_str("\x1b[K\n");
+        queue!(out, Print(line), Clear(ClearType::UntilNewLine), Print('\n'))?;
     }
-    out.push_str("\x1b[J\x1b[?7h\x1b[?2026l");
+    queue!(out, Clear(ClearType::FromCursorDown), EnableLineWrap, EndSynchronizedUpdate)?;
     let mut stdout = io::stdout().lock();
-    stdout.write_all(out.as_bytes()).and_then(|()| stdout.flush())
+    stdout.write_all(&out).and_then(|()| stdout.flush())
 }
 
 async fn run_line_output(
