@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use api_types::conversations::ConversationPage;
 use api_types::groups::Group;
+use api_types::messages::SearchPage;
 use chat::{Body, ConversationId, GroupId, Seq, UserId};
 use proto::frame::SendRequest;
 use proto::frames::{self, read_history};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::config::DEFAULT_REQUEST_TIMEOUT;
@@ -385,9 +385,6 @@ impl Client {
     /// Searches for messages that contain the words of `query`, in one conversation or, if `scope`
     /// is `None`, in all. Returns at most `limit` (up to 100) messages, newest first.
     ///
-    /// The result is the server's JSON response, with `messages` and a description of what was
-    /// searched.
-    ///
     /// # Errors
     /// A [`RestError`] if the request fails.
     pub async fn search(
@@ -395,7 +392,7 @@ impl Client {
         query: &str,
         scope: Option<Recipient>,
         limit: u32,
-    ) -> Result<Value, RestError> {
+    ) -> Result<SearchPage, RestError> {
         let scope = scope.map(|to| to.conversation(&self.user));
         self.fetch_json(&rest::search_path(query, scope, limit)).await
     }

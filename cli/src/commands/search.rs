@@ -1,6 +1,9 @@
 //! `synod search`: runs a full-text search over the user's conversations.
 
+use api_types::messages::SearchPage;
 use client::Recipient;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::args::SearchArgs;
 use crate::exit::{CommandResult, Exit, call_failure};
@@ -8,6 +11,14 @@ use crate::message_output::to_safe_json;
 use crate::style::sanitize;
 use crate::user_input::{parse_group, parse_user};
 use crate::user_session::{connect, stop_and_save};
+
+/// The output of `synod search --json`.
+#[derive(Serialize)]
+#[serde(tag = "schema", rename = "synod/search/v1")]
+struct SearchOutput {
+    #[serde(flatten)]
+    page: SearchPage,
+}
 
 /// Runs `synod search`.
 pub(crate) async fn run(args: SearchArgs) -> CommandResult {
@@ -19,26 +30,21 @@ pub(crate) async fn run(args: SearchArgs) -> CommandResult {
     let (client, _inbox, profile) = connect(&args.client, false)?;
     let response = client.search(&args.words.join(" "), scope, args.limit).await;
     stop_and_save(&client, &profile).await;
-    let response = response.map_err(|e| call_failure(&e))?;
+    let page = response.map_err(|e| call_failure(&e))?;
     if args.json {
-        let mut output = response;
-        output["schema"] = "synod/search/v1".into();
-        outln!("{}", to_safe_json(&output));
+        outln!("{}", to_safe_json(&json!(SearchOutput { page })));
         return Ok(Exit::Ok);
     }
-    if response["indexedThrough"].is_null() {
+    if page.indexed_through.is_none() {
         eprintln!("synod: the node is still building its search index: results may be incomplete");
     }
-    if response["leftOut"].as_array().is_some_and(|left_out| !left_out.is_empty()) {
+    if !page.left_out.is_empty() {
         eprintln!("synod: encrypted conversations cannot be searched: read them with `synod chat`");
     }
-    let pages = response["messages"].as_array().into_iter().flatten();
-    let matches = pages.flat_map(|page| page["payload"].as_array().into_iter().flatten());
-    for message in matches {
-        let text = |field: &str| sanitize(message[field].as_str().unwrap_or_default());
-        let recipient_field = if message["groupId"].is_string() { "groupId" } else { "receiverId" };
-        let (at, sender) = (text("serverTimestamp"), text("senderId"));
-        outln!("{at}  {sender} → {}  {}", text(recipient_field), text("messageText"));
+    for message in page.messages.iter().flat_map(|batch| &batch.payload) {
+        let (at, sender) = (&*message.server_timestamp, &*message.sender_id);
+        let to = message.group_id.as_deref().or(message.receiver_id.as_deref()).unwrap_or_default();
+        outln!("{}", sanitize(&format!("{at}  {sender} → {to}  {}", message.message_text)));
     }
     Ok(Exit::Ok)
 }
