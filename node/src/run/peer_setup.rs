@@ -143,7 +143,6 @@ async fn forward_liveness(network: Arc<dyn PeerNetwork>, raft: Raft, stop: Cance
     while let Some(received) = stop.run_until_cancelled(liveness.recv()).await {
         match received {
             Ok(change) => {
-                tracing::info!(node = change.node, alive = change.alive, "peer liveness changed");
                 let node = NodeId(change.node);
                 if change.alive { raft.on_peer_up(node) } else { raft.on_peer_down(node) }
             }

@@ -175,7 +175,11 @@ async fn authenticate(inbound: &InboundState, stream: TcpStream) -> Option<Accep
         .find_by_certificate(|node| identity::chain_names_node(chain, node, &inbound.cluster));
     let Some(peer) = found else {
         inbound.refused.not_a_peer.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(?from, "refused a peer connection: its certificate names no known peer");
+        // Expected during a join, until this node has applied the new cluster config.
+        tracing::info!(
+            ?from,
+            "refused a connection from a node that is still joining or was removed"
+        );
         return None;
     };
     let Ok(permit) = peer.connections.clone().try_acquire_owned() else {

@@ -185,6 +185,11 @@ fn join_ids<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     nodes.into_iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
+/// Formats `node 1` or `nodes 1, 2`.
+fn name_nodes(nodes: &[NodeId]) -> String {
+    format!("node{} {}", if nodes.len() == 1 { "" } else { "s" }, join_ids(nodes))
+}
+
 fn show_node_command(node: NodeId) -> Option<String> {
     Some(format!("synod node show {node}"))
 }
@@ -192,13 +197,8 @@ fn show_node_command(node: NodeId) -> Option<String> {
 impl GroupFacts<'_> {
     /// Returns the first line of evidence, which every verdict has.
     fn summary(&self) -> String {
-        let leader =
-            self.leader.map_or("no leader".to_owned(), |node| format!("leader: node {node}"));
-        format!(
-            "voters: {}; {leader}; as seen from node {}",
-            join_ids(&self.voters),
-            self.local_node
-        )
+        let leader = self.leader.map_or("no leader".to_owned(), |node| format!("leader {node}"));
+        format!("node {} reports {leader} and voters [{}]", self.local_node, join_ids(&self.voters))
     }
 
     fn unreachable_voters(&self) -> Vec<NodeId> {
@@ -212,14 +212,14 @@ impl GroupFacts<'_> {
     fn check_availability(&self) -> Finding {
         let unreachable = self.unreachable_voters();
         if self.voters.is_empty() {
-            let details = vec![format!("node {} has no state of this group yet", self.local_node)];
+            let details = vec![format!("node {} has no data for this group yet", self.local_node)];
             return Some((Verdict::LocalReplicaLagging, details, None));
         }
         if unreachable.len() * 2 >= self.voters.len() {
             let details = vec![
                 format!(
-                    "nodes {} are unreachable: {} of {} voters are not a quorum",
-                    join_ids(&unreachable),
+                    "cannot reach {}, which leaves {} of {} voters: too few for a quorum",
+                    name_nodes(&unreachable),
                     self.voters.len() - unreachable.len(),
                     self.voters.len()
                 ),
@@ -235,8 +235,8 @@ impl GroupFacts<'_> {
         if self.changing && !unreachable.is_empty() {
             let details = vec![format!(
                 "a membership change needs a quorum of both the old and the new voters, and \
-                 nodes {} are unreachable",
-                join_ids(&unreachable)
+                 {} cannot be reached",
+                name_nodes(&unreachable)
             )];
             return Some((
                 Verdict::ChangeBlocked,
@@ -262,8 +262,8 @@ impl GroupFacts<'_> {
     ) -> (Verdict, Vec<String>, Option<String>) {
         if let Some(first) = unreachable.first() {
             let details = vec![
-                format!("node {} cannot reach nodes {}", self.local_node, join_ids(unreachable)),
-                "one of them may be the leader, so query another node; if the leader is down, \
+                format!("node {} cannot reach {}", self.local_node, name_nodes(unreachable)),
+                "the leader may be unreachable, so query another node; if the leader is down, \
                  a new one is elected within a second"
                     .to_owned(),
             ];
@@ -282,15 +282,15 @@ impl GroupFacts<'_> {
         let with_space = self.voters.iter().filter(has_space).count();
         let first = full.first().copied().filter(|_| with_space * 2 <= self.voters.len())?;
         let mut details = vec![
-            format!("the disks of nodes {} are almost full", join_ids(&full)),
+            format!("the disk is almost full on {}", name_nodes(&full)),
             "new messages are refused until space is freed; reading and deleting still work"
                 .to_owned(),
         ];
         let unreachable = self.unreachable_voters();
         if !unreachable.is_empty() {
             details.push(format!(
-                "nodes {} are unreachable, so the nodes with full disks are needed for a quorum",
-                join_ids(&unreachable)
+                "{} cannot be reached, so the nodes with full disks are needed for a quorum",
+                name_nodes(&unreachable)
             ));
         }
         Some((Verdict::DiskFull, details, show_node_command(first)))
@@ -352,7 +352,7 @@ impl GroupFacts<'_> {
             && !self.is_frozen()
         {
             let details = vec![
-                format!("nodes {} are lost", join_ids(&lost)),
+                format!("the cluster has marked {} as lost", name_nodes(&lost)),
                 "no other node can take over as a voter; add a replacement node".to_owned(),
             ];
             return Some((
@@ -366,8 +366,8 @@ impl GroupFacts<'_> {
         let first = *not_yet_lost.first()?;
         let after = self.config.settings.repair_after.as_secs();
         let details = vec![format!(
-            "nodes {} are unreachable; a voter is replaced after {after} s (repair_after)",
-            join_ids(&not_yet_lost)
+            "{} cannot be reached; a voter is replaced after {after} s (repair_after)",
+            name_nodes(&not_yet_lost)
         )];
         Some((Verdict::UnreachableVoter, details, show_node_command(first)))
     }
@@ -505,7 +505,7 @@ impl GroupFacts<'_> {
         let wanted = self.config.replication as usize;
         if !self.group.is_meta() && self.voters.len() + 1 < wanted {
             let details = vec![format!(
-                "{} of {wanted} voters: the cluster has {} nodes",
+                "the shard has only {} of {wanted} voters, because the cluster size is {}",
                 self.voters.len(),
                 self.config.nodes.len()
             )];
@@ -517,8 +517,8 @@ impl GroupFacts<'_> {
         let distinct: BTreeSet<&str> = zones.iter().copied().collect();
         if distinct.len() < zones.len() {
             let details = vec![
-                format!("{} voters in {} zones", zones.len(), distinct.len()),
-                "add a node in another zone to take over one of the votes".to_owned(),
+                format!("some voters share a zone; their zones are {}", zones.join(", ")),
+                "add a node in another zone to replace one of these voters".to_owned(),
             ];
             return Some((Verdict::SharedZone, details, Some("synod node join-token".to_owned())));
         }
