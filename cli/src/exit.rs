@@ -107,19 +107,17 @@ pub(crate) fn exit_for_store_error(error: &StoreError) -> Exit {
 /// Maps the error of a REST or admin API call to a failure that says whether the call may have
 /// taken effect.
 pub(crate) fn call_failure(error: &RestError) -> Failure {
-    let (exit, advice) = match error {
-        RestError::Refused { status, .. } => (exit_for_status(*status), ""),
-        RestError::Unavailable(_) => (
-            Exit::Unavailable,
-            "; nothing was done: try again, or run `synod health` to find the cause",
-        ),
-        RestError::Unknown(_) => {
-            (Exit::Unavailable, "; it may have been done: it is safe to repeat the command")
-        }
-        RestError::InvalidResponse(_) => (Exit::Internal, ""),
-        RestError::InvalidConfig(_) => (Exit::Usage, ""),
-    };
-    Failure::new(exit, format!("{error}{advice}"))
+    match error {
+        RestError::Refused { status, .. } => Failure::new(exit_for_status(*status), error),
+        RestError::Unavailable(reason) => Failure::unavailable(format!(
+            "{reason}. Nothing was changed; try again, or run `synod health` to find the cause"
+        )),
+        RestError::Unknown(reason) => Failure::unavailable(format!(
+            "{reason}. The request may have taken effect; it is safe to repeat the command"
+        )),
+        RestError::InvalidResponse(_) => Failure::internal(error),
+        RestError::InvalidConfig(_) => Failure::usage(error),
+    }
 }
 
 /// Maps the error of sending a message to a failure.
@@ -174,10 +172,10 @@ mod tests {
     fn call_failure_says_whether_the_call_may_have_taken_effect() {
         let lost = call_failure(&RestError::Unknown("connection lost".to_owned()));
         assert_eq!(lost.exit, Exit::Unavailable);
-        assert!(lost.message.contains("it may have been done"), "{lost}");
+        assert!(lost.message.contains("may have taken effect"), "{lost}");
         let refused = call_failure(&RestError::Unavailable("no leader".to_owned()));
         assert_eq!(refused.exit, Exit::Unavailable);
-        assert!(refused.message.contains("nothing was done"), "{refused}");
+        assert!(refused.message.contains("Nothing was changed"), "{refused}");
     }
 
     #[test]

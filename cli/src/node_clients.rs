@@ -275,6 +275,11 @@ fn flatten_response<T>(
         Ok(Err(RestError::InvalidResponse(error))) => {
             Err(NodeRequestError::Malformed(address.clone(), error))
         }
+        Ok(Err(RestError::Unavailable(reason) | RestError::Unknown(reason))) => {
+            // `Unreachable` already names the address.
+            let reason = reason.trim_start_matches(&format!("cannot reach {address}: "));
+            Err(NodeRequestError::Unreachable(address.clone(), reason.to_owned()))
+        }
         Ok(Err(error)) => Err(NodeRequestError::Unreachable(address.clone(), error.to_string())),
         Err(_) => Err(timed_out(address)),
     }

@@ -94,7 +94,7 @@ fn refused_retry_after_a_lost_response_reports_an_unknown_outcome() {
     drop(proxy);
     let output = child.wait_with_output().expect("the process exits");
     assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
-    assert!(stderr(&output).contains("it may have been done"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("may have taken effect"), "{}", stderr(&output));
     assert_eq!(stdout(&output), "");
 }
 

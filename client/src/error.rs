@@ -14,11 +14,11 @@ pub use transport::{Certainty, Retry};
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum SendError {
     /// The cluster refused the message permanently. It was not stored.
-    #[error("refused: {}: {}", .0.code, .0.detail)]
+    #[error("{} ({})", .0.detail, .0.code)]
     Refused(Problem),
     /// Every attempt within the send timeout was refused with a transient error. The message was
     /// not stored.
-    #[error("temporarily unavailable: {}: {}", .0.code, .0.detail)]
+    #[error("{} ({}); try again", .0.detail, .0.code)]
     Unavailable(Problem),
     /// No node could be reached within the send timeout. The message was not sent.
     #[error("no node could be reached")]
@@ -106,7 +106,7 @@ pub enum EncryptError {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum RequestError {
     /// The cluster refused the request permanently.
-    #[error("refused: {}: {}", .0.code, .0.detail)]
+    #[error("{} ({})", .0.detail, .0.code)]
     Refused(Problem),
     /// No node responded within the request timeout.
     #[error("the request timed out")]
@@ -142,7 +142,7 @@ impl RequestError {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum RestError {
     /// The cluster refused the request permanently.
-    #[error("refused with HTTP status {status}: {}: {}", problem.code, problem.detail)]
+    #[error("{} ({}, HTTP {status})", problem.detail, problem.code)]
     Refused {
         /// The HTTP status code.
         status: u16,
@@ -150,10 +150,10 @@ pub enum RestError {
         problem: Problem,
     },
     /// No node could be reached, or all refused with a transient error. The request had no effect.
-    #[error("unavailable: {0}")]
+    #[error("{0}")]
     Unavailable(String),
     /// The request was sent but no response arrived. It may or may not have taken effect.
-    #[error("no response: {0}")]
+    #[error("{0} (outcome unknown)")]
     Unknown(String),
     /// This version of the client cannot parse the response.
     #[error("invalid response: {0}")]

@@ -45,7 +45,7 @@ pub(super) fn success_body(response: Response) -> Result<Bytes, RestError> {
 /// Summarizes an error response in one line.
 pub(super) fn error_summary(response: &Response) -> String {
     let problem = parse_problem(response);
-    format!("{}: {}", problem.code, problem.detail)
+    format!("{} ({})", problem.detail, problem.code)
 }
 
 fn parse_problem(response: &Response) -> Problem {
@@ -54,10 +54,11 @@ fn parse_problem(response: &Response) -> Problem {
         true => format!("http_{}", response.status),
         false => document.code,
     };
+    let detail = [document.detail, document.title].into_iter().find(|text| !text.is_empty());
     Problem {
         unknown: code == proto::ProblemCode::UnknownOutcome.as_str(),
         code,
-        detail: if document.detail.is_empty() { document.title } else { document.detail },
+        detail: detail.unwrap_or_else(|| "the request failed".to_owned()),
         retryable: document.retryable,
         retry_after_ms: document.retry_after_ms,
         expected: document.expected,
