@@ -13,6 +13,7 @@ use crate::args::AdminArgs;
 use crate::context;
 use crate::exit::{CommandResult, Exit, Failure, call_failure};
 use crate::operations::REQUEST_TIMEOUT;
+use crate::output::print_table;
 
 impl From<RestError> for Failure {
     fn from(error: RestError) -> Self {
@@ -64,8 +65,9 @@ fn supports_field(cluster: &ClusterOverview, field: &str) -> bool {
 pub(crate) fn operator_token(admin: &AdminArgs) -> Result<String, Failure> {
     let file = token_file(admin)?;
     read_token(&file).map_err(|error| {
-        let advice = "become an operator first: synod operator claim";
-        Failure::new(Exit::NotAllowed, format!("{}: {error}; {advice}", file.display()))
+        let advice = "run `synod operator claim` to become an operator";
+        let message = format!("cannot read the token {}: {error}; {advice}", file.display());
+        Failure::new(Exit::NotAllowed, message)
     })
 }
 
@@ -104,14 +106,16 @@ pub(crate) fn print_response<T: Serialize>(
 /// Prints each field of a response on its own line, except `schema`.
 pub(crate) fn print_fields(response: &impl Serialize) {
     let response = json!(response);
-    for (name, value) in
-        response.as_object().into_iter().flatten().filter(|(name, _)| *name != "schema")
-    {
-        match value {
-            Value::String(text) => outln!("{name:<20} {text}"),
-            Value::Null => outln!("{name:<20} -"),
-            other => outln!("{name:<20} {other}"),
-        }
+    let fields = response.as_object().into_iter().flatten().filter(|(name, _)| *name != "schema");
+    print_table(&[], fields.map(|(name, value)| row![name, format_value(value)]));
+}
+
+fn format_value(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Null => "-".to_owned(),
+        Value::Array(items) => join_ids(&items.iter().map(format_value).collect::<Vec<_>>()),
+        other => other.to_string(),
     }
 }
 
@@ -123,15 +127,18 @@ pub(crate) fn print_steps(steps: &[PlanStep]) {
     for step in steps {
         match step {
             PlanStep::Move(ShardMove { group, from, to }) => {
-                outln!("  shard {group}: {} -> {}", join_ids(from), join_ids(to));
+                outln!("  shard {group}: voters {} -> {}", join_ids(from), join_ids(to));
             }
             PlanStep::Remove { remove: node } => outln!("  remove node {node}"),
         }
     }
 }
 
-/// Formats node or group ids as a comma-separated list.
+/// Formats node or group ids as a comma-separated list, or as `none`.
 pub(crate) fn join_ids(ids: &[impl ToString]) -> String {
+    if ids.is_empty() {
+        return "none".to_owned();
+    }
     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 

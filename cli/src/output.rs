@@ -5,6 +5,8 @@ use std::{
     io::{self, Write as _},
 };
 
+use comfy_table::{Row, Table, presets::NOTHING};
+
 use crate::exit::Exit;
 
 /// Like `println!`, but exits instead of panicking if stdout is closed.
@@ -23,4 +25,37 @@ pub(crate) fn print_line(text: fmt::Arguments<'_>) {
         // No cleanup is skipped: the demo and running nodes do not print through here.
         std::process::exit(exit as i32);
     }
+}
+
+/// Formats a borderless table with left-aligned columns and no trailing whitespace. Without
+/// `headers`, it has no header line.
+pub(crate) fn table(headers: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> String {
+    let mut table = Table::new();
+    if !headers.is_empty() {
+        table.set_header(headers);
+    }
+    for column in table.load_style(NOTHING).add_rows(rows).column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt()
+}
+
+/// Prints a [`table`], or nothing if it has neither headers nor rows.
+pub(crate) fn print_table(headers: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) {
+    table(headers, rows).lines().for_each(|line| outln!("{line}"));
+}
+
+/// Formats an optional value, with `-` for none.
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or("-".to_owned(), |value| value.to_string())
+}
+
+/// Formats a count with its noun: `1 node`, `2 nodes`.
+pub(crate) fn counted(count: impl fmt::Display, noun: &str) -> String {
+    format!("{count} {noun}{}", if count.to_string() == "1" { "" } else { "s" })
+}
+
+/// Builds a table row from values that implement `Display`.
+macro_rules! row {
+    ($($cell:expr),+ $(,)?) => { vec![$(ToString::to_string(&$cell)),+] };
 }

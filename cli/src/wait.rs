@@ -56,7 +56,7 @@ pub(crate) async fn until_drained(admin: &AdminArgs, node: u64, wait: WaitArgs) 
         info.map_or(Ok(()), |info| desired.ensure_not_reverted(info.node.state))?;
         let status = ClusterStatus::from_cluster(nodes.statuses().await?);
         if status.responding().next().is_none() {
-            return Err(Failure::unavailable("no node responds"));
+            return Err(Failure::unavailable("no node is responding"));
         }
         let shards = status.shards();
         let led = shards.iter().filter(|(_, (_, leader, _))| *leader == Some(node));
@@ -66,7 +66,7 @@ pub(crate) async fn until_drained(admin: &AdminArgs, node: u64, wait: WaitArgs) 
         let progress = match (led.is_empty(), own_status.map(|item| item.connections)) {
             (true, Some(0)) => return Ok(((), None)),
             (true, None) if !is_reachable => return Ok(((), None)),
-            (true, None) => format!("node {node} does not respond"),
+            (true, None) => format!("node {node} is not responding"),
             (true, Some(connections)) => {
                 format!("node {node} leads no groups and has {connections} connections")
             }

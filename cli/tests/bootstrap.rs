@@ -18,7 +18,7 @@ fn three_nodes_form_a_cluster_with_the_commands_that_init_prints() {
     assert_eq!((&nodes["state"], &nodes["alive"]), (&"ready".into(), &true.into()));
     let table = stdout(&home.run(&["node", "ls", "--ctx", "synod"]));
     let first = table.lines().nth(1).unwrap_or_default();
-    assert!(first.starts_with("   1  ready"), "columns align with their headings: {table}");
+    assert!(first.starts_with("1     ready"), "columns align with their headings: {table}");
     let audit = cluster.run_ok(&["audit", "ls"]);
     let actions: Vec<&str> = audit["records"]
         .as_array()

@@ -23,6 +23,7 @@ use crate::commands::{init, start};
 use crate::exit::{CommandResult, Exit, Failure, exit_for_io_error};
 use crate::node_clients::NodeClients;
 use crate::operations::{self, Credential};
+use crate::output::print_table;
 
 /// Interval between status requests while a backup is running.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -96,7 +97,7 @@ pub(crate) async fn now(args: BackupNowArgs) -> CommandResult {
     if json {
         outln!("{}", json!({ "schema": "synod/backup-finished/v1", "backup": finished }));
     } else {
-        print_table(std::slice::from_ref(&finished));
+        print_backups(std::slice::from_ref(&finished));
         if missing > 0 {
             outln!("{missing} assets are missing from the backup: no node had their data");
         }
@@ -203,7 +204,7 @@ fn print_listing(listing: &Listing) {
 
 fn print_directory(prefix: &str, contents: &BackupDirectory) {
     outln!("{prefix}{}", contents.directory);
-    print_table(&contents.backups);
+    print_backups(&contents.backups);
     for RestoreWindow { from, until } in &contents.restore_windows {
         outln!("`restore --to` can restore any point in time from {from} to {until}");
     }
@@ -252,30 +253,28 @@ async fn query_all_nodes(args: &OperationsArgs) -> Result<Vec<NodeListing>, Fail
     Ok(join_all(requests).await)
 }
 
-fn print_table(backups: &[BackupEntry]) {
-    outln!("{:<28} {:<20} {:>9} {:>9} {:>9}  cluster", "backup", "started", "rows", "MB", "new MB");
+fn print_backups(backups: &[BackupEntry]) {
+    let megabytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1e6);
+    let (mut rows, mut warnings) = (Vec::new(), Vec::new());
     for backup in backups {
         let backup = match backup {
             BackupEntry::Readable(summary) => summary,
             BackupEntry::Unreadable { id, error } => {
-                outln!("{id:<28} cannot be read: {error}");
+                warnings.push(format!("cannot read backup {id}: {error}"));
                 continue;
             }
         };
-        outln!(
-            "{:<28} {:<20} {:>9} {:>9.2} {:>9.2}  {}",
-            backup.id,
-            backup.started_at,
-            backup.rows,
-            backup.bytes as f64 / 1e6,
-            backup.new_bytes as f64 / 1e6,
-            backup.cluster
-        );
-        let damaged = backup.assets_damaged;
+        let (size, new) = (megabytes(backup.bytes), megabytes(backup.new_bytes));
+        let (id, damaged) = (&backup.id, backup.assets_damaged);
+        rows.push(row![id, backup.started_at, backup.rows, size, new, backup.cluster]);
         if damaged > 0 {
-            outln!("  {damaged} assets were damaged in earlier backups: check this disk");
+            warnings.push(format!(
+                "backup {id} found {damaged} damaged assets in earlier backups: check this disk"
+            ));
         }
     }
+    print_table(&["backup", "started", "rows", "MB", "new MB", "cluster"], rows);
+    warnings.iter().for_each(|warning| outln!("{warning}"));
 }
 
 /// `synod backup fetch`.
@@ -431,7 +430,7 @@ fn summarize(contents: &CheckReport, missing: u64) -> String {
         "{rows} rows, {conversations} conversations, {messages} messages, {users} users, \
          {assets} assets"
     );
-    if missing == 0 { counts } else { format!("{counts} (the data of {missing} is missing)") }
+    if missing == 0 { counts } else { format!("{counts} ({missing} without data)") }
 }
 
 fn contents_to_json(contents: &CheckReport) -> Value {

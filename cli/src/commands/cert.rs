@@ -17,6 +17,7 @@ use serde::Serialize;
 use crate::admin::{admin_client, admin_client_supporting, join_ids, print_response};
 use crate::args::{AdminArgs, CertCommand, RotateCertArgs};
 use crate::exit::{CommandResult, Exit, Failure};
+use crate::output::{or_dash, print_table};
 use crate::wait::poll_until_done;
 
 /// How long to wait for a rotation. The rotation continues after the timeout.
@@ -59,12 +60,11 @@ pub(crate) async fn cert(args: CertCommand) -> CommandResult {
 }
 
 fn print_certificates(certs: &CertificateList) {
-    outln!("node  CA generation  days left  reachable");
-    for node in &certs.nodes {
+    let rows = certs.nodes.iter().map(|node| {
         let reachable = if node.alive { "yes" } else { "no" };
-        let (ca, days_left) = (or_dash(node.ca_generation), or_dash(node.days_left));
-        outln!("{:>4}  {ca:>13}  {days_left:>9}  {reachable}", node.node);
-    }
+        row![node.node, or_dash(node.ca_generation), or_dash(node.days_left), reachable]
+    });
+    print_table(&["node", "CA generation", "days left", "reachable"], rows);
     match &certs.ca {
         None => outln!("The cluster does not hold the CA's private key."),
         Some(ca) => outln!("CA generation {}: {} days left", ca.generation, or_dash(ca.days_left)),
@@ -79,10 +79,6 @@ fn print_certificates(certs: &CertificateList) {
     if let Some(step) = rotation_progress(certs) {
         outln!("{step}");
     }
-}
-
-fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or("-".to_owned(), |value| value.to_string())
 }
 
 /// Describes the current step of a CA rotation and the nodes that it waits for, or returns `None`

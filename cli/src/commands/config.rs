@@ -13,6 +13,7 @@ use crate::args::AdminArgs;
 use crate::commands::start;
 use crate::exit::{CommandResult, Exit, Failure, exit_for_io_error};
 use crate::operations::{self, Credential};
+use crate::output::print_table;
 
 /// `synod config default`: prints a configuration file that documents every key.
 pub(crate) fn print_default(as_json: bool) -> CommandResult {
@@ -36,7 +37,7 @@ pub(crate) fn print_schema() -> CommandResult {
 /// `synod config show`: prints each effective value and, with `origin`, where it comes from.
 pub(crate) fn show(path: &Path, origin: bool, as_json: bool) -> CommandResult {
     let text = std::fs::read_to_string(path).map_err(|error| {
-        Failure::new(exit_for_io_error(&error), format!("{}: {error}", path.display()))
+        Failure::new(exit_for_io_error(&error), format!("cannot read {}: {error}", path.display()))
     })?;
     let base = path.parent().unwrap_or(Path::new("."));
     let origins = config::origins(&text, base)
@@ -47,13 +48,11 @@ pub(crate) fn show(path: &Path, origin: bool, as_json: bool) -> CommandResult {
         outln!("{}", json!({ "schema": "synod/config-show/v1", "file": path, "values": values }));
         return Ok(Exit::Ok);
     }
-    for setting in &origins {
-        if origin {
-            outln!("{:<8} {} = {}", origin_label(setting), setting.path, setting.value);
-        } else {
-            outln!("{} = {}", setting.path, setting.value);
-        }
-    }
+    let rows = origins.iter().map(|setting| {
+        let line = format!("{} = {}", setting.path, setting.value);
+        if origin { row![origin_label(setting), line] } else { row![line] }
+    });
+    print_table(&[], rows);
     Ok(Exit::Ok)
 }
 
@@ -78,13 +77,8 @@ pub(crate) async fn reload(
         return Ok(Exit::Ok);
     }
     let ConfigReload { applied, needs_restart, .. } = reloaded;
-    for (key, label) in applied
-        .iter()
-        .map(|key| (key, "applied"))
-        .chain(needs_restart.iter().map(|key| (key, "restart")))
-    {
-        outln!("{label:<8} {key}");
-    }
+    let pending = needs_restart.iter().map(|key| row!["restart", key]);
+    print_table(&[], applied.iter().map(|key| row!["applied", key]).chain(pending));
     match (applied.is_empty(), needs_restart.is_empty()) {
         (true, true) => outln!("nothing changed"),
         (_, true) => {}

@@ -1,12 +1,13 @@
 //! `synod dead-letter ls|retry|forget`: lists, retries or discards push notifications that could
 //! not be delivered.
 
-use api_types::cluster::{DeadLetterInfo, DeadLetterList};
+use api_types::cluster::DeadLetterList;
 use serde_json::{Value, json};
 
 use crate::admin::{admin_client, print_response};
 use crate::args::{DeadLetterCommand, DeadLetterSelector};
 use crate::exit::{CommandResult, Exit, Failure};
+use crate::output::print_table;
 use crate::style;
 
 /// Runs `synod dead-letter`.
@@ -23,9 +24,10 @@ pub(crate) async fn run(args: DeadLetterCommand) -> CommandResult {
 }
 
 fn print_list(response: &DeadLetterList) {
-    for DeadLetterInfo { id, kind, failed_at, reason, .. } in &response.letters {
-        outln!("{id:<26} {kind:<8} {failed_at:<24} {}", style::sanitize(reason));
-    }
+    let rows = response.letters.iter().map(|letter| {
+        row![letter.id, letter.kind, letter.failed_at, style::sanitize(&letter.reason)]
+    });
+    print_table(&["id", "kind", "failed at", "reason"], rows);
     incompleteness_warnings(response).iter().for_each(|warning| eprintln!("synod: {warning}"));
 }
 

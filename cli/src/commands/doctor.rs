@@ -15,6 +15,7 @@ use crate::address::Address;
 use crate::args::DoctorArgs;
 use crate::commands::{rotate_key, start};
 use crate::exit::{CommandResult, Exit, Failure};
+use crate::output::print_table;
 
 /// Maximum tolerable clock skew between nodes. Beyond it, presence and token expiry go wrong.
 pub(crate) const CLOCK_SKEW_MAX_MS: u64 = 5000;
@@ -97,12 +98,11 @@ pub(crate) async fn run(args: DoctorArgs) -> CommandResult {
     if args.json {
         outln!("{}", report_json(&checks));
     } else {
-        for check in &checks {
-            outln!("{:<8} {:<13} {}", check.status.as_str(), check.name, check.finding);
-            if let Some(fix) = &check.fix {
-                outln!("{:<22} → {fix}", "");
-            }
-        }
+        let rows = checks.iter().map(|check| {
+            let fix = check.fix.as_ref().map(|fix| format!("\n→ {fix}")).unwrap_or_default();
+            row![check.status.as_str(), check.name, format!("{}{fix}", check.finding)]
+        });
+        print_table(&[], rows);
     }
     Ok(match worst {
         CheckStatus::Ok | CheckStatus::Skipped => Exit::Ok,

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use store::{Disk as _, FsDisk, StoreError, journal::JournalSummary, tables};
 
+use crate::output::{or_dash, print_table};
 use crate::{
     args::InspectArgs,
     exit::{CommandResult, Exit, Failure, exit_for_store_error},
@@ -133,10 +134,6 @@ fn asset_totals(dir: &Path) -> Option<(u64, u64)> {
     dir.is_dir().then_some(sum)
 }
 
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Returns the node id, which is the second half of the journal's identity.
 fn node_id(journal: &JournalSummary) -> u64 {
     let (_, node) = journal.identity.split_at(8);
@@ -159,7 +156,7 @@ fn report_json(
     };
     json!({
         "schema": "synod/inspect/v1", "directory": data, "node": node_id(journal),
-        "identity": to_hex(&journal.identity),
+        "identity": hex::encode(journal.identity),
         "journal": {
             "oldest": journal.oldest,
             "segments": journal.segments.iter().map(segment).collect::<Vec<_>>(),
@@ -183,31 +180,14 @@ fn print_report(
         journal.segments.len(),
         journal.oldest
     );
-    outln!(
-        "{:<6} {:>6} {:>10} {:>10} {:>10} {:>12}",
-        "group",
-        "term",
-        "first",
-        "last",
-        "entries",
-        "bytes"
-    );
-    for (id, group) in &journal.groups {
-        let or_none = |value: Option<u64>| value.map_or("-".to_owned(), |value| value.to_string());
-        let (term, last) = (group.last.map(|last| last.term), group.last.map(|last| last.index));
-        let (term, last) = (or_none(term), or_none(last));
-        outln!(
-            "{id:<6} {term:>6} {:>10} {last:>10} {:>10} {:>12}",
-            group.first,
-            group.entries,
-            group.bytes
-        );
-    }
+    let rows = journal.groups.iter().map(|(id, group)| {
+        let (term, last) = group.last.map(|last| (last.term, last.index)).unzip();
+        row![id, or_dash(term), group.first, or_dash(last), group.entries, group.bytes]
+    });
+    print_table(&["group", "term", "first index", "last index", "entries", "bytes"], rows);
     if let Some(tables) = tables {
         outln!("tables: {} (without the entries applied since the last flush)", tables.engine);
-        for (kind, count) in &tables.rows {
-            outln!("  {kind:<16} {count:>12}");
-        }
+        print_table(&["kind", "rows"], tables.rows.iter().map(|(kind, count)| row![kind, count]));
     }
     if let Some((files, bytes)) = assets {
         outln!("assets: {files} files, {bytes} bytes");

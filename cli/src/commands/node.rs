@@ -23,6 +23,7 @@ use crate::args::{
 use crate::commands::{start, status};
 use crate::exit::CommandResult;
 use crate::node_clients::{self, NodeClients};
+use crate::output::print_table;
 use crate::scrape::Scrape;
 use crate::{operations, wait};
 
@@ -36,17 +37,16 @@ pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
     let mut list = admin_client(admin)?.list_nodes().await?;
     list.nodes.iter_mut().for_each(mark_unreachable);
     print_response(admin, &list, |list| {
-        outln!("node  state       reachable shards  client address         zone");
-        for node in &list.nodes {
+        let rows = list.nodes.iter().map(|node| {
             let reachable = match (node.alive, node.slow_disk) {
-                (true, true) => "slow",
+                (true, true) => "yes (slow disk)",
                 (true, false) => "yes",
                 (false, _) => "no",
             };
-            let ClusterNode { node: id, state, client, .. } = node;
-            let (shards, zone) = (node.votes.len(), node.zone.as_deref().unwrap_or_default());
-            outln!("{id:>4}  {state:<11} {reachable:<9} {shards:>6}  {client:<22} {zone}");
-        }
+            let zone = node.zone.as_deref().unwrap_or("-");
+            row![node.node, node.state, reachable, node.votes.len(), node.client, zone]
+        });
+        print_table(&["node", "state", "reachable", "shards", "client address", "zone"], rows);
     })
 }
 
@@ -178,10 +178,10 @@ async fn set_node_state(
         }
         match response.voters_after {
             1 => outln!(
-                "afterwards a shard has only one voter and is lost if that disk fails: add a \
-                 node (`synod node join-token`)"
+                "warning: a shard will have only one voter, and is lost if its disk fails; add a \
+                 node with `synod node join-token`"
             ),
-            voters => outln!("afterwards every shard has at least {voters} voters"),
+            voters => outln!("every shard will have at least {voters} voters"),
         }
     })
 }

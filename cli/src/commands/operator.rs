@@ -34,7 +34,9 @@ pub(crate) async fn run(args: OperatorCommand) -> CommandResult {
                 outln!("{}", response.secret);
                 let address = context.nodes.first().map_or_else(String::new, Address::to_string);
                 let name = name.as_deref().unwrap_or("CLUSTER");
-                eprintln!("the secret works once, within 24 hours; `synod cert ca` prints ca.pem:");
+                eprintln!(
+                    "The new operator needs ca.pem (`synod cert ca`) and has 24 hours to run:"
+                );
                 eprintln!(
                     "   synod operator claim SECRET --name THEIR-NAME --addr {address} --ca ca.pem --ctx {name}"
                 );

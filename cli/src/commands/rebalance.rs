@@ -41,5 +41,5 @@ pub(crate) async fn run(args: RebalanceCommand) -> CommandResult {
 }
 
 fn print_mode(is_automatic: bool) {
-    outln!("moves {}", if is_automatic { "start automatically" } else { "are paused" });
+    outln!("rebalancing is {}", if is_automatic { "automatic" } else { "paused" });
 }

@@ -8,10 +8,12 @@ use node::recover::{RecoverError, SurvivorReport};
 use serde::Serialize;
 use serde_json::json;
 
+use crate::admin::join_ids;
 use crate::args::{AcceptLossArgs, ApplyRecoveryArgs, PlanRecoveryArgs, RecoverCommand};
 use crate::commands::start;
 use crate::exit::{CommandResult, Exit, Failure, exit_for_io_error, exit_for_store_error};
 use crate::node_clients;
+use crate::output::print_table;
 
 /// Runs `synod recover`.
 pub(crate) fn run(args: &RecoverCommand) -> CommandResult {
@@ -29,7 +31,7 @@ fn accept_loss(args: &AcceptLossArgs) -> CommandResult {
     if args.json {
         outln!("{}", json!({ "schema": "synod/loss-accepted/v1", "groups": groups }));
     } else if groups.is_empty() {
-        outln!("This node is not waiting because of a damaged journal batch; nothing was changed.");
+        outln!("No damaged journal batch is blocking this node; nothing was changed.");
     } else {
         outln!("This node will vote again in {} groups. Start it, then", groups.len());
         outln!("replace the nodes that it waited for: synod node replace N");
@@ -81,26 +83,18 @@ fn plan(args: &PlanRecoveryArgs) -> CommandResult {
         return Ok(Exit::Ok);
     }
     outln!(
-        "cluster {}, nodes {:?}; {} of them inspected",
+        "cluster {}, nodes {}; {} of them inspected",
         first.cluster,
-        first.nodes,
+        join_ids(&first.nodes),
         survivors.len()
     );
-    outln!(
-        "{:>5}  {:>8}  {:>12}  {:>12}  {}",
-        "shard",
-        "furthest",
-        "last entry",
-        "applied",
-        "unapplied"
-    );
-    for group in &groups {
-        let Some(LogPosition { node, index, applied, unapplied, .. }) = group.furthest else {
-            outln!("{:>5}  no survivor has this shard", group.group);
-            continue;
-        };
-        outln!("{:>5}  node {node:>3}  {index:>12}  {applied:>12}  {unapplied}", group.group);
-    }
+    let rows = groups.iter().map(|group| match group.furthest {
+        Some(LogPosition { node, index, applied, unapplied, .. }) => {
+            row![group.group, format!("node {node}"), index, applied, unapplied]
+        }
+        None => row![group.group, "no surviving node"],
+    });
+    print_table(&["shard", "newest log on", "last entry", "applied", "unapplied"], rows);
     outln!("");
     outln!(
         "All entries up to the last one are kept, including unapplied ones, which may or may \
@@ -109,7 +103,8 @@ fn plan(args: &PlanRecoveryArgs) -> CommandResult {
     outln!("Any later entries on the other nodes are lost, and there is no way to list them.");
     outln!("If another node may still come back, wait for it: with a majority, nothing is lost.");
     for SurvivorReport { node, missing_shards: missing, .. } in incomplete_survivors(&survivors) {
-        outln!("Node {node} cannot be used for recovery: it has no data for shards {missing:?}.");
+        let missing = join_ids(missing);
+        outln!("Node {node} cannot be used for recovery: it has no data for shards {missing}.");
     }
     if incomplete_survivors(&survivors).count() == survivors.len() {
         outln!("Otherwise, inspect other surviving nodes or restore a backup.");
@@ -206,17 +201,15 @@ fn apply(args: &ApplyRecoveryArgs) -> CommandResult {
         outln!("{output}");
         return Ok(Exit::Ok);
     }
+    let removed = join_ids(&removed);
     if args.dry_run {
         outln!(
-            "Node {} can recover the cluster alone; nodes {removed:?} would be removed.",
+            "Node {} can recover the cluster alone; nodes {removed} would be removed.",
             recovered.node
         );
         return Ok(Exit::Ok);
     }
-    outln!(
-        "Node {} is now the cluster's only node; nodes {removed:?} are removed.",
-        recovered.node
-    );
+    outln!("Node {} is now the cluster's only node; nodes {removed} are removed.", recovered.node);
     outln!("1. synod start --config {}", args.config.display());
     outln!(
         "2. synod node join-token --uses 2, then start new nodes with that token and empty \

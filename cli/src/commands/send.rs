@@ -19,7 +19,9 @@ pub(crate) async fn run(args: SendArgs) -> CommandResult {
         (Some(name), _) => Recipient::Group(parse_group(name)?),
         (None, Some(name)) => Recipient::User(parse_user(name)?),
         (None, None) => {
-            return Err(Failure::usage("name a recipient: a user, or a group with --group"));
+            return Err(Failure::usage(
+                "missing recipient: specify a user, or a group with --group",
+            ));
         }
     };
     let text = match args.text.or(args.text_option) {

@@ -2,30 +2,68 @@
 //!
 //! The commands that change a shard only set its desired state, and the cluster carries it out.
 
-use api_types::cluster::{ChangeShardRequest, GroupHealth, ShardPlacement, SplitShardRequest};
+use api_types::cluster::{
+    ChangeShardRequest, GroupHealth, ShardPlacement, ShardResponse, SplitShardRequest,
+};
 use client::RestError;
 
-use crate::admin::{admin_client, admin_client_supporting, join_ids, print_fields, print_response};
+use crate::admin::{admin_client, admin_client_supporting, join_ids, print_response};
 use crate::args::{AdminArgs, FreezeShardArgs, ShardArgs, SplitShardArgs, TransferShardArgs};
 use crate::exit::{CommandResult, Exit, Failure};
+use crate::output::{or_dash, print_table};
 use crate::wait;
 
 /// Runs `synod shard show`.
 pub(crate) async fn show_shard(args: ShardArgs) -> CommandResult {
     let response = admin_client(&args.admin)?.shard(args.shard).await?;
-    print_response(&args.admin, &response, print_fields)
+    print_response(&args.admin, &response, print_shard)
+}
+
+fn print_shard(ShardResponse { shard, dry_run }: &ShardResponse) {
+    let range = |[first, end]: [u16; 2]| format!("{first} to {}", end.saturating_sub(1));
+    let mut rows = vec![
+        row!["shard", shard.group],
+        row!["slots", shard.slots.map_or("none (metadata group)".to_owned(), range)],
+        row!["leader", join_ids(shard.leader.as_slice())],
+        row!["term", shard.term],
+        row!["applied index", or_dash(shard.applied)],
+        row!["current voters", join_ids(&shard.voters_in_force)],
+        row!["configured voters", join_ids(&shard.voters)],
+        row!["learners", join_ids(&shard.learners)],
+        row!["frozen", if shard.frozen { "yes" } else { "no" }],
+    ];
+    rows.extend(shard.moving.as_ref().map(|voters| row!["moving to voters", join_ids(voters)]));
+    rows.extend(shard.parent.map(|parent| row!["split from shard", parent]));
+    if let Some(split) = &shard.splitting {
+        rows.push(row![
+            "splitting",
+            format!("slots {} into shard {}", range(split.slots), split.to)
+        ]);
+    }
+    print_table(&[], rows);
+    if *dry_run == Some(true) {
+        outln!("dry run: nothing was changed");
+    }
 }
 
 /// Runs `synod shard explain`. The exit code reflects the shard's health.
 pub(crate) async fn explain_shard(args: ShardArgs) -> CommandResult {
     let explanation = admin_client(&args.admin)?.explain_shard(args.shard).await?;
     print_response(&args.admin, &explanation, |explanation| {
-        outln!("shard {} is {}: {}", args.shard, explanation.health, explanation.verdict);
+        let health = match explanation.health {
+            GroupHealth::Good => "healthy",
+            GroupHealth::Degraded => "degraded",
+            GroupHealth::Down => "unavailable",
+        };
+        match explanation.verdict.as_str() {
+            "healthy" => outln!("shard {} is {health}", args.shard),
+            verdict => outln!("shard {} is {health} ({verdict})", args.shard),
+        }
         for sentence in &explanation.evidence {
             outln!("  {sentence}");
         }
         match &explanation.next {
-            Some(next) => outln!("next: {next}"),
+            Some(next) => outln!("next step: {next}"),
             None => outln!("no action is needed"),
         }
     })?;
@@ -57,7 +95,7 @@ async fn change_shard(
 ) -> CommandResult {
     let cluster =
         admin_client_supporting(admin, request.dry_run.then_some("shards.dryRun")).await?;
-    print_response(admin, &cluster.change_shard(shard, request).await?, print_fields)
+    print_response(admin, &cluster.change_shard(shard, request).await?, print_shard)
 }
 
 /// Runs `synod shard split`.

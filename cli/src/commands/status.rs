@@ -12,12 +12,14 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::address::Address;
+use crate::admin::join_ids;
 use crate::args::{AdminArgs, OperationsArgs};
 use crate::commands::doctor::{CLOCK_SKEW_FIX, CLOCK_SKEW_MAX_MS};
 use crate::context;
 use crate::exit::{CommandResult, Exit, Failure};
 use crate::node_clients::{NodeClients, missing_nodes};
 use crate::operations::{self, StatusReply};
+use crate::output::{counted, print_table};
 
 /// The next step when nodes cannot reach each other.
 const PARTITION_ADVICE: &str = "run `synod doctor --config FILE` on that node";
@@ -147,8 +149,8 @@ async fn query_or_fail(args: &OperationsArgs) -> Result<ClusterStatus, Failure> 
             .iter()
             .filter_map(|(_, result)| Some(result.as_ref().err()?.to_string()))
             .collect();
-        let advice = "if all nodes changed address, pass one with --addr and --ca; add --ctx to update \
-             the context";
+        let advice = "check that the nodes are running; if all their addresses changed, pass a \
+                      new one with --addr and --ca, and add --ctx to save it";
         return Err(Failure::unavailable(format!("{}; {advice}", errors.join("; "))));
     }
     Ok(cluster)
@@ -384,9 +386,9 @@ impl ClusterStatus {
                 "disk space is low here and on at least half of the nodes: new messages are \
                  refused"
             }
-            false => "disk space is low: it does not lead any shard",
+            false => "disk space is low, so the node does not lead any shard",
         };
-        let slow = "its disk is slow: it does not lead any shard";
+        let slow = "its disk is slow, so the node does not lead any shard";
         for node in self.responding() {
             let disk = [(node.disk.low, low), (node.disk.slow, slow)].into_iter();
             let disk = disk.filter(|(applies, _)| *applies).map(|(_, description)| description);
@@ -414,7 +416,7 @@ impl ClusterStatus {
         let (leaderless, groups) = (self.leaderless_group_count(), self.shards().len());
         if leaderless > 0 {
             let description =
-                format!("{leaderless} of {groups} groups have no leader that is reachable");
+                format!("{leaderless} of {groups} groups have no leader, or it is unreachable");
             reasons.push((description, "synod shard ls".to_owned()));
         }
         if groups == 0 && !responding.is_empty() {
@@ -468,7 +470,11 @@ pub(crate) async fn run(args: OperationsArgs) -> CommandResult {
     }
     let shards = status.shards();
     let cluster = status.responding().next().map_or("", |node| node.cluster.as_str());
-    outln!("cluster {cluster}: {}, {} groups", status.health().as_str(), shards.len());
+    outln!(
+        "cluster {cluster}: {}, {}",
+        status.health().as_str(),
+        counted(shards.len(), "Raft group")
+    );
     print_nodes(&status);
     Ok(Exit::Ok)
 }
@@ -506,22 +512,37 @@ pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
 }
 
 fn print_nodes(cluster: &ClusterStatus) {
-    let members = || cluster.responding().flat_map(|node| &node.nodes);
-    let is_drained = |id: u64| members().any(|node| node.id == id && node.draining);
-    outln!("{:<6} {:<10} {:>6} {:>7} {:>6}  address", "node", "state", "leads", "groups", "conns");
+    print_table(
+        &["node", "state", "leader of", "groups", "connections", "address"],
+        node_rows(cluster),
+    );
+}
+
+/// Returns a row for each node that responded or is down, ordered by id.
+fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
+    let reports =
+        |id| cluster.responding().flat_map(|node| &node.nodes).filter(move |node| node.id == id);
+    let (mut rows, mut failed) = (BTreeMap::new(), Vec::new());
     for (address, result) in &cluster.nodes {
-        match result {
-            Ok(node) => outln!(
-                "{:<6} {:<10} {:>6} {:>7} {:>6}  {address}",
-                node.node,
-                if is_drained(node.node) { "drained" } else { "up" },
-                node.led_group_count(),
-                node.shards.len(),
-                node.connections
-            ),
-            Err(_) => outln!("{:<6} {:<10} {:>6} {:>7} {:>6}  {address}", "?", "down", "", "", ""),
-        }
+        let Ok(node) = result else {
+            failed.push(address.to_string());
+            continue;
+        };
+        let state = if reports(node.node).any(|node| node.draining) { "drained" } else { "up" };
+        let (leads, groups) = (node.led_group_count(), node.shards.len());
+        rows.insert(node.node, row![node.node, state, leads, groups, node.connections, address]);
     }
+    let mut down = missing_nodes(cluster.nodes.iter());
+    down.retain(|id, client| {
+        failed.iter().any(|address| address == client) || reports(*id).any(|node| !node.alive)
+    });
+    rows.extend(down.iter().map(|(id, client)| (*id, row![id, "down", "-", "-", "-", client])));
+    // Peers do not report operations ports, so a failed one cannot be matched to an id. It is
+    // listed only if the nodes that are down do not account for all failures.
+    let has_unknown = failed.len() > down.len();
+    failed.retain(|address| has_unknown && !down.values().any(|client| client == address));
+    let unknown = failed.iter().map(|address| row!["?", "down", "-", "-", "-", address]);
+    rows.into_values().chain(unknown).collect()
 }
 
 /// Runs `synod shard ls`.
@@ -538,12 +559,10 @@ pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
         outln!("{}", json!({ "schema": "synod/shards/v1", "shards": list }));
         return Ok(Exit::Ok);
     }
-    outln!("{:<6} {:>6} {:>7}  hosted on", "group", "term", "leader");
-    for (group, (term, leader, nodes)) in shards {
-        let leader = leader.map_or("none".to_owned(), |leader| leader.to_string());
-        let nodes: Vec<String> = nodes.iter().map(u64::to_string).collect();
-        outln!("{group:<6} {term:>6} {leader:>7}  {}", nodes.join(" "));
-    }
+    let rows = shards.into_iter().map(|(group, (term, leader, nodes))| {
+        row![group, term, join_ids(leader.as_slice()), join_ids(&nodes)]
+    });
+    print_table(&["group", "term", "leader", "hosted on"], rows);
     Ok(Exit::Ok)
 }
 
@@ -625,6 +644,15 @@ mod tests {
         assert_eq!(with(3, 600).health(), Health::Degraded, "the leader has a near quorum");
         assert_eq!(with(1, 600).health(), Health::Unhealthy);
         assert!(with(1, 600).reasons()[0].0.contains("from node 1 to node 3 is 600 ms"));
+    }
+
+    #[test]
+    fn stopped_node_is_listed_by_id_once_a_peer_reports_it_down() {
+        for (alive, id) in [(false, "9"), (true, "?")] {
+            let rows = node_rows(&cluster_of(vec![node(1, &[], alive)], true));
+            let states: Vec<_> = rows.iter().map(|row| &row[..2]).collect();
+            assert_eq!(states, [["1", "up"], [id, "down"]]);
+        }
     }
 
     #[test]

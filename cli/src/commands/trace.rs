@@ -9,6 +9,7 @@ use crate::admin::print_response;
 use crate::args::TraceCommand;
 use crate::exit::{CommandResult, Exit, Failure};
 use crate::node_clients::NodeClients;
+use crate::output::{counted, print_table};
 
 struct TraceRow {
     at_us: u64,
@@ -43,15 +44,16 @@ pub(crate) async fn run(args: TraceCommand) -> CommandResult {
     let missing = cluster_size.unwrap_or_default().saturating_sub(traces.len());
     let rows = merge_stages(&traces);
     if rows.is_empty() {
-        let detail = format!("no trace of message {id} was found on {} nodes", traces.len());
+        let detail =
+            format!("no trace of message {id} was found on {}", counted(traces.len(), "node"));
         return Err(Failure::new(Exit::NotFound, detail));
     }
     let output = json!({
         "schema": "synod/trace/v1", "message": id, "nodes": traces, "missing": missing,
     });
-    print_response(&admin, &output, |_| print_table(&rows))?;
+    print_response(&admin, &output, |_| print_stages(&rows))?;
     if missing > 0 {
-        eprintln!("synod: {missing} nodes did not respond");
+        eprintln!("synod: {} did not respond", counted(missing, "node"));
         return Ok(Exit::Partial);
     }
     Ok(Exit::Ok)
@@ -78,16 +80,15 @@ fn merge_stages(traces: &[NodeTrace]) -> Vec<TraceRow> {
     rows
 }
 
-fn print_table(rows: &[TraceRow]) {
-    outln!("{:>4}  {:<12} {:>12} {:>12}", "node", "stage", "since first", "since last");
+fn print_stages(rows: &[TraceRow]) {
     let mut last = rows[0].at_us;
-    for row in rows {
+    let lines = rows.iter().map(|row| {
         let (first, step) = (row.at_us - rows[0].at_us, row.at_us - last);
         let node = if row.stage == "proposed" { "-".to_owned() } else { row.node.to_string() };
-        let (first, step) = (format_millis(first), format_millis(step));
-        outln!("{node:>4}  {:<12} {first:>12} {step:>12}  {}", row.stage, row.note);
         last = row.at_us;
-    }
+        row![node, row.stage, format_millis(first), format_millis(step), row.note]
+    });
+    print_table(&["node", "stage", "elapsed", "since previous", ""], lines);
     outln!(
         "Times come from each node's own clock; the leader records the proposal time in whole \
          milliseconds."

@@ -20,7 +20,7 @@ const FSYNC_SAMPLES: usize = 100;
 const FSYNC_MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes written before each fsync, about the size of a small journal batch.
 const FSYNC_WRITE_BYTES: usize = 4096;
-/// A higher p99 is a warning: every message waits for two of three disks, so users notice it.
+/// A higher p99 is a warning: every message waits for fsync, so users notice it.
 const FSYNC_P99_WARNING: Duration = Duration::from_millis(20);
 /// A higher p99 is a failure: the node cannot keep its leaderships.
 const FSYNC_P99_MAX: Duration = Duration::from_millis(100);
@@ -135,8 +135,7 @@ fn rate_fsync(latencies: &[Duration], dir: &Path) -> CheckResult {
         p99.as_secs_f64() * 1e3,
         dir.display()
     );
-    let fix =
-        "move the data directory to a faster disk: every message waits for two of three disks";
+    let fix = "move the data directory to a faster disk: every message waits for fsync";
     if p99 > FSYNC_P99_MAX {
         CheckResult::failed(NAME, finding, fix)
     } else if p99 > FSYNC_P99_WARNING {
