@@ -359,13 +359,10 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     let number: f64 = digits
         .parse()
         .map_err(|_| format!("invalid duration `{text}`: use a value such as `30s`"))?;
-    let seconds = match &text[digits.len()..] {
-        "ms" => number / 1000.0,
-        "" | "s" => number,
-        "m" => number * 60.0,
-        "h" => number * 3600.0,
-        unit => return Err(format!("unknown time unit `{unit}`: use ms, s, m or h")),
-    };
+    // humantime parses only the unit, because it rejects numbers such as `.5` and `1e3`.
+    let unit = if digits == text { "s" } else { &text[digits.len()..] };
+    let unit = humantime::parse_duration(&format!("1{unit}")).map_err(|error| error.to_string())?;
+    let seconds = number * unit.as_secs_f64();
     if !(0.0..=31_536_000.0).contains(&seconds) {
         return Err("the duration must be between 0 and one year".into());
     }
@@ -401,7 +398,8 @@ mod tests {
         assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse_duration("1.5m"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_duration("8"), Ok(Duration::from_secs(8)));
-        for invalid in ["", "s", "10 parsecs", "-1s", "1d", "nan", "inf"] {
+        assert_eq!(parse_duration(".5d"), Ok(Duration::from_secs(43_200)));
+        for invalid in ["", "s", "10 parsecs", "-1s", "1x", "366d", "1e300h", "nan", "inf"] {
             assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }

@@ -3,9 +3,8 @@
 //! The archive's manifest lists everything that is missing or was skipped, with the reason.
 
 mod redact;
-mod tar;
 
-use std::{collections::BTreeSet, fs::OpenOptions, io::Write as _, path::Path};
+use std::{collections::BTreeSet, fs::File, io, path::Path};
 
 use api_types::cluster::NodeStatus;
 use futures::future::join_all;
@@ -19,6 +18,7 @@ use crate::commands::status::{self, ClusterStatus};
 use crate::exit::{CommandResult, Exit, Failure};
 use crate::node_clients::NodeClients;
 use crate::operations::{self, NodeRequestError};
+use crate::output::print_table;
 
 /// Node endpoints that expose no user names. Each entry has the path on the operations port, the
 /// path under `/v1/cluster`, and the file name in the bundle.
@@ -175,24 +175,58 @@ fn write_bundle(args: &BundleArgs, mut contents: BundleContents) -> CommandResul
     let is_partial = !contents.missing.is_empty();
     contents.files.insert(0, ("MANIFEST.json".to_owned(), text));
     if !args.list {
-        let bytes = tar::archive(&contents.files);
-        let written = OpenOptions::new().write(true).create_new(true).open(&args.output);
-        written.and_then(|mut file| file.write_all(&bytes)).map_err(|error| {
-            Failure::new(Exit::Rejected, format!("{}: {error}", args.output.display()))
+        write_archive(&args.output, &contents.files).map_err(|error| {
+            Failure::new(Exit::Rejected, format!("cannot write {}: {error}", args.output.display()))
         })?;
     }
     if args.operations.admin.json {
         outln!("{manifest}");
     } else {
-        for (path, bytes) in &contents.files {
-            outln!("{:>10}  {path}", bytes.len());
-        }
-        for (item, reason) in &contents.missing {
-            outln!("   missing  {item}: {reason}");
-        }
-        for (item, reason) in &contents.skipped {
-            outln!("   skipped  {item}: {reason}");
-        }
+        let files =
+            contents.files.iter().map(|(path, bytes)| row![path, format!("{} bytes", bytes.len())]);
+        let missing =
+            contents.missing.iter().map(|(item, reason)| row![item, format!("missing: {reason}")]);
+        let skipped =
+            contents.skipped.iter().map(|(item, reason)| row![item, format!("skipped: {reason}")]);
+        print_table(&[], files.chain(missing).chain(skipped));
     }
     Ok(if is_partial { Exit::Partial } else { Exit::Ok })
+}
+
+/// Writes `(path, content)` pairs to a tar archive. Fails if `output` exists.
+fn write_archive(output: &Path, files: &[(String, Vec<u8>)]) -> io::Result<()> {
+    let mut archive = tar::Builder::new(File::create_new(output)?);
+    for (path, content) in files {
+        let mut header = tar::Header::new_ustar();
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(content.len() as u64);
+        archive.append_data(&mut header, path, content.as_slice())?;
+    }
+    archive.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn system_tar_extracts_the_archive() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("a.tar");
+        let files = [("a/b.txt".to_owned(), b"hello".to_vec()), ("c".to_owned(), vec![7; 1025])];
+        write_archive(&path, &files).expect("writable");
+        let mut tar = std::process::Command::new("tar");
+        match tar.arg("-xf").arg(&path).arg("-C").arg(dir.path()).status() {
+            Ok(status) => assert!(status.success()),
+            // Without a `tar` binary, check only the archive's size.
+            Err(_) => {
+                return assert_eq!(path.metadata().expect("written").len(), 512 * (2 + 4 + 2));
+            }
+        }
+        for (name, content) in &files {
+            assert_eq!(&std::fs::read(dir.path().join(name)).expect("unpacked"), content);
+        }
+    }
 }
