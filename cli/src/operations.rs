@@ -7,14 +7,12 @@ use api_types::cluster::{
     BackupStarted, ConfigReload, NodeBackups, NodeDrained, NodeStatus, OpenedClaim,
     OperationsError, Partition,
 };
+use bytes::Bytes;
 use node::SystemClock;
 use node::config::Config;
 use node::identity::{self, NodeSignedClaim};
 use serde::de::DeserializeOwned;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use transport::http::{Method, plain_request};
 
 use crate::address::{Address, AddressError};
 use crate::commands::start;
@@ -25,8 +23,6 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a status query, so that `status` and `health` finish within a second even if nodes
 /// hang.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
-/// Maximum size of a response. The metrics are the largest one.
-const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 
 /// What a command presents at the protected routes of an operations port.
 #[derive(Clone)]
@@ -68,7 +64,7 @@ pub(crate) type StatusWithMetrics = (StatusReply, Option<String>);
 
 /// Fetches a node's view of itself and the cluster.
 pub(crate) async fn fetch_status(address: &Address) -> Result<NodeStatus, NodeRequestError> {
-    let (code, body) = send_request(address, "GET", "/status", None, "").await?;
+    let (code, body) = send_request(address, Method::GET, "/status", None, "").await?;
     if code != 200 {
         return Err(NodeRequestError::Status(address.clone(), code));
     }
@@ -88,13 +84,13 @@ pub(crate) async fn fetch_status_quickly(
 /// Fetches `path` as raw text, whatever the HTTP status: the body of a failed readiness check gives
 /// the reason.
 pub(crate) async fn fetch_text(address: &Address, path: &str) -> Result<String, NodeRequestError> {
-    let (_, body) = send_request(address, "GET", path, None, "").await?;
+    let (_, body) = send_request(address, Method::GET, path, None, "").await?;
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
 /// Returns whether the node passes its readiness check.
 pub(crate) async fn is_ready(address: &Address) -> bool {
-    matches!(send_request(address, "GET", "/readyz", None, "").await, Ok((200, _)))
+    matches!(send_request(address, Method::GET, "/readyz", None, "").await, Ok((200, _)))
 }
 
 /// Injects a two-way network partition between a node and the nodes in `from`. An empty list heals
@@ -105,12 +101,14 @@ pub(crate) async fn set_partition(
     from: &[u64],
 ) -> Result<(), Failure> {
     let body = serde_json::json!(Partition { cut: from.iter().copied().collect() }).to_string();
-    request_json::<Partition>(address, "POST", "/fault", Some(credential), &body).await.map(drop)
+    request_json::<Partition>(address, Method::POST, "/fault", Some(credential), &body)
+        .await
+        .map(drop)
 }
 
 /// Fetches the value of the unlabelled metric `name`.
 pub(crate) async fn fetch_metric(address: &Address, name: &str) -> Result<f64, NodeRequestError> {
-    let (code, body) = send_request(address, "GET", "/metrics", None, "").await?;
+    let (code, body) = send_request(address, Method::GET, "/metrics", None, "").await?;
     if code != 200 {
         return Err(NodeRequestError::Status(address.clone(), code));
     }
@@ -126,7 +124,7 @@ pub(crate) async fn start_backup(
     address: &Address,
     credential: &Credential,
 ) -> Result<BackupStarted, Failure> {
-    request_json(address, "POST", "/backup", Some(credential), "").await
+    request_json(address, Method::POST, "/backup", Some(credential), "").await
 }
 
 /// Tells a node to reload its configuration file, and returns what changed.
@@ -134,7 +132,7 @@ pub(crate) async fn reload_config(
     address: &Address,
     credential: &Credential,
 ) -> Result<ConfigReload, Failure> {
-    request_json(address, "POST", "/reload", Some(credential), "").await.map_err(|failure| {
+    request_json(address, Method::POST, "/reload", Some(credential), "").await.map_err(|failure| {
         match failure.exit {
             // Without a response it is unknown whether the node reloaded its configuration.
             Exit::Unavailable => failure,
@@ -153,7 +151,7 @@ pub(crate) async fn list_backups(
     address: &Address,
     credential: &Credential,
 ) -> Result<NodeBackups, Failure> {
-    request_json(address, "GET", "/backups", Some(credential), "").await
+    request_json(address, Method::GET, "/backups", Some(credential), "").await
 }
 
 /// Opens an operator claim with a request signed by the node's own key. The response says where to
@@ -163,7 +161,7 @@ pub(crate) async fn open_claim(
     signed: &NodeSignedClaim,
 ) -> Result<OpenedClaim, Failure> {
     let body = serde_json::to_string(signed).map_err(Failure::internal)?;
-    request_json(address, "POST", "/claim", None, &body).await
+    request_json(address, Method::POST, "/claim", None, &body).await
 }
 
 /// Asks the node at `address` to drain. The response identifies the node.
@@ -171,13 +169,13 @@ pub(crate) async fn drain(
     address: &Address,
     credential: &Credential,
 ) -> Result<NodeDrained, Failure> {
-    request_json(address, "POST", "/drain", Some(credential), "").await
+    request_json(address, Method::POST, "/drain", Some(credential), "").await
 }
 
 /// Sends a request that acts on the node at `address` itself, and parses the JSON response.
 async fn request_json<T: DeserializeOwned>(
     address: &Address,
-    method: &str,
+    method: Method,
     path: &str,
     credential: Option<&Credential>,
     body: &str,
@@ -195,7 +193,7 @@ async fn request_json<T: DeserializeOwned>(
 /// Parses a successful JSON response, or turns a problem response into a failure.
 fn parse_json_response<T: DeserializeOwned>(
     address: &Address,
-    (code, body): (u16, Vec<u8>),
+    (code, body): (u16, Bytes),
 ) -> Result<T, Failure> {
     if (200..300).contains(&code) {
         let malformed =
@@ -220,41 +218,22 @@ pub(crate) fn own_cpu_seconds() -> Option<f64> {
 
 async fn send_request(
     address: &Address,
-    method: &str,
+    method: Method,
     path: &str,
     token: Option<&str>,
     body: &str,
-) -> Result<(u16, Vec<u8>), NodeRequestError> {
+) -> Result<(u16, Bytes), NodeRequestError> {
     let unreachable =
         |e: std::io::Error| NodeRequestError::Unreachable(address.clone(), e.to_string());
     let exchange = async {
         let resolved = address.resolve().await?;
-        let mut stream = TcpStream::connect(&*resolved).await.map_err(unreachable)?;
-        let bearer = token.map(|token| format!("authorization: Bearer {token}\r\n"));
-        // With HTTP/1.0 the response is not chunked and ends when the connection closes.
-        let request = format!(
-            "{method} {path} HTTP/1.0\r\nhost: {address}\r\ncontent-type: application/json\r\n\
-             {}content-length: {}\r\n\r\n{body}",
-            bearer.unwrap_or_default(),
-            body.len()
-        );
-        stream.write_all(request.as_bytes()).await.map_err(unreachable)?;
-        let mut response = Vec::new();
-        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await.map_err(unreachable)?;
-        parse_http_response(&response)
-            .ok_or_else(|| NodeRequestError::Malformed(address.clone(), "not HTTP".into()))
+        let url = format!("http://{address}{path}");
+        let response = plain_request(method, &url, &resolved, token, body).await;
+        response.map(|response| (response.status, response.body)).map_err(unreachable)
     };
     tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| {
         Err(NodeRequestError::Unreachable(address.clone(), "request timed out".into()))
     })
-}
-
-/// Splits a complete HTTP response into status code and body.
-fn parse_http_response(response: &[u8]) -> Option<(u16, Vec<u8>)> {
-    let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
-    let head = std::str::from_utf8(&response[..end]).ok()?;
-    let code = head.split(' ').nth(1)?.parse().ok()?;
-    Some((code, response[end + 4..].to_vec()))
 }
 
 #[cfg(test)]
@@ -262,14 +241,6 @@ mod tests {
     use api_types::cluster::{PeerStatus, ReplicaRole, ShardStatus};
 
     use super::*;
-
-    #[test]
-    fn parses_a_complete_response_and_rejects_garbage() {
-        let response = b"HTTP/1.0 503 Service Unavailable\r\ncontent-length: 2\r\n\r\nno";
-        assert_eq!(parse_http_response(response), Some((503, b"no".to_vec())));
-        assert_eq!(parse_http_response(b"HTTP/1.0 200 OK\r\n"), None);
-        assert_eq!(parse_http_response(b"\xff\r\n\r\n"), None);
-    }
 
     #[test]
     fn counts_only_the_groups_that_the_node_leads() {

@@ -1,34 +1,37 @@
-//! A small HTTPS/1.1 client with keep-alive for a node's REST API.
-//!
-//! It sends JSON or streamed file bodies and does not follow redirects. It retries a request only
-//! if a pooled connection turns out to be closed, and then only if the request was not sent or uses
-//! a safe method.
+//! HTTP/1.1 clients for a node: [`Client`] for its REST API over TLS, and [`plain_request`] for its
+//! operations port. Neither follows redirects or uses a proxy.
 
-use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    convert::Infallible,
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _};
-use http_body_util::{BodyDataStream, BodyExt, Full, Limited, StreamBody};
-use hyper::{
-    Request,
-    body::{Body, Frame, Incoming},
-    client::conn::http1::{self, SendRequest},
-    header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST},
-    http::request::Builder,
-};
-use hyper_util::rt::TokioIo;
+use futures::{Stream, StreamExt as _, stream::BoxStream};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout, timeout_at};
+use reqwest::{Body, RequestBuilder, Url};
+use rustls::RootCertStore;
+use tokio::time::timeout;
 
 use crate::{
     ClientTls, DialError,
-    dial::{DIAL_TIMEOUT, bearer_header, connect},
+    dial::{DIAL_TIMEOUT, bearer_header},
+    reqwest_support::{client_builder, describe, root_cause},
+    tls::{ALPN_HTTP11, client_config},
 };
 
 pub use hyper::{HeaderMap, Method};
 
 /// Maximum size of a buffered response body.
 pub const BODY_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a response from an operations port. The metrics page is the largest.
+const PLAIN_BODY_BYTES_MAX: usize = 8 << 20;
 /// Default timeout for a request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum idle connections per address.
@@ -47,13 +50,9 @@ pub struct Client {
 struct Inner {
     tls: ClientTls,
     timeout: Duration,
-    idle: Mutex<BTreeMap<SocketAddr, Vec<IdleConnection>>>,
-}
-
-#[derive(Debug)]
-struct IdleConnection {
-    sender: SendRequest<Full<Bytes>>,
-    since: Instant,
+    /// One client per address and TLS server name. `reqwest` pools connections by host name, but
+    /// several nodes may share a name and the caller chooses between them.
+    pools: Mutex<BTreeMap<(SocketAddr, String), reqwest::Client>>,
 }
 
 /// A response with its body fully read.
@@ -68,7 +67,7 @@ pub struct Response {
 }
 
 /// A response whose body is a stream of chunks.
-pub type StreamingResponse = hyper::Response<BodyDataStream<Incoming>>;
+pub type StreamingResponse = hyper::Response<BoxStream<'static, Result<Bytes, DialError>>>;
 
 impl Client {
     /// Creates a client that trusts `tls` and has a 10 s request timeout.
@@ -80,7 +79,7 @@ impl Client {
     /// Creates a client with the given request timeout.
     #[must_use]
     pub fn with_timeout(tls: ClientTls, timeout: Duration) -> Self {
-        Self { inner: Arc::new(Inner { tls, timeout, idle: Mutex::default() }) }
+        Self { inner: Arc::new(Inner { tls, timeout, pools: Mutex::default() }) }
     }
 
     /// Returns the client's TLS configuration.
@@ -103,19 +102,29 @@ impl Client {
         bearer: Option<&str>,
         json: Option<Bytes>,
     ) -> Result<Response, DialError> {
-        let mut request = request_builder(method, address, path, bearer)?;
-        if json.is_some() {
-            request = request.header(CONTENT_TYPE, "application/json");
+        let mut request = self.request_builder(method.clone(), address, path, bearer)?;
+        if let Some(json) = json {
+            request = request.header(CONTENT_TYPE, "application/json").body(json);
         }
-        let request = request
-            .body(Full::new(json.unwrap_or_default()))
-            .map_err(|error| DialError::Protocol(error.to_string()))?;
-        self.send(address, request).await
+        // The server may have just closed a pooled connection, so a safe method is retried once.
+        // For other methods the caller must learn that the request may have taken effect, which the
+        // result of a retry would hide.
+        let retry = if method.is_safe() { request.try_clone() } else { None };
+        let exchange = async {
+            let sent = match (request.send().await, retry) {
+                (Err(error), Some(retry)) if !error.is_connect() => retry.send().await,
+                (sent, _) => sent,
+            };
+            let response = sent.map_err(|error| dial_error(address, error))?;
+            read_response(response, BODY_BYTES_MAX).await.map_err(DialError::Interrupted)
+        };
+        timeout(self.inner.timeout, Box::pin(exchange))
+            .await
+            .map_err(|_| DialError::Interrupted("request timed out".into()))?
     }
 
     /// Like [`Client::request`], but streams both bodies so that a file is never fully in memory.
-    /// `chunks` must yield `length` bytes. Uses a dedicated connection, and the caller applies the
-    /// timeout for the transfer.
+    /// `chunks` must yield `length` bytes. Never retries, and the caller applies the timeout.
     ///
     /// # Errors
     /// As for [`Client::request`].
@@ -127,108 +136,103 @@ impl Client {
         bearer: Option<&str>,
         (length, chunks): (u64, impl Stream<Item = Bytes> + Send + 'static),
     ) -> Result<StreamingResponse, DialError> {
-        let body = StreamBody::new(chunks.map(|chunk| Ok::<_, Infallible>(Frame::data(chunk))));
-        let request = request_builder(method, address, path, bearer)?
+        let request = self
+            .request_builder(method, address, path, bearer)?
             .header(CONTENT_LENGTH, length)
-            .body(body)
-            .map_err(|error| DialError::Protocol(error.to_string()))?;
-        let mut sender = self.dial(address).await?;
-        let response = sender.send_request(request).await;
-        let response = response.map_err(|error| DialError::Interrupted(error.to_string()))?;
-        Ok(response.map(BodyExt::into_data_stream))
+            .body(Body::wrap_stream(chunks.map(Ok::<_, Infallible>)));
+        let classify = move |error| dial_error(address, error);
+        let response = hyper::Response::from(request.send().await.map_err(classify)?);
+        Ok(response.map(|body| body.map_err(classify).into_data_stream().boxed()))
     }
 
-    /// Sends a request on a pooled connection, or on a new one if none is idle.
-    async fn send(
+    /// Starts a request with its `Host` and `Authorization` headers.
+    fn request_builder(
         &self,
+        method: Method,
         address: SocketAddr,
-        mut request: Request<Full<Bytes>>,
-    ) -> Result<Response, DialError> {
-        let deadline = Instant::now() + self.inner.timeout;
-        loop {
-            let (mut sender, reused) = match self.take_idle(address) {
-                Some(sender) => (sender, true),
-                None => (self.dial(address).await?, false),
-            };
-            // Only safe methods are resent when a pooled connection breaks. For other methods the
-            // caller must learn that the request may have taken effect, which the result of a retry
-            // would hide.
-            let retry_copy = (reused && request.method().is_safe()).then(|| request.clone());
-            let sent = timeout_at(deadline, sender.try_send_request(request))
-                .await
-                .map_err(|_| DialError::Interrupted("request timed out".into()))?;
-            let response = match sent {
-                Ok(response) => response,
-                Err(mut error) => {
-                    let unsent = error.take_message();
-                    let definite = unsent.is_some();
-                    let detail = error.into_error().to_string();
-                    match unsent.or(retry_copy) {
-                        Some(next) if reused => {
-                            request = next;
-                            continue;
-                        }
-                        _ if definite => return Err(DialError::Unreachable { address, detail }),
-                        _ => return Err(DialError::Interrupted(detail)),
-                    }
-                }
-            };
-            let (head, body) = response.into_parts();
-            let body = timeout_at(deadline, Limited::new(body, BODY_BYTES_MAX).collect())
-                .await
-                .map_err(|_| DialError::Interrupted("timed out reading the response body".into()))?
-                .map_err(|error| DialError::Interrupted(error.to_string()))?;
-            self.return_idle(address, sender);
-            let body = body.to_bytes();
-            return Ok(Response { status: head.status.as_u16(), headers: head.headers, body });
+        path: &str,
+        bearer: Option<&str>,
+    ) -> Result<RequestBuilder, DialError> {
+        // Any other path would become part of the URL's host.
+        if !path.starts_with('/') {
+            return Err(DialError::Protocol("the request path must start with /".into()));
+        }
+        let name = self.inner.tls.server_name(address);
+        let url = match name.parse::<IpAddr>() {
+            Ok(_) => format!("https://{address}{path}"),
+            Err(_) => format!("https://{name}:{}{path}", address.port()),
+        };
+        let pool = self.pool(address, name).map_err(|error| dial_error(address, error))?;
+        let builder = pool.request(method, url).header(HOST, address.to_string());
+        match bearer {
+            Some(token) => Ok(builder.header(AUTHORIZATION, bearer_header(token)?)),
+            None => Ok(builder),
         }
     }
 
-    async fn dial<B>(&self, address: SocketAddr) -> Result<SendRequest<B>, DialError>
-    where
-        B: Body<Data = Bytes, Error = Infallible> + Send + 'static,
-    {
-        let dialing = async {
-            let stream = connect(&self.inner.tls, address).await?;
-            let (sender, connection) = http1::handshake(TokioIo::new(stream))
-                .await
-                .map_err(|error| DialError::Unreachable { address, detail: error.to_string() })?;
-            // Ends when the sender is dropped or the server closes.
-            tokio::spawn(connection);
-            Ok(sender)
-        };
-        let dial_timeout = DIAL_TIMEOUT.min(self.inner.timeout);
-        timeout(dial_timeout, Box::pin(dialing))
-            .await
-            .map_err(|_| DialError::TimedOut { address })?
-    }
-
-    fn take_idle(&self, address: SocketAddr) -> Option<SendRequest<Full<Bytes>>> {
-        let mut idle = self.inner.idle.lock();
-        let connections = idle.get_mut(&address)?;
-        connections.retain(|idle| idle.since.elapsed() < IDLE_TIMEOUT && !idle.sender.is_closed());
-        connections.pop().map(|idle| idle.sender)
-    }
-
-    fn return_idle(&self, address: SocketAddr, sender: SendRequest<Full<Bytes>>) {
-        let mut idle = self.inner.idle.lock();
-        let connections = idle.entry(address).or_default();
-        if connections.len() < IDLE_CONNECTIONS_MAX && !sender.is_closed() {
-            connections.push(IdleConnection { sender, since: Instant::now() });
+    /// Returns the client that connects to `address` for the host `name`.
+    fn pool(&self, address: SocketAddr, name: String) -> reqwest::Result<reqwest::Client> {
+        match self.inner.pools.lock().entry((address, name)) {
+            Entry::Occupied(entry) => Ok(entry.get().clone()),
+            Entry::Vacant(entry) => {
+                let client = client_builder(&self.inner.tls.inner.tcp)
+                    .resolve(&entry.key().1, address)
+                    // Expires before the request timeout, so that the failure is a definite one.
+                    .connect_timeout(DIAL_TIMEOUT.min(self.inner.timeout / 10 * 9))
+                    .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+                    .pool_idle_timeout(IDLE_TIMEOUT)
+                    .build()?;
+                Ok(entry.insert(client).clone())
+            }
         }
     }
 }
 
-/// Starts a request with its `Host` and `Authorization` headers.
-fn request_builder(
+/// Sends one request to an `http://` URL on a new connection and reads the whole response.
+/// `addresses` are those of the URL's host; `json` may be empty. The caller applies the timeout.
+///
+/// # Errors
+/// If no complete HTTP response of at most 8 MiB arrives. HTTP error statuses are not errors.
+pub async fn plain_request(
     method: Method,
-    address: SocketAddr,
-    path: &str,
+    url: &str,
+    addresses: &[SocketAddr],
     bearer: Option<&str>,
-) -> Result<Builder, DialError> {
-    let builder = Request::builder().method(method).uri(path).header(HOST, address.to_string());
-    match bearer {
-        Some(token) => Ok(builder.header(AUTHORIZATION, bearer_header(token)?)),
-        None => Ok(builder),
+    json: &str,
+) -> io::Result<Response> {
+    let failed = |error| io::Error::other(describe(error));
+    let url = Url::parse(url).map_err(io::Error::other)?;
+    // `reqwest` requires a TLS configuration even for plain HTTP.
+    let tls =
+        client_config(&RootCertStore::empty().into(), ALPN_HTTP11).map_err(io::Error::other)?;
+    let host = url.host_str().unwrap_or_default();
+    let client = client_builder(&tls).resolve_to_addrs(host, addresses).build().map_err(failed)?;
+    let mut request = client.request(method, url).header(CONTENT_TYPE, "application/json");
+    if let Some(token) = bearer {
+        request = request.bearer_auth(token);
+    }
+    let response = request.body(json.to_owned()).send().await.map_err(failed)?;
+    read_response(response, PLAIN_BODY_BYTES_MAX).await.map_err(io::Error::other)
+}
+
+async fn read_response(response: reqwest::Response, bytes_max: usize) -> Result<Response, String> {
+    let (head, body) = hyper::Response::from(response).into_parts();
+    let body = Limited::new(body, bytes_max).collect().await;
+    let body = body.map_err(|error| root_cause(&*error).to_string())?.to_bytes();
+    Ok(Response { status: head.status.as_u16(), headers: head.headers, body })
+}
+
+/// Classifies an error. Only a failure to connect proves that the request was not sent.
+fn dial_error(address: SocketAddr, error: reqwest::Error) -> DialError {
+    if error.is_builder() {
+        DialError::Protocol(describe(error))
+    } else if !error.is_connect() {
+        DialError::Interrupted(describe(error))
+    } else if error.is_timeout() {
+        DialError::TimedOut { address }
+    } else if let Some(rustls::Error::InvalidCertificate(_)) = root_cause(&error).downcast_ref() {
+        DialError::Untrusted { address, detail: describe(error) }
+    } else {
+        DialError::Unreachable { address, detail: describe(error) }
     }
 }

@@ -28,6 +28,7 @@ mod memory_budget;
 pub mod outgoing;
 pub mod peer;
 mod public_certificates;
+mod reqwest_support;
 pub mod tls;
 
 pub use admission::ConnectionPermit;

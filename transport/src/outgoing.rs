@@ -5,31 +5,24 @@
 //! and connects to exactly those. It follows no redirects, adds no credentials and never retries.
 //! Responses are bounded in time and size.
 
-mod parsed_url;
 mod pool;
 mod ssrf;
 mod trust;
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
-use hyper::header::{HOST, RETRY_AFTER};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::header::{HeaderValue, RETRY_AFTER};
+use hyper::{Method, Uri, Version};
+use lru::LruCache;
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
+use url::{Origin, Url};
 
-use crate::{TlsError, happy_eyeballs};
-use parsed_url::ParsedUrl;
+use crate::TlsError;
+use crate::reqwest_support::{client_builder, describe, root_cause};
 
 pub use pool::PooledClient;
 
@@ -40,9 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Response bytes that are read for a POST. Only short error messages are of interest.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Maximum pooled HTTP/2 connections, several times the number of push services.
-const POOLED_CONNECTIONS_MAX: usize = 32;
-/// Maximum addresses tried per host name.
-const ADDRESSES_MAX: usize = 4;
+const POOLED_CONNECTIONS_MAX: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 
 /// Configuration of an outgoing [`Client`].
 #[derive(Debug, Clone, Default)]
@@ -64,22 +55,6 @@ pub struct Request {
     pub headers: Vec<(&'static str, String)>,
     /// The body.
     pub body: Bytes,
-}
-
-/// A request of any method, with its response size limit.
-struct PreparedRequest {
-    method: hyper::Method,
-    url: String,
-    headers: Vec<(&'static str, String)>,
-    body: Bytes,
-    response_bytes_max: usize,
-}
-
-impl From<Request> for PreparedRequest {
-    fn from(Request { url, headers, body }: Request) -> Self {
-        let (method, response_bytes_max) = (hyper::Method::POST, RESPONSE_BYTES_MAX);
-        Self { method, url, headers, body, response_bytes_max }
-    }
 }
 
 /// A response from a third-party server.
@@ -110,21 +85,29 @@ pub enum Error {
     Interrupted(String),
 }
 
+impl From<reqwest::Error> for Error {
+    fn from(error: reqwest::Error) -> Self {
+        match root_cause(&error).downcast_ref::<Self>() {
+            Some(resolver_error) => resolver_error.clone(),
+            None if error.is_builder() => Self::InvalidUrl("or a header is not valid"),
+            None if error.is_connect() => Self::Unreachable(describe(error)),
+            None => Self::Interrupted(describe(error)),
+        }
+    }
+}
+
 /// An HTTP client with SSRF protection. Cheap to clone; clones share connections.
 #[derive(Debug, Clone)]
 pub struct Client(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    tls: Arc<rustls::ClientConfig>,
+    tls: rustls::ClientConfig,
     allow_plain: bool,
     allow_private: bool,
-    pool: Mutex<BTreeMap<String, http2::SendRequest<Full<Bytes>>>>,
-}
-
-enum NewConnection {
-    Http1(http1::SendRequest<Full<Bytes>>),
-    Http2(http2::SendRequest<Full<Bytes>>),
+    /// One client for each recently used HTTP/2 server. A single `reqwest` client would keep
+    /// connections to any number of hosts, and users choose the hosts.
+    pool: Mutex<LruCache<Origin, reqwest::Client>>,
 }
 
 /// Checks that a URL is allowed, as far as possible without resolving its host.
@@ -132,14 +115,24 @@ enum NewConnection {
 /// # Errors
 /// [`Error::InvalidUrl`] or [`Error::PrivateAddress`].
 pub fn check_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<(), Error> {
-    let target = ParsedUrl::parse(url)?;
-    if !target.tls && !allow_plain {
+    parse_url(url, allow_plain, allow_private).map(drop)
+}
+
+/// Parses and checks a URL. The checks apply to the [`Url`] that is then requested, in which a host
+/// such as `0x7f.1` has become an IP address.
+fn parse_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<Url, Error> {
+    // `Uri` rejects what `Url` would silently repair, such as spaces and missing slashes.
+    let uri: Uri = url.parse().map_err(|_| Error::InvalidUrl("is not valid"))?;
+    if !matches!((uri.scheme_str(), allow_plain), (Some("https"), _) | (Some("http"), true)) {
         return Err(Error::InvalidUrl("must begin with https://"));
     }
-    match target.ip_address() {
-        Some(address) if !allow_private && !ssrf::is_public(address) => Err(Error::PrivateAddress),
-        _ if !allow_private && target.is_local_name() => Err(Error::PrivateAddress),
-        _ => Ok(()),
+    if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) {
+        return Err(Error::InvalidUrl("must not contain a user name or password"));
+    }
+    let url = Url::parse(url).map_err(|_| Error::InvalidUrl("is not valid"))?;
+    match allow_private || url.host().is_some_and(ssrf::may_be_public) {
+        true => Ok(url),
+        false => Err(Error::PrivateAddress),
     }
 }
 
@@ -148,8 +141,7 @@ pub fn check_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<()
 /// # Errors
 /// [`Error::InvalidUrl`] if the URL is malformed.
 pub fn origin(url: &str) -> Result<String, Error> {
-    let target = ParsedUrl::parse(url)?;
-    Ok(format!("{}://{}", if target.tls { "https" } else { "http" }, target.authority()))
+    Ok(parse_url(url, true, true)?.origin().ascii_serialization())
 }
 
 impl Client {
@@ -160,7 +152,7 @@ impl Client {
     pub fn new(config: &Config) -> Result<Self, TlsError> {
         let tls = trust::client_config(config.ca_pem.as_deref())?;
         let Config { allow_plain, allow_private, .. } = *config;
-        let pool = Mutex::default();
+        let pool = Mutex::new(LruCache::new(POOLED_CONNECTIONS_MAX));
         Ok(Self(Arc::new(Inner { tls, allow_plain, allow_private, pool })))
     }
 
@@ -169,7 +161,7 @@ impl Client {
     /// # Errors
     /// See [`Error`]. HTTP error statuses are returned as responses, not errors.
     pub async fn send(&self, request: Request) -> Result<Response, Error> {
-        self.execute(request.into()).await
+        self.execute(Method::POST, request, RESPONSE_BYTES_MAX).await
     }
 
     /// Sends a GET request and reads the response, within 10 s.
@@ -178,162 +170,66 @@ impl Client {
     /// See [`Error`]. Also fails if the body exceeds `bytes_max`. HTTP error statuses are returned
     /// as responses, not errors.
     pub async fn fetch(&self, url: &str, bytes_max: usize) -> Result<Response, Error> {
-        let prepared = PreparedRequest {
-            method: hyper::Method::GET,
-            url: url.to_owned(),
-            headers: Vec::new(),
-            body: Bytes::new(),
-            response_bytes_max: bytes_max.saturating_add(1),
-        };
-        let response = self.execute(prepared).await?;
+        let request = Request { url: url.to_owned(), headers: Vec::new(), body: Bytes::new() };
+        let response = self.execute(Method::GET, request, bytes_max.saturating_add(1)).await?;
         match response.body.len() > bytes_max {
             true => Err(Error::Interrupted(format!("more than {bytes_max} bytes"))),
             false => Ok(response),
         }
     }
 
-    async fn execute(&self, prepared: PreparedRequest) -> Result<Response, Error> {
-        check_url(&prepared.url, self.0.allow_plain, self.0.allow_private)?;
-        let target = ParsedUrl::parse(&prepared.url)?;
-        // Boxed: the connect future is large, and most callers hold many requests at once.
-        timeout(REQUEST_TIMEOUT, Box::pin(self.exchange(&target, prepared)))
+    async fn execute(
+        &self,
+        method: Method,
+        request: Request,
+        bytes_max: usize,
+    ) -> Result<Response, Error> {
+        let url = parse_url(&request.url, self.0.allow_plain, self.0.allow_private)?;
+        let origin = url.origin();
+        let client = self.client_for(&origin)?;
+        let mut builder = client.request(method, url).body(request.body);
+        for (name, value) in request.headers {
+            builder = builder.header(name, value);
+        }
+        let exchange = async {
+            let response = builder.send().await?;
+            if response.version() == Version::HTTP_2 {
+                self.0.pool.lock().get_or_insert(origin, || client.clone());
+            }
+            Ok(read_response(response, bytes_max).await)
+        };
+        timeout(REQUEST_TIMEOUT, exchange)
             .await
             .map_err(|_| Error::Interrupted("request timed out".to_owned()))?
     }
 
-    async fn exchange(
-        &self,
-        target: &ParsedUrl,
-        prepared: PreparedRequest,
-    ) -> Result<Response, Error> {
-        let bytes_max = prepared.response_bytes_max;
-        if let Some(mut pooled) = self.pooled_connection(target)
-            && pooled.ready().await.is_ok()
-        {
-            let request = build_request(target, prepared, true)?;
-            return read_response(pooled.send_request(request).await, bytes_max).await;
+    /// Returns the pooled client for `origin`, or a new one.
+    fn client_for(&self, origin: &Origin) -> reqwest::Result<reqwest::Client> {
+        if let Some(pooled) = self.0.pool.lock().get(origin) {
+            return Ok(pooled.clone());
         }
-        match self.connect(target).await? {
-            NewConnection::Http1(mut sender) => {
-                let request = build_request(target, prepared, false)?;
-                read_response(sender.send_request(request).await, bytes_max).await
-            }
-            NewConnection::Http2(mut sender) => {
-                self.add_to_pool(target, &sender);
-                let request = build_request(target, prepared, true)?;
-                read_response(sender.send_request(request).await, bytes_max).await
-            }
-        }
-    }
-
-    fn pooled_connection(&self, target: &ParsedUrl) -> Option<http2::SendRequest<Full<Bytes>>> {
-        let mut pool = self.0.pool.lock();
-        pool.retain(|_, sender| !sender.is_closed());
-        pool.get(&target.pool_key()).cloned()
-    }
-
-    fn add_to_pool(&self, target: &ParsedUrl, sender: &http2::SendRequest<Full<Bytes>>) {
-        let mut pool = self.0.pool.lock();
-        if pool.len() < POOLED_CONNECTIONS_MAX {
-            pool.insert(target.pool_key(), sender.clone());
-        }
-    }
-
-    async fn connect(&self, target: &ParsedUrl) -> Result<NewConnection, Error> {
-        timeout(CONNECT_TIMEOUT, self.connect_to(target))
-            .await
-            .map_err(|_| Error::Unreachable("connection timed out".to_owned()))?
-    }
-
-    async fn connect_to(&self, target: &ParsedUrl) -> Result<NewConnection, Error> {
-        let stream = self.dial(target).await?;
-        if !target.tls {
-            return http1_handshake(stream).await;
-        }
-        let name = ServerName::try_from(target.bare_host().to_owned())
-            .map_err(|_| Error::InvalidUrl("has a host that is not a valid TLS server name"))?;
-        let connector = TlsConnector::from(Arc::clone(&self.0.tls));
-        let stream = connector.connect(name, stream).await.map_err(unreachable)?;
-        if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-            return http1_handshake(stream).await;
-        }
-        let io = TokioIo::new(stream);
-        let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), io).await.map_err(unreachable)?;
-        // Ends when the last sender is dropped or the other side closes.
-        tokio::spawn(connection);
-        Ok(NewConnection::Http2(sender))
-    }
-
-    /// Resolves the host, checks the addresses, and connects only to those that were checked.
-    async fn dial(&self, target: &ParsedUrl) -> Result<TcpStream, Error> {
-        let addresses = tokio::net::lookup_host((target.bare_host(), target.port));
-        let addresses: Vec<SocketAddr> =
-            addresses.await.map_err(unreachable)?.take(ADDRESSES_MAX).collect();
-        if !self.0.allow_private && !addresses.iter().all(|address| ssrf::is_public(address.ip())) {
-            return Err(Error::PrivateAddress);
-        }
-        let stream = happy_eyeballs::connect_any(addresses).await.map_err(unreachable)?;
-        stream.set_nodelay(true).map_err(unreachable)?;
-        Ok(stream)
+        client_builder(&self.0.tls)
+            .dns_resolver(ssrf::CheckedResolver { allow_private: self.0.allow_private })
+            .connect_timeout(CONNECT_TIMEOUT)
+            .pool_max_idle_per_host(1)
+            .pool_idle_timeout(None)
+            .build()
     }
 }
 
-fn unreachable(error: impl std::fmt::Display) -> Error {
-    Error::Unreachable(error.to_string())
-}
-
-async fn http1_handshake<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    stream: S,
-) -> Result<NewConnection, Error> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unreachable)?;
-    // Ends when the sender is dropped or the other side closes.
-    tokio::spawn(connection);
-    Ok(NewConnection::Http1(sender))
-}
-
-fn build_request(
-    target: &ParsedUrl,
-    prepared: PreparedRequest,
-    is_http2: bool,
-) -> Result<hyper::Request<Full<Bytes>>, Error> {
-    let builder = hyper::Request::builder().method(prepared.method);
-    // HTTP/2 takes the authority from the URL, HTTP/1.1 from a header.
-    let mut builder = match is_http2 {
-        true => builder.uri(prepared.url),
-        false => builder.uri(&target.path).header(HOST, target.authority()),
-    };
-    for (name, value) in prepared.headers {
-        builder = builder.header(name, value);
-    }
-    builder
-        .body(Full::new(prepared.body))
-        .map_err(|_| Error::InvalidUrl("or a header is not valid"))
-}
-
-async fn read_response(
-    sent: Result<hyper::Response<Incoming>, hyper::Error>,
-    bytes_max: usize,
-) -> Result<Response, Error> {
-    let interrupted = |error: &dyn std::fmt::Display| Error::Interrupted(error.to_string());
-    let (head, body) = sent.map_err(|error| interrupted(&error))?.into_parts();
-    let seconds = |value: &hyper::header::HeaderValue| value.to_str().ok()?.parse().ok();
-    let retry_after = head.headers.get(RETRY_AFTER).and_then(seconds).map(Duration::from_secs);
-    // An oversized body is truncated rather than rejected, because the status is still valid.
-    let body = read_body_prefix(body, bytes_max).await;
-    Ok(Response { status: head.status.as_u16(), retry_after, body })
-}
-
-/// Reads up to `bytes_max` bytes of the body. On an error, returns what has arrived so far.
-async fn read_body_prefix(mut body: Incoming, bytes_max: usize) -> Bytes {
-    let mut read = BytesMut::new();
-    while read.len() < bytes_max
-        && let Some(Ok(frame)) = body.frame().await
+/// Reads up to `bytes_max` bytes of the body. An oversized or broken body is truncated rather than
+/// rejected, because the status is still valid.
+async fn read_response(mut response: reqwest::Response, bytes_max: usize) -> Response {
+    let seconds = |value: &HeaderValue| value.to_str().ok()?.parse().ok();
+    let retry_after =
+        response.headers().get(RETRY_AFTER).and_then(seconds).map(Duration::from_secs);
+    let mut body = BytesMut::new();
+    while body.len() < bytes_max
+        && let Ok(Some(chunk)) = response.chunk().await
     {
-        let Some(data) = frame.data_ref() else { continue };
-        read.extend_from_slice(&data[..data.len().min(bytes_max - read.len())]);
+        body.extend_from_slice(&chunk[..chunk.len().min(bytes_max - body.len())]);
     }
-    read.freeze()
+    Response { status: response.status().as_u16(), retry_after, body: body.freeze() }
 }
 
 #[cfg(test)]

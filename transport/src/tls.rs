@@ -25,7 +25,7 @@ pub const ALPN_SYNOD: &[u8] = b"synod/1";
 /// ALPN of HTTP/3, which carries WebTransport.
 pub const ALPN_H3: &[u8] = b"h3";
 pub(crate) const ALPN_H2: &[u8] = b"h2";
-const ALPN_HTTP11: &[u8] = b"http/1.1";
+pub(crate) const ALPN_HTTP11: &[u8] = b"http/1.1";
 
 /// An invalid certificate or key. Nothing was sent; correct the files before retrying.
 #[derive(Debug, thiserror::Error)]
@@ -217,7 +217,7 @@ impl ClientTls {
     }
 }
 
-fn client_config(
+pub(crate) fn client_config(
     roots: &Arc<RootCertStore>,
     alpn: &[u8],
 ) -> Result<Arc<rustls::ClientConfig>, TlsError> {

@@ -40,7 +40,7 @@ const STANDALONE: [&str; 1] = ["xtask"];
 
 /// Third-party libraries (the package, or any package that starts with `package-`) and the crates
 /// that may depend on them. Replacing a library then affects only those crates.
-const RESTRICTED_LIBRARIES: [(&str, &[&str]); 15] = [
+const RESTRICTED_LIBRARIES: [(&str, &[&str]); 16] = [
     ("openraft", &["raft"]),
     ("fjall", &["store"]),
     ("lsm-tree", &["store"]),
@@ -55,6 +55,7 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 15] = [
     ("tokio-rustls", &["transport", "tests", "jepsen"]),
     ("tungstenite", &["transport", "tests", "jepsen"]),
     ("tokio-tungstenite", &["transport", "tests", "jepsen"]),
+    ("reqwest", &["transport", "tests"]),
     ("hyper", &["transport"]),
     // `node` uses axum's router; the HTTP server stays in `transport`.
     ("axum", &["transport", "node"]),

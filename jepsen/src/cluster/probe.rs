@@ -2,20 +2,20 @@
 //! network namespace, so partitions do not affect them.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::Deserialize;
+use tokio::time::timeout;
+use transport::http::{Method, plain_request};
 
 use super::error::{ErrorContext as _, HarnessError};
 use super::plan::{Host, OPERATIONS_PORT};
 use crate::net::Namespace;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Large enough for the metrics page, which is the largest response.
-const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 /// The metric that counts the Raft snapshots that a node has received.
 pub(crate) const SNAPSHOTS_RECEIVED: &str = "raft_snapshots_received_total";
 
@@ -167,16 +167,17 @@ impl ClusterProbe {
     }
 }
 
-/// Fetches `path` from an operations port and returns the status code and body. Uses HTTP/1.0, so
-/// the body is not chunked and ends when the connection closes.
+/// Fetches `path` from an operations port and returns the status code and body.
 pub(crate) fn http_get(address: SocketAddr, path: &str) -> io::Result<(u16, Vec<u8>)> {
-    let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?;
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
-    write!(stream, "GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n")?;
-    let mut response = Vec::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
-    parse_response(&response).ok_or_else(|| io::Error::other("the response is not valid HTTP"))
+    let (url, addresses) = (format!("http://{address}{path}"), [address]);
+    let get = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let request = plain_request(Method::GET, &url, &addresses, None, "");
+        let response = runtime.block_on(async { timeout(REQUEST_TIMEOUT, request).await })??;
+        Ok((response.status, response.body.into()))
+    };
+    // The caller may already be inside a runtime. A new thread inherits its network namespace.
+    std::thread::scope(|scope| scope.spawn(get).join().expect("the request should not panic"))
 }
 
 /// Sums a counter over all its labels on a metrics page.
@@ -219,13 +220,6 @@ fn majority_leaders(
     majority.map(|((group, leader, term), _)| (group, (leader, term))).collect()
 }
 
-/// Splits a complete HTTP response into status code and body.
-fn parse_response(response: &[u8]) -> Option<(u16, Vec<u8>)> {
-    let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
-    let head = std::str::from_utf8(&response[..end]).ok()?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, response[end + 4..].to_vec()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,14 +228,6 @@ mod tests {
     fn sum_counter_adds_labels_and_ignores_longer_names() {
         let page = "# TYPE a_total counter\na_total{group=\"1\"} 2\na_total{group=\"2\"} 3.5\na_total_more 9\n";
         assert_eq!([sum_counter(page, "a_total"), sum_counter(page, "b_total")], [5.5, 0.0]);
-    }
-
-    #[test]
-    fn parses_complete_response_and_rejects_garbage() {
-        let response = b"HTTP/1.0 503 Service Unavailable\r\ncontent-length: 2\r\n\r\nno";
-        assert_eq!(parse_response(response), Some((503, b"no".to_vec())));
-        assert_eq!(parse_response(b"HTTP/1.0 200 OK\r\n"), None);
-        assert_eq!(parse_response(b"\xff\r\n\r\n"), None);
     }
 
     #[test]

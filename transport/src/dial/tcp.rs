@@ -1,4 +1,4 @@
-//! Client-side TCP and TLS setup, for WebSocket and REST.
+//! Client-side TCP and TLS setup, for WebSocket.
 
 use std::{io, net::SocketAddr};
 

@@ -1,9 +1,50 @@
-//! Classifies IP addresses as public or not, for SSRF protection.
+//! Classifies hosts and IP addresses as public or not, for SSRF protection.
 //!
 //! Loopback, private and other special-purpose ranges (RFC 6890 and its registries) are not public.
 //! An IPv6 address that embeds an IPv4 address is classified as that address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use url::Host;
+
+use super::Error;
+
+/// Maximum addresses tried per host name.
+const ADDRESSES_MAX: usize = 4;
+
+/// A DNS resolver that rejects names with a non-public address. `reqwest` does not call it for a
+/// literal IP address, so URLs must also pass [`may_be_public`].
+pub(super) struct CheckedResolver {
+    pub(super) allow_private: bool,
+}
+
+impl Resolve for CheckedResolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        let allow_private = self.allow_private;
+        Box::pin(async move {
+            let resolved = tokio::net::lookup_host((name.as_str(), 0)).await?;
+            let addresses: Vec<_> = resolved.take(ADDRESSES_MAX).collect();
+            if !allow_private && !addresses.iter().all(|address| is_public(address.ip())) {
+                return Err(Error::PrivateAddress.into());
+            }
+            Ok(Box::new(addresses.into_iter()) as Addrs)
+        })
+    }
+}
+
+/// Whether `host` is a public IP address, or a name that is not reserved for local use.
+pub(super) fn may_be_public(host: Host<&str>) -> bool {
+    match host {
+        Host::Ipv4(address) => is_public_v4(address),
+        Host::Ipv6(address) => is_public_v6(address),
+        Host::Domain(name) => {
+            let name = name.trim_end_matches('.');
+            let suffixes = [".localhost", ".local", ".internal"];
+            name != "localhost" && !suffixes.iter().any(|suffix| name.ends_with(suffix))
+        }
+    }
+}
 
 /// Whether `address` is globally routable.
 pub(super) fn is_public(address: IpAddr) -> bool {

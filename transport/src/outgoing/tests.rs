@@ -78,12 +78,11 @@ fn check_url_rejects_private_and_malformed_urls() {
 
 #[test]
 fn parsed_url_normalizes_host_port_and_path() {
-    let parse = |url: &str| ParsedUrl::parse(url).expect("a valid URL");
-    assert_eq!(parse("https://A.org").authority(), "a.org");
-    assert_eq!(parse("https://a.org:8443/x?y=1").authority(), "a.org:8443");
-    assert_eq!(parse("http://a.org:80/").authority(), "a.org");
-    assert_eq!(parse("https://a.org").path, "/");
-    assert_eq!(parse("https://[::1]:9/x").bare_host(), "::1");
+    assert_eq!(origin("https://A.org").as_deref(), Ok("https://a.org"));
+    assert_eq!(origin("https://a.org:8443/x?y=1").as_deref(), Ok("https://a.org:8443"));
+    assert_eq!(origin("http://a.org:80/").as_deref(), Ok("http://a.org"));
+    assert_eq!(origin("https://[::1]:9/x").as_deref(), Ok("https://[::1]:9"));
+    assert_eq!(parse_url("https://a.org", false, false).expect("a valid URL").path(), "/");
 }
 
 fn client(allow_private: bool) -> Client {
@@ -118,9 +117,7 @@ const NO_CONTENT_RESPONSE: &str = "HTTP/1.1 204 X\r\nRetry-After: 7\r\n\r\n";
 #[tokio::test]
 async fn obfuscated_loopback_hosts_are_rejected() {
     let (port, requests) = start_server(NO_CONTENT_RESPONSE).await;
-    // This crate does not parse these as IP addresses, but the system resolver maps them to
-    // loopback.
-    for host in ["127.1", "2130706433", "0x7f000001"] {
+    for host in ["127.1", "2130706433", "0x7f000001", "0x7f.1", "0177.0.0.1", "127.0.0.1."] {
         let result = client(false).send(post(format!("http://{host}:{port}/"))).await;
         assert_eq!(result.expect_err("private"), Error::PrivateAddress, "{host}");
     }
@@ -130,8 +127,28 @@ async fn obfuscated_loopback_hosts_are_rejected() {
     assert_eq!((response.status, response.retry_after), (204, Some(Duration::from_secs(7))));
     let requests = requests.lock().join("");
     assert!(requests.starts_with("POST /x?y HTTP/1.1\r\n"), "{requests}");
-    assert!(requests.contains(&format!("host: 127.1:{port}\r\n")), "{requests}");
+    assert!(requests.contains(&format!("host: 127.0.0.1:{port}\r\n")), "{requests}");
     assert!(requests.contains("x-one: 1\r\n") && requests.ends_with("\r\n\r\n{}"), "{requests}");
+}
+
+#[tokio::test]
+async fn name_that_resolves_to_a_private_address_is_rejected() {
+    let (port, requests) = start_server(NO_CONTENT_RESPONSE).await;
+    // Skips the URL check, which would reject this name before it is resolved.
+    let url = Url::parse(&format!("http://localhost:{port}/")).expect("a valid URL");
+    let unchecked = client(false).client_for(&url.origin()).expect("a client");
+    let error = unchecked.get(url).send().await.expect_err("private");
+    assert_eq!(Error::from(error), Error::PrivateAddress);
+    assert!(requests.lock().is_empty(), "the server must get no connection");
+}
+
+#[tokio::test]
+async fn lost_response_is_not_retried_and_the_error_omits_the_url() {
+    let (port, requests) = start_server("").await;
+    let result = client(true).send(post(format!("http://127.0.0.1:{port}/secret"))).await;
+    let Err(Error::Interrupted(detail)) = result else { panic!("{result:?}") };
+    assert!(!detail.contains("secret"), "{detail}");
+    assert_eq!(requests.lock().len(), 1);
 }
 
 #[tokio::test]

@@ -2,7 +2,6 @@
 //! bundle.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use rustls::{ClientConfig, RootCertStore};
 
@@ -18,7 +17,7 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-pub(super) fn client_config(ca_pem: Option<&[u8]>) -> Result<Arc<ClientConfig>, TlsError> {
+pub(super) fn client_config(ca_pem: Option<&[u8]>) -> Result<ClientConfig, TlsError> {
     let roots = match ca_pem {
         Some(pem) => {
             let mut roots = RootCertStore::empty();
@@ -34,7 +33,7 @@ pub(super) fn client_config(ca_pem: Option<&[u8]>) -> Result<Arc<ClientConfig>, 
         .with_root_certificates(roots)
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Ok(config)
 }
 
 /// Loads the system's CA bundle. Without one the store is empty and every HTTPS request fails,

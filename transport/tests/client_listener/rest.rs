@@ -23,7 +23,7 @@ use transport::{
     ca::CertificateAuthority,
     client_listener::{self, BODY_CHUNK_BYTES_MAX, Limits},
     dial,
-    http::{Client, Method},
+    http::{Client, Method, plain_request},
 };
 
 use crate::support::{NOW_MS, raw_tls_stream, start, start_with, wait_for};
@@ -219,6 +219,26 @@ async fn write_lost_on_a_pooled_connection_has_unknown_outcome() {
     wait_for("a response", send(Method::GET)).await.unwrap();
     let lost = wait_for("the end of the connection", send(Method::DELETE)).await.unwrap_err();
     assert_eq!(lost.certainty(), Certainty::Unknown, "{lost:?}");
+}
+
+#[tokio::test]
+async fn plain_request_reads_a_complete_response_and_rejects_garbage() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addresses = [listener.local_addr().unwrap()];
+    let url = format!("http://node.test:{}/", addresses[0].port());
+    let exchange = async |response: &[u8]| {
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            read_request(&mut stream).await;
+            stream.write_all(response).await.unwrap();
+        };
+        let request = plain_request(Method::GET, &url, &addresses, None, "");
+        tokio::join!(request, wait_for("a request", serve)).0
+    };
+    let response = exchange(b"HTTP/1.0 503 X\r\ncontent-length: 2\r\n\r\nno").await.unwrap();
+    assert_eq!((response.status, response.body), (503, Bytes::from("no")));
+    assert!(exchange(b"HTTP/1.0 200 OK\r\n").await.is_err());
+    assert!(exchange(b"\xff\r\n\r\n").await.is_err());
 }
 
 #[tokio::test]

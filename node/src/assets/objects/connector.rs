@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use object_store::client::{
     ClientConfigKey, ClientOptions, HttpClient, HttpConnector, HttpError, HttpErrorKind,
-    HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody, HttpService,
+    HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use transport::outgoing::{self, PooledClient};
 
@@ -15,13 +15,13 @@ use crate::runtime::config;
 /// Creates HTTP clients for a store and for its credential provider. Instance role credentials are
 /// served over plain HTTP.
 #[derive(Debug)]
-pub(super) struct TransportConnector {
-    tls: PooledClient<HttpRequestBody>,
-    plain: PooledClient<HttpRequestBody>,
-}
+pub(super) struct TransportConnector(PooledClient);
 
 #[derive(Debug)]
-struct PooledService(PooledClient<HttpRequestBody>);
+struct PooledService {
+    pool: PooledClient,
+    allow_plain: bool,
+}
 
 impl TransportConnector {
     pub(super) fn new(settings: &config::ObjectStoreConfig) -> Result<Self, ObjectStoreError> {
@@ -33,23 +33,17 @@ impl TransportConnector {
                 ))
             })
         });
-        let ca_pem = ca_pem.transpose()?;
-        let pool = |allow_plain| {
-            let pool = PooledClient::new(ca_pem.as_deref(), allow_plain);
-            pool.map_err(|error| {
-                ObjectStoreError::InvalidConfig(format!("object_store.ca_file: {error}"))
-            })
-        };
-        Ok(Self { tls: pool(false)?, plain: pool(true)? })
+        PooledClient::new(ca_pem.transpose()?.as_deref()).map(Self).map_err(|error| {
+            ObjectStoreError::InvalidConfig(format!("object_store.ca_file: {error}"))
+        })
     }
 }
 
 impl HttpConnector for TransportConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let allowed = options.get_config_value(&ClientConfigKey::AllowHttp);
-        let is_allowed = allowed.is_some_and(|allowed| allowed == "true");
-        let pool = if is_allowed { &self.plain } else { &self.tls };
-        Ok(HttpClient::new(PooledService(pool.clone())))
+        let allow_plain = allowed.is_some_and(|allowed| allowed == "true");
+        Ok(HttpClient::new(PooledService { pool: self.0.clone(), allow_plain }))
     }
 }
 
@@ -63,20 +57,19 @@ impl HttpService for PooledService {
         Self: 'future,
     {
         Box::pin(async move {
-            let result = self.0.send(request).await;
-            let response = result.map_err(|error| HttpError::new(error_kind(&error), error))?;
-            let interrupted = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-            Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))))
+            let response = self.pool.send(request, self.allow_plain).await.map_err(http_error)?;
+            Ok(response.map(|body| HttpResponseBody::new(body.map_err(http_error))))
         })
     }
 }
 
 /// Classifies an error for the retry logic. A request that never reached the server is always safe
 /// to retry.
-fn error_kind(error: &outgoing::Error) -> HttpErrorKind {
-    match error {
+fn http_error(error: outgoing::Error) -> HttpError {
+    let kind = match error {
         outgoing::Error::Unreachable(_) => HttpErrorKind::Connect,
         outgoing::Error::Interrupted(_) => HttpErrorKind::Interrupted,
         outgoing::Error::InvalidUrl(_) | outgoing::Error::PrivateAddress => HttpErrorKind::Unknown,
-    }
+    };
+    HttpError::new(kind, error)
 }

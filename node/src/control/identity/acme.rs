@@ -227,8 +227,8 @@ impl AcmeRenewer {
         let invalid = |error: &dyn std::fmt::Display| AcmeError::InvalidCaFile(error.to_string());
         let ca_pem = self.settings.ca_file.as_ref().map(std::fs::read);
         let ca_pem = ca_pem.transpose().map_err(|error| invalid(&error))?;
-        let pool = PooledClient::new(ca_pem.as_deref(), false).map_err(|error| invalid(&error))?;
-        Ok(Box::new(AcmeHttpClient(Arc::new(pool))))
+        let pool = PooledClient::new(ca_pem.as_deref()).map_err(|error| invalid(&error))?;
+        Ok(Box::new(AcmeHttpClient(pool)))
     }
 }
 
@@ -271,16 +271,16 @@ fn log_if_invalid(result: Result<(), String>) {
 
 /// An HTTP client for the ACME library that uses `transport`'s connections, so that the process has
 /// a single TLS stack.
-struct AcmeHttpClient(Arc<PooledClient<BodyWrapper<Bytes>>>);
+struct AcmeHttpClient(PooledClient);
 
 impl HttpClient for AcmeHttpClient {
     fn request(
         &self,
         request: axum::http::Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
-        let pool = Arc::clone(&self.0);
+        let pool = self.0.clone();
         Box::pin(async move {
-            let response = match timeout(REQUEST_TIMEOUT, pool.send(request)).await {
+            let response = match timeout(REQUEST_TIMEOUT, pool.send(request, false)).await {
                 Ok(response) => {
                     response.map_err(|error| instant_acme::Error::Other(error.into()))?
                 }

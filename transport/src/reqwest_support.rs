@@ -1,0 +1,32 @@
+//! The `reqwest` settings and error handling that all HTTP clients in this crate share.
+
+use std::{error::Error, io};
+
+use reqwest::{ClientBuilder, redirect, retry};
+
+/// Starts a client that follows no redirects, ignores proxy environment variables, and never
+/// repeats a request that it has started to send. The ALPN list of `tls` sets the HTTP versions.
+pub(crate) fn client_builder(tls: &rustls::ClientConfig) -> ClientBuilder {
+    ClientBuilder::new()
+        .tls_backend_preconfigured(tls.clone())
+        .redirect(redirect::Policy::none())
+        .retry(retry::never())
+        .no_proxy()
+}
+
+/// Returns the innermost source of `error`. The outer messages do not say what went wrong.
+pub(crate) fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    // `io::Error::source` skips the error that it wraps.
+    match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        Some(wrapped) => root_cause(wrapped),
+        None => error.source().map_or(error, root_cause),
+    }
+}
+
+/// Describes the cause of `error` without the URL, which may contain a secret.
+pub(crate) fn describe(error: reqwest::Error) -> String {
+    match error.is_timeout() {
+        true => "connection timed out".to_owned(),
+        false => root_cause(&error.without_url()).to_string(),
+    }
+}
