@@ -11,6 +11,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
 };
+use x509_parser::parse_x509_certificate;
 
 use crate::tls::{TlsError, parse_certificates};
 
@@ -111,13 +112,15 @@ impl CertificateAuthority {
     /// name.
     pub fn from_pem(cluster: &str, certificate_pem: &str, key_pem: &str) -> Result<Self, CaError> {
         let key = KeyPair::from_pem(key_pem)?;
-        let certificate =
-            parse_certificates(certificate_pem.as_bytes(), "the cluster's CA certificate")?;
-        // The public key and the name appear verbatim in the DER, so a substring search suffices.
-        if !contains(&certificate[0], &key.subject_public_key_info()) {
+        let what = "the cluster's CA certificate";
+        let chain = parse_certificates(certificate_pem.as_bytes(), what)?;
+        let (_, certificate) = parse_x509_certificate(&chain[0])
+            .map_err(|error| TlsError::Pem { what, detail: error.to_string() })?;
+        if certificate.public_key().raw != key.subject_public_key_info() {
             return Err(CaError::Mismatch("key"));
         }
-        if !contains(&certificate[0], ca_common_name(cluster).as_bytes()) {
+        let name = certificate.subject().iter_common_name().find_map(|name| name.as_str().ok());
+        if name != Some(ca_common_name(cluster).as_str()) {
             return Err(CaError::Mismatch("cluster"));
         }
         let issuer = Issuer::new(ca_params(cluster)?, key);
@@ -349,10 +352,6 @@ fn set_validity(params: &mut CertificateParams, validity: Validity) {
     (params.not_before, params.not_after) = (at(validity.from_ms), at(validity.until_ms));
 }
 
-fn contains(haystack: &[u8], needle: &[u8]) -> bool {
-    haystack.windows(needle.len()).any(|window| window == needle)
-}
-
 fn distinguished_name(common_name: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
@@ -404,8 +403,9 @@ mod tests {
         let certified = ca.certify_node("north", 7, &key.public_key(), &names, validity).unwrap();
         for pem in [&certified.client_pem, &certified.peer_pem] {
             let der = parse_certificates(pem.as_bytes(), "a node").unwrap();
+            let (_, parsed) = parse_x509_certificate(&der[0]).expect("just signed");
             assert!(
-                contains(&der[0], key.public_key().as_bytes()),
+                parsed.public_key().raw.ends_with(key.public_key().as_bytes()),
                 "the certificate contains the node's key"
             );
         }
