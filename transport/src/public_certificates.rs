@@ -73,57 +73,21 @@ impl PublicCertificates {
 }
 
 #[cfg(test)]
+#[path = "../tests/client_listener/insecure_verifier.rs"]
+mod insecure_verifier;
+
+#[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
 
-    use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-    use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-    use rustls::{DigitallySignedStruct, SignatureScheme};
+    use rustls::pki_types::ServerName;
     use tokio::net::{TcpListener, TcpStream};
     use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+    use super::insecure_verifier::AcceptAnyCertificate;
     use super::*;
     use crate::ServerIdentity;
     use crate::ca::{CertificateAuthority, IssuedCertificate};
-
-    /// Accepts any certificate, so that the test can inspect it.
-    #[derive(Debug)]
-    struct AcceptAnyCertificate;
-
-    impl ServerCertVerifier for AcceptAnyCertificate {
-        fn verify_server_cert(
-            &self,
-            _: &CertificateDer<'_>,
-            _: &[CertificateDer<'_>],
-            _: &ServerName<'_>,
-            _: &[u8],
-            _: UnixTime,
-        ) -> Result<ServerCertVerified, rustls::Error> {
-            Ok(ServerCertVerified::assertion())
-        }
-
-        fn verify_tls12_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            unreachable!("only TLS 1.3 is enabled")
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            Ok(HandshakeSignatureValid::assertion())
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            provider().signature_verification_algorithms.supported_schemes()
-        }
-    }
 
     /// Returns the leaf certificate that the server presents for this server name and ALPN
     /// protocol.

@@ -4,57 +4,14 @@
 use std::{sync::Arc, time::Duration};
 
 use quinn::{Connection, RecvStream, SendStream, crypto::rustls::QuicClientConfig};
-use rustls::{
-    DigitallySignedStruct, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::ring,
-    pki_types::{CertificateDer, ServerName, UnixTime},
-};
+use rustls::crypto::ring;
 use transport::{CloseReason, DialError, TransportError, client_listener::Limits, dial};
 use web_transport_proto::{
     ConnectRequest, ConnectResponse, Settings, error_from_http3, http::StatusCode,
 };
 
+use crate::insecure_verifier::AcceptAnyCertificate;
 use crate::support::{EchoServer, frames, start, start_with_limits, wait_for};
-
-/// Skips certificate verification, which other tests cover.
-#[derive(Debug)]
-struct AcceptAnyCertificate;
-
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        unreachable!("QUIC uses TLS 1.3")
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ring::default_provider().signature_verification_algorithms.supported_schemes()
-    }
-}
 
 /// Opens an HTTP/3 connection without sending anything on it.
 async fn raw_h3_connection(server: &EchoServer) -> (quinn::Endpoint, Connection) {

@@ -13,6 +13,7 @@
 mod abuse;
 mod browsers;
 mod connections;
+mod insecure_verifier;
 mod rest;
 mod shutdown;
 mod support;
