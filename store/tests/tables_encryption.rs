@@ -154,10 +154,6 @@ impl Entropy for CountingEntropy {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 const GOLDEN_RING: &str = include_str!("golden/keys.hex");
 const GOLDEN_VALUE: &str = include_str!("golden/sealed.hex");
 
@@ -169,7 +165,7 @@ fn format_1_matches_golden_bytes() {
     let cipher =
         DataCipher::open(&ring, NodeKey::from_bytes([7; 32]), counting).expect("a new ring");
     let ciphertext = cipher.seal(b"name", b"value");
-    assert_eq!(hex(&std::fs::read(&ring).expect("read")), GOLDEN_RING.trim());
-    assert_eq!(hex(&ciphertext), GOLDEN_VALUE.trim());
+    assert_eq!(hex::encode(std::fs::read(&ring).expect("read")), GOLDEN_RING.trim());
+    assert_eq!(hex::encode(&ciphertext), GOLDEN_VALUE.trim());
     assert_eq!(cipher.open_value(b"name", &ciphertext).expect("opens"), b"value".as_slice());
 }

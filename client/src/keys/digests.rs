@@ -30,8 +30,7 @@ pub(super) fn safety_number(devices: &BTreeMap<DeviceIdentity, Vec<u8>>) -> Stri
 
 /// Derives a message id from bytes that are unique to one message.
 pub(super) fn derive_message_id(bytes: &[u8]) -> String {
-    let digest = digest(HashType::Sha2_256, bytes);
-    digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest(HashType::Sha2_256, bytes)[..16])
 }
 
 fn digest(kind: HashType, bytes: &[u8]) -> Vec<u8> {

@@ -143,7 +143,7 @@ impl BackupRepository {
 
     /// Returns the key's id in hex.
     pub(super) fn key_id(&self) -> String {
-        self.key.id().iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.key.id())
     }
 
     pub(super) fn root(&self) -> &Path {
@@ -254,7 +254,7 @@ impl BackupRepository {
         if bytes.len() as u64 > MANIFEST_BYTES_MAX {
             return Err(Error::Refused("the manifest exceeds the maximum size".into()));
         }
-        let mac: String = self.key.mac(&bytes).iter().map(|b| format!("{b:02x}")).collect();
+        let mac = hex::encode(self.key.mac(&bytes));
         self.write_atomically(&dir.join(MAC_FILE), mac.as_bytes())?;
         self.write_atomically(&dir.join(MANIFEST_FILE), &bytes)?;
         self.sync_dirs()

@@ -268,7 +268,7 @@ pub(crate) fn node_fingerprint(
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let mut bytes = [0; 32];
             entropy.fill(&mut bytes);
-            let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let text = hex::encode(bytes);
             write_private(&path, &text)?;
             Ok(sha256_fingerprint(text.as_bytes()))
         }

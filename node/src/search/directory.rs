@@ -197,13 +197,11 @@ fn is_metadata_file(path: &Path) -> bool {
 
 /// Hex-encodes a path, because blob names may contain only letters and digits.
 fn blob_name(path: &Path) -> String {
-    path.to_string_lossy().bytes().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(path.to_string_lossy().as_bytes())
 }
 
 fn parse_blob_name(name: &str) -> Option<PathBuf> {
-    let digits = |at: usize| name.get(at..at + 2).and_then(|two| u8::from_str_radix(two, 16).ok());
-    let bytes: Option<Vec<u8>> = (0..name.len()).step_by(2).map(digits).collect();
-    Some(PathBuf::from(String::from_utf8(bytes?).ok()?))
+    Some(PathBuf::from(String::from_utf8(hex::decode(name).ok()?).ok()?))
 }
 
 fn to_io_error(error: &StoreError) -> io::Error {

@@ -261,15 +261,8 @@ impl<'de> Deserialize<'de> for BackupId {
 impl ChunkName {
     fn parse(text: &str) -> Option<Self> {
         let mut name = [0; 32];
-        let digits = text.as_bytes();
-        let is_lower_hex = |b: &u8| b.is_ascii_digit() || (b'a'..=b'f').contains(b);
-        if digits.len() != 2 * name.len() || !digits.iter().all(is_lower_hex) {
-            return None;
-        }
-        for (byte, pair) in name.iter_mut().zip(digits.chunks_exact(2)) {
-            *byte = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
-        }
-        Some(Self(name))
+        hex::decode_to_slice(text, &mut name).ok()?;
+        (!text.contains(char::is_uppercase)).then_some(Self(name))
     }
 }
 
@@ -284,7 +277,7 @@ impl FromStr for ChunkName {
 
 impl fmt::Display for ChunkName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

@@ -18,22 +18,12 @@ fn path(family: &SampleFamily) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden").join(format!("{}.hex", family.name))
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Vec<u8> {
-    assert!(text.len().is_multiple_of(2), "odd number of hex digits");
-    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal");
-    (0..text.len()).step_by(2).map(byte).collect()
-}
-
 fn read_golden(family: &SampleFamily) -> BTreeMap<String, Vec<u8>> {
     let text = std::fs::read_to_string(path(family)).unwrap_or_default();
     let lines = text.lines().filter(|line| !line.is_empty());
     let lines = lines.map(|line| {
         let (name, bytes) = line.split_once(' ').expect("line has a name and hex bytes");
-        (name.to_owned(), unhex(bytes))
+        (name.to_owned(), hex::decode(bytes).expect("hexadecimal"))
     });
     let mut golden = BTreeMap::new();
     for (name, bytes) in lines {
@@ -55,7 +45,11 @@ fn golden_bytes_are_still_encoded_and_decoded() {
             let bytes = bytes.unwrap_or_else(|| {
                 panic!("{name} is missing from golden/: run with SYNOD_REWRITE=1 to append it")
             });
-            assert_eq!(hex(&sample.bytes), hex(&bytes), "the encoding of {name} has changed");
+            assert_eq!(
+                hex::encode(&sample.bytes),
+                hex::encode(&bytes),
+                "the encoding of {name} has changed"
+            );
             (sample.check_decode)(&bytes)
                 .unwrap_or_else(|error| panic!("{name} no longer decodes: {error}"));
         }
@@ -69,7 +63,7 @@ fn append_new_lines(family: &SampleFamily) {
     let golden = read_golden(family);
     let mut text = std::fs::read_to_string(path(family)).unwrap_or_default();
     for sample in family.samples.iter().filter(|sample| !golden.contains_key(sample.name)) {
-        text.push_str(&format!("{} {}\n", sample.name, hex(&sample.bytes)));
+        text.push_str(&format!("{} {}\n", sample.name, hex::encode(&sample.bytes)));
     }
     std::fs::write(path(family), text).expect("the golden directory is writable");
 }

@@ -218,10 +218,6 @@ fn snapshot_newer_than_its_senders_vote_is_rejected() {
     ));
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Pins the disk format. A failure means that existing data can no longer be read.
 #[test]
 fn disk_format_is_stable() {
@@ -230,15 +226,15 @@ fn disk_format_is_stable() {
     let membership = Membership::new(vec![voters.clone()], voters).expect("three voters");
     let stored = StoredMembership::new(Some(id), membership.clone());
     let vote = Vote { leader_id: id.leader_id, committed: true };
-    assert_eq!(hex(&encode_vote(&vote)), "080310021801");
-    assert_eq!(hex(&encode_position(&id)), "0803100218ac02");
-    assert_eq!(hex(&encode_membership(&stored)), "0a070803100218ac021a070a050a03010203");
+    assert_eq!(hex::encode(encode_vote(&vote)), "080310021801");
+    assert_eq!(hex::encode(encode_position(&id)), "0803100218ac02");
+    assert_eq!(hex::encode(encode_membership(&stored)), "0a070803100218ac021a070a050a03010203");
     let record = |payload| encode_record(Entry { log_id: id, payload });
     let blank = record(EntryPayload::Blank);
-    assert_eq!((blank.kind, hex(&blank.payload)), (0, String::new()));
+    assert_eq!((blank.kind, hex::encode(&blank.payload)), (0, String::new()));
     let entry = record(EntryPayload::Normal(EntryData("abc".into())));
-    assert_eq!((entry.kind, hex(&entry.payload)), (1, "616263".into()));
+    assert_eq!((entry.kind, hex::encode(&entry.payload)), (1, "616263".into()));
     let membership = record(EntryPayload::Membership(membership));
-    assert_eq!((membership.kind, hex(&membership.payload)), (2, "0a050a03010203".into()));
+    assert_eq!((membership.kind, hex::encode(&membership.payload)), (2, "0a050a03010203".into()));
     assert_eq!((membership.term, membership.node, membership.index), (3, 2, 300));
 }

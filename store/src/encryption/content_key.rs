@@ -195,9 +195,8 @@ mod tests {
     #[test]
     fn format_1_matches_golden_bytes() {
         let chunk_id = key(7).chunk_id(b"golden");
-        let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-        assert_eq!(hex(&chunk_id), GOLDEN_CHUNK_ID);
-        assert_eq!(hex(&key(7).seal(&chunk_id, b"golden")), GOLDEN_CIPHERTEXT);
+        assert_eq!(hex::encode(chunk_id), GOLDEN_CHUNK_ID);
+        assert_eq!(hex::encode(key(7).seal(&chunk_id, b"golden")), GOLDEN_CIPHERTEXT);
     }
 
     const GOLDEN_CHUNK_ID: &str =

@@ -14,11 +14,7 @@ const GOLDEN: [(&str, &str); 7] = [
 
 fn golden_encodings(family: &str) -> Vec<Vec<u8>> {
     let text = GOLDEN.iter().find(|(name, _)| *name == family).map_or("", |(_, text)| text);
-    let decode_line = |line: &str| {
-        let hex = line.split_once(' ')?.1;
-        let byte = |offset: usize| u8::from_str_radix(hex.get(offset..offset + 2)?, 16).ok();
-        (0..hex.len()).step_by(2).map(byte).collect()
-    };
+    let decode_line = |line: &str| hex::decode(line.split_once(' ')?.1).ok();
     text.lines().filter_map(decode_line).collect()
 }
 

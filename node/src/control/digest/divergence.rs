@@ -14,7 +14,7 @@ pub(crate) struct StateDigest(pub(crate) [u8; 32]);
 impl fmt::Display for StateDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Six bytes are enough to compare by eye.
-        self.0[..6].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(&self.0[..6]))
     }
 }
 

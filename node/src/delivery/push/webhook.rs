@@ -11,7 +11,7 @@ use transport::outgoing::Request;
 
 /// Formats a webhook secret as the client receives it, in lower-case hex.
 pub(crate) fn format_webhook_secret(secret: &[u8; 32]) -> String {
-    hex(secret)
+    hex::encode(secret)
 }
 
 pub(super) fn build_request(url: &str, secret: &[u8; 32], body: Bytes, now: Timestamp) -> Request {
@@ -32,13 +32,5 @@ fn sign(secret: &[u8; 32], timestamp: &str, body: &[u8]) -> String {
     context.update(timestamp.as_bytes());
     context.update(b".");
     context.update(body);
-    hex(context.sign().as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(context.sign().as_ref())
 }
