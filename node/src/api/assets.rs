@@ -16,15 +16,15 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use chat::{Asset, AssetId, Digest, UserId};
+use chat::{Asset, AssetId, UserId};
+use headers::{ETag, HeaderMapExt as _};
 use proto::{Problem, ProblemCode};
 use transport::client_listener::BODY_CHUNK_BYTES_MAX;
 
-pub(super) use self::conditional::is_not_modified;
+pub(super) use self::conditional::{is_not_modified, strong_etag};
 pub(super) use self::upload_body::UploadBody;
 
 use self::conditional::RequestedRange;
-use self::multipart::MultipartReader;
 use super::ApiState;
 use super::caller::Caller;
 use super::extract::{ApiQuery, PathParam};
@@ -93,10 +93,9 @@ async fn store_upload(
         let incoming = UploadRequest { owner, media_type, size };
         return state.assets.upload(incoming, body).await;
     };
-    let mut form = MultipartReader::new(body, &boundary);
-    let media_type = form.seek_file().await?;
+    let (media_type, content) = multipart::first_file(body, &boundary).await?;
     // `Content-Length` covers the whole form, so the size of the file is not known in advance.
-    state.assets.upload(UploadRequest { owner, media_type, size: None }, form.into_content()).await
+    state.assets.upload(UploadRequest { owner, media_type, size: None }, content).await
 }
 
 /// Download a file.
@@ -155,15 +154,15 @@ pub(super) async fn download(
     let id: AssetId = id.parse().map_err(not_found)?;
     let consistency = parse_consistency(&consistency);
     let asset = state.assets.authorize_read(&caller.user, id, consistency).await?;
-    let etag = asset_etag(&asset);
+    let etag = strong_etag(&asset.sha256.0);
     let headers = request.headers();
     if is_not_modified(headers, &etag) {
         let mut response = StatusCode::NOT_MODIFIED.into_response();
-        set_asset_headers(response.headers_mut(), &asset, &etag);
+        set_asset_headers(response.headers_mut(), &asset, etag);
         return Ok(response);
     }
     let is_head = request.method() == Method::HEAD;
-    // `Partial` applies only to GET (RFC 9110, 14.2).
+    // `Range` applies only to GET (RFC 9110, 14.2).
     let requested = if is_head {
         RequestedRange::Full
     } else {
@@ -185,7 +184,7 @@ pub(super) async fn download(
     };
     let mut response = body.into_response();
     let headers = response.headers_mut();
-    set_asset_headers(headers, &asset, &etag);
+    set_asset_headers(headers, &asset, etag);
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(range.end - range.start));
     if status == StatusCode::PARTIAL_CONTENT {
         let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, asset.size);
@@ -249,9 +248,9 @@ pub(super) async fn download_by_uri(
 }
 
 /// Sets the content, caching and security headers of a download response.
-fn set_asset_headers(headers: &mut HeaderMap, asset: &Asset, etag: &str) {
+fn set_asset_headers(headers: &mut HeaderMap, asset: &Asset, etag: ETag) {
     headers.insert(header::CONTENT_TYPE, header_value(&asset.media_type));
-    headers.insert(header::ETAG, header_value(etag));
+    headers.typed_insert(etag);
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     // Access is checked on every request, so clients must revalidate a cached copy.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
@@ -278,18 +277,9 @@ fn created_response(uploaded: &UploadedAsset) -> Response {
         asset_id: uploaded.id.into(),
         uri,
         size: uploaded.size,
-        sha256: hex(&uploaded.sha256),
+        sha256: hex::encode(uploaded.sha256.0),
     };
     (StatusCode::CREATED, location, Json(response)).into_response()
-}
-
-/// Returns the strong ETag of an asset. Assets are immutable, so the content digest serves.
-fn asset_etag(asset: &Asset) -> String {
-    format!("\"{}\"", hex(&asset.sha256))
-}
-
-fn hex(digest: &Digest) -> String {
-    digest.0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn header_value(text: &str) -> HeaderValue {

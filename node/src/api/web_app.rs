@@ -11,10 +11,11 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
+use headers::{ETag, HeaderMapExt as _};
 use ring::digest::{SHA256, digest};
 
 use super::ApiState;
-use super::assets::is_not_modified;
+use super::assets::{is_not_modified, strong_etag};
 
 /// Name and content of every embedded file.
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/web.rs"));
@@ -32,14 +33,15 @@ const BASE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'sel
 struct StaticFile {
     name: &'static str,
     bytes: &'static [u8],
-    etag: String,
+    etag: ETag,
 }
 
 /// Returns the path and handler of every file.
 pub(super) fn routes() -> Vec<(String, MethodRouter<Arc<ApiState>>)> {
     let mut routes = Vec::new();
     for &(name, bytes) in FILES {
-        let file = Arc::new(StaticFile { name, bytes, etag: compute_etag(bytes) });
+        let etag = strong_etag(&digest(&SHA256, bytes).as_ref()[..16]);
+        let file = Arc::new(StaticFile { name, bytes, etag });
         if name == "index.html" {
             routes.push(("/".to_owned(), file_handler(Arc::clone(&file))));
         }
@@ -63,10 +65,10 @@ impl StaticFile {
             false => self.bytes.into_response(),
         };
         let headers = response.headers_mut();
+        headers.typed_insert(self.etag.clone());
         for (name, value) in [
             (header::CONTENT_TYPE, media_type(self.name)),
             (header::CACHE_CONTROL, cache_control),
-            (header::ETAG, &self.etag),
             (
                 header::CONTENT_SECURITY_POLICY,
                 &content_security_policy(&(state.web_transport.addresses)()),
@@ -91,15 +93,6 @@ fn content_security_policy(nodes: &[String]) -> String {
         write!(policy, " https://{node} wss://{node}").expect("writing to a String cannot fail");
         policy
     })
-}
-
-fn compute_etag(bytes: &[u8]) -> String {
-    let mut etag = "\"".to_owned();
-    for byte in &digest(&SHA256, bytes).as_ref()[..16] {
-        write!(etag, "{byte:02x}").expect("writing to a String cannot fail");
-    }
-    etag.push('"');
-    etag
 }
 
 fn media_type(name: &str) -> &'static str {

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use axum::http::{HeaderMap, header};
+use headers::{ETag, HeaderMapExt as _, IfNoneMatch, IfRange};
 
 /// The part of an asset to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,34 +15,31 @@ pub(super) enum RequestedRange {
     Unsatisfiable,
 }
 
-/// Returns whether `If-None-Match` matches `etag`, meaning that the client's cached copy is
-/// current.
-pub(in crate::api) fn is_not_modified(headers: &HeaderMap, etag: &str) -> bool {
-    let lists = headers.get_all(header::IF_NONE_MATCH);
-    lists.iter().filter_map(|list| list.to_str().ok()).any(|list| {
-        list.split(',').map(str::trim).any(|one| one == "*" || strip_weak_prefix(one) == etag)
-    })
+/// Returns the strong ETag of the content that has this digest.
+pub(in crate::api) fn strong_etag(digest: &[u8]) -> ETag {
+    format!("\"{}\"", hex::encode(digest)).parse().expect("quoted hex digits are a valid ETag")
 }
 
-fn strip_weak_prefix(etag: &str) -> &str {
-    etag.strip_prefix("W/").unwrap_or(etag)
+/// Returns whether `If-None-Match` matches `etag`, meaning that the client's cached copy is
+/// current.
+pub(in crate::api) fn is_not_modified(headers: &HeaderMap, etag: &ETag) -> bool {
+    headers.typed_get::<IfNoneMatch>().is_some_and(|tags| !tags.precondition_passes(etag))
 }
 
 /// Evaluates `Range` for an asset of `size` bytes. As the RFC allows, the header is ignored if
 /// `If-Range` does not match, or if it has multiple ranges or is malformed.
-pub(super) fn requested_range(headers: &HeaderMap, etag: &str, size: u64) -> RequestedRange {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let if_range_matches = match headers.get(header::IF_RANGE) {
-        None => true,
-        // Strong comparison. A date never matches.
-        Some(version) => version.as_bytes() == etag.as_bytes(),
-    };
-    match text(header::RANGE) {
+pub(super) fn requested_range(headers: &HeaderMap, etag: &ETag, size: u64) -> RequestedRange {
+    let if_range_matches = headers
+        .typed_try_get::<IfRange>()
+        .is_ok_and(|version| version.is_none_or(|version| !version.is_modified(Some(etag), None)));
+    match headers.get(header::RANGE).and_then(|value| value.to_str().ok()) {
         Some(range) if if_range_matches => parse_range(range, size).unwrap_or(RequestedRange::Full),
         _ => RequestedRange::Full,
     }
 }
 
+/// Parses a single byte range. `headers::Range` drops a suffix that is longer than the content, and
+/// does not tell a malformed range from an unsatisfiable one.
 fn parse_range(range: &str, size: u64) -> Option<RequestedRange> {
     let (unit, spec) = range.split_once('=')?;
     if !unit.trim().eq_ignore_ascii_case("bytes") || spec.contains(',') {
@@ -78,6 +76,10 @@ fn parse_bound(text: &str) -> Option<Option<u64>> {
 mod tests {
     use super::*;
 
+    fn etag() -> ETag {
+        "\"t\"".parse().expect("valid")
+    }
+
     fn headers_with(name: header::HeaderName, value: &str) -> HeaderMap {
         HeaderMap::from_iter([(name, value.parse().expect("valid"))])
     }
@@ -85,7 +87,7 @@ mod tests {
     #[test]
     fn range_header_is_parsed_per_rfc_9110() {
         let evaluate =
-            |range: &str| requested_range(&headers_with(header::RANGE, range), "\"t\"", 100);
+            |range: &str| requested_range(&headers_with(header::RANGE, range), &etag(), 100);
         for (range, expected) in [
             ("bytes=0-0", RequestedRange::Partial(0..1)),
             ("bytes=10-19", RequestedRange::Partial(10..20)),
@@ -109,10 +111,10 @@ mod tests {
             assert_eq!(evaluate(range), expected, "{range}");
         }
         assert_eq!(
-            requested_range(&headers_with(header::RANGE, "bytes=0-"), "\"t\"", 0),
+            requested_range(&headers_with(header::RANGE, "bytes=0-"), &etag(), 0),
             RequestedRange::Unsatisfiable
         );
-        assert_eq!(requested_range(&HeaderMap::new(), "\"t\"", 100), RequestedRange::Full);
+        assert_eq!(requested_range(&HeaderMap::new(), &etag(), 100), RequestedRange::Full);
     }
 
     #[test]
@@ -125,7 +127,7 @@ mod tests {
             ("Tue, 15 Nov 1994 12:45:26 GMT", RequestedRange::Full),
         ] {
             headers.insert(header::IF_RANGE, version.parse().expect("valid"));
-            assert_eq!(requested_range(&headers, "\"t\"", 100), expected, "{version}");
+            assert_eq!(requested_range(&headers, &etag(), 100), expected, "{version}");
         }
     }
 
@@ -140,7 +142,7 @@ mod tests {
             ("t", false),
         ] {
             assert_eq!(
-                is_not_modified(&headers_with(header::IF_NONE_MATCH, header_value), "\"t\""),
+                is_not_modified(&headers_with(header::IF_NONE_MATCH, header_value), &etag()),
                 expected,
                 "{header_value}"
             );

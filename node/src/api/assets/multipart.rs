@@ -1,18 +1,26 @@
-//! Streaming parser for `multipart/form-data` (RFC 7578). It extracts the first file part and
-//! ignores the rest of the form.
+//! Streams the first file of a `multipart/form-data` body (RFC 7578) and ignores the rest of the
+//! form.
 
-use bytes::{Buf as _, Bytes, BytesMut};
-use futures::stream::{Stream, StreamExt as _};
+use std::convert::Infallible;
+use std::pin::pin;
+
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use bytes::Bytes;
+use futures::channel::mpsc;
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use proto::{Problem, ProblemCode};
 
 use super::DEFAULT_MEDIA_TYPE;
 
 /// Longest boundary (RFC 2046, 5.1.1).
 const BOUNDARY_BYTES_MAX: usize = 70;
-/// Longest header section of one part.
+/// Longest header section of one part, including any preamble. `multer` buffers both, and scans
+/// them again whenever input arrives.
 const PART_HEADERS_BYTES_MAX: usize = 16 << 10;
 /// Most bytes that may precede the file, such as other form fields.
 const SKIPPED_BYTES_MAX: usize = 1 << 20;
+/// Most bytes passed to the parser at once. The header limit is enforced with this granularity.
+const FEED_BYTES_MAX: usize = 16 << 10;
 
 /// Returns the boundary parameter of `media_type`, or `None` if it is not `multipart/form-data`.
 pub(super) fn boundary(media_type: &str) -> Result<Option<String>, Problem> {
@@ -28,151 +36,87 @@ pub(super) fn boundary(media_type: &str) -> Result<Option<String>, Problem> {
     }
 }
 
-/// Incremental reader of a multipart body.
-pub(super) struct MultipartReader<S> {
+/// Reads up to the first file part, and returns its media type and a stream of its content.
+///
+/// # Errors
+/// `invalid_request` if the form is malformed or has no file, and any error of the body stream.
+pub(super) async fn first_file(
+    body: impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin,
+    boundary: &str,
+) -> Result<(String, impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin), Problem> {
+    let (parser, input) = mpsc::unbounded();
+    let mut form = multer::Multipart::new(input, boundary);
+    let mut feeder = ParserFeeder { body, unread: Bytes::new(), parser, budget: SKIPPED_BYTES_MAX };
+    while let Some(mut part) = feeder.run(form.next_field()).await? {
+        let header = |name| Some(String::from_utf8_lossy(part.headers().get(name)?.as_bytes()));
+        if header(CONTENT_DISPOSITION).is_some_and(|disposition| is_file(&disposition)) {
+            let media_type = header(CONTENT_TYPE).unwrap_or(DEFAULT_MEDIA_TYPE.into()).into_owned();
+            // The asset service limits the size of the file.
+            feeder.budget = usize::MAX;
+            let content = futures::stream::unfold((feeder, part), |(mut feeder, mut part)| async {
+                Some((feeder.run(part.chunk()).await.transpose()?, (feeder, part)))
+            });
+            return Ok((media_type, Box::pin(content)));
+        }
+        while feeder.run(part.chunk()).await?.is_some() {}
+    }
+    Err(malformed("the form contains no file; send a part with a filename, or one named file"))
+}
+
+/// Passes the body to `multer` only when it needs more input. Given the body itself, `multer` would
+/// buffer everything that is ready, without backpressure on a fast sender.
+struct ParserFeeder<S> {
     body: S,
-    buffer: BytesMut,
-    /// The bytes that end a part: CRLF, two hyphens and the boundary.
-    delimiter: Vec<u8>,
-    ended: bool,
+    /// The rest of the last chunk of `body`.
+    unread: Bytes,
+    /// Holds at most one item, because the parser empties it on every poll.
+    parser: mpsc::UnboundedSender<Result<Bytes, Infallible>>,
+    /// How many more bytes may be passed to the parser.
+    budget: usize,
 }
 
-impl<S: Stream<Item = Result<Bytes, Problem>> + Send + Unpin> MultipartReader<S> {
-    pub(super) fn new(body: S, boundary: &str) -> Self {
-        let delimiter = format!("\r\n--{boundary}").into_bytes();
-        // Start with CRLF, because the first delimiter may open the body without a preceding line
-        // break.
-        Self { body, buffer: BytesMut::from(&b"\r\n"[..]), delimiter, ended: false }
-    }
-
-    /// Advances to the content of the first file part and returns its media type.
-    ///
-    /// # Errors
-    /// `invalid_request` if the form is malformed or has no file, and any error of the body stream.
-    pub(super) async fn seek_file(&mut self) -> Result<String, Problem> {
-        let mut skipped = 0;
+impl<S: Stream<Item = Result<Bytes, Problem>> + Unpin> ParserFeeder<S> {
+    /// Feeds the parser until `step` completes.
+    async fn run<T>(
+        &mut self,
+        step: impl Future<Output = multer::Result<T>>,
+    ) -> Result<T, Problem> {
+        let (mut step, initial_budget) = (pin!(step), self.budget);
         loop {
-            skipped += self.skip_part().await?;
-            let headers = self.read_part_headers().await?;
-            skipped += headers.len();
-            if skipped > SKIPPED_BYTES_MAX {
+            if let Some(result) = step.as_mut().now_or_never() {
+                return result.map_err(|error| malformed(&format!("malformed form: {error}")));
+            }
+            if self.budget == 0 {
                 return Err(malformed("too much form data precedes the file"));
             }
-            let headers = String::from_utf8_lossy(&headers);
-            if is_file(&headers) {
-                return Ok(header(&headers, "content-type")
-                    .unwrap_or(DEFAULT_MEDIA_TYPE)
-                    .to_owned());
+            if initial_budget - self.budget > PART_HEADERS_BYTES_MAX {
+                return Err(malformed("the preamble or the headers of a form part are too long"));
             }
+            if self.unread.is_empty() {
+                let chunk = self.body.next().await;
+                self.unread =
+                    chunk.ok_or_else(|| malformed("the multipart body is truncated"))??;
+            }
+            let length = self.unread.len().min(FEED_BYTES_MAX).min(self.budget);
+            self.budget -= length;
+            // This cannot fail, because `step` keeps the receiver alive.
+            let _ = self.parser.unbounded_send(Ok(self.unread.split_to(length)));
         }
     }
-
-    /// Streams the content of the file, up to the delimiter that ends it.
-    pub(super) fn into_content(self) -> impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin {
-        Box::pin(futures::stream::unfold(self, |mut form| async move {
-            let chunk = form.next_chunk().await.transpose()?;
-            Some((chunk, form))
-        }))
-    }
-
-    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Problem> {
-        loop {
-            if self.ended {
-                return Ok(None);
-            }
-            if let Some(at) = find(&self.buffer, &self.delimiter) {
-                self.ended = true;
-                let last = self.buffer.split_to(at).freeze();
-                return Ok((!last.is_empty()).then_some(last));
-            }
-            // The tail of the buffer may be the start of the delimiter.
-            let safe_len = self.buffer.len().saturating_sub(self.delimiter.len() - 1);
-            if safe_len > 0 {
-                return Ok(Some(self.buffer.split_to(safe_len).freeze()));
-            }
-            self.fill_buffer().await?;
-        }
-    }
-
-    /// Discards everything up to and including the next delimiter. Returns the number of bytes that
-    /// preceded it.
-    async fn skip_part(&mut self) -> Result<usize, Problem> {
-        let mut skipped = 0;
-        loop {
-            if let Some(at) = find(&self.buffer, &self.delimiter) {
-                self.buffer.advance(at + self.delimiter.len());
-                return Ok(skipped + at);
-            }
-            let safe_len = self.buffer.len().saturating_sub(self.delimiter.len() - 1);
-            self.buffer.advance(safe_len);
-            skipped += safe_len;
-            if skipped > SKIPPED_BYTES_MAX {
-                return Err(malformed("too much form data precedes the file"));
-            }
-            self.fill_buffer().await?;
-        }
-    }
-
-    /// Reads the header section of the part that starts at the current position.
-    async fn read_part_headers(&mut self) -> Result<Bytes, Problem> {
-        const END: &[u8] = b"\r\n\r\n";
-        loop {
-            if self.buffer.starts_with(b"--") {
-                let detail =
-                    "the form contains no file; send a part with a filename, or one named file";
-                return Err(malformed(detail));
-            }
-            if let Some(at) = find(&self.buffer, END) {
-                let headers = self.buffer.split_to(at).freeze();
-                self.buffer.advance(END.len());
-                return Ok(headers);
-            }
-            if self.buffer.len() > PART_HEADERS_BYTES_MAX {
-                return Err(malformed("the headers of a form part are too long"));
-            }
-            self.fill_buffer().await?;
-        }
-    }
-
-    async fn fill_buffer(&mut self) -> Result<(), Problem> {
-        match self.body.next().await {
-            Some(chunk) => self.buffer.extend_from_slice(&chunk?),
-            None => return Err(malformed("the multipart body is truncated")),
-        }
-        Ok(())
-    }
-}
-
-/// Returns the first position of `needle`, which must start with a carriage return.
-fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    let mut from = 0;
-    while let Some(at) = haystack[from..].iter().position(|byte| *byte == b'\r') {
-        if haystack[from + at..].starts_with(needle) {
-            return Some(from + at);
-        }
-        from += at + 1;
-    }
-    None
 }
 
 /// Returns whether a part is a file: it has a filename or, because not every client sends one, it
 /// is named `file`.
-fn is_file(headers: &str) -> bool {
-    let disposition = header(headers, "content-disposition");
-    let parameters = disposition.and_then(|value| value.split_once(';')).map(|(_, rest)| rest);
-    parameters.is_some_and(|rest| {
+fn is_file(disposition: &str) -> bool {
+    disposition.split_once(';').is_some_and(|(_, rest)| {
         parameter(rest, "filename").is_some()
             || parameter(rest, "filename*").is_some()
             || parameter(rest, "name").as_deref() == Some("file")
     })
 }
 
-fn header<'a>(headers: &'a str, name: &str) -> Option<&'a str> {
-    let mut lines = headers.split("\r\n").filter_map(|line| line.split_once(':'));
-    lines.find(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
-}
-
-/// Returns the value of a header parameter, which may be quoted.
+/// Returns the value of a header parameter, which may be quoted. Unlike `multer`, this accepts
+/// `filename*`, file names that are not UTF-8, and unquoted boundaries that contain `=`.
 fn parameter(text: &str, name: &str) -> Option<String> {
     let mut rest = text;
     loop {
@@ -204,9 +148,8 @@ mod tests {
     async fn read(form: &[u8], step: usize) -> Result<(String, Vec<u8>), ProblemCode> {
         let chunks: Vec<_> =
             form.chunks(step).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
-        let mut form = MultipartReader::new(futures::stream::iter(chunks), "x1");
-        let media_type = form.seek_file().await.map_err(|problem| problem.code)?;
-        let mut content = form.into_content();
+        let file = first_file(futures::stream::iter(chunks), "x1").await;
+        let (media_type, mut content) = file.map_err(|problem| problem.code)?;
         let mut bytes = Vec::new();
         while let Some(chunk) = content.next().await {
             bytes.extend_from_slice(&chunk.map_err(|problem| problem.code)?);
@@ -255,6 +198,29 @@ mod tests {
         assert_eq!(read(&long, 4096).await, Err(ProblemCode::InvalidRequest));
         let before = [vec![b'p'; SKIPPED_BYTES_MAX + 100], FORM.to_vec()].concat();
         assert_eq!(read(&before, 65_536).await, Err(ProblemCode::InvalidRequest));
+    }
+
+    /// Returns a body that is always ready and never ends.
+    fn endless(start: &'static str) -> impl Stream<Item = Result<Bytes, Problem>> {
+        let filler = std::iter::repeat(Bytes::from(vec![b'a'; 1 << 20]));
+        futures::stream::iter(std::iter::once(Bytes::from(start)).chain(filler).map(Ok))
+    }
+
+    #[tokio::test]
+    async fn endless_preamble_headers_or_field_is_rejected() {
+        for start in ["", "--x1\r\n", "--x1\r\nContent-Disposition: form-data; name=a\r\n\r\n"] {
+            assert!(first_file(endless(start), "x1").await.is_err(), "{start}");
+        }
+    }
+
+    #[tokio::test]
+    async fn file_of_a_fast_sender_is_not_buffered() {
+        let body = endless("--x1\r\nContent-Disposition: form-data; name=file\r\n\r\n");
+        let (_, mut content) = first_file(body, "x1").await.expect("the form has a file");
+        for _ in 0..2 * SKIPPED_BYTES_MAX / FEED_BYTES_MAX {
+            let chunk = content.next().await.expect("a chunk").expect("no error");
+            assert_eq!(chunk.len(), FEED_BYTES_MAX);
+        }
     }
 
     #[test]
