@@ -9,7 +9,7 @@ pub(super) fn format_error(error: &toml::de::Error) -> String {
     let distance_max = |known: &str| unknown.len().max(known.len()) / 2;
     let candidates =
         known.filter(|known| unknown.len().abs_diff(known.len()) <= distance_max(known));
-    match candidates.map(|known| (edit_distance(unknown, known), known)).min() {
+    match candidates.map(|known| (strsim::levenshtein(unknown, known), known)).min() {
         Some((edits, known)) if edits <= distance_max(known) => {
             format!("{message}\ndid you mean `{known}`?")
         }
@@ -25,22 +25,6 @@ fn parse_unknown_field(message: &str) -> Option<(&str, impl Iterator<Item = &str
     Some((unknown, known.split('`').skip(1).step_by(2)))
 }
 
-/// Levenshtein distance, in characters.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,12 +37,5 @@ mod tests {
         .expect("an unknown field");
         assert_eq!(unknown, "a`b`, expected `c`");
         assert_eq!(known.collect::<Vec<_>>(), ["data", "listen"]);
-    }
-
-    #[test]
-    fn distance_counts_edits() {
-        assert_eq!(edit_distance("plain", "plain"), 0);
-        assert_eq!(edit_distance("plan", "plain"), 1);
-        assert_eq!(edit_distance("", "abc"), 3);
     }
 }
