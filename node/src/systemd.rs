@@ -2,6 +2,8 @@
 //! per notification.
 //!
 //! Does nothing without `NOTIFY_SOCKET`. A failure to reach the manager does not affect the node.
+//!
+//! The `sd-notify` crate does not fit: it lacks abstract socket addresses, and its send can block.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
@@ -55,7 +57,7 @@ impl SystemdNotifier {
     ///
     /// It runs on the same threads as the connections, so the watchdog notices if they hang.
     pub(crate) async fn run(self, address: std::net::SocketAddr, stop: CancellationToken) {
-        self.send(&format!("READY=1\nSTATUS=serves clients at {address}"));
+        self.send(&format!("READY=1\nSTATUS=Serving clients at {address}"));
         // Twice per timeout, as sd_watchdog_enabled(3) recommends.
         let interval = self.watchdog.map(|watchdog| watchdog / 2);
         while let Some(interval) = interval {
@@ -65,7 +67,7 @@ impl SystemdNotifier {
             self.send("WATCHDOG=1");
         }
         stop.cancelled().await;
-        self.send("STOPPING=1\nSTATUS=stops");
+        self.send("STOPPING=1\nSTATUS=Stopping");
     }
 }
 
@@ -93,9 +95,9 @@ mod tests {
             (first, last)
         });
         let (first, last) = receiver.await.expect("the receiver does not panic");
-        assert_eq!(first[0], "READY=1\nSTATUS=serves clients at 127.0.0.1:7400");
+        assert_eq!(first[0], "READY=1\nSTATUS=Serving clients at 127.0.0.1:7400");
         assert_eq!(first[1..], ["WATCHDOG=1", "WATCHDOG=1"]);
-        assert_eq!(last.as_deref(), Some("STOPPING=1\nSTATUS=stops"));
+        assert_eq!(last.as_deref(), Some("STOPPING=1\nSTATUS=Stopping"));
         sender.await.expect("the notifier stops with the node");
     }
 

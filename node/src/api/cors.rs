@@ -5,6 +5,9 @@
 //! themselves, so a page can do no more than any other program that holds the token. WebSocket
 //! connections are accepted from any origin for the same reason. The admin API has no CORS, because
 //! no web page should hold an operator token.
+//!
+//! `tower_http::cors` does not fit: it answers every `OPTIONS` request as a preflight, and tus
+//! clients use plain `OPTIONS` to discover the server's capabilities.
 
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, header};
