@@ -60,7 +60,6 @@ use crate::delivery::resume::RecentChanges;
 use crate::runtime::background::{self, BackgroundRuntime};
 use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::SupportedTargets;
-use crate::runtime::pool::AccountLocks;
 use crate::runtime::stats::EndpointMetrics;
 use crate::search::Search;
 use crate::shard::config_watch::FeatureLevelSource;
@@ -83,8 +82,6 @@ pub(crate) struct ApiState {
     pub(crate) replica: Arc<dyn Replica>,
     pub(crate) history: HistoryReader,
     pub(crate) lists: Arc<ConversationLists>,
-    /// [`ConversationLists::scan_locks`], for handlers that scan a list themselves.
-    pub(crate) list_scan_locks: Arc<AccountLocks>,
     pub(crate) assets: AssetService,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) tokens: TokenService,

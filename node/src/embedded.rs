@@ -326,8 +326,8 @@ impl NodeView {
     }
 
     /// Returns whether a user exists.
-    #[must_use]
-    pub fn has_user(&self, user: &UserId) -> bool {
+    #[cfg(test)]
+    pub(crate) fn has_user(&self, user: &UserId) -> bool {
         matches!(self.reader.user(user), Ok(Some(_)))
     }
 
@@ -356,17 +356,6 @@ impl NodeView {
             .conversation(id)?
             .map(|conversation| conversation.cursors)
             .unwrap_or_default())
-    }
-
-    /// Returns the conversations in a user's conversation list.
-    ///
-    /// # Errors
-    /// If the tables cannot be read.
-    pub fn conversation_list(
-        &self,
-        user: &UserId,
-    ) -> Result<BTreeSet<ConversationId>, store::StoreError> {
-        Ok(self.reader.links(user)?.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Describes each divergence between replicas that this node knows of.

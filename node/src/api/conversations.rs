@@ -67,7 +67,7 @@ pub(super) async fn list(
     }
     let next = keys.last().filter(|_| has_more).map(|(at, id)| format!("{at}-{id}"));
     let mut conversations = Vec::with_capacity(keys.len());
-    let _scan = state.list_scan_locks.lock(&caller.user).await;
+    let _scan = state.lists.scan_locks.lock(&caller.user).await;
     for (_, id) in keys {
         conversations.extend(state.conversation_summary(&caller.user, id)?);
         tokio::task::yield_now().await;
@@ -91,7 +91,7 @@ impl ApiState {
     ) -> Result<Vec<SortKey>, Problem> {
         let store_error = |error| problems::from_store(&error);
         let mut keys = Vec::new();
-        let _scan = self.list_scan_locks.lock(user).await;
+        let _scan = self.lists.scan_locks.lock(user).await;
         for (count, (id, link)) in
             self.replica.links(user).map_err(store_error)?.into_iter().enumerate()
         {

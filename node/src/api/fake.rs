@@ -49,7 +49,6 @@ use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::{Clock as _, ManualClock, SeededEntropy};
 use crate::runtime::config::SupportedTargets;
 use crate::session::SessionContext;
-use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::peers::PeerClient;
 use crate::shard::router::{Router, RouterBackend};
@@ -188,16 +187,13 @@ pub(crate) fn session_context(
     let replica: Arc<dyn Replica> = fake.clone();
     let clock: Arc<dyn crate::runtime::clock::Clock> = fake.clock.clone();
     let other_nodes: Arc<dyn RemotePresence> = Arc::new(NoOtherNodes);
-    let lists =
-        Arc::new(ConversationLists::new(router.clone(), Arc::clone(&replica), Arc::clone(&clock)));
-    let authenticator = Arc::new(Authenticator {
-        tokens: tokens.clone(),
-        issuers: Issuers::default(),
-        router: router.clone(),
-        replica: Arc::clone(&replica),
-        lists: Arc::clone(&lists),
-        clock: Arc::clone(&clock),
-    });
+    let authenticator = Authenticator::new(
+        tokens,
+        Issuers::default(),
+        router.clone(),
+        replica.clone(),
+        clock.clone(),
+    );
     let presence = Presence::new(
         session_registry.clone(),
         Arc::clone(&other_nodes),
@@ -219,9 +215,9 @@ pub(crate) fn session_context(
         entropy: Arc::new(SeededEntropy::new(42)),
         router,
         replica,
-        lists,
-        authenticator,
-        tokens,
+        lists: Arc::clone(&authenticator.lists),
+        tokens: authenticator.tokens.clone(),
+        authenticator: Arc::new(authenticator),
         session_registry,
         presence,
         other_nodes,
@@ -243,7 +239,6 @@ pub(crate) fn api_state(
         router: context.router,
         replica: context.replica,
         history: context.history,
-        list_scan_locks: Arc::clone(&context.lists.scan_locks),
         assets: context.assets,
         authenticator: context.authenticator,
         tokens: context.tokens,

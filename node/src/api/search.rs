@@ -172,7 +172,7 @@ impl ApiState {
     ) -> Result<(SearchScope, Vec<scalars::ConversationId>), Problem> {
         let store_error = |error| problems::from_store(&error);
         let (mut scope, mut encrypted) = (SearchScope::new(), Vec::new());
-        let _scan = self.list_scan_locks.lock(user).await;
+        let _scan = self.lists.scan_locks.lock(user).await;
         for (count, id) in conversations.into_iter().enumerate() {
             yield_periodically(count).await;
             let Some(head) = self.replica.head(id).map_err(store_error)? else { continue };

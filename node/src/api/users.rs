@@ -112,7 +112,7 @@ pub(super) async fn presence(
     if !contacts::are_contacts(
         &*state.replica,
         &state.router,
-        &state.list_scan_locks,
+        &state.lists.scan_locks,
         &caller.user,
         &user,
     )

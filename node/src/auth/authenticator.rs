@@ -60,6 +60,17 @@ pub(crate) struct Authenticator {
 }
 
 impl Authenticator {
+    pub(crate) fn new(
+        tokens: TokenService,
+        issuers: Issuers,
+        router: Router,
+        replica: Arc<dyn Replica>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let lists = ConversationLists::new(router.clone(), replica.clone(), clock.clone());
+        Self { tokens, issuers, router, replica, lists: Arc::new(lists), clock }
+    }
+
     /// Verifies `token` against the trusted issuer that it names, or otherwise against the
     /// cluster's keys.
     ///

@@ -35,7 +35,6 @@ use crate::delivery::typing::TypingNotifier;
 use crate::node_handle::NodeHandle;
 use crate::session::{NodeAddresses, SessionContext, Sessions};
 use crate::shard::config_watch::{ClusterConfigWatch, feature_level_source};
-use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::meta::MetaClient;
 use crate::shard::router::Router;
@@ -260,19 +259,8 @@ impl RunningNode {
         let (session_registry, clock) =
             (self.node.session_registry.clone(), Arc::clone(&self.clock));
         let other_nodes: Arc<dyn RemotePresence> = Arc::new(self.node.clone());
-        let lists = Arc::new(ConversationLists::new(
-            router.clone(),
-            Arc::clone(&replica),
-            Arc::clone(&clock),
-        ));
-        let authenticator = Arc::new(Authenticator {
-            tokens: tokens.clone(),
-            issuers,
-            router: router.clone(),
-            replica: Arc::clone(&replica),
-            lists: Arc::clone(&lists),
-            clock: Arc::clone(&clock),
-        });
+        let authenticator =
+            Authenticator::new(tokens, issuers, router.clone(), replica.clone(), clock.clone());
         let presence = Presence::new(
             session_registry.clone(),
             Arc::clone(&other_nodes),
@@ -294,9 +282,9 @@ impl RunningNode {
             assets,
             router,
             replica,
-            lists,
-            authenticator,
-            tokens,
+            lists: Arc::clone(&authenticator.lists),
+            tokens: authenticator.tokens.clone(),
+            authenticator: Arc::new(authenticator),
             session_registry,
             presence,
             other_nodes,
@@ -319,7 +307,6 @@ impl RunningNode {
             replica: Arc::clone(&context.replica),
             history: context.history.clone(),
             lists: Arc::clone(&context.lists),
-            list_scan_locks: Arc::clone(&context.lists.scan_locks),
             assets: context.assets.clone(),
             authenticator: Arc::clone(&context.authenticator),
             tokens: context.tokens.clone(),

@@ -130,7 +130,7 @@ pub(crate) struct ConversationLists {
     list_sizes: ListSizeCache,
     /// Held while a request reads whole conversation lists, so that one account occupies one task
     /// with such work however many requests it sends.
-    pub(crate) scan_locks: Arc<AccountLocks>,
+    pub(crate) scan_locks: AccountLocks,
 }
 
 impl ConversationLists {
@@ -141,7 +141,7 @@ impl ConversationLists {
             replica,
             clock,
             list_sizes: ListSizeCache::default(),
-            scan_locks: Arc::default(),
+            scan_locks: AccountLocks::default(),
         }
     }
 
