@@ -4,52 +4,46 @@
 //! actions, and writes all output at once. No task is spawned per message. Proposals are submitted
 //! in frame order, because submitting fixes their position in the queue.
 
-mod drain;
-mod events;
 mod inbound;
-mod instrumentation;
+mod outbound;
 mod pending;
-mod presence;
 mod proposals;
-mod reads;
-mod resume;
 mod signals;
-mod throttle;
 
-pub(super) use drain::NodeSignals;
+use inbound::ThrottleState;
 use pending::PendingProposal;
-use throttle::ThrottleState;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use chat::{Command, ConversationId, Fence, Outcome, UserId};
+use chat::{ConversationId, Fence, Outcome, UserId};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use proto::Problem;
 use store::StoreError;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 use transport::{
     CloseReason, ConnectionPermit, Encoding, FrameReader, FrameWriter, FramedConnection,
     TransportError,
 };
 
-use super::NodeAddresses;
 use super::codec::{Codec, FrameBuffer};
 use super::core::{Credentials, ProposalError, Session, TokenExpiry};
-use super::drain_timer::{DrainTimer, DrainWindow};
+use super::drain_timer::{DrainStep, DrainTimer, DrainWindow};
 use super::grant_queue::GrantQueues;
-use super::handshake;
-use super::protocol::{Action, ClientRequest, Proposal, Ticket};
+use super::protocol::{Action, ClientRequest, Ticket};
 use super::setup::{self, LoadedPositions, SessionSetup};
+use super::{AddressProvider, NodeAddresses};
 use crate::auth::rate_limits::Throttle;
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
 use crate::delivery::presence::{PresenceUpdate, WatchHandle};
 use crate::delivery::resume::{AppliedIndexes, ResumeToken};
 use crate::session::SessionContext;
-use crate::shard::config_watch::require_encryption_support;
 use crate::shard::history::{HistoryPage, SeqRanges};
 use crate::shard::problems;
 use crate::shard::router::{CommandOrder, RouteError};
@@ -59,6 +53,14 @@ const HINTS_PER_ITERATION: usize = 256;
 /// Buffered output is written once it reaches this size, so that a long catch-up does not
 /// accumulate in memory.
 const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
+
+/// The stop and drain signals of this node, and the addresses that its clients can move to.
+pub(super) struct NodeSignals {
+    pub(super) node_addresses: NodeAddresses,
+    pub(super) address_provider: AddressProvider,
+    pub(super) drain: DrainWindow,
+    pub(super) stop: CancellationToken,
+}
 
 /// The result of one of the driver's background futures.
 enum Completion {
@@ -347,7 +349,7 @@ impl Driver {
                 None => std::future::pending().await,
             }
         };
-        let presence = presence::next_updates(self.presence_watch.as_ref());
+        let presence = next_presence_updates(self.presence_watch.as_ref());
         let mailbox = self.mailbox.as_ref();
         let has_mailbox = mailbox.is_some();
         let hints = async {
@@ -500,58 +502,38 @@ impl Driver {
         None
     }
 
-    async fn propose(&mut self, ticket: Ticket, mut proposal: Proposal) {
-        if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
-            // Uses this node's copy of the user's record. If that cannot be read, the receipt is
-            // hidden.
-            *hidden = self.context.replica.hides_read(user).unwrap_or(true);
-        }
-        if let Command::Send(message) = &proposal.command
-            && let Some(sealed) = &message.body.encrypted
-            && let Err(problem) = require_encryption_support((self.context.feature_level)())
-                .and_then(|()| handshake::validate(proposal.conversation, sealed))
-        {
-            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
-        }
-        let id = proposal.conversation;
-        if let Command::Send(message) = &proposal.command
-            && let Some(receiver) = &proposal.new_direct_peer
-            && let Err(problem) = Box::pin(self.context.lists.check_direct_conversation(
-                id,
-                &message.sender,
-                receiver,
-            ))
-            .await
-        {
-            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
-        }
-        if let Some(ready) = self.grant_queues.enqueue(ticket, proposal) {
-            self.submit(ready);
-        }
-        self.start_grants();
+    /// Schedules `GoAway` at a random time within `window`. `None` cancels it.
+    fn schedule_drain(&mut self, window: Option<Duration>) {
+        self.drain_timer.schedule(window, Instant::now(), self.context.entropy.next_u64());
     }
 
-    fn start_loading_positions(&mut self) {
-        let identity =
-            self.identity.clone().expect("only an authenticated session loads positions");
-        let is_reload = self.positions_loaded || self.loads_in_flight > 0;
-        self.loads_in_flight += 1;
-        // Clone `initial_heads`: a second load may overtake the first.
-        let (resume_from, initial_heads) = (self.resume_from.take(), self.initial_heads.clone());
-        let (context, device) = (Arc::clone(&self.context), identity.clone());
-        self.background.push(Box::pin(async move {
-            // A reload follows dropped hints, and the end of the session may have been among them.
-            match is_reload && setup::session_has_ended(&context, &device).await {
-                true => Completion::SessionEnded,
-                false => Completion::PositionsLoaded(
-                    setup::load_positions(context, device, resume_from, initial_heads).await,
-                ),
-            }
-        }));
-        let presence = self.context.presence.clone();
-        self.background.push(Box::pin(async move {
-            presence.record_connected(&identity).await;
-            Completion::Nothing
-        }));
+    /// Sends `GoAway` when it is due, and closes the connection if the client is still there after
+    /// the grace period.
+    fn poll_drain(&mut self, signals: &NodeSignals) {
+        let Some(step) = self.drain_timer.take_due(Instant::now()) else { return };
+        let (addresses, resume) = ((signals.address_provider)(), self.resume_token());
+        match step {
+            // There is no other node to move to, so keep serving.
+            _ if addresses.is_empty() => {}
+            DrainStep::SendGoAway => self.session.handle_drain(addresses, resume),
+            DrainStep::Close => self.session.handle_stop(addresses, resume),
+        }
+    }
+
+    /// Replaces the set of watched users.
+    fn watch_presence(&mut self, users: BTreeSet<UserId>) {
+        let Some(identity) = &self.identity else { return };
+        let watch = self
+            .presence_watch
+            .get_or_insert_with(|| self.context.watches.register(&identity.user));
+        watch.set(users);
+    }
+}
+
+/// Waits for presence updates of watched users. Never completes if there is no subscription.
+async fn next_presence_updates(watch: Option<&WatchHandle>) -> Vec<(UserId, PresenceUpdate)> {
+    match watch {
+        Some(watch) => watch.next_updates().await,
+        None => std::future::pending().await,
     }
 }

@@ -1,22 +1,59 @@
-//! Submits a connection's proposals to the router. A message with attachments is submitted only
-//! after its conversation was granted access to them.
+//! Submits a connection's proposals to the router and handles their outcomes. A message with
+//! attachments is submitted only after its conversation was granted access to them.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use chat::{Command, ConversationId, Fence, LinkTarget, MessageId, Outcome, Seq, UserId};
+use chat::{
+    CanonicalId, Command, ConversationId, Fence, LinkTarget, MessageId, Outcome, Seq, UserId,
+};
+use metrics::{Counter, counter};
 use proto::{Problem, ProblemCode};
 
 use super::{Completion, Driver, PendingProposal};
 use crate::auth::tokens::Identity;
-use crate::session::SessionContext;
+use crate::runtime::stats;
 use crate::session::core::ProposalError;
 use crate::session::grant_queue::QueuedProposal;
+use crate::session::protocol::{Proposal, Ticket};
+use crate::session::{SessionContext, handshake};
+use crate::shard::config_watch::require_encryption_support;
 use crate::shard::problems;
 use crate::shard::router::{OutcomeFuture, RouteError};
 
 impl Driver {
+    pub(super) async fn propose(&mut self, ticket: Ticket, mut proposal: Proposal) {
+        if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
+            // Uses this node's copy of the user's record. If that cannot be read, the receipt is
+            // hidden.
+            *hidden = self.context.replica.hides_read(user).unwrap_or(true);
+        }
+        if let Command::Send(message) = &proposal.command
+            && let Some(sealed) = &message.body.encrypted
+            && let Err(problem) = require_encryption_support((self.context.feature_level)())
+                .and_then(|()| handshake::validate(proposal.conversation, sealed))
+        {
+            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
+        }
+        let id = proposal.conversation;
+        if let Command::Send(message) = &proposal.command
+            && let Some(receiver) = &proposal.new_direct_peer
+            && let Err(problem) = Box::pin(self.context.lists.check_direct_conversation(
+                id,
+                &message.sender,
+                receiver,
+            ))
+            .await
+        {
+            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
+        }
+        if let Some(ready) = self.grant_queues.enqueue(ticket, proposal) {
+            self.submit(ready);
+        }
+        self.start_grants();
+    }
+
     /// Starts granting each conversation access to the attachments of its first queued message.
-    pub(super) fn start_grants(&mut self) {
+    fn start_grants(&mut self) {
         while let Some((id, assets)) = self.grant_queues.poll_grant() {
             let identity = self.identity.clone().expect("only an authenticated session sends");
             let (context, message) =
@@ -59,7 +96,7 @@ impl Driver {
         self.start_grants();
     }
 
-    pub(super) fn submit(&mut self, QueuedProposal { ticket, mut proposal }: QueuedProposal) {
+    fn submit(&mut self, QueuedProposal { ticket, mut proposal }: QueuedProposal) {
         if let Command::Send(message) = &mut proposal.command {
             self.context.entropy.fill(&mut message.body.salt.0);
         }
@@ -77,6 +114,36 @@ impl Driver {
         // Binary clients get the status separately from the acknowledgement.
         let router = (!self.binary).then(|| self.context.router.clone());
         self.outcomes.push(PendingProposal { ticket, slot: id.slot(), routed, router });
+    }
+
+    pub(super) fn handle_outcome(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Outcome, ProposalError>,
+    ) {
+        let stored = match &result {
+            Ok(Outcome::Accepted(commit)) => Some(commit.seq),
+            _ => None,
+        };
+        let sends = send_counter(&result);
+        let Some((since, conversation)) = self.session.handle_outcome(ticket, result) else {
+            return;
+        };
+        sends.increment(1);
+        if let Some(seq) = stored {
+            let latency = since.elapsed();
+            stats::MESSAGES_SENT.increment(1);
+            stats::ACK_SECONDS.record(latency.as_secs_f64());
+            let now_us = self.context.clock.now_us();
+            self.context.trace.record_response(CanonicalId { conversation, seq }, latency, now_us);
+            // If another node is the leader, the outcome arrives before this node has applied the
+            // message.
+            if self.session.try_skip_hint(conversation, seq)
+                && let Some(mailbox) = &self.mailbox
+            {
+                mailbox.skip_up_to(conversation, seq);
+            }
+        }
     }
 }
 
@@ -121,4 +188,35 @@ async fn allow_if_duplicate(
         true => Ok(Fence::default()),
         false => Err(problem),
     }
+}
+
+static SENDS: LazyLock<[Counter; 9]> = LazyLock::new(|| {
+    let labels = [
+        "accepted",
+        "duplicate",
+        "refused",
+        "conflict",
+        "overloaded",
+        "unavailable",
+        "unknown",
+        "stopped",
+        "not_proposed",
+    ];
+    labels.map(|outcome| counter!("synod_sends_total", "outcome" => outcome))
+});
+
+/// Returns the counter for a send with this result.
+fn send_counter(result: &Result<Outcome, ProposalError>) -> &'static Counter {
+    let index = match result {
+        Ok(Outcome::Accepted(_)) => 0,
+        Ok(Outcome::Duplicate(_)) => 1,
+        Ok(Outcome::Refused(_)) => 2,
+        Ok(Outcome::Conflict(_)) => 3,
+        Err(ProposalError::Route(RouteError::Overloaded { .. } | RouteError::DiskFull { .. })) => 4,
+        Err(ProposalError::Route(RouteError::Unavailable { .. })) => 5,
+        Err(ProposalError::Route(RouteError::Unknown)) => 6,
+        Err(ProposalError::Route(RouteError::Stopped)) => 7,
+        Err(ProposalError::NotProposed(_)) => 8,
+    };
+    &SENDS[index]
 }
