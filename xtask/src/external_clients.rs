@@ -97,7 +97,7 @@ pub(crate) fn run(built: Option<PathBuf>) -> bool {
 
 fn build() -> Option<PathBuf> {
     let arguments = ["build", "--package", "synod", "--bin", "synod"];
-    let built = subprocess::cargo().args(arguments).status().is_ok_and(|status| status.success());
+    let built = subprocess::succeeds(subprocess::cargo().args(arguments));
     built.then(|| paths::target_dir().join("debug"))
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn run_as_rustc_wrapper() -> Option<ExitCode> {
     if is_instrumented(&arguments) {
         command.args(COVERAGE_FLAGS);
     }
-    let passed = command.status().is_ok_and(|status| status.success());
+    let passed = subprocess::succeeds(&mut command);
     Some(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

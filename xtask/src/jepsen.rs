@@ -16,7 +16,7 @@ const BUILD: [&str; 6] = ["build", "--release", "--package", "synod", "--package
 
 /// Builds the harness and runs it with `arguments`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    if !subprocess::cargo().args(BUILD).status().is_ok_and(|status| status.success()) {
+    if !subprocess::succeeds(subprocess::cargo().args(BUILD)) {
         return ExitCode::from(EXIT_HARNESS_FAILURE);
     }
     let status =

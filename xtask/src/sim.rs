@@ -96,5 +96,5 @@ fn run_simulator(arguments: &[String], planted: Option<&str>) -> bool {
     if let Some(name) = planted {
         command.env("SYNOD_PLANTED", name);
     }
-    command.status().is_ok_and(|status| status.success())
+    subprocess::succeeds(&mut command)
 }

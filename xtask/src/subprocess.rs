@@ -33,6 +33,11 @@ pub(crate) fn program(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
+/// Runs a command and returns whether it started and exited with status 0.
+pub(crate) fn succeeds(command: &mut Command) -> bool {
+    command.status().is_ok_and(|status| status.success())
+}
+
 fn is_package_variable(name: &str) -> bool {
     PACKAGE_ENV_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use crate::{paths, subprocess};
+use crate::paths;
+use crate::subprocess::{self, succeeds};
 
 /// The default browser path, as on Debian. The `CHROMIUM` environment variable overrides it.
 const CHROMIUM: &str = "/usr/bin/chromium";
@@ -93,10 +93,6 @@ fn collect_files(web_dir: &Path, dir: &Path, files: &mut BTreeMap<PathBuf, Vec<u
             files.insert(name.to_owned(), bytes);
         }
     }
-}
-
-fn succeeds(command: &mut Command) -> bool {
-    command.status().is_ok_and(|status| status.success())
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{paths, subprocess};
+use crate::paths;
+use crate::subprocess::{self, succeeds};
 
 const PYTHON_PACKAGES: [&str; 3] =
     ["httpx[http2]==0.29.0", "websockets==17.4", "schemathesis==4.32.5"];
@@ -96,8 +97,4 @@ fn program_exists(program: &Path) -> bool {
     let search = std::env::var_os("PATH").unwrap_or_default();
     // Joining an absolute path to a directory yields that path.
     std::env::split_paths(&search).any(|dir| dir.join(program).is_file())
-}
-
-fn succeeds(command: &mut Command) -> bool {
-    command.status().is_ok_and(|status| status.success())
 }
