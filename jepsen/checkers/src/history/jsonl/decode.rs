@@ -26,14 +26,18 @@ struct ValueDecoder<'v, 'n> {
 impl ValueDecoder<'_, '_> {
     fn decode(mut self, f: &str) -> Result<OpValue, String> {
         match f {
-            "send" | "deliver" | "read" | "final" => self.decode_message_op(f),
+            "send" | "deliver" | "read" | "final-read" => self.decode_message_op(f),
             "confirm" | "create" | "members" | "change" => self.decode_update_op(f),
-            "changed" | "told" | "says" => self.decode_change_observation(f),
+            "final-change" | "deliver-change" | "final-content" => {
+                self.decode_change_observation(f)
+            }
             "status" | "cursor" | "connect" | "disconnect" | "caught-up" | "inbox" | "presence" => {
                 self.decode_client_observation(f)
             }
             "leader" | "digest" | "owner" | "scan" | "fault" => self.decode_cluster_op(f),
-            "commit" | "sealed" | "upload" | "fetch" | "mention" => self.decode_key_or_asset_op(f),
+            "commit" | "message-epoch" | "upload" | "fetch" | "asset-reference" => {
+                self.decode_key_or_asset_op(f)
+            }
             other => Err(format!("unknown op {other:?}")),
         }
     }
@@ -53,7 +57,7 @@ impl ValueDecoder<'_, '_> {
             "deliver" => OpValue::Deliver {
                 conv,
                 device: self.device()?,
-                connection: required_int(self.value.link, "link")?,
+                connection: required_int(self.value.connection, "connection")?,
                 seq: required(self.value.seq, "seq")?,
                 from: self.names.device_by_name(&required(self.value.from.take(), "from")?),
                 order: required(self.value.k, "k")?,
@@ -117,7 +121,7 @@ impl ValueDecoder<'_, '_> {
     fn decode_change_observation(&mut self, f: &str) -> Result<OpValue, String> {
         let (conv, hash) = (self.conv()?, self.hash());
         Ok(match f {
-            "changed" => OpValue::FinalChange {
+            "final-change" => OpValue::FinalChange {
                 conv,
                 replica: required_int(self.value.replica, "replica")?,
                 number: required(self.value.number, "number")?,
@@ -125,7 +129,7 @@ impl ValueDecoder<'_, '_> {
                 kind: self.change_kind()?,
                 hash,
             },
-            "told" => OpValue::DeliverChange {
+            "deliver-change" => OpValue::DeliverChange {
                 conv,
                 device: self.device()?,
                 number: required(self.value.number, "number")?,
@@ -158,17 +162,17 @@ impl ValueDecoder<'_, '_> {
             },
             "connect" => OpValue::Connect {
                 device: self.device()?,
-                connection: required_int(self.value.link, "link")?,
+                connection: required_int(self.value.connection, "connection")?,
             },
             "disconnect" => OpValue::Disconnect {
                 device: self.device()?,
-                connection: required_int(self.value.link, "link")?,
+                connection: required_int(self.value.connection, "connection")?,
             },
             "caught-up" => {
                 let is_final = self.value.last.unwrap_or(false);
                 OpValue::CaughtUp {
                     device: self.device()?,
-                    connection: required_int(self.value.link, "link")?,
+                    connection: required_int(self.value.connection, "connection")?,
                     is_final,
                 }
             }
@@ -202,7 +206,7 @@ impl ValueDecoder<'_, '_> {
                 epoch: self.value.epoch.unwrap_or(0),
             },
             "scan" => OpValue::SecretScan {
-                source: required(self.value.place.take(), "place")?.into_owned(),
+                source: required(self.value.source.take(), "source")?.into_owned(),
                 bytes: self.value.bytes.unwrap_or(0),
                 secrets: required_int(self.value.tokens, "tokens")?,
                 offsets: self.value.found.take().unwrap_or_default(),
@@ -226,7 +230,7 @@ impl ValueDecoder<'_, '_> {
                 at_seq: self.value.at,
                 stale: self.value.stale.unwrap_or(false),
             },
-            "sealed" => OpValue::MessageEpoch {
+            "message-epoch" => OpValue::MessageEpoch {
                 conv: self.conv()?,
                 seq: required(self.value.seq, "seq")?,
                 epoch: required(self.value.epoch, "epoch")?,

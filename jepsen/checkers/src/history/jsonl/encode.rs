@@ -77,7 +77,7 @@ impl<'a> Value<'a> {
                 let value = Value {
                     c: conv_name(id),
                     d: device_name(device),
-                    link: Some(u64::from(connection)),
+                    connection: Some(u64::from(connection)),
                     seq: Some(seq),
                     ..Value::default()
                 };
@@ -219,11 +219,11 @@ impl<'a> Value<'a> {
             }
             OpValue::Connect { device, connection }
             | OpValue::Disconnect { device, connection } => {
-                Value { d: device_name(device), link: Some(u64::from(connection)), ..empty }
+                Value { d: device_name(device), connection: Some(u64::from(connection)), ..empty }
             }
             OpValue::CaughtUp { device, connection, is_final } => Value {
                 d: device_name(device),
-                link: Some(u64::from(connection)),
+                connection: Some(u64::from(connection)),
                 last: true_or_omit(is_final),
                 ..empty
             },
@@ -300,7 +300,7 @@ impl<'a> Value<'a> {
                 ..empty
             },
             OpValue::SecretScan { ref source, bytes, secrets, ref offsets } => {
-                let value = Value { place: text(source), bytes: Some(bytes), ..empty };
+                let value = Value { source: text(source), bytes: Some(bytes), ..empty };
                 Value { tokens: Some(u64::from(secrets)), found: Some(offsets.clone()), ..value }
             }
             OpValue::Fault { ref name, ref detail, phase, keeps_quorum } => {

@@ -69,7 +69,7 @@ pub(super) struct Value<'a> {
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub(super) asset: OptionalStr<'a>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    pub(super) place: OptionalStr<'a>,
+    pub(super) source: OptionalStr<'a>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub(super) name: OptionalStr<'a>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -95,7 +95,7 @@ pub(super) struct Value<'a> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) number: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) link: Option<u64>,
+    pub(super) connection: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) after: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -160,12 +160,12 @@ pub(super) fn op_name(value: &OpValue) -> &'static str {
         OpValue::Send { .. } => "send",
         OpValue::Deliver { .. } => "deliver",
         OpValue::Read { .. } => "read",
-        OpValue::FinalRead { .. } => "final",
+        OpValue::FinalRead { .. } => "final-read",
         OpValue::Confirm { .. } => "confirm",
         OpValue::Change { .. } => "change",
-        OpValue::FinalChange { .. } => "changed",
-        OpValue::DeliverChange { .. } => "told",
-        OpValue::FinalContent { .. } => "says",
+        OpValue::FinalChange { .. } => "final-change",
+        OpValue::DeliverChange { .. } => "deliver-change",
+        OpValue::FinalContent { .. } => "final-content",
         OpValue::Status { .. } => "status",
         OpValue::Cursor { .. } => "cursor",
         OpValue::Create { .. } => "create",
@@ -179,10 +179,10 @@ pub(super) fn op_name(value: &OpValue) -> &'static str {
         OpValue::Digest { .. } => "digest",
         OpValue::Owner { .. } => "owner",
         OpValue::KeyCommit { .. } => "commit",
-        OpValue::MessageEpoch { .. } => "sealed",
+        OpValue::MessageEpoch { .. } => "message-epoch",
         OpValue::Upload { .. } => "upload",
         OpValue::Fetch { .. } => "fetch",
-        OpValue::AssetReference { .. } => "mention",
+        OpValue::AssetReference { .. } => "asset-reference",
         OpValue::SecretScan { .. } => "scan",
         OpValue::Fault { .. } => "fault",
     }
