@@ -9,13 +9,10 @@ use std::time::Duration;
 
 use jepsen::cluster::{Cluster, ClusterPlan, install_interrupt_flag};
 use jepsen::nemesis::{
-    Fault, Nemesis, ScheduleMode, ScheduleOptions, catalogue, doctor, find_fault, try_each,
+    Fault, Nemesis, ScheduleMode, ScheduleOptions, catalogue, find_fault, try_each,
 };
 
 fn main() -> ExitCode {
-    for finding in doctor() {
-        println!("{:<34} {}", finding.mechanism, finding.missing.as_deref().unwrap_or("works"));
-    }
     let mut args: Vec<String> = std::env::args().skip(1).collect();
     let mut nodes = 3;
     if args.first().is_some_and(|arg| arg == "--nodes") {

@@ -161,12 +161,6 @@ impl Cluster {
         Host::Node(node).socket_addr(CLIENT_PORT)
     }
 
-    /// Returns the address of a node's operations port, reachable from the client namespace.
-    #[must_use]
-    pub fn operations_addr(&self, node: u8) -> SocketAddr {
-        Host::Node(node).socket_addr(OPERATIONS_PORT)
-    }
-
     /// Returns the CA certificate in PEM format. Node certificates are issued for the node's IP
     /// address.
     #[must_use]

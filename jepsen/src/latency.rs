@@ -35,13 +35,17 @@ pub struct LatencySummary {
     pub longest_ms: f64,
 }
 
+/// Sorts `samples` and returns a percentile (nearest rank), or `None` if there are none.
+pub(crate) fn percentile<T: Ord + Copy>(samples: &mut [T], percent: usize) -> Option<T> {
+    samples.sort_unstable();
+    samples.get((samples.len() * percent).div_ceil(100).saturating_sub(1)).copied()
+}
+
 impl LatencySummary {
     fn from_samples(mut times_ns: Vec<u64>) -> Self {
-        times_ns.sort_unstable();
         let count = times_ns.len();
-        let at = |rank: usize| times_ns.get(rank.saturating_sub(1)).copied().unwrap_or_default();
-        let ms = |rank: usize| at(rank) as f64 / 1e6;
-        Self { count, p99_ms: ms((count * 99).div_ceil(100)), longest_ms: ms(count) }
+        let mut ms = |percent| percentile(&mut times_ns, percent).unwrap_or_default() as f64 / 1e6;
+        Self { count, p99_ms: ms(99), longest_ms: ms(100) }
     }
 }
 

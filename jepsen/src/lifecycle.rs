@@ -25,6 +25,8 @@ pub use load::TrafficPattern;
 use local_cluster::LocalCluster;
 use network::LifecycleNetwork;
 
+use crate::latency::percentile;
+
 /// Maximum factor by which p99 acknowledgement latency may rise during a cluster change.
 pub const CHANGE_SLOWDOWN_MAX: f64 = 5.0;
 /// Maximum send stall when a node is killed or isolated, in milliseconds.
@@ -225,11 +227,9 @@ impl LifecycleReport {
     /// Returns a percentile (nearest rank) of the maximum latencies of steps of `kind`, in
     /// milliseconds. With fewer than 100 steps, p99 is the maximum.
     #[must_use]
-    pub fn stall_percentile(&self, kind: StepKind, percentile: usize) -> u64 {
+    pub fn stall_percentile(&self, kind: StepKind, percent: usize) -> u64 {
         let mut stalls: Vec<u64> = self.steps_of_kind(kind).map(|step| step.max_ms).collect();
-        stalls.sort_unstable();
-        let rank = (stalls.len() * percentile).div_ceil(100);
-        stalls.get(rank.saturating_sub(1)).copied().unwrap_or_default()
+        percentile(&mut stalls, percent).unwrap_or_default()
     }
 }
 

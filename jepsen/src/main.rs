@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
+use comfy_table::{Table, presets::NOTHING};
 use jepsen::campaign::Campaign;
 use jepsen::fanout::FanoutArgs;
 use jepsen::lifecycle::{AttackPlan, LifecycleArgs};
@@ -329,15 +330,13 @@ fn write_report(run: &Path) -> Result<u8, String> {
 }
 
 fn doctor() -> u8 {
-    let findings = jepsen::nemesis::doctor();
-    for finding in &findings {
-        match &finding.missing {
-            None => println!("works    {:<24} {}", finding.mechanism, finding.faults),
-            Some(missing) => {
-                println!("missing  {:<24} {}: {missing}", finding.mechanism, finding.faults);
-            }
-        }
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header(["MECHANISM", "FAULTS", "STATUS"]);
+    for finding in jepsen::nemesis::doctor() {
+        let status = finding.missing.map_or("works".to_owned(), |what| format!("missing: {what}"));
+        table.add_row([finding.mechanism, finding.faults, &status]);
     }
+    println!("{}", table.trim_fmt());
     0
 }
 

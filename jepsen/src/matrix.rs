@@ -13,7 +13,6 @@ use crate::ledger::{self, LedgerEntry};
 use crate::planted_bugs;
 use crate::run::{self, RunConfig, RunError, RunResult};
 use crate::scenario::Scenario;
-use crate::verdict;
 
 /// The settings that all runs of a matrix share.
 #[derive(Debug, Clone)]
@@ -253,7 +252,7 @@ fn report_failure(failure: &RunError) -> u8 {
 /// for unknown and 1 for the rest.
 fn exit_code(outcome: Outcome, expected: &str) -> u8 {
     match outcome {
-        _ if verdict::outcome_name(outcome) == expected => 0,
+        _ if outcome.name() == expected => 0,
         Outcome::Valid | Outcome::Violated => 1,
         Outcome::Unknown => 2,
     }

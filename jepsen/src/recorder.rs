@@ -11,14 +11,7 @@ use checkers::{
     Recorder, UserRef, write_op,
 };
 
-/// Returns the monotonic clock in nanoseconds. All processes on the machine share it.
-#[must_use]
-pub fn now_ns() -> u64 {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    let (seconds, nanos) = (u64::try_from(now.tv_sec), u64::try_from(now.tv_nsec));
-    let not_negative = "a monotonic clock is not negative";
-    seconds.expect(not_negative) * 1_000_000_000 + nanos.expect(not_negative)
-}
+use crate::cluster::now_ns;
 
 /// The process, node and transport of an op.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

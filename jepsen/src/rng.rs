@@ -2,37 +2,36 @@
 
 use std::time::Duration;
 
-/// A SplitMix64 generator, which yields the same sequence on every machine.
+use rand::{Rng as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+/// A ChaCha8 generator, which yields the same sequence on every machine.
 #[derive(Debug, Clone)]
-pub struct SeededRng(u64);
+pub struct SeededRng(ChaCha8Rng);
 
 impl SeededRng {
     /// Creates a generator. Different values of `stream` give different sequences for the same
     /// seed.
     #[must_use]
     pub fn new(seed: u64, stream: u64) -> Self {
-        let mut rng = Self(seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        rng.next_u64();
-        rng
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        rng.set_stream(stream);
+        Self(rng)
     }
 
     /// Returns the next 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.random()
     }
 
-    /// Returns a number in `0..bound`, with negligible modulo bias. `bound` must not be 0.
+    /// Returns a number in `0..bound`. `bound` must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.next_u64() % bound
+        self.0.random_range(0..bound)
     }
 
     /// Returns an index in `0..length`. `length` must not be 0.
     pub fn index(&mut self, length: usize) -> usize {
-        usize::try_from(self.below(length as u64)).expect("a value below a length fits in a usize")
+        self.0.random_range(0..length)
     }
 
     /// Returns a random element of `items`, which must not be empty.
@@ -47,7 +46,7 @@ impl SeededRng {
 
     /// Returns a duration of `low_ms..=high_ms` whole milliseconds.
     pub fn duration_between(&mut self, low_ms: u64, high_ms: u64) -> Duration {
-        Duration::from_millis(low_ms + self.below(high_ms.saturating_sub(low_ms) + 1))
+        Duration::from_millis(self.0.random_range(low_ms..=high_ms.max(low_ms)))
     }
 }
 

@@ -19,11 +19,11 @@ use serde_json::json;
 use thiserror::Error;
 
 use crate::clients::{ClientsPlan, ControlCommand, ProgressReport};
-use crate::cluster::{Cluster, ClusterPlan, DiskKind, sleep};
+use crate::cluster::{Cluster, ClusterPlan, DiskKind, now_ns, sleep};
 use crate::ledger::LedgerEntry;
 use crate::nemesis::{self, Fault, FaultImpact, Nemesis, NemesisEvent, ScheduleOptions};
 use crate::pairs;
-use crate::recorder::{HistoryRecorder, now_ns};
+use crate::recorder::HistoryRecorder;
 use crate::report;
 use crate::scenario::Scenario;
 use crate::verdict;
@@ -361,7 +361,7 @@ impl RunContext<'_> {
             operations: analysis.ops,
             acknowledged: analysis.acknowledged,
             acknowledged_per_second: acknowledged_per_second(history),
-            verdict: verdict::outcome_name(outcome).to_owned(),
+            verdict: outcome.name().to_owned(),
             notes,
             pairs: pairs::from_history(history),
         };

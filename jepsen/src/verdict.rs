@@ -150,7 +150,7 @@ fn check_to_json(history: &History, verdict: &Verdict) -> Value {
 pub fn to_text(history: &History, analysis: &Analysis) -> String {
     let mut text = format!(
         "{}: {} operations, {} messages acknowledged\n  {}\n",
-        outcome_name(analysis.outcome),
+        analysis.outcome.name(),
         analysis.ops,
         analysis.acknowledged,
         PhaseLatencies::from_history(history)
@@ -186,16 +186,6 @@ pub fn to_text(history: &History, analysis: &Analysis) -> String {
         text.push_str(&format!("  unmet expectation: {unmet}\n"));
     }
     text
-}
-
-/// Returns `valid`, `unknown` or `violated`.
-#[must_use]
-pub fn outcome_name(outcome: Outcome) -> &'static str {
-    match outcome {
-        Outcome::Valid => "valid",
-        Outcome::Unknown => "unknown",
-        Outcome::Violated => "violated",
-    }
 }
 
 /// Writes a history in a format for external checkers: `jsonl`, `edn`, `kafka`, `append` or

@@ -3,7 +3,7 @@
 
 use crate::analysis::Analysis;
 use crate::history::{History, write_op};
-use crate::verdict::{Outcome, Verdict, Violation};
+use crate::verdict::{Verdict, Violation};
 use std::fmt::Write as _;
 
 mod context;
@@ -60,8 +60,8 @@ pre{background:#f6f8fa;padding:.8em;overflow:auto;font-size:12px}.valid{color:#1
 .valid{color:#3fb950}.violated{color:#ff7b72}.unknown{color:#d29922}.here{background:#3c1618}}";
 
 fn write_summary(page: &mut String, analysis: &Analysis, metadata: &RunMetadata) {
-    let (class, name) = outcome_name(analysis.outcome);
-    let _ = write!(page, "<p>Verdict: <span class=\"{class}\">{name}</span>");
+    let name = analysis.outcome.name();
+    let _ = write!(page, "<p>Verdict: <span class=\"{name}\">{name}</span>");
     for unmet in &analysis.unmet_expectations {
         let _ = write!(page, "<br>{}", escape(unmet));
     }
@@ -92,18 +92,10 @@ fn write_row(page: &mut String, name: &str, value: &str) {
     let _ = write!(page, "<tr><th>{}</th><td>{}</td></tr>", escape(name), escape(value));
 }
 
-fn outcome_name(outcome: Outcome) -> (&'static str, &'static str) {
-    match outcome {
-        Outcome::Valid => ("valid", "valid"),
-        Outcome::Unknown => ("unknown", "unknown"),
-        Outcome::Violated => ("violated", "violated"),
-    }
-}
-
 fn write_verdicts(page: &mut String, analysis: &Analysis) {
     page.push_str("<h2>Checks</h2><table><tr><th>check</th><th>verdict</th><th></th></tr>");
     for (name, verdict) in &analysis.checks {
-        let (class, outcome) = outcome_name(verdict.outcome());
+        let outcome = verdict.outcome().name();
         let details = match verdict {
             Verdict::Valid { checked: 0 } => "nothing to check".to_owned(),
             Verdict::Valid { checked } => format!("{checked} conditions checked"),
@@ -118,7 +110,7 @@ fn write_verdicts(page: &mut String, analysis: &Analysis) {
         let details = escape(&details);
         let _ = write!(
             page,
-            "<tr><td>{name}</td><td class=\"{class}\">{outcome}</td><td>{details}</td></tr>"
+            "<tr><td>{name}</td><td class=\"{outcome}\">{outcome}</td><td>{details}</td></tr>"
         );
     }
     page.push_str("</table>");

@@ -82,6 +82,17 @@ pub enum Outcome {
     Violated,
 }
 
+impl Outcome {
+    /// Returns `valid`, `unknown` or `violated`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Valid => "valid",
+            Self::Unknown => "unknown",
+            Self::Violated => "violated",
+        }
+    }
+}
+
 impl Verdict {
     /// Returns the verdict without its details.
     pub fn outcome(&self) -> Outcome {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::campaign::verdict::{DemoOutcome, DemoVerdict};
+use crate::latency::percentile;
 
 /// The results of a campaign's runs.
 #[derive(Debug, Default)]
@@ -58,9 +59,7 @@ impl CampaignSummary {
             .filter(|fault| fault.kind == kind)
             .map(|fault| fault.send_stall_ms)
             .collect();
-        stalls.sort_unstable();
-        let rank = (stalls.len() * percent as usize).div_ceil(100);
-        stalls.get(rank.saturating_sub(1)).copied()
+        percentile(&mut stalls, percent as usize)
     }
 }
 

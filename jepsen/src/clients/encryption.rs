@@ -24,7 +24,8 @@ use super::population::Actor;
 use super::reads::{self, RestResult};
 use super::shared::{SharedState, chain_prefix};
 use super::{CONCURRENT_LOGINS, RETRY_INTERVAL, TRIES_MAX};
-use crate::recorder::{OpContext, now_ns};
+use crate::cluster::now_ns;
+use crate::recorder::OpContext;
 
 /// What a replica stores at one seq of an encrypted conversation.
 #[derive(Debug, Clone, Copy)]

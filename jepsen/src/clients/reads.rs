@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chat::ConversationId;
 use checkers::{MessageEntry, OpKind, OpTransport, OpValue, ReadLevel, payload_hash};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 use transport::http::{Method, Response};
@@ -80,16 +81,9 @@ pub(super) async fn request_raw(
 
 /// Percent-encodes all but the unreserved characters, for use in a path or query.
 pub(crate) fn percent_encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                out.push(char::from(byte));
-            }
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Sleeps until the next tick, so that `tasks` tasks together tick `per_mille` times per 1,000

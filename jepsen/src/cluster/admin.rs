@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the hex SHA-256 of the claim secret, as it appears in node configs.
 pub(super) fn claim_hash() -> String {
-    Sha256::digest(CLAIM_SECRET.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(CLAIM_SECRET))
 }
 
 impl Cluster {

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::local_cluster::LocalCluster;
 use crate::cluster::time::sleep;
+use crate::latency::percentile;
 
 /// Number of clients. Each is the only sender in its conversation.
 const CLIENTS: usize = 64;
@@ -151,13 +152,12 @@ impl LoadGenerator {
         let due = stats.acked.iter().filter(|acked| acked.due >= from && acked.due < to);
         let mut took: Vec<(Duration, Instant)> = due.map(|acked| (acked.took, acked.due)).collect();
         drop(stats);
-        took.sort_unstable();
-        let rank = (took.len() * 99).div_ceil(100).saturating_sub(1);
-        let sample_at = |rank: usize| took.get(rank).copied().unwrap_or((Duration::ZERO, from));
-        let (longest, slowest_due_at) = sample_at(took.len().saturating_sub(1));
+        let mut sample_at =
+            |percent| percentile(&mut took, percent).unwrap_or((Duration::ZERO, from));
+        let ((p99, _), (longest, slowest_due_at)) = (sample_at(99), sample_at(100));
         LatencyStats {
             acknowledged: took.len(),
-            p99_ms: sample_at(rank).0.as_secs_f64() * 1000.0,
+            p99_ms: p99.as_secs_f64() * 1000.0,
             max_ms: longest.as_millis() as u64,
             slowest_due_at,
         }

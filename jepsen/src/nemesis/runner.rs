@@ -56,17 +56,7 @@ pub struct NemesisSummary {
     pub counts: BTreeMap<(&'static str, NemesisPhase), u32>,
 }
 
-impl NemesisSummary {
-    /// Returns the total number of faults that took effect.
-    #[must_use]
-    pub fn effective_count(&self) -> u32 {
-        self.counts
-            .iter()
-            .filter(|((_, phase), _)| *phase == NemesisPhase::Installed)
-            .map(|(_, n)| n)
-            .sum()
-    }
-}
+impl NemesisSummary {}
 
 /// Injects and heals faults according to a schedule.
 pub struct Nemesis {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::RunConfig;
-use crate::recorder::now_ns;
+use crate::cluster::now_ns;
 use crate::scenario::Scenario;
 
 /// The number of hex digits of the SHA-256 that identify a binary.
@@ -97,6 +97,6 @@ fn hash_file(path: &Path) -> Option<String> {
             read => hasher.update(&buffer[..read]),
         }
     }
-    let digits: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(hasher.finalize());
     Some(digits[..HASH_DIGITS].to_owned())
 }

@@ -45,7 +45,6 @@ pub struct SecretScanner {
     by_prefix: IntMap<u64, Vec<Vec<u8>>>,
     /// Lookup table of the secrets' first two bytes, which rules out most offsets quickly.
     first_two_bytes: Vec<bool>,
-    longest: usize,
     count: u32,
 }
 
@@ -58,7 +57,6 @@ impl SecretScanner {
         for secret in secrets.into_iter().filter(|secret| secret.len() >= PREFIX_BYTES) {
             scanner.by_prefix.entry(prefix_of(secret)).or_default().push(secret.to_vec());
             scanner.first_two_bytes[usize::from(u16::from_be_bytes([secret[0], secret[1]]))] = true;
-            scanner.longest = scanner.longest.max(secret.len());
             scanner.count += 1;
         }
         scanner
@@ -67,12 +65,6 @@ impl SecretScanner {
     /// Returns the number of secrets searched for.
     pub fn count(&self) -> u32 {
         self.count
-    }
-
-    /// Returns how many bytes consecutive chunks of a file must overlap so that no secret is missed
-    /// at a boundary.
-    pub fn overlap(&self) -> usize {
-        self.longest.saturating_sub(1)
     }
 
     /// Returns the offsets in `bytes` at which a secret starts.

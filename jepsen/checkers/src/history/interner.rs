@@ -89,16 +89,6 @@ impl Interner {
         self.conversations.names.len()
     }
 
-    /// Returns the number of interned devices.
-    pub fn devices_len(&self) -> usize {
-        self.devices.names.len()
-    }
-
-    /// Returns the number of interned users.
-    pub fn users_len(&self) -> usize {
-        self.users.names.len()
-    }
-
     /// Interns all names of `other` and returns the mapping from its ids to the ids in `self`.
     pub(crate) fn merge(&mut self, other: &Interner) -> IdMapping {
         IdMapping {
