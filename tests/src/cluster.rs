@@ -71,14 +71,35 @@ impl Cluster {
     /// # Panics
     /// If a node fails to start or is not ready in time.
     pub async fn start(options: ClusterOptions) -> Self {
-        let mut cluster = Self::prepare(options);
-        for node in 1..=options.nodes {
-            cluster.start_node(node);
-        }
-        for node in 1..=options.nodes {
-            cluster.wait_ready(node).await;
-        }
+        Self::start_named("test", options, "").await
+    }
+
+    /// Like [`Cluster::start`], with the arguments of [`Cluster::prepare_named`].
+    pub async fn start_named(name: &str, options: ClusterOptions, extra_config: &str) -> Self {
+        let mut cluster = Self::prepare_named(name, options, extra_config);
+        cluster.start_all().await;
         cluster
+    }
+
+    /// Starts all nodes, which must be stopped, and waits until each is ready.
+    pub async fn start_all(&mut self) {
+        let nodes = 1..=self.addresses.len() as u64;
+        nodes.clone().for_each(|node| self.start_node(node));
+        for node in nodes {
+            self.wait_ready(node).await;
+        }
+    }
+
+    /// Rewrites the config file of every node.
+    ///
+    /// # Panics
+    /// If a file is missing or not writable.
+    pub fn edit_configs(&self, edit: impl Fn(String) -> String) {
+        for node in 1..=self.addresses.len() as u64 {
+            let file = self.node_dir(node).join("node.toml");
+            let text = std::fs::read_to_string(&file).expect("the config file exists");
+            std::fs::write(file, edit(text)).expect("the directory is writable");
+        }
     }
 
     /// Writes the config and certificate files of all nodes without starting them.
@@ -275,6 +296,22 @@ impl Cluster {
         self.stop_all().await;
     }
 
+    /// Returns the status of `GET path` at a node's operations port, or `None` without a response.
+    pub async fn probe(&self, node: u64, path: &str) -> Option<u16> {
+        Some(http::request(self.operations_address(node), "GET", path, None, "").await?.status)
+    }
+
+    /// Returns a node's metrics in the Prometheus text format.
+    ///
+    /// # Panics
+    /// If the node does not serve them.
+    pub async fn metrics(&self, node: u64) -> String {
+        let response = http::request(self.operations_address(node), "GET", "/metrics", None, "");
+        let response = response.await.expect("the operations port responds");
+        assert_eq!(response.status, 200);
+        String::from_utf8(response.body).expect("text")
+    }
+
     /// Waits until a node's `/readyz` reports that it is ready.
     ///
     /// # Panics
@@ -284,11 +321,7 @@ impl Cluster {
         let running = self.running[usize::try_from(node).expect("small") - 1].as_ref();
         let running = running.expect("the node is running");
         let ready = async {
-            while http::status_and_body(address, "GET", "/readyz", None, "")
-                .await
-                .map(|(status, _)| status)
-                != Some(200)
-            {
+            while self.probe(node, "/readyz").await != Some(200) {
                 assert!(!running.task.is_finished(), "node {node} exited before it was ready");
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

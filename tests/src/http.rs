@@ -1,11 +1,17 @@
-//! A minimal HTTP/1.1 client that opens one connection per request.
+//! HTTP clients that open one connection per request.
+//!
+//! HTTPS uses `reqwest`. Plain HTTP is written directly to the socket, because tests send paths
+//! that a URL parser would normalise (`/%2E%2E`), and need the response to an upload that the
+//! server stops reading.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio_tungstenite::tungstenite::ClientRequestBuilder;
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
@@ -51,34 +57,43 @@ pub async fn request(
     bearer: Option<&str>,
     body: &str,
 ) -> Option<HttpResponse> {
-    let stream = TcpStream::connect(address).await.ok()?;
-    request_over(stream, (method, path), bearer, body).await
+    let bearer = bearer.map(|token| format!("Bearer {token}"));
+    let mut headers = vec![("Content-Type", "application/json")];
+    headers.extend(bearer.as_deref().map(|value| ("Authorization", value)));
+    request_raw(address, (method, path), &headers, body.as_bytes()).await
 }
 
-/// Sends a request over an open stream, plain or TLS. Returns `None` if there is no response.
-pub async fn request_over<S: AsyncRead + AsyncWrite + Unpin>(
-    mut stream: S,
-    (method, path): (&str, &str),
-    bearer: Option<&str>,
-    body: &str,
+/// Sends an HTTPS request, to which `build` adds headers and a body. Returns `None` if there is no
+/// response.
+///
+/// # Panics
+/// If the client's settings or the method are invalid.
+pub async fn request_https(
+    client: reqwest::ClientBuilder,
+    (method, url): (&str, &str),
+    build: impl FnOnce(reqwest::RequestBuilder) -> reqwest::RequestBuilder,
 ) -> Option<HttpResponse> {
-    let bearer =
-        bearer.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{bearer}\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).await.ok()?;
-    // A TLS stream may still buffer data that the socket did not accept or the task had no budget
-    // left to write.
-    stream.flush().await.ok()?;
-    let mut response = Vec::new();
-    if let Err(error) = stream.read_to_end(&mut response).await {
-        eprintln!("{method} {path}: {error} after {} bytes", response.len());
-        return None;
+    let client = client.build().expect("valid client settings");
+    let response = build(client.request(method.parse().expect("a method"), url)).send().await;
+    let response = response.inspect_err(|error| eprintln!("{method} {url}: {error:?}")).ok()?;
+    let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
+    let headers = response.headers().iter();
+    let headers = headers.map(|(name, value)| (name.to_string(), text(value.as_bytes()))).collect();
+    let status = response.status().as_u16();
+    Some(HttpResponse { status, headers, body: response.bytes().await.ok()?.into() })
+}
+
+/// Builds a WebSocket handshake request with an optional bearer token.
+///
+/// # Panics
+/// If the URL is invalid.
+#[must_use]
+pub fn websocket_request(url: &str, bearer: Option<&str>) -> ClientRequestBuilder {
+    let request = ClientRequestBuilder::new(url.parse().expect("a valid URL"));
+    match bearer {
+        Some(token) => request.with_header("authorization", format!("Bearer {token}")),
+        None => request,
     }
-    parse_response(response)
 }
 
 fn parse_response(mut response: Vec<u8>) -> Option<HttpResponse> {
@@ -111,31 +126,14 @@ pub async fn request_raw(
         let _ = write!(head, "{name}: {value}\r\n");
     }
     let _ = write!(head, "Content-Length: {}\r\n\r\n", body.len());
-    let write_request = async {
-        writer.write_all(head.as_bytes()).await.ok()?;
-        writer.write_all(body).await.ok()
-    };
+    let request = [head.as_bytes(), body].concat();
     let mut response = Vec::new();
     let read_response = async {
         // A connection reset after the response has arrived is not an error.
         let _ = reader.read_to_end(&mut response).await;
     };
-    futures::future::join(write_request, read_response).await;
+    let _ = futures::future::join(writer.write_all(&request), read_response).await;
     parse_response(response)
-}
-
-/// Sends a request over plain HTTP and returns the status and body, or `None` if there is no
-/// response.
-pub async fn status_and_body(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    bearer: Option<&str>,
-    body: &str,
-) -> Option<(u16, Vec<u8>)> {
-    request(address, method, path, bearer, body)
-        .await
-        .map(|response| (response.status, response.body))
 }
 
 /// Sends a request with an optional JSON body, and returns the status and the JSON response (null
@@ -183,16 +181,7 @@ pub async fn json_with_retry(
 /// is escaped (RFC 3986, 2.1).
 #[must_use]
 pub fn percent_encode(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                escaped.push(char::from(byte));
-            }
-            other => {
-                let _ = write!(escaped, "%{other:02X}");
-            }
-        }
-    }
-    escaped
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }

@@ -1,4 +1,4 @@
-//! HTTP/2 over TLS with a third-party client (`h2`): requests, and WebSockets (RFC 8441).
+//! HTTP/2 over TLS with third-party clients: requests (`reqwest`) and WebSockets (`h2`, RFC 8441).
 
 use std::net::SocketAddr;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::ext::Protocol;
 use h2::{RecvStream, SendStream};
+use reqwest::Body;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::http::{Method, Request};
@@ -13,7 +14,7 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 
 use crate::ExternalClient;
 use crate::chat_connection::ChatConnection;
-use crate::http::HttpResponse;
+use crate::http::{HttpResponse, request_https};
 
 /// Buffer size of the pipe between the WebSocket and its HTTP/2 stream.
 const PIPE_BYTES: usize = 64 << 10;
@@ -30,31 +31,15 @@ impl ExternalClient {
         (method, path): (&str, &str),
         body: &[u8],
     ) -> HttpResponse {
-        let mut client = connect(address, ca_pem).await;
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("https://localhost{path}"))
-            .header("authorization", format!("Bearer {}", self.token))
-            .body(())
-            .expect("a valid request");
-        let (response, mut upload) =
-            client.send_request(request, body.is_empty()).expect("a request is permitted");
-        if !body.is_empty() {
-            upload
-                .send_data(Bytes::copy_from_slice(body), true)
-                .expect("the stream accepts the body");
-        }
-        let (head, mut download) = response.await.expect("a response").into_parts();
-        let mut body = Vec::new();
-        while let Some(bytes) = download.data().await {
-            let bytes = bytes.expect("the response body is complete");
-            let _ = download.flow_control().release_capacity(bytes.len());
-            body.extend_from_slice(&bytes);
-        }
-        let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
-        let headers = head.headers.iter();
-        let headers = headers.map(|(name, value)| (name.to_string(), text(value.as_bytes())));
-        HttpResponse { status: head.status.as_u16(), headers: headers.collect(), body }
+        let client = crate::tls::https_client(ca_pem, "h2", None).http2_prior_knowledge();
+        let url = format!("https://{address}{path}");
+        let response = request_https(client, (method, &url), |request| {
+            let request = request.bearer_auth(&self.token);
+            // Streamed, so that the request has no `Content-Length`.
+            let chunks = futures::stream::iter([std::io::Result::Ok(body.to_vec())]);
+            if body.is_empty() { request } else { request.body(Body::wrap_stream(chunks)) }
+        });
+        response.await.expect("a response")
     }
 
     /// Opens a chat connection with an extended CONNECT request.

@@ -8,6 +8,7 @@
 mod certificates;
 mod chat_connection;
 mod cluster;
+mod device_config;
 pub mod http;
 mod http_2;
 pub mod mls_framing;
@@ -22,6 +23,7 @@ pub mod tls;
 pub use certificates::TestCa;
 pub use chat_connection::{ChatConnection, payload_items, with_timeout};
 pub use cluster::{Cluster, ClusterOptions};
+pub use device_config::DeviceConfig;
 pub use shared_cluster::SharedCluster;
 pub use small_disk::SmallDisk;
 pub use smoke::{ExternalClient, PASSWORD, expect_problem};

@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
-use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use crate::chat_connection::ChatConnection;
 use crate::http::{self, HttpResponse, percent_encode};
@@ -183,13 +182,10 @@ impl ExternalClient {
     /// Opens a chat connection. Returns `None` if the node is unreachable or refuses it.
     ///
     /// # Panics
-    /// If the address or the token is malformed.
+    /// If the address is malformed.
     pub async fn try_open_chat(&self) -> Option<ChatConnection> {
         let url = format!("ws://{}/chat?encoding=text", self.node);
-        let mut request = url.into_client_request().expect("a valid URL");
-        let bearer =
-            format!("Bearer {}", self.token).parse().expect("a token is a valid header value");
-        request.headers_mut().insert("authorization", bearer);
+        let request = http::websocket_request(&url, Some(&self.token));
         let (socket, _) = tokio_tungstenite::connect_async(request).await.ok()?;
         let mut chat = ChatConnection::new(socket, &self.user);
         chat.try_read_welcome().await.then_some(chat)
@@ -224,12 +220,8 @@ impl ExternalClient {
     /// If the node refuses the connection.
     pub async fn resume_chat_with_headers(&self, resume_token: &str) -> ChatConnection {
         let url = format!("ws://{}/chat?encoding=text", self.node);
-        let mut request = url.into_client_request().expect("a valid URL");
-        let bearer = format!("Bearer {}", self.token);
-        for (name, value) in [("authorization", &*bearer), ("synod-resume", resume_token)] {
-            let value = value.parse().expect("a token is a valid header value");
-            request.headers_mut().insert(name, value);
-        }
+        let request = http::websocket_request(&url, Some(&self.token))
+            .with_header("synod-resume", resume_token);
         let (socket, _) =
             tokio_tungstenite::connect_async(request).await.expect("the chat connection opens");
         let mut chat = ChatConnection::new(socket, &self.user);
@@ -244,12 +236,7 @@ impl ExternalClient {
     /// If the WebSocket handshake is refused.
     pub async fn open_chat_as(&self, user: &str, token: Option<&str>) -> ChatConnection {
         let url = format!("ws://{}/chat?encoding=text", self.node);
-        let mut request = url.into_client_request().expect("a valid URL");
-        if let Some(token) = token {
-            let bearer =
-                format!("Bearer {token}").parse().expect("a token is a valid header value");
-            request.headers_mut().insert("authorization", bearer);
-        }
+        let request = http::websocket_request(&url, token);
         let (socket, _) =
             tokio_tungstenite::connect_async(request).await.expect("the chat connection opens");
         ChatConnection::new(socket, user)

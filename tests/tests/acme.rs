@@ -7,16 +7,13 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use serde_json::json;
-use tests::{Cluster, ClusterOptions, http, ports::free};
+use tests::{Cluster, ClusterOptions, http, ports::free, tls};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use transport::ca::CertificateAuthority;
 
@@ -69,22 +66,10 @@ fn start_acme_server(
     AcmeServer(command.spawn().expect("`pebble` is installed"))
 }
 
-/// Opens a TLS connection to [`HOST_NAME`], trusting only the CAs in `pem`.
+/// Opens a TLS connection to [`HOST_NAME`], trusting only the CA in `pem`.
 async fn connect(address: SocketAddr, pem: &[u8]) -> Option<TlsStream<TcpStream>> {
-    let mut roots = rustls::RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(pem) {
-        roots.add(root.expect("PEM")).expect("a root");
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports the default versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let connector = TlsConnector::from(Arc::new(config));
-    let stream = TcpStream::connect(address).await.ok()?;
     let name = ServerName::try_from(HOST_NAME).expect("a name");
-    connector.connect(name, stream).await.ok()
+    tls::connect_with_name(address, name, pem, "http/1.1", None).await.ok()
 }
 
 async fn wait_for<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
@@ -115,8 +100,9 @@ async fn one_node_orders_the_acme_certificate_and_every_node_serves_it() {
     }
     let directory_ca = std::fs::read(dir.join("directory.pem")).expect("written above");
     let root = wait_for("the ACME server serves its root certificate", async || {
-        let stream = connect(roots, &directory_ca).await?;
-        let response = http::request_over(stream, ("GET", "/roots/0"), None, "").await?;
+        let client = tls::https_client(&directory_ca, "http/1.1", None).resolve(HOST_NAME, roots);
+        let url = format!("https://{HOST_NAME}:{}/roots/0", roots.port());
+        let response = http::request_https(client, ("GET", &url), |request| request).await?;
         (response.status == 200).then_some(response.body)
     })
     .await;
@@ -125,9 +111,7 @@ async fn one_node_orders_the_acme_certificate_and_every_node_serves_it() {
         wait_for("the node serves the public certificate", async || connect(address, &root).await)
             .await;
     }
-    let metrics =
-        http::status_and_body(cluster.operations_address(2), "GET", "/metrics", None, "").await;
-    let metrics = String::from_utf8(metrics.expect("the node responds").1).expect("text");
+    let metrics = cluster.metrics(2).await;
     assert!(
         metrics.contains("synod_certificate_expires_timestamp_seconds{certificate=\"public\"}")
     );

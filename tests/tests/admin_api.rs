@@ -108,17 +108,9 @@ async fn start_claimable_cluster(secret: &str) -> Cluster {
     let claim = node::identity::secret_fingerprint(secret);
     let options = ClusterOptions::default();
     let mut cluster = Cluster::prepare_named("claimed", options, "");
-    for node in 1..=options.nodes {
-        let file = cluster.node_dir(node).join("node.toml");
-        let text = std::fs::read_to_string(&file).expect("the config file exists");
-        let text =
-            text.replace("id = \"claimed\"", &format!("id = \"claimed\"\nclaim = \"{claim}\""));
-        std::fs::write(&file, text).expect("writable");
-        cluster.start_node(node);
-    }
-    for node in 1..=options.nodes {
-        cluster.wait_ready(node).await;
-    }
+    let id = "id = \"claimed\"";
+    cluster.edit_configs(|text| text.replace(id, &format!("{id}\nclaim = \"{claim}\"")));
+    cluster.start_all().await;
     cluster
 }
 
@@ -154,11 +146,7 @@ async fn assert_metrics_and_readiness_served(cluster: &Cluster, node: u64, token
     let described = |page: &str| -> BTreeSet<String> {
         page.lines().filter(|line| line.starts_with("# HELP ")).map(str::to_owned).collect()
     };
-    let address = cluster.operations_address(node);
-    let (_, operations_page) = http::status_and_body(address, "GET", "/metrics", None, "")
-        .await
-        .expect("the node responds");
-    let operations_page = String::from_utf8(operations_page).expect("text");
+    let operations_page = cluster.metrics(node).await;
     let address = cluster.plain_address(node);
     let metrics = "/v1/cluster/metrics";
     let admin_page =

@@ -1,7 +1,6 @@
 //! Tests of assets: uploads are stored on a quorum, served by any node, and readable only by
 //! authorised users.
 
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use base64::Engine as _;
@@ -24,11 +23,7 @@ fn fake_png(length: usize) -> Vec<u8> {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
-    digest.as_ref().iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(ring::digest::digest(&ring::digest::SHA256, bytes))
 }
 
 async fn get(client: &ExternalClient, path: &str, headers: &[(&str, &str)]) -> HttpResponse {
@@ -55,17 +50,7 @@ fn refusal(status: u16, code: &str) -> (u16, String) {
 
 /// Starts a cluster with `extra_config` appended to each node's config file.
 async fn start_with_config(extra_config: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(ClusterOptions::default());
-    for node in 1..=3 {
-        let file = cluster.node_dir(node).join("node.toml");
-        let text = std::fs::read_to_string(&file).expect("the config file exists");
-        std::fs::write(&file, text + extra_config).expect("writable");
-        cluster.start_node(node);
-    }
-    for node in 1..=3 {
-        cluster.wait_ready(node).await;
-    }
-    cluster
+    Cluster::start_named("test", ClusterOptions::default(), extra_config).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

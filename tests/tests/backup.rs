@@ -28,17 +28,6 @@ const MESSAGES_BEFORE_BACKUP: usize = 30;
 const FREE_MIB: u64 = 32;
 const FILE_BYTES: u32 = 16 << 20;
 
-async fn start_cluster(name: &str, shape: ClusterOptions, extra_config: &str) -> Cluster {
-    let mut cluster = Cluster::prepare_named(name, shape, extra_config);
-    for node in 1..=shape.nodes {
-        cluster.start_node(node);
-    }
-    for node in 1..=shape.nodes {
-        cluster.wait_ready(node).await;
-    }
-    cluster
-}
-
 /// Makes a backup on a node and waits for it. Returns its entry in the node's list of backups.
 async fn back_up(cluster: &Cluster, node: u64) -> Value {
     let id = start_backup(cluster, node).await;
@@ -108,11 +97,8 @@ async fn start_from_backup(source: &RestoreSource, name: &str, nodes: u64) -> Cl
     for node in 1..=nodes {
         let restored = restore(source, &cluster, node).await.expect("a valid backup");
         assert_eq!((restored.cluster.as_str(), restored.history_epoch), (name, 1));
-        cluster.start_node(node);
     }
-    for node in 1..=nodes {
-        cluster.wait_ready(node).await;
-    }
+    cluster.start_all().await;
     cluster
 }
 
@@ -204,7 +190,8 @@ fn spawn_group_creation(cluster: &Cluster, stop: Arc<AtomicBool>) -> JoinHandle<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
-    let mut old = start_cluster("old", ClusterOptions::default(), THROTTLED_BACKUP_CONFIG).await;
+    let mut old =
+        Cluster::start_named("old", ClusterOptions::default(), THROTTLED_BACKUP_CONFIG).await;
     let mut senders = register_senders(&old).await;
     for _ in 0..MESSAGES_BEFORE_BACKUP {
         futures::future::join_all(senders.iter_mut().map(MessageSender::send_next)).await;
@@ -320,7 +307,7 @@ async fn assert_conversation_lists_complete(new: &Cluster, groups_created: u64) 
 async fn later_backups_are_incremental_and_old_ones_are_pruned() {
     let extra_config = "[backup]\nevery_seconds = 0\nkeep = 2\n";
     let shape = ClusterOptions { nodes: 1, shards: 2, engine: "fjall" };
-    let old = start_cluster("old", shape, extra_config).await;
+    let old = Cluster::start_named("old", shape, extra_config).await;
     let anna = ExternalClient::register(old.plain_address(1), "anna").await;
     ExternalClient::register(old.plain_address(1), "ben").await;
     let mut chat = anna.open_chat().await;
@@ -389,7 +376,7 @@ async fn wait_for_log_archive(cluster: &Cluster, at_ms: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn point_in_time_restore_reaches_any_time_after_a_backup() {
     let shape = ClusterOptions { nodes: 1, shards: 4, engine: "fjall" };
-    let mut old = start_cluster("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
+    let mut old = Cluster::start_named("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
     let node = old.plain_address(1);
     let anna = ExternalClient::register(node, "anna").await;
     ExternalClient::register(node, "ben").await;
@@ -457,7 +444,7 @@ async fn split_shard(cluster: &Cluster, operator: &str, shard: u32) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn point_in_time_restore_works_before_between_and_after_shard_splits() {
     let shape = ClusterOptions { nodes: 1, shards: 1, engine: "fjall" };
-    let mut old = start_cluster("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
+    let mut old = Cluster::start_named("old", shape, "[backup]\nlog_every_seconds = 1\n").await;
     let operator = old.create_operator("ada").await;
     let mut senders = Vec::new();
     for n in 0..PAIRS {
@@ -501,7 +488,7 @@ async fn backup_on_a_full_disk_reclaims_log_that_only_older_backups_need() {
     let dir = temp_dir.path().join("backups");
     let Some(disk) = SmallDisk::mount(&dir) else { return };
     let extra_config = format!("[backup]\ndir = \"{}\"\nlog_every_seconds = 1\n", dir.display());
-    let old = start_cluster(
+    let old = Cluster::start_named(
         "old",
         ClusterOptions { nodes: 1, shards: 2, engine: "fjall" },
         &extra_config,
@@ -533,7 +520,7 @@ async fn failed_backup_is_retried_after_a_delay_that_the_node_reports() {
     let temp_dir = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(temp_dir.path().join("chunks"), "not a directory").expect("writable");
     let extra_config = format!("[backup]\nevery_seconds = 1\ndir = {:?}\n", temp_dir.path());
-    let old = start_cluster(
+    let old = Cluster::start_named(
         "old",
         ClusterOptions { nodes: 1, shards: 2, engine: "fjall" },
         &extra_config,
@@ -568,7 +555,7 @@ fn chunk_files(source: &RestoreSource) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_restores_fail_with_a_specific_error_and_write_nothing() {
     let shape = ClusterOptions { nodes: 1, shards: 2, engine: "fjall" };
-    let mut old = start_cluster("old", shape, "[backup]\nevery_seconds = 0\n").await;
+    let mut old = Cluster::start_named("old", shape, "[backup]\nevery_seconds = 0\n").await;
     let anna = ExternalClient::register(old.plain_address(1), "anna").await;
     ExternalClient::register(old.plain_address(1), "ben").await;
     anna.open_chat().await.send_text_ok("ben", "m1", "hello").await;

@@ -194,9 +194,8 @@ async fn node_of_another_cluster_never_becomes_ready_and_does_no_harm() {
     assert_eq!(alice.via(cluster.plain_address(2)).history("alice").await.len(), 0);
     let readiness = async {
         loop {
-            let address = cluster.operations_address(3);
-            match http::status_and_body(address, "GET", "/readyz", None, "").await {
-                Some((status, _)) => return status,
+            match cluster.probe(3, "/readyz").await {
+                Some(status) => return status,
                 None => tokio::time::sleep(Duration::from_millis(25)).await,
             }
         }

@@ -11,6 +11,7 @@ use tests::{
 };
 
 use crate::encryption::first_conversation;
+use crate::groups::send_to_group;
 
 /// Low enough that no request is queued for long.
 const CONCURRENT_REQUESTS: usize = 32;
@@ -24,11 +25,6 @@ async fn create_group(
     let body =
         json!({ "groupId": group, "name": "A group", "members": members, "history": history });
     owner.request_ok("POST", "/v1/groups", Some(&body)).await
-}
-
-async fn send_to_group(chat: &mut ChatConnection, group: &str, id: &str) -> Value {
-    let item = chat.group_message(group, id, id);
-    chat.send_ok(item).await
 }
 
 /// Builds a change request of the given kind for `message`.
@@ -48,7 +44,7 @@ fn react_op(message: &Value, change_id: &str, reaction: &str) -> Value {
     op
 }
 
-fn message_path(message: &Value) -> String {
+pub(crate) fn message_path(message: &Value) -> String {
     format!("/v1/messages/{}", message["canonicalId"].as_str().expect("a canonical id"))
 }
 

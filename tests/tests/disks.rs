@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tests::{
-    ChatConnection, Cluster, ClusterOptions, ExternalClient, SmallDisk, http, with_timeout,
-};
+use tests::{ChatConnection, Cluster, ClusterOptions, ExternalClient, SmallDisk, with_timeout};
 
 /// Time for a node to accept messages again after space is freed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,11 +37,7 @@ async fn wait_for(chat: &mut ChatConnection, stored_count: &mut usize, accepted:
 }
 
 async fn has_metric_line(cluster: &Cluster, metric: &str) -> bool {
-    let address = cluster.operations_address(1);
-    let response = http::status_and_body(address, "GET", "/metrics", None, "").await;
-    response.is_some_and(|(status, body)| {
-        status == 200 && String::from_utf8_lossy(body.as_ref()).lines().any(|line| line == metric)
-    })
+    cluster.metrics(1).await.lines().any(|line| line == metric)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,9 +76,7 @@ async fn full_disk_refuses_messages_serves_reads_and_recovers_by_itself() {
             assert_eq!((file.status, &file.json()["code"]), (503, &json!("overloaded")));
         }
         assert_eq!(anna.history("ben").await.len(), stored_count, "reads still work");
-        let alive =
-            http::status_and_body(cluster.operations_address(1), "GET", "/livez", None, "").await;
-        assert_eq!(alive.map(|(status, _)| status), Some(200), "the node is still running");
+        assert_eq!(cluster.probe(1, "/livez").await, Some(200), "the node is still running");
     }
     disk.free();
     let recovered =
@@ -106,10 +98,7 @@ async fn full_disk_refuses_messages_serves_reads_and_recovers_by_itself() {
 async fn one_full_disk_does_not_stop_the_cluster_and_its_node_catches_up() {
     let mut cluster = Cluster::prepare(ClusterOptions { nodes: 3, shards: 4, engine: "fjall" });
     let Some(disk) = SmallDisk::mount(&cluster.node_dir(1).join("data")) else { return };
-    (1..=3).for_each(|node| cluster.start_node(node));
-    for node in 1..=3 {
-        cluster.wait_ready(node).await;
-    }
+    cluster.start_all().await;
     let anna = ExternalClient::register(cluster.plain_address(2), "anna").await;
     ExternalClient::register(cluster.plain_address(3), "ben").await;
     let (mut chat, via_full_node) = (anna.open_chat().await, anna.via(cluster.plain_address(1)));
@@ -136,9 +125,7 @@ async fn one_full_disk_does_not_stop_the_cluster_and_its_node_catches_up() {
     for number in 0..LONG_MESSAGES {
         chat.send_text_ok("ben", &format!("long{number}"), &long).await;
     }
-    let alive =
-        http::status_and_body(cluster.operations_address(1), "GET", "/livez", None, "").await;
-    assert_eq!(alive.map(|(status, _)| status), Some(200), "the node is still running");
+    assert_eq!(cluster.probe(1, "/livez").await, Some(200), "the node is still running");
     // Its clients would receive nothing new, so the node closes their connections and they can move
     // elsewhere.
     full_node_chat.wait_for_close(DRAIN_TIMEOUT).await;

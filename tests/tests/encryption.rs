@@ -17,7 +17,7 @@ use proto::frames::{
 use serde_json::{Value, json};
 use tests::{ExternalClient, SharedCluster, mls_framing, payload_items, with_timeout};
 use tokio::net::TcpStream;
-use tokio_tungstenite::tungstenite::{self, client::IntoClientRequest as _};
+use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 use transport::{ClientTls, FramedConnection};
 
@@ -33,10 +33,7 @@ impl BinaryClient {
     /// Opens an authenticated connection to a node's plain HTTP address.
     pub(crate) async fn connect(node: SocketAddr, client: &ExternalClient) -> Self {
         let url = format!("ws://{node}/chat?encoding=binary");
-        let mut request = url.into_client_request().expect("a valid URL");
-        let bearer =
-            format!("Bearer {}", client.token).parse().expect("a token is a valid header value");
-        request.headers_mut().insert("authorization", bearer);
+        let request = tests::http::websocket_request(&url, Some(&client.token));
         let (socket, _) =
             tokio_tungstenite::connect_async(request).await.expect("the connection opens");
         Self { socket, delivered: Vec::new() }

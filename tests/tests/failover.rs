@@ -374,12 +374,7 @@ async fn check_full_restart(engine: &'static str) {
     let members = ben.request_ok("GET", "/v1/groups/crew", None).await;
 
     cluster.stop_all().await;
-    for node in 1..=3 {
-        cluster.start_node(node);
-    }
-    for node in 1..=3 {
-        cluster.wait_ready(node).await;
-    }
+    cluster.start_all().await;
     for node in 1..=3 {
         let (anna, ben) =
             (anna.via(cluster.plain_address(node)), ben.via(cluster.plain_address(node)));

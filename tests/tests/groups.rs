@@ -26,7 +26,7 @@ async fn create_group(
     response.json()
 }
 
-async fn send_to_group(chat: &mut ChatConnection, group: &str, id: &str) -> Value {
+pub(crate) async fn send_to_group(chat: &mut ChatConnection, group: &str, id: &str) -> Value {
     let item = chat.group_message(group, id, id);
     chat.send_ok(item).await
 }

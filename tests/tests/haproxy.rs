@@ -4,23 +4,21 @@
 //! does not, because it needs no installed program. The proxy connects from 127.0.0.1 and each
 //! client from another loopback address.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
-use tests::{Cluster, ClusterOptions, ExternalClient, PASSWORD, http, ports};
+use tests::{Cluster, ClusterOptions, ExternalClient, PASSWORD, http, ports, tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The last byte of the attacker's address.
@@ -36,7 +34,7 @@ struct HaProxy {
     process: Child,
     address: SocketAddr,
     statistics: SocketAddr,
-    connector: TlsConnector,
+    ca_pem: Vec<u8>,
 }
 
 impl Drop for HaProxy {
@@ -71,7 +69,7 @@ impl HaProxy {
         let process =
             Command::new("haproxy").args(["-db", "-f"]).arg(directory.join("haproxy.cfg")).spawn();
         let process = process.expect("`haproxy` is installed and on the PATH");
-        Self { process, address, statistics, connector: connector(&cluster.ca_pem()) }
+        Self { process, address, statistics, ca_pem: cluster.ca_pem() }
     }
 
     /// Waits until the proxy's health check reports `node` as `state`, with this HTTP status.
@@ -97,33 +95,27 @@ impl HaProxy {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.bind(SocketAddr::from(([127, 0, 0, host], 0))).expect("a loopback address");
         let stream = socket.connect(self.address).await.ok()?;
-        self.connector.connect(ServerName::from(self.address.ip()), stream).await.ok()
+        let config = Arc::new(tls::client_config(&self.ca_pem, "http/1.1", None));
+        TlsConnector::from(config).connect(ServerName::from(self.address.ip()), stream).await.ok()
     }
 
-    /// Signs in from 127.0.0.`host` with a forged `X-Forwarded-For` header, and returns the raw
-    /// response.
-    async fn sign_in(&self, host: u8, forged: u8, user: &str, password: &str) -> String {
-        let body = json!({ "userId": user, "password": password }).to_string();
-        let request = format!(
-            "POST /v1/sessions HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-             X-Forwarded-For: 192.0.2.{forged}\r\nContent-Type: application/json\r\n\
-             Content-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        let mut response = Vec::new();
-        if let Some(mut stream) = self.connect(host).await {
-            let _ = stream.write_all(request.as_bytes()).await;
-            let _ = stream.flush().await;
-            let _ = stream.read_to_end(&mut response).await;
-        }
-        String::from_utf8_lossy(&response).into_owned()
+    /// Signs in from 127.0.0.`host` with a forged `X-Forwarded-For` header, and returns the status.
+    async fn sign_in(&self, host: u8, forged: u8, user: &str, password: &str) -> Option<u16> {
+        let client = tls::https_client(&self.ca_pem, "http/1.1", None)
+            .local_address(IpAddr::from([127, 0, 0, host]));
+        let url = format!("https://{}/v1/sessions", self.address);
+        let response = http::request_https(client, ("POST", &url), |request| {
+            request
+                .header("x-forwarded-for", format!("192.0.2.{forged}"))
+                .header("content-type", "application/json")
+                .body(json!({ "userId": user, "password": password }).to_string())
+        });
+        Some(response.await?.status)
     }
 
     /// Opens an authenticated WebSocket from 127.0.0.`host`, which stays open until it is dropped.
     async fn open_chat(&self, host: u8, token: &str) -> Option<impl Sized + use<>> {
-        let mut request = "wss://localhost/chat".into_client_request().expect("a URL");
-        let bearer = format!("Bearer {token}").parse().expect("ASCII");
-        request.headers_mut().insert("authorization", bearer);
+        let request = http::websocket_request("wss://localhost/chat", Some(token));
         let stream = self.connect(host).await?;
         let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.ok()?;
         while !socket.next().await?.ok()?.to_string().contains("connection_id") {}
@@ -133,34 +125,15 @@ impl HaProxy {
     }
 }
 
-fn connector(ca_pem: &[u8]) -> TlsConnector {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(ca_pem).expect("PEM")).expect("a CA certificate");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports them")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    TlsConnector::from(Arc::new(config))
-}
-
 async fn start_cluster(proxy_protocol: bool) -> Cluster {
     let mut cluster = Cluster::prepare_named(
         "test",
         ClusterOptions { shards: 1, ..ClusterOptions::default() },
         LIMITS,
     );
-    for node in 1..=3 {
-        let file = cluster.node_dir(node).join("node.toml");
-        let text = std::fs::read_to_string(&file).expect("the config file exists");
-        let listen = format!("{LISTEN}proxy_protocol = {proxy_protocol}\n");
-        std::fs::write(&file, text.replace("[listen]\n", &listen)).expect("writable");
-        cluster.start_node(node);
-    }
-    for node in 1..=3 {
-        cluster.wait_ready(node).await;
-    }
+    let listen = format!("{LISTEN}proxy_protocol = {proxy_protocol}\n");
+    cluster.edit_configs(|text| text.replace("[listen]\n", &listen));
+    cluster.start_all().await;
     cluster
 }
 
@@ -189,8 +162,8 @@ async fn check_example(example: &str, proxy_protocol: bool) {
         let mut refusals = 0;
         for attempt in (0..=u8::MAX).cycle() {
             let user = format!("user-{attempt}");
-            let response = proxy.sign_in(ATTACKER_HOST, attempt, &user, "wrong password").await;
-            refusals += usize::from(response.starts_with("HTTP/1.1 429"));
+            let status = proxy.sign_in(ATTACKER_HOST, attempt, &user, "wrong password").await;
+            refusals += usize::from(status == Some(429));
             if refusals == 12 {
                 break;
             }
@@ -198,8 +171,7 @@ async fn check_example(example: &str, proxy_protocol: bool) {
     };
     timeout(TIMEOUT, guessing).await.expect("the attacker is rate limited");
     for host in 30..42 {
-        let response = proxy.sign_in(host, 0, "alice", PASSWORD).await;
-        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+        assert_eq!(proxy.sign_in(host, 0, "alice", PASSWORD).await, Some(201));
     }
 
     let token = cluster.create_operator("ada").await;

@@ -12,14 +12,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::limits::DEVICES_MAX;
 use node::{Clock as _, SystemClock};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
 use tests::{
     Cluster, ClusterOptions, ExternalClient, PASSWORD, expect_problem, http, with_timeout,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::TlsAcceptor;
 
 /// How long a node may still accept a session after it has ended.
 const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,15 +64,12 @@ async fn start_cluster_with_issuer() -> Cluster {
     for node in 1..=3 {
         let node_dir = cluster.node_dir(node);
         std::fs::write(node_dir.join("app.json"), key_set(1)).expect("the directory is writable");
-        let extra_config = format!(
-            "[[auth.issuers]]\nissuer = \"{ISSUER}\"\naudience = \"synod\"\nkeys = \"app.json\"\n"
-        );
-        append_config(&node_dir.join("node.toml"), &extra_config);
-        cluster.start_node(node);
     }
-    for node in 1..=3 {
-        cluster.wait_ready(node).await;
-    }
+    let extra_config = format!(
+        "[[auth.issuers]]\nissuer = \"{ISSUER}\"\naudience = \"synod\"\nkeys = \"app.json\"\n"
+    );
+    cluster.edit_configs(|text| text + &extra_config);
+    cluster.start_all().await;
     cluster
 }
 
@@ -216,11 +211,6 @@ async fn invalid_tokens_are_refused_and_the_key_file_is_reloaded() {
     cluster.stop().await;
 }
 
-fn append_config(file: &Path, extra_config: &str) {
-    let text = std::fs::read_to_string(file).expect("the config file exists");
-    std::fs::write(file, text + extra_config).expect("the directory is writable");
-}
-
 /// The state of a mock JWKS server: the seed of the key that it serves (0 makes it return 503), and
 /// a request counter.
 #[derive(Default)]
@@ -231,20 +221,10 @@ struct KeyServer {
 
 /// Starts the JWKS server over TLS, using a node's certificate, which is valid for this host.
 async fn serve_keys(node_dir: &Path) -> (Arc<KeyServer>, SocketAddr) {
-    let read = |name: &str| std::fs::read(node_dir.join(name)).expect("the node's file exists");
-    let chain = CertificateDer::pem_slice_iter(&read("client.pem")).collect::<Result<_, _>>();
-    let key = PrivateKeyDer::from_pem_slice(&read("client.key")).expect("a key");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports the default versions")
-        .with_no_client_auth()
-        .with_single_cert(chain.expect("PEM"), key)
-        .expect("key and certificate");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let server = Arc::new(KeyServer { seed: AtomicU8::new(1), requests: AtomicUsize::new(0) });
-    let (acceptor, state) = (TlsAcceptor::from(Arc::new(config)), Arc::clone(&server));
+    let (acceptor, state) = (tests::tls::acceptor(node_dir, &[]), Arc::clone(&server));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let Ok(mut stream) = acceptor.accept(stream).await else { continue };
@@ -281,7 +261,7 @@ async fn jwks_url_is_refetched_on_rotation_and_cached_during_an_outage() {
         "[auth]\nca_file = \"../ca.pem\"\n[[auth.issuers]]\nissuer = \"{ISSUER}\"\n\
          audience = \"synod\"\nkeys_url = \"https://{address}/keys.json\"\n"
     );
-    append_config(&node_dir.join("node.toml"), &extra);
+    cluster.edit_configs(|text| text + &extra);
     cluster.start_node(1);
     cluster.wait_ready(1).await;
     let status = async |seed: u8, user: &str| {
@@ -324,7 +304,7 @@ async fn node_reports_ready_only_once_it_accepts_clients() {
     let extra_config = format!(
         "[[auth.issuers]]\nissuer = \"{ISSUER}\"\naudience = \"synod\"\nkeys = \"keys.json\"\n"
     );
-    append_config(&cluster.node_dir(1).join("node.toml"), &extra_config);
+    cluster.edit_configs(|text| text + &extra_config);
     cluster.start_node(1);
     let readiness = async || {
         let response =

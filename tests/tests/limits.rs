@@ -19,15 +19,8 @@ const THROTTLE_GAP_MIN: Duration = Duration::from_millis(700);
 const THROTTLED_TIMEOUT: Duration = Duration::from_secs(90);
 
 async fn start_with_limits(limits: &str) -> Cluster {
-    let mut cluster =
-        Cluster::prepare(ClusterOptions { nodes: 1, shards: 1, ..ClusterOptions::default() });
-    let file = cluster.node_dir(1).join("node.toml");
-    let mut text = std::fs::read_to_string(&file).expect("the config file exists");
-    text.push_str(limits);
-    std::fs::write(&file, text).expect("the directory is writable");
-    cluster.start_node(1);
-    cluster.wait_ready(1).await;
-    cluster
+    let options = ClusterOptions { nodes: 1, shards: 1, ..ClusterOptions::default() };
+    Cluster::start_named("test", options, limits).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

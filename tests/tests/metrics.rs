@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tests::{Cluster, ClusterOptions, ExternalClient, http};
+use tests::{Cluster, ClusterOptions, ExternalClient};
 
 /// More series would burden scrapes and the monitoring system.
 const SERIES_MAX: usize = 5_000;
@@ -24,14 +24,6 @@ fn metric_name<'a>(series: &'a str, types: &BTreeMap<&str, &str>) -> &'a str {
     base.filter(|base| types.get(base) == Some(&"histogram")).unwrap_or(name)
 }
 
-async fn scrape(cluster: &Cluster, node: u64) -> String {
-    let address = cluster.operations_address(node);
-    let response = http::status_and_body(address, "GET", "/metrics", None, "").await;
-    let (status, body) = response.expect("the operations port responds");
-    assert_eq!(status, 200);
-    String::from_utf8(body).expect("text")
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_are_described_bounded_and_free_of_user_names() {
     let cluster = Cluster::start(ClusterOptions::default()).await;
@@ -46,7 +38,7 @@ async fn metrics_are_described_bounded_and_free_of_user_names() {
         sender.send_text_ok(&names[1], &format!("m{n}"), "hello").await;
     }
     receiver.next_messages(MESSAGES).await;
-    let text = scrape(&cluster, 1).await;
+    let text = cluster.metrics(1).await;
 
     let help_name = |line: &'_ str| line.split(' ').nth(2).map(str::to_owned);
     let described: BTreeSet<String> =
@@ -90,11 +82,9 @@ async fn missing_acme_certificate_is_reported_as_expired() {
     let unreachable_acme =
         "[acme]\nnames = [\"chat.example.org\"]\ndirectory = \"https://127.0.0.1:1/dir\"\n";
     let options = ClusterOptions { nodes: 1, ..ClusterOptions::default() };
-    let mut cluster = Cluster::prepare_named("test", options, unreachable_acme);
-    cluster.start_node(1);
-    cluster.wait_ready(1).await;
+    let cluster = Cluster::start_named("test", options, unreachable_acme).await;
     let expiry = "synod_certificate_expires_timestamp_seconds{certificate=\"public\"}";
-    assert!(series_value(&scrape(&cluster, 1).await, expiry).abs() < f64::EPSILON);
+    assert!(series_value(&cluster.metrics(1).await, expiry).abs() < f64::EPSILON);
     cluster.stop().await;
 }
 

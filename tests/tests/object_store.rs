@@ -16,9 +16,9 @@ use tests::{Cluster, ClusterOptions, ExternalClient, expect_problem, ports::free
 const ASSET_BYTES: usize = (17 << 20) + 5;
 
 /// The S3 server process, killed on drop.
-struct AcmeServer(Child);
+struct S3Server(Child);
 
-impl Drop for AcmeServer {
+impl Drop for S3Server {
     fn drop(&mut self) {
         // Ignore errors: the process may have exited already.
         let _ = self.0.kill();
@@ -26,12 +26,12 @@ impl Drop for AcmeServer {
     }
 }
 
-async fn start_acme_server(address: SocketAddr) -> AcmeServer {
+async fn start_s3_server(address: SocketAddr) -> S3Server {
     let program = std::env::var("SYNOD_S3_SERVER").expect("`cargo xtask s3` sets SYNOD_S3_SERVER");
     let mut command = Command::new(program);
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     command.args(["-H", &host, "-p", &port]).stdout(Stdio::null()).stderr(Stdio::null());
-    let server = AcmeServer(command.spawn().expect("the server starts"));
+    let server = S3Server(command.spawn().expect("the server starts"));
     let create_bucket = async || {
         let created = http::request_raw(address, ("PUT", "/bucket"), &[], b"").await;
         created.is_some_and(|response| response.status == 200)
@@ -51,19 +51,14 @@ async fn start_cluster(address: SocketAddr) -> Cluster {
         let node_dir = cluster.node_dir(node);
         let credentials = "aws_access_key_id = \"key\"\naws_secret_access_key = \"secret\"\n";
         std::fs::write(node_dir.join("s3.toml"), credentials).expect("writable");
-        let file = node_dir.join("node.toml");
-        let text = std::fs::read_to_string(&file).expect("the config file exists");
-        let extra_config = format!(
-            "[assets]\nstore = \"s3://bucket/some/folder\"\n[object_store]\nendpoint = \"http://{address}\"\n\
-             allow_plain = true\ncredentials = \"s3.toml\"\n\
-             [backup]\nevery_seconds = 0\ncopy_to = \"s3://bucket/safe\"\n"
-        );
-        std::fs::write(&file, text + &extra_config).expect("writable");
-        cluster.start_node(node);
     }
-    for node in 1..=3 {
-        cluster.wait_ready(node).await;
-    }
+    let extra_config = format!(
+        "[assets]\nstore = \"s3://bucket/some/folder\"\n[object_store]\nendpoint = \"http://{address}\"\n\
+         allow_plain = true\ncredentials = \"s3.toml\"\n\
+         [backup]\nevery_seconds = 0\ncopy_to = \"s3://bucket/safe\"\n"
+    );
+    cluster.edit_configs(|text| text + &extra_config);
+    cluster.start_all().await;
     cluster
 }
 
@@ -84,7 +79,7 @@ fn refusal(response: &HttpResponse) -> (u16, String, bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn assets_are_stored_in_the_bucket_and_served_by_every_node() {
     let address = free();
-    let server = start_acme_server(address).await;
+    let server = start_s3_server(address).await;
     let cluster = start_cluster(address).await;
     let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
     let content: Vec<u8> =
@@ -114,7 +109,7 @@ async fn assets_are_stored_in_the_bucket_and_served_by_every_node() {
     let response = anna.request_raw("GET", &uri, &[], b"").await;
     assert_eq!(refusal(&response), (503, "unavailable".to_owned(), true));
 
-    let _server = start_acme_server(address).await;
+    let _server = start_s3_server(address).await;
     let uri = anna.upload("application/octet-stream", b"more").await;
     let response = anna.request_raw("GET", &uri, &[], b"").await;
     assert_eq!((response.status, &response.body[..]), (200, &b"more"[..]));
@@ -139,9 +134,7 @@ async fn back_up(cluster: &Cluster) -> Option<String> {
 
 /// Returns the start times of node 1's newest backup and newest copied backup, from its metrics.
 async fn backup_timestamps(cluster: &Cluster) -> [String; 2] {
-    let address = cluster.operations_address(1);
-    let response = http::status_and_body(address, "GET", "/metrics", None, "").await;
-    let page = String::from_utf8(response.expect("the node responds").1).expect("text");
+    let page = cluster.metrics(1).await;
     ["newest", "copied"].map(|which| {
         let name = format!("synod_backup_{which}_timestamp_seconds ");
         let value = page.lines().find_map(|line| line.strip_prefix(&name));
@@ -152,7 +145,7 @@ async fn backup_timestamps(cluster: &Cluster) -> [String; 2] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_is_copied_into_the_bucket_and_can_be_verified_from_there() {
     let address = free();
-    let server = start_acme_server(address).await;
+    let server = start_s3_server(address).await;
     let cluster = start_cluster(address).await;
     let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
     anna.upload("application/octet-stream", &vec![7; 1 << 20]).await;

@@ -62,10 +62,7 @@ impl ProcessCluster {
     }
 
     async fn wait_ready(&self, node: u64) {
-        let probe = || {
-            http::status_and_body(self.cluster.operations_address(node), "GET", "/readyz", None, "")
-        };
-        wait_until(async || probe().await.map(|(status, _)| status) == Some(200)).await;
+        wait_until(async || self.cluster.probe(node, "/readyz").await == Some(200)).await;
     }
 
     /// Returns the cluster's addresses, directories and certificates.

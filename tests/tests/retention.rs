@@ -9,6 +9,8 @@ use tests::{
     with_timeout,
 };
 
+use crate::changes::message_path;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 async fn create_group(owner: &ExternalClient, group: &str, members: &[&str]) -> Value {
@@ -39,10 +41,6 @@ async fn wait_until_expired(client: &ExternalClient, name: &str, seq: u64) -> Va
 
 fn seqs(page: &Value) -> Vec<u64> {
     payload_items(page).iter().filter_map(|message| message["sequence"].as_u64()).collect()
-}
-
-fn message_path(message: &Value) -> String {
-    format!("/v1/messages/{}", message["canonicalId"].as_str().expect("a canonical id"))
 }
 
 fn retain_seconds(count: u64) -> Value {

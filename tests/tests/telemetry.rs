@@ -33,21 +33,16 @@ async fn handle_request(stream: &mut TcpStream) -> Option<(String, Value)> {
     }
 }
 
-fn start_cluster(collector: SocketAddr) -> Cluster {
+async fn start_cluster(collector: SocketAddr) -> Cluster {
     let extra_config =
         format!("[telemetry]\nendpoint = \"http://{collector}\"\nsample_one_in = 1\n");
-    let mut cluster = Cluster::prepare_named("test", ClusterOptions::default(), &extra_config);
-    (1..=3).for_each(|node| cluster.start_node(node));
-    cluster
+    Cluster::start_named("test", ClusterOptions::default(), &extra_config).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_adds_its_spans_to_one_trace_per_message() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let cluster = start_cluster(listener.local_addr().expect("bound"));
-    for node in 1..=3 {
-        cluster.wait_ready(node).await;
-    }
+    let cluster = start_cluster(listener.local_addr().expect("bound")).await;
     let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
     let ben = ExternalClient::register(cluster.plain_address(2), "ben").await;
     let mut anna_chat = anna.open_chat().await;

@@ -7,18 +7,15 @@
 //!   it has received everything up to seq COUNT.
 //! * `crash_client show FILE` prints the contents of the store without connecting to a node.
 //!
-//! FILE is JSON with the node addresses, the credentials, the path of the store, and whether to use
-//! end-to-end encryption.
+//! FILE is a [`DeviceConfig`] in JSON.
 
 use std::io::Write as _;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use chat::{ConversationId, DeviceId, MessageId, Seq, UserId};
+use chat::{MessageId, Seq};
 use client::store::{SqliteStore, Store as _, StoreOwner};
-use client::{Client, ClientEvent, Config, Credentials, Inbox, OutgoingMessage, Recipient};
-use serde_json::Value;
+use client::{Client, ClientEvent, Inbox, OutgoingMessage, Recipient};
+use tests::DeviceConfig;
 
 /// Messages per process run; more than any test lets it send.
 const MESSAGES_MAX: u32 = 5_000;
@@ -27,21 +24,13 @@ const SHOW_MESSAGES_MAX: usize = 100_000;
 
 type BoxError = Box<dyn std::error::Error>;
 
-struct DeviceConfig {
-    config: Config,
-    credentials: Credentials,
-    store: PathBuf,
-    peer: UserId,
-    encrypts: bool,
-}
-
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().collect();
     let words: Vec<&str> = arguments.iter().skip(1).map(String::as_str).collect();
     let result = match words.as_slice() {
         ["send", file, name] => send_messages(file, name).await,
-        ["finish", file, count] => check_and_stop(file, count).await,
+        ["finish", file, count] => finish(file, count).await,
         ["show", file] => show(file),
         _ => Err("expected a command: send, finish or show".into()),
     };
@@ -51,38 +40,6 @@ async fn main() -> ExitCode {
             eprintln!("crash_client: {error}");
             ExitCode::FAILURE
         }
-    }
-}
-
-impl DeviceConfig {
-    fn load(file: &str) -> Result<DeviceConfig, BoxError> {
-        let settings: Value = serde_json::from_slice(&std::fs::read(file)?)?;
-        let text = |field: &str| settings[field].as_str().unwrap_or_default().to_owned();
-        let nodes = settings["nodes"].as_array().into_iter().flatten();
-        let nodes: Vec<SocketAddr> = nodes.filter_map(|node| node.as_str()?.parse().ok()).collect();
-        let credentials = Credentials {
-            user: UserId::parse(&text("user"))?,
-            device: DeviceId(u64::from_str_radix(&text("device"), 16)?),
-            access_token: text("access"),
-            refresh_token: text("refresh"),
-            expires_at: None,
-        };
-        Ok(DeviceConfig {
-            config: Config::new(nodes, text("ca").into_bytes()),
-            credentials,
-            store: text("store").into(),
-            peer: UserId::parse(&text("peer"))?,
-            encrypts: settings["encrypts"] == true,
-        })
-    }
-
-    fn connect(&self) -> Result<(Client, Inbox), BoxError> {
-        let store = Box::new(SqliteStore::open(Path::new(&self.store))?);
-        Ok(Client::connect_with_store(self.config.clone(), self.credentials.clone(), store)?)
-    }
-
-    fn conversation(&self) -> ConversationId {
-        ConversationId::direct(&self.credentials.user, &self.peer)
     }
 }
 
@@ -118,7 +75,7 @@ async fn print_received(mut inbox: Inbox) {
     }
 }
 
-async fn check_and_stop(file: &str, count: &str) -> Result<(), BoxError> {
+async fn finish(file: &str, count: &str) -> Result<(), BoxError> {
     let device = DeviceConfig::load(file)?;
     let count: u64 = count.parse()?;
     let (client, mut inbox) = device.connect()?;

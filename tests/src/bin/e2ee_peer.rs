@@ -3,17 +3,13 @@
 //!
 //! `e2ee_peer FILE` sends each line of standard input to the peer. `/encrypt` enables encryption
 //! for the conversation and `/number` prints its safety number. Received messages are printed to
-//! standard output as JSON, with their encryption state. FILE is JSON with the node addresses, the
-//! credentials, the peer and the path of the store.
+//! standard output as JSON, with their encryption state. FILE is a [`DeviceConfig`] in JSON.
 
-use std::net::SocketAddr;
-use std::path::Path;
 use std::process::ExitCode;
 
-use chat::{DeviceId, UserId};
-use client::store::SqliteStore;
-use client::{Client, ClientEvent, Config, Credentials, EncryptionStatus, Inbox, Recipient};
+use client::{ClientEvent, EncryptionStatus, Inbox, Recipient};
 use serde_json::{Value, json};
+use tests::DeviceConfig;
 
 /// Input lines buffered before reading from standard input blocks.
 const INPUT_QUEUE_MAX: usize = 64;
@@ -23,7 +19,7 @@ type BoxError = Box<dyn std::error::Error>;
 #[tokio::main]
 async fn main() -> ExitCode {
     let result = match std::env::args().nth(1) {
-        Some(file) => run(Path::new(&file)).await,
+        Some(file) => run(&file).await,
         None => Err("usage: e2ee_peer FILE".into()),
     };
     match result {
@@ -35,22 +31,10 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run(file: &Path) -> Result<(), BoxError> {
-    let settings: Value = serde_json::from_slice(&std::fs::read(file)?)?;
-    let text = |field: &str| settings[field].as_str().unwrap_or_default().to_owned();
-    let nodes = settings["nodes"].as_array().into_iter().flatten();
-    let nodes: Vec<SocketAddr> = nodes.filter_map(|node| node.as_str()?.parse().ok()).collect();
-    let credentials = Credentials {
-        user: UserId::parse(&text("user"))?,
-        device: DeviceId(u64::from_str_radix(&text("device"), 16)?),
-        access_token: text("access"),
-        refresh_token: text("refresh"),
-        expires_at: None,
-    };
-    let peer = UserId::parse(&text("peer"))?;
-    let config = Config::new(nodes, text("ca").into_bytes());
-    let store = Box::new(SqliteStore::open(Path::new(&text("store")))?);
-    let (client, inbox) = Client::connect_with_store(config, credentials, store)?;
+async fn run(file: &str) -> Result<(), BoxError> {
+    let device = DeviceConfig::load(file)?;
+    let (client, inbox) = device.connect()?;
+    let peer = device.peer;
     tokio::spawn(print_received(inbox));
     let (line_tx, mut line_rx) = tokio::sync::mpsc::channel(INPUT_QUEUE_MAX);
     // This thread exits when standard input is closed.

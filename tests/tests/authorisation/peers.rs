@@ -345,7 +345,7 @@ struct RejectingHandler;
 
 impl PeerHandler for RejectingHandler {
     fn call(&self, _: u64, _: Lane, _: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        Box::pin(async { Err("deaf".to_owned()) })
+        Box::pin(async { Err("not served".to_owned()) })
     }
 
     fn bulk(
@@ -354,6 +354,6 @@ impl PeerHandler for RejectingHandler {
         _: Bytes,
         _: BoxStream<'static, Result<Bytes, PeerError>>,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
-        Box::pin(async { Err("deaf".to_owned()) })
+        Box::pin(async { Err("not served".to_owned()) })
     }
 }

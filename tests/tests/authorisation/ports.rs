@@ -28,10 +28,10 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
         for caller in [CallerKind::Owner, CallerKind::Anonymous] {
             let token = world.tokens.get(&caller).map(String::as_str);
             let address = world.cluster.operations_address(1);
-            let (status, _) =
-                http::status_and_body(address, method, &fill_path_params(route), token, "{}")
-                    .await
-                    .expect("a response");
+            let status = http::request(address, method, &fill_path_params(route), token, "{}")
+                .await
+                .expect("a response")
+                .status;
             let call = format!("{method} {route} at the operations port");
             matrix.check_cell(
                 &call,
@@ -86,9 +86,10 @@ async fn check_operations_port(
         };
         for caller in [CallerKind::Owner, CallerKind::Anonymous] {
             let token = world.tokens.get(&caller).map(String::as_str);
-            let (status, _) = http::status_and_body(address, method, path, token, &body)
+            let status = http::request(address, method, path, token, &body)
                 .await
-                .expect("a response");
+                .expect("a response")
+                .status;
             matrix.check_cell(
                 &format!("{method} {path} (operations)"),
                 caller,

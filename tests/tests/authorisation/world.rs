@@ -233,9 +233,13 @@ impl World {
         let (certificate, key) = (read("peer.pem"), read("peer.key"));
         let identity = Some((certificate.as_slice(), key.as_slice()));
         let address = self.cluster.client_address(node);
-        let stream = tls::connect(address, &self.cluster.ca_pem(), "http/1.1", identity).await;
+        let client = tls::https_client(&self.cluster.ca_pem(), "http/1.1", identity);
+        let url = format!("https://{address}{}", call.1);
         let body = body.map_or_else(String::new, Value::to_string);
-        let response = http::request_over(stream.expect("TLS"), call, None, &body).await;
+        let response = http::request_https(client, (call.0, &url), |request| {
+            request.header("content-type", "application/json").body(body)
+        })
+        .await;
         let response =
             response.unwrap_or_else(|| panic!("node {node} did not respond to {call:?}"));
         (response.status, response.json())

@@ -5,12 +5,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use tests::ExternalClient;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::http::Request;
 
 use crate::malformed::{
-    closes_with, connect_http_2, masked_frame, send_until_closed, upgrade_websocket,
+    closes_with, connect_http_2, connect_plain, masked_frame, send_until_closed, upgrade_websocket,
 };
 use crate::node_process::NodeProcess;
 
@@ -25,10 +24,6 @@ const PARTIAL_FRAME_CONNECTIONS: u64 = 64;
 /// Memory allowed on top of the buffered frames, for the connections themselves and what the
 /// allocator retains.
 const OVERHEAD_MIB: u64 = 32;
-
-async fn connect_plain(node: &NodeProcess) -> TcpStream {
-    TcpStream::connect(node.plain_address()).await.expect("the node listens")
-}
 
 /// Floods the node with pings, which closes the connection, and with unsolicited pongs, which are
 /// ignored.

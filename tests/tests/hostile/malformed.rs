@@ -79,7 +79,7 @@ pub(crate) fn closes_with(received: &[u8], code: u16) -> bool {
     received.windows(4).any(|part| part == close)
 }
 
-async fn connect_plain(node: &NodeProcess) -> tokio::net::TcpStream {
+pub(crate) async fn connect_plain(node: &NodeProcess) -> tokio::net::TcpStream {
     tokio::net::TcpStream::connect(node.plain_address()).await.expect("the node listens")
 }
 

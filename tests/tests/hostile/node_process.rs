@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tests::{Cluster, ClusterOptions, http, with_timeout};
+use tests::{Cluster, ClusterOptions, with_timeout};
 use tokio::process::{Child, Command};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -29,16 +29,7 @@ impl NodeProcess {
             .expect("the binary was built with this test");
         let node = Self { cluster, child };
         let ready = async {
-            let probe = || {
-                http::status_and_body(
-                    node.cluster.operations_address(1),
-                    "GET",
-                    "/readyz",
-                    None,
-                    "",
-                )
-            };
-            while probe().await.map(|(status, _)| status) != Some(200) {
+            while node.cluster.probe(1, "/readyz").await != Some(200) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -96,10 +87,7 @@ impl NodeProcess {
 
     /// Returns the value of a metric, or 0 if it is absent.
     pub(crate) async fn metric(&self, name: &str) -> f64 {
-        let address = self.cluster.operations_address(1);
-        let response = http::status_and_body(address, "GET", "/metrics", None, "").await;
-        let (_, body) = response.expect("the operations port responds");
-        let text = String::from_utf8(body).expect("text");
+        let text = self.cluster.metrics(1).await;
         let value = |line: &str| line.strip_prefix(name)?.trim().parse().ok();
         text.lines().find_map(value).unwrap_or(0.0)
     }

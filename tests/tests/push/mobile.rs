@@ -13,7 +13,6 @@ use ring::signature::{
     self, ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _,
     RSA_PKCS1_2048_8192_SHA256, RsaKeyPair,
 };
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
 use tests::{Cluster, ClusterOptions, ExternalClient, with_timeout};
 use tokio::net::{TcpListener, TcpStream};
@@ -55,18 +54,7 @@ struct MockApns {
 
 impl MockApns {
     async fn start(node_dir: &Path) -> Self {
-        let chain = CertificateDer::pem_file_iter(node_dir.join("client.pem")).expect("a file");
-        let chain = chain.collect::<Result<Vec<_>, _>>().expect("certificates");
-        let key = PrivateKeyDer::from_pem_file(node_dir.join("client.key")).expect("a key");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let mut config = rustls::ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .expect("a version")
-            .with_no_client_auth()
-            .with_single_cert(chain, key)
-            .expect("an identity");
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let acceptor = tests::tls::acceptor(node_dir, &["h2"]);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         let (request_tx, requests) = unbounded_channel();
@@ -146,21 +134,16 @@ async fn start_cluster(fcm: &MockServer) -> (Cluster, MockApns, Vec<u8>) {
         std::fs::write(node_dir.join("apple.p8"), &key).expect("the directory is writable");
         std::fs::write(node_dir.join("google.json"), SERVICE_ACCOUNT)
             .expect("the directory is writable");
-        let file = node_dir.join("node.toml");
-        let mut text = std::fs::read_to_string(&file).expect("the config file exists");
-        text.push_str(&format!(
-            "[push.apns]\nkey = \"apple.p8\"\nkey_id = \"KEY\"\nteam = \"TEAM\"\n\
-             topic = \"org.example.app\"\nurl = \"https://{}\"\n\
-             [push.fcm]\naccount = \"google.json\"\nurl = \"{}\"\n",
-            apple.address,
-            fcm.url(""),
-        ));
-        std::fs::write(file, text).expect("the directory is writable");
-        cluster.start_node(node);
     }
-    for node in 1..=3 {
-        cluster.wait_ready(node).await;
-    }
+    let extra_config = format!(
+        "[push.apns]\nkey = \"apple.p8\"\nkey_id = \"KEY\"\nteam = \"TEAM\"\n\
+         topic = \"org.example.app\"\nurl = \"https://{}\"\n\
+         [push.fcm]\naccount = \"google.json\"\nurl = \"{}\"\n",
+        apple.address,
+        fcm.url(""),
+    );
+    cluster.edit_configs(|text| text + &extra_config);
+    cluster.start_all().await;
     (cluster, apple, public)
 }
 
