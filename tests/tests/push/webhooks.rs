@@ -77,10 +77,8 @@ async fn fetch_dead_letter(
 fn is_signed(request: &RecordedRequest, secret: &str) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     let signed = [request.header("x-synod-timestamp").as_bytes(), b".", &request.body].concat();
-    let hex = request.header("x-synod-signature").strip_prefix("v1=").expect("a version");
-    let byte =
-        |offset: usize| u8::from_str_radix(&hex[offset..offset + 2], 16).expect("hexadecimal");
-    let signature: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+    let digits = request.header("x-synod-signature").strip_prefix("v1=").expect("a version");
+    let signature = hex::decode(digits).expect("hexadecimal");
     hmac::verify(&key, &signed, &signature).is_ok()
 }
 
