@@ -2,7 +2,7 @@
 //! behind.
 
 use std::net::SocketAddr;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
@@ -245,5 +245,6 @@ fn nodes_and_benchmark_exit_when_the_demo_is_killed() {
     eventually("the benchmark exits", || {
         bench.try_wait().expect("waiting for the child succeeds").is_some()
     });
-    eventually("the directory is removed", || home.temp_entry_count() == 0);
+    let left = Command::new("find").arg(home.temp_dir()).args(["-mindepth", "1"]).output();
+    assert_eq!(stdout(&left.expect("find runs")), "", "the last node removes the directory");
 }

@@ -5,7 +5,8 @@
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
-    path::{Path, PathBuf},
+    os::unix::process::CommandExt as _,
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -30,8 +31,6 @@ use crate::{
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an exiting process waits for stderr to take its last log lines.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum attempts to remove a directory to which a sibling node may still be writing.
-const REMOVE_ATTEMPTS_MAX: u32 = 40;
 
 /// Runs a node until SIGTERM, SIGINT or a fatal error.
 pub(crate) fn run(args: &StartArgs) -> CommandResult {
@@ -213,21 +212,20 @@ async fn run_node(args: &StartArgs, config: Config, reload: Arc<ConfigReloader>)
     let node = node::run_reloadable(config, Some(reload), stop.clone());
     tokio::pin!(node);
     let result = tokio::select! {
-        result = &mut node => Some(result),
-        signal_result = wait_for_stop_signal() => {
-            signal_result?;
-            None
-        }
+        // Stdin comes first: once it has closed, a sibling's cleanup can make this node fail.
+        biased;
         stdin_result = wait_for_stdin_close(args.until_stdin_ends) => {
             stdin_result?;
             stop.cancel();
             // The parent process is gone, so there is no reader for the node's result.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut node).await;
-            if let Some(dir) = args.cleanup_dir.clone() {
-                remove_orphaned_dir(dir).await;
-            }
-            return Ok(Exit::Ok);
+            return args.cleanup_dir.as_deref().map_or(Ok(Exit::Ok), exit_and_remove);
         }
+        signal_result = wait_for_stop_signal() => {
+            signal_result?;
+            None
+        }
+        result = &mut node => Some(result),
     };
     let result = match result {
         Some(result) => result,
@@ -316,16 +314,12 @@ async fn wait_for_stdin_close(enabled: bool) -> Result<(), Failure> {
     }
 }
 
-/// Removes the directory that a dead parent process left behind. It retries, because the parent's
-/// other nodes remove it at the same time.
-async fn remove_orphaned_dir(dir: PathBuf) {
-    for _ in 0..REMOVE_ATTEMPTS_MAX {
-        match std::fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            _ if !dir.exists() => return,
-            _ => {}
-        }
-    }
+/// Replaces this process with one that removes the directory of the dead parent.
+///
+/// Storage threads can outlive the shutdown timeout and create files again. `exec` ends them first,
+/// so nothing writes to the directory when the last of the parent's nodes removes it.
+fn exit_and_remove(dir: &Path) -> CommandResult {
+    // `exec` returns only if it fails, as in a container image without `rm`.
+    let _ = std::process::Command::new("rm").args(["-rf", "--"]).arg(dir).exec();
+    std::fs::remove_dir_all(dir).map(|()| Exit::Ok).map_err(Failure::internal)
 }
