@@ -92,22 +92,32 @@ fn the_daily_timers_fire_on_the_shipped_defaults() {
 
     let advance = |seconds| elapsed.set_len(elapsed.metadata()?.len() + seconds);
     // Periodic tasks sleep between their steps, so time has to pass in many small steps as well.
-    let advance_until_logged = |line: &str, times: usize| {
-        let deadline = Instant::now() + TEST_TIMEOUT;
-        while cluster.nodes[0].log().matches(line).count() < times {
-            assert!(Instant::now() < deadline, "not logged: {line}\n{}", cluster.nodes[0].log());
-            advance(3).expect("writable");
-            std::thread::sleep(Duration::from_millis(30));
+    let advance_until = |description: &str, condition: &mut dyn FnMut() -> bool| {
+        // A sweep has hundreds of steps, and each needs real time for the node to wake up.
+        let deadline = Instant::now() + TEST_TIMEOUT * 3;
+        while !condition() {
+            assert!(Instant::now() < deadline, "never: {description}\n{}", cluster.nodes[0].log());
+            for _ in 0..10 {
+                advance(3).expect("writable");
+                std::thread::sleep(Duration::from_millis(30));
+            }
         }
+    };
+    let advance_until_logged = |line: &str, times: usize| {
+        advance_until(line, &mut || cluster.nodes[0].log().matches(line).count() >= times);
     };
     advance_until_logged(BACKUP_MADE, 1);
     advance(DAY_SECONDS).expect("writable");
     advance_until_logged(BACKUP_MADE, 2);
     advance_until_logged("compaction removed deleted messages", 1);
-    advance_until_logged("deleted an asset that no message references", 1);
-    runtime.block_on(async {
-        let ben = api.session("ben", PASSWORD).await;
-        assert_eq!(api.call(&download, &ben, json!({})).await.0, 404);
+    // At this speed the deletion can time out during its fsync, and then commits without a log line.
+    let mut token = runtime.block_on(api.session("ben", PASSWORD));
+    advance_until("the file that was never sent is deleted", &mut || {
+        let (status, _) = runtime.block_on(api.call(&download, &token, json!({})));
+        if status == 401 {
+            token = runtime.block_on(api.session("ben", PASSWORD));
+        }
+        status == 404
     });
 }
 
