@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use axum::http::{HeaderMap, header};
-use headers::{ETag, HeaderMapExt as _, IfNoneMatch, IfRange};
+use headers::ETag;
 
 /// The part of an asset to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,15 +23,24 @@ pub(in crate::api) fn strong_etag(digest: &[u8]) -> ETag {
 /// Returns whether `If-None-Match` matches `etag`, meaning that the client's cached copy is
 /// current.
 pub(in crate::api) fn is_not_modified(headers: &HeaderMap, etag: &ETag) -> bool {
-    headers.typed_get::<IfNoneMatch>().is_some_and(|tags| !tags.precondition_passes(etag))
+    let lists = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|list| list.to_str().ok());
+    let mut tags = lists.flat_map(|list| list.split(',')).map(str::trim);
+    tags.any(|tag| tag == "*" || is_same_tag(tag.strip_prefix("W/").unwrap_or(tag), etag))
+}
+
+/// Compares a client's tag with `etag`. Whitespace in a tag fails a debug assertion in `headers`,
+/// so its `IfNoneMatch` and `IfRange` must not see unchecked input.
+fn is_same_tag(tag: &str, etag: &ETag) -> bool {
+    tag.bytes().all(|byte| byte.is_ascii_graphic())
+        && tag.parse().is_ok_and(|tag: ETag| tag == *etag)
 }
 
 /// Evaluates `Range` for an asset of `size` bytes. As the RFC allows, the header is ignored if
 /// `If-Range` does not match, or if it has multiple ranges or is malformed.
 pub(super) fn requested_range(headers: &HeaderMap, etag: &ETag, size: u64) -> RequestedRange {
     let if_range_matches = headers
-        .typed_try_get::<IfRange>()
-        .is_ok_and(|version| version.is_none_or(|version| !version.is_modified(Some(etag), None)));
+        .get(header::IF_RANGE)
+        .is_none_or(|version| version.to_str().is_ok_and(|tag| is_same_tag(tag, etag)));
     match headers.get(header::RANGE).and_then(|value| value.to_str().ok()) {
         Some(range) if if_range_matches => parse_range(range, size).unwrap_or(RequestedRange::Full),
         _ => RequestedRange::Full,
@@ -124,6 +133,7 @@ mod tests {
             ("\"t\"", RequestedRange::Partial(0..2)),
             ("\"u\"", RequestedRange::Full),
             ("W/\"t\"", RequestedRange::Full),
+            ("\"a b\"", RequestedRange::Full),
             ("Tue, 15 Nov 1994 12:45:26 GMT", RequestedRange::Full),
         ] {
             headers.insert(header::IF_RANGE, version.parse().expect("valid"));
@@ -140,6 +150,9 @@ mod tests {
             ("*", true),
             ("\"a\"", false),
             ("t", false),
+            ("\"a b\"", false),
+            ("W/\"a\tb\"", false),
+            ("\"a, b\", \"t\"", true),
         ] {
             assert_eq!(
                 is_not_modified(&headers_with(header::IF_NONE_MATCH, header_value), &etag()),
