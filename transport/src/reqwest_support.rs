@@ -7,7 +7,11 @@ use reqwest::{ClientBuilder, redirect, retry};
 /// Starts a client that follows no redirects, ignores proxy environment variables, and never
 /// repeats a request that it has started to send. The ALPN list of `tls` sets the HTTP versions.
 pub(crate) fn client_builder(tls: &rustls::ClientConfig) -> ClientBuilder {
-    ClientBuilder::new()
+    let builder = ClientBuilder::new();
+    // The default drops a connection whose peer reads nothing for 30 s. Callers set the timeouts.
+    #[cfg(any(target_os = "android", target_os = "linux"))]
+    let builder = builder.tcp_user_timeout(None);
+    builder
         .tls_backend_preconfigured(tls.clone())
         .redirect(redirect::Policy::none())
         .retry(retry::never())
