@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, combinators::BoxBody};
 use hyper::body::Body;
 
-use super::{CONNECT_TIMEOUT, Error, check_url, trust};
+use super::{CONNECT_TIMEOUT, Error, check_url, ssrf, trust};
 use crate::reqwest_support::{client_builder, describe};
 use crate::tls::{ALPN_HTTP11, TlsError};
 
@@ -34,6 +34,7 @@ impl PooledClient {
         // connection each.
         tls.alpn_protocols = vec![ALPN_HTTP11.to_vec()];
         let client = client_builder(&tls)
+            .dns_resolver(ssrf::CheckedResolver { allow_private: true })
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
             .pool_idle_timeout(IDLE_TIMEOUT)

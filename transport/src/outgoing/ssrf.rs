@@ -3,15 +3,16 @@
 //! Loopback, private and other special-purpose ranges (RFC 6890 and its registries) are not public.
 //! An IPv6 address that embeds an IPv4 address is classified as that address.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use url::Host;
 
 use super::Error;
 
-/// Maximum addresses tried per host name.
-const ADDRESSES_MAX: usize = 4;
+/// Maximum addresses tried per host name and IP version. `reqwest` divides the connect timeout
+/// among them, and each needs time to retransmit a lost SYN.
+const ADDRESSES_PER_FAMILY_MAX: usize = 2;
 
 /// A DNS resolver that rejects names with a non-public address. `reqwest` does not call it for a
 /// literal IP address, so URLs must also pass [`may_be_public`].
@@ -24,13 +25,24 @@ impl Resolve for CheckedResolver {
         let allow_private = self.allow_private;
         Box::pin(async move {
             let resolved = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let addresses: Vec<_> = resolved.take(ADDRESSES_MAX).collect();
+            let addresses = limit_per_family(resolved);
             if !allow_private && !addresses.iter().all(|address| is_public(address.ip())) {
                 return Err(Error::PrivateAddress.into());
             }
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })
     }
+}
+
+/// Keeps the first addresses of each IP version, in their order.
+fn limit_per_family(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+    let (mut v4, mut v6) = (0, 0);
+    let is_within_limit = |address: &SocketAddr| {
+        let count = if address.is_ipv4() { &mut v4 } else { &mut v6 };
+        *count += 1;
+        *count <= ADDRESSES_PER_FAMILY_MAX
+    };
+    addresses.filter(is_within_limit).collect()
 }
 
 /// Whether `host` is a public IP address, or a name that is not reserved for local use.
@@ -83,5 +95,17 @@ fn is_public_v6(address: Ipv6Addr) -> bool {
         [0x2001, 0..=0x01ff, ..] | [0x2001, 0x0db8, ..] | [0x3fff, 0..=0x0fff, ..] => false,
         // Of the rest, only global unicast (2000::/3) is allocated.
         [first, ..] => first & 0xe000 == 0x2000,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_limited_per_family() {
+        let all = ["[::1]:0", "[::2]:0", "[::3]:0", "1.0.0.1:0", "1.0.0.2:0", "1.0.0.3:0"]
+            .map(|address| address.parse::<SocketAddr>().expect("valid"));
+        assert_eq!(limit_per_family(all.into_iter()), [all[0], all[1], all[3], all[4]]);
     }
 }
