@@ -15,7 +15,7 @@ use futures::{Stream, StreamExt as _, stream::BoxStream};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use parking_lot::Mutex;
-use reqwest::{Body, RequestBuilder, Url};
+use reqwest::{Body, RequestBuilder};
 use rustls::RootCertStore;
 use tokio::time::timeout;
 
@@ -159,7 +159,8 @@ impl Client {
         }
         let name = self.inner.tls.server_name(address);
         let url = match name.parse::<IpAddr>() {
-            Ok(_) => format!("https://{address}{path}"),
+            // A URL cannot contain an IPv6 scope ID, so `pool` applies it.
+            Ok(_) => format!("https://{}{path}", SocketAddr::new(address.ip(), address.port())),
             Err(_) => format!("https://{name}:{}{path}", address.port()),
         };
         let pool = self.pool(address, name).map_err(|error| dial_error(address, error))?;
@@ -175,7 +176,16 @@ impl Client {
         match self.inner.pools.lock().entry((address, name)) {
             Entry::Occupied(entry) => Ok(entry.get().clone()),
             Entry::Vacant(entry) => {
-                let client = client_builder(&self.inner.tls.inner.tcp)
+                let builder = client_builder(&self.inner.tls.inner.tcp);
+                // `reqwest` ignores `resolve` for an IP address, and so would lose the scope ID.
+                #[cfg(target_os = "linux")]
+                let builder = match scope_interface(address) {
+                    Some(interface) if entry.key().1.parse::<IpAddr>().is_ok() => {
+                        builder.interface(&interface)
+                    }
+                    _ => builder,
+                };
+                let client = builder
                     .resolve(&entry.key().1, address)
                     // Expires before the request timeout, so that the failure is a definite one.
                     .connect_timeout(DIAL_TIMEOUT.min(self.inner.timeout / 10 * 9))
@@ -186,6 +196,20 @@ impl Client {
             }
         }
     }
+}
+
+/// Returns the name of the network interface that the scope ID of an IPv6 address stands for.
+#[cfg(target_os = "linux")]
+fn scope_interface(address: SocketAddr) -> Option<String> {
+    let index = match address {
+        SocketAddr::V6(address) if address.ip().is_unicast_link_local() => address.scope_id(),
+        _ => return None,
+    };
+    let table = std::fs::read_to_string("/proc/net/if_inet6").ok()?;
+    table.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, id, .., name] if u32::from_str_radix(id, 16) == Ok(index) => Some(name.to_owned()),
+        _ => None,
+    })
 }
 
 /// Sends one request to an `http://` URL on a new connection and reads the whole response.
@@ -201,13 +225,19 @@ pub async fn plain_request(
     json: &str,
 ) -> io::Result<Response> {
     let failed = |error| io::Error::other(describe(error));
-    let url = Url::parse(url).map_err(io::Error::other)?;
+    let uri: hyper::Uri = url.parse().map_err(io::Error::other)?;
+    let authority = uri.authority().ok_or_else(|| io::Error::other("the URL has no host"))?;
+    // `reqwest` rejects an IPv6 scope ID in a URL, so it gets a name that resolves to `addresses`.
+    let host = "node.invalid";
+    let url = format!("http://{host}{}", uri.path_and_query().map_or("/", |path| path.as_str()));
     // `reqwest` requires a TLS configuration even for plain HTTP.
     let tls =
         client_config(&RootCertStore::empty().into(), ALPN_HTTP11).map_err(io::Error::other)?;
-    let host = url.host_str().unwrap_or_default();
     let client = client_builder(&tls).resolve_to_addrs(host, addresses).build().map_err(failed)?;
-    let mut request = client.request(method, url).header(CONTENT_TYPE, "application/json");
+    let mut request = client
+        .request(method, url)
+        .header(HOST, authority.as_str())
+        .header(CONTENT_TYPE, "application/json");
     if let Some(token) = bearer {
         request = request.bearer_auth(token);
     }

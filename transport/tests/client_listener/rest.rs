@@ -222,6 +222,20 @@ async fn write_lost_on_a_pooled_connection_has_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn plain_request_accepts_a_scoped_ipv6_host() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addresses = [listener.local_addr().unwrap()];
+    let url = format!("http://[fe80::1%2]:{}/", addresses[0].port());
+    let serve = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        read_request(&mut stream).await;
+        stream.write_all(b"HTTP/1.0 204 X\r\n\r\n").await.unwrap();
+    };
+    let request = plain_request(Method::GET, &url, &addresses, None, "");
+    assert_eq!(tokio::join!(request, wait_for("a request", serve)).0.unwrap().status, 204);
+}
+
+#[tokio::test]
 async fn plain_request_reads_a_complete_response_and_rejects_garbage() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses = [listener.local_addr().unwrap()];
