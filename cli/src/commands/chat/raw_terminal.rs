@@ -4,6 +4,7 @@
 
 use std::{
     io::{self, IsTerminal as _},
+    num::NonZeroU16,
     process::Command,
     time::Duration,
 };
@@ -14,7 +15,10 @@ use crossterm::{
     terminal::{self, DisableLineWrap, EnableLineWrap, EnterAlternateScreen, LeaveAlternateScreen},
 };
 use ratatui::{
-    DefaultTerminal, Frame, TerminalOptions, Viewport, backend::CrosstermBackend, layout::Rect,
+    DefaultTerminal, Frame, TerminalOptions, Viewport,
+    backend::CrosstermBackend,
+    buffer::{Buffer, CellDiffOption, CellWidth as _},
+    layout::Rect,
 };
 use rustix::termios::{QueueSelector, tcflush};
 use tokio::{sync::mpsc, time::timeout};
@@ -25,6 +29,8 @@ use crate::style;
 const QUEUED_EVENTS_MAX: usize = 4096;
 /// Typed-ahead input has ended once no event arrives for this long.
 const TYPEAHEAD_GAP: Duration = Duration::from_millis(50);
+/// How often the input thread checks that the terminal is still open.
+const HANGUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns whether stdin is a terminal and stdout is one that can be redrawn.
 pub(super) fn is_interactive() -> bool {
@@ -34,7 +40,7 @@ pub(super) fn is_interactive() -> bool {
 /// A guard that holds the terminal in raw mode.
 pub(super) struct RawTerminal {
     screen: DefaultTerminal,
-    /// Key presses, pastes and resizes. The channel closes on a read error.
+    /// Key presses, pastes and resizes. The channel closes on a read error or a hangup.
     pub(super) events: mpsc::Receiver<Event>,
 }
 
@@ -54,11 +60,9 @@ impl RawTerminal {
         let guard = RawTerminal { screen, events };
         terminal::enable_raw_mode()?;
         execute!(io::stdout(), EnterAlternateScreen, EnableBracketedPaste, DisableLineWrap)?;
-        // Polling an `EventStream` can block on an incomplete escape sequence or a closed terminal,
-        // and the UI would then miss signals. The process exits without waiting for this thread.
-        tokio::task::spawn_blocking(move || {
-            while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {}
-        });
+        // Polling an `EventStream` can block on an incomplete escape sequence, and the UI would
+        // then miss signals. The process exits without waiting for this thread.
+        tokio::task::spawn_blocking(move || forward_events(&sender));
         Ok(guard)
     }
 
@@ -68,13 +72,17 @@ impl RawTerminal {
         if area != self.screen.get_frame().area() {
             self.screen.resize(area)?;
         }
-        self.screen.draw(render).map(drop)
+        let drawn = self.screen.draw(|frame| {
+            render(frame);
+            force_emoji_widths(frame.buffer_mut());
+        });
+        drawn.map(drop)
     }
 
     /// Drops all input that was typed but not yet handled.
     pub(super) async fn discard_typeahead(&mut self) -> io::Result<()> {
         while let Ok(Some(_)) = timeout(TYPEAHEAD_GAP, self.events.recv()).await {}
-        // crossterm can leave the end of a long burst in the kernel until the next key press.
+        // On a busy machine, the input thread may not have read everything yet.
         Ok(tcflush(io::stdin(), QueueSelector::IFlush)?)
     }
 }
@@ -82,6 +90,28 @@ impl RawTerminal {
 impl Drop for RawTerminal {
     fn drop(&mut self) {
         restore();
+    }
+}
+
+/// Reads events until the terminal or the channel closes.
+fn forward_events(sender: &mpsc::Sender<Event>) -> io::Result<()> {
+    // crossterm does not report the end of input: without a timeout, it would retry forever.
+    while io::stdin().is_terminal() {
+        if event::poll(HANGUP_CHECK_INTERVAL)? && sender.blocking_send(event::read()?).is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Makes ratatui position the cursor after each emoji with variation selector 16. Otherwise it
+/// prints a space for the emoji's second cell, which shifts the rest of the row.
+fn force_emoji_widths(buffer: &mut Buffer) {
+    for cell in buffer.content.iter_mut().filter(|cell| cell.symbol().contains('\u{fe0f}')) {
+        let Some(width) = NonZeroU16::new(cell.cell_width()) else { continue };
+        // Erase the cells first (ECH), because some terminals draw the emoji in only one.
+        let symbol = format!("\u{1b}[{width}X{}", cell.symbol());
+        cell.set_symbol(&symbol).set_diff_option(CellDiffOption::ForcedWidth(width));
     }
 }
 
@@ -109,6 +139,16 @@ fn parse_utc_offset(text: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn second_cell_of_an_emoji_is_erased_and_not_printed() {
+        let (old, mut new) = (Buffer::with_lines(["abc"]), Buffer::with_lines(["❤\u{fe0f}x"]));
+        force_emoji_widths(&mut new);
+        let printed: Vec<_> =
+            old.diff(&new).into_iter().map(|(x, _, cell)| (x, cell.symbol())).collect();
+        assert_eq!(printed, [(0, "\u{1b}[2X❤\u{fe0f}"), (2, "x")]);
+        assert_eq!(new.diff(&old).len(), 3);
+    }
 
     #[test]
     fn utc_offset_is_parsed() {
