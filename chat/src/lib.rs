@@ -68,6 +68,6 @@ pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
 pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use user::{
-    AccountOrigin, AddressDigest, ConversationLink, Device, PushWriteSet, User, UserApplyResult,
-    UserCommand, UserEvent, UserWriteSet, apply_user,
+    AccountOrigin, AddressDigest, ConversationListEntry, Device, PushWriteSet, User,
+    UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user,
 };

@@ -70,7 +70,7 @@ pub struct User {
     /// The devices with an open session.
     pub devices: BTreeMap<DeviceId, Device>,
     /// The user's conversation list.
-    pub conversations: BTreeMap<ConversationId, ConversationLink>,
+    pub conversations: BTreeMap<ConversationId, ConversationListEntry>,
     /// The user's push registrations.
     pub pushes: BTreeMap<PushId, PushRegistration>,
 }
@@ -104,7 +104,7 @@ impl Device {
 
 /// An entry in a user's conversation list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConversationLink {
+pub struct ConversationListEntry {
     /// The peer or group that the conversation is with.
     pub to: LinkTarget,
     /// When the entry was added.
@@ -517,7 +517,7 @@ fn link(
     if user.conversations.len() >= CONVERSATIONS_MAX {
         return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
     }
-    user.conversations.insert(id, ConversationLink { to: to.clone(), at, joined });
+    user.conversations.insert(id, ConversationListEntry { to: to.clone(), at, joined });
     let event = UserEvent::Linked { conversation: id, to: to.clone() };
     accepted(at, Some(event), link_changed(id))
 }
@@ -530,7 +530,7 @@ fn unlink(
     id: ConversationId,
     left: ChangeNumber,
 ) -> UserApplyResult {
-    let has_left = |link: &ConversationLink| left == ChangeNumber(0) || link.joined <= left;
+    let has_left = |link: &ConversationListEntry| left == ChangeNumber(0) || link.joined <= left;
     if !user.conversations.get(&id).is_some_and(has_left) {
         return no_op(at);
     }

@@ -10,8 +10,8 @@
 
 #[path = "scripts/show.rs"]
 mod show;
-#[path = "scripts/words.rs"]
-mod words;
+#[path = "scripts/tokenizer.rs"]
+mod tokenizer;
 #[path = "scripts/world.rs"]
 mod world;
 

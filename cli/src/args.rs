@@ -304,7 +304,7 @@ pub(crate) enum ShardCommand {
     Explain(ShardArgs),
     /// Transfer a shard's leadership to another of its voters
     Transfer(TransferShardArgs),
-    /// Exclude a shard from automatic rebalancing
+    /// Pin a shard's replicas to their current nodes; reads and writes continue
     Freeze(FreezeShardArgs),
     /// Split a shard in two without downtime
     Split(SplitShardArgs),

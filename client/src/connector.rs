@@ -11,8 +11,8 @@ use base64::engine::general_purpose::STANDARD;
 use futures::future::{BoxFuture, FutureExt as _, join_all, select_ok};
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
-use transport::browsers::CertificateHash;
 use transport::http::{Client, Method};
+use transport::web_transport_cert::CertificateHash;
 use transport::{DialError, Encoding, FramedConnection};
 
 use crate::rest::RestClient;

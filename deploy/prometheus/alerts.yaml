@@ -149,7 +149,7 @@ groups:
           runbook: docs/operations/alerts/SynodConnectionsRefused.md
       - alert: SynodInternalErrors
         expr: >-
-          sum by (instance) (rate(synod_problems_total{code="internal"}[5m])) > 0
+          sum by (instance) (rate(synod_request_errors_total{code="internal"}[5m])) > 0
         for: 5m
         labels:
           severity: critical
@@ -166,7 +166,7 @@ groups:
           runbook: docs/operations/alerts/SynodAssetRepairFailed.md
       - alert: SynodDiskCorruption
         expr: >-
-          increase(synod_scrub_problems_total[1d]) > 0
+          increase(synod_scrub_corruptions_total[1d]) > 0
         labels:
           severity: critical
         annotations:

@@ -7,9 +7,9 @@ tests:
   # fire it.
   - interval: 5m
     input_series:
-      - series: 'synod_scrub_problems_total{instance="n1",job="synod"}'
+      - series: 'synod_scrub_corruptions_total{instance="n1",job="synod"}'
         values: "0+0x12 1+0x400"
-      - series: 'synod_scrub_problems_total{instance="n2",job="synod"}'
+      - series: 'synod_scrub_corruptions_total{instance="n2",job="synod"}'
         values: "0+0x413"
     alert_rule_test:
       - eval_time: 1h

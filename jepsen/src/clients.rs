@@ -5,10 +5,10 @@
 //! reads commands from standard input, appends ops to the history file as they happen, and reports
 //! progress on standard output. It neither injects faults nor checks the history.
 
+mod assets;
 mod encryption;
 mod external;
 mod final_reads;
-mod media;
 mod membership;
 mod native;
 mod population;
@@ -328,7 +328,7 @@ fn start_workload(shared: &Arc<SharedState>, devices: &DeviceClients) -> JoinSet
             tasks.spawn(membership::churn_member(Arc::clone(shared), owner, index, rng));
         }
     }
-    media::start(shared, seed, &mut tasks);
+    assets::start(shared, seed, &mut tasks);
     reactions::start(shared, seed, &mut tasks);
     reads::start(shared, seed);
     tasks

@@ -35,7 +35,8 @@ pub fn expectations(faults: usize, ok_min: u64) -> Expectations {
 /// Returns the checkers that must have had something to check, given the workload.
 #[must_use]
 pub fn required_checkers(workload: &Workload) -> Vec<&'static str> {
-    let always = ["account", "delivery", "inbox", "live", "order", "prefix", "receipts", "session"];
+    let always =
+        ["delivery", "exactly_once", "inbox", "live", "order", "prefix", "receipts", "session"];
     let sometimes = [
         (workload.membership_changes > 0, "authz"),
         (workload.reactions > 0, "changes"),

@@ -27,7 +27,7 @@ use crate::delivery::retention::RetentionSchedule;
 use crate::peer_server::encode_typing;
 use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::runtime::config::Config;
-use crate::runtime::damage::{DamageReports, describe_suspect_groups};
+use crate::runtime::corruption::{CorruptionReports, describe_possible_log_loss};
 use crate::runtime::reload::ConfigReloader;
 use crate::runtime::wake_batcher::WakeBatcher;
 use crate::shard::config_watch::ClusterConfigWatch;
@@ -74,7 +74,7 @@ pub(crate) struct NodeHandle {
     /// Reloads the config file, if the node was started with one.
     pub(crate) reloader: Option<Arc<ConfigReloader>>,
     /// Corruption found on this node.
-    pub(crate) damages: DamageReports,
+    pub(crate) damages: CorruptionReports,
     /// State digests of the local replicas, and known divergences.
     pub(crate) digests: DigestService,
     /// Stage timestamps of the messages that passed through this node.
@@ -108,7 +108,7 @@ impl NodeHandle {
             recent_changes: RecentChanges::default(),
             backups: Arc::new(OnceLock::new()),
             reloader: None,
-            damages: DamageReports::default(),
+            damages: CorruptionReports::default(),
             digests: DigestService::new(
                 raft.clone(),
                 NodeId(config.node),
@@ -201,7 +201,7 @@ impl AdminBackend for NodeHandle {
     fn damage_reports(&self) -> Vec<String> {
         let mut reports = self.damages.descriptions();
         reports.extend(self.digests.describe_local_divergences());
-        reports.extend(describe_suspect_groups(&self.raft.suspect_groups()));
+        reports.extend(describe_possible_log_loss(&self.raft.suspect_groups()));
         reports
     }
 

@@ -34,7 +34,7 @@ use crate::control::boot;
 use crate::control::compaction::{CompactIndex, Compactor};
 use crate::control::digest;
 use crate::control::identity::{self, KnownPeer};
-use crate::control::membership::{AssetHoldings, MembershipController};
+use crate::control::membership::{AssetInventory, MembershipController};
 use crate::control::shard_supervisor::ShardSupervisor;
 use crate::delivery::fanout::Fanout;
 use crate::delivery::presence::RemovalListener;
@@ -504,7 +504,7 @@ fn index_compaction(search: Search) -> CompactIndex {
 
 /// Connects the membership controller to the asset service, which is set once clients are served.
 /// Until then, every node counts as needed.
-impl AssetHoldings for OnceLock<WeakAssetService> {
+impl AssetInventory for OnceLock<WeakAssetService> {
     fn depends_on_node<'a>(&'a self, node: NodeId, next_slot: &'a mut u16) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             match self.get().and_then(WeakAssetService::upgrade) {

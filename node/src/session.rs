@@ -4,6 +4,15 @@
 //! [`core`] is the sans-IO state machine, [`codec`] translates between frames and the types of
 //! [`protocol`], and [`driver`] is the per-connection task that does all IO and waiting. The `chat`
 //! crate decides what a message means, and the router finds its shard.
+//!
+//! Terms used in these modules:
+//!
+//! * A *seq* is a message's sequence number in its conversation.
+//! * A *slot* is a hash partition of the key space. Each belongs to one shard (a Raft group).
+//! * A *hint* is an in-memory notification that this node has applied a message, change or receipt.
+//!   Hints can be dropped or stale; the local replica is authoritative.
+//! * A conversation's *floors* are the seqs up to which all other members have received and read
+//!   it. They determine the delivery status of the user's own messages.
 
 mod codec;
 mod confirmations;
@@ -14,7 +23,7 @@ mod drain_timer;
 mod driver;
 mod freshness;
 mod grant_queue;
-mod handshake;
+mod mls_validation;
 pub(crate) mod protocol;
 mod sends;
 mod setup;

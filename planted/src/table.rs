@@ -45,11 +45,11 @@ macro_rules! bugs {
 }
 
 bugs! {
-    AckBeforeFsync, "ack_before_fsync", "store", "account", "power loss of all nodes",
+    AckBeforeFsync, "ack_before_fsync", "store", "exactly_once", "power loss of all nodes",
         "The journal acknowledges writes before the fsync that covers them";
     FailedFsyncIgnored, "failed_fsync_ignored", "store", "fsync", "failing fsync",
         "A failed fsync is treated as successful";
-    SegmentWithoutDirSync, "segment_without_dir_sync", "store", "account", "power loss of all nodes, small segments",
+    SegmentWithoutDirSync, "segment_without_dir_sync", "store", "exactly_once", "power loss of all nodes, small segments",
         "The directory entry of a new segment is not fsynced";
     RecoveryWithoutFsync, "recovery_without_fsync", "store", "adopted", "kill during a write",
         "Recovery reports data from the page cache without making it durable";
@@ -62,21 +62,21 @@ bugs! {
         "A linearizable read is served from whatever the node has applied";
     ReadIndexWithoutQuorum, "read_index_without_quorum", "raft", "order", "the leader's Raft lane stalls",
         "A leader serves linearizable reads without confirming its leadership with a quorum";
-    UnknownOutcomeAsFailure, "unknown_outcome_as_failure", "node", "account", "kill, leader change",
+    UnknownOutcomeAsFailure, "unknown_outcome_as_failure", "node", "exactly_once", "kill, leader change",
         "An unknown outcome is reported as a definite failure";
-    StateNotFlushed, "state_not_flushed", "node", "account", "snapshot storm, then power loss",
+    StateNotFlushed, "state_not_flushed", "node", "exactly_once", "snapshot storm, then power loss",
         "A snapshot counts as durable without a flush, and the log below it is purged";
-    AppliedIndexBeforeRows, "applied_index_before_rows", "node", "account", "kill, power loss",
+    AppliedIndexBeforeRows, "applied_index_before_rows", "node", "exactly_once", "kill, power loss",
         "The applied index is written before the rows of the entries that it covers";
-    FollowerSkipsEntries, "follower_skips_entries", "node", "account", "none",
+    FollowerSkipsEntries, "follower_skips_entries", "node", "exactly_once", "none",
         "A replica with no waiting proposer occasionally skips an entry";
     FollowerAppliesBackwards, "follower_applies_backwards", "node", "prefix", "none",
         "A replica with no waiting proposer applies the commands of an entry in reverse order";
-    DedupeSkipped, "dedupe_skipped", "node", "account", "kill, lost connections, retries",
+    DedupeSkipped, "dedupe_skipped", "node", "exactly_once", "kill, lost connections, retries",
         "A retried send is stored again";
-    DedupeNotInSnapshot, "dedupe_not_in_snapshot", "node", "account", "snapshot storm with a lagging follower, retries",
+    DedupeNotInSnapshot, "dedupe_not_in_snapshot", "node", "exactly_once", "snapshot storm with a lagging follower, retries",
         "An installed snapshot omits the deduplication records of message ids";
-    PartialSnapshotInstall, "partial_snapshot_install", "node", "account", "snapshot storm with a lagging follower",
+    PartialSnapshotInstall, "partial_snapshot_install", "node", "exactly_once", "snapshot storm with a lagging follower",
         "The messages of an installed snapshot are not moved into place";
     HintWithoutGapCheck, "hint_without_gap_check", "node", "delivery", "full mailboxes",
         "A hint is delivered although the previous one never arrived";

@@ -9,7 +9,6 @@
 //!
 //! The files in `golden/` pin the formats: their bytes must stay decodable forever.
 
-mod addressee;
 #[cfg(test)]
 mod arbitrary;
 pub mod backup;
@@ -17,6 +16,7 @@ mod change;
 pub mod cluster;
 mod command;
 mod convert;
+mod destination;
 mod entry;
 mod error;
 pub mod frame;
@@ -32,12 +32,12 @@ mod sealed;
 pub mod spec_json;
 mod wire;
 
-pub use addressee::Addressee;
 pub use command::{
     Command, CommandOrigin, command_origin, decode_command, encode_asset_command,
     encode_conversation_command, encode_outbox_done, encode_raise_fence, encode_split,
     encode_storage_command, encode_user_command,
 };
+pub use destination::Destination;
 pub use entry::{decode_entry, encode_entry};
 pub use error::DecodeError;
 pub use outcome::{

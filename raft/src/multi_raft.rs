@@ -273,8 +273,8 @@ impl Raft {
     /// to catch up.
     pub fn suspect_groups(&self) -> BTreeMap<GroupId, BTreeSet<NodeId>> {
         let groups = self.inner.groups.read();
-        let suspects = groups.values().filter(|replica| replica.suspicion.is_active());
-        suspects.map(|replica| (replica.id, replica.suspicion.awaited_voters())).collect()
+        let suspects = groups.values().filter(|replica| replica.suspect_log.is_active());
+        suspects.map(|replica| (replica.id, replica.suspect_log.awaited_voters())).collect()
     }
 
     /// Returns the statistics of the shared journal.

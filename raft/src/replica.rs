@@ -24,7 +24,7 @@ use crate::membership::leadership::LeadershipState;
 use crate::membership::reconfiguration::learners;
 use crate::proposal::queue::{DiskSpace, ProposalQueue, ReplicaRole};
 use crate::proposal::read_index::ReadRounds;
-use crate::recovery::suspect_log::Suspicion;
+use crate::recovery::suspect_log::SuspectLogState;
 use crate::storage::log_store::SharedLogState;
 use crate::storage::state_machine_handle::StateMachineHandle;
 use crate::type_config::{Engine, LeaderId, StoredMembership, TypeConfig, Vote, leader_id};
@@ -51,7 +51,7 @@ pub(crate) struct Replica {
     pub(crate) status: watch::Sender<GroupStatus>,
     pub(crate) read_rounds: ReadRounds,
     pub(crate) leadership: LeadershipState,
-    pub(crate) suspicion: Suspicion,
+    pub(crate) suspect_log: SuspectLogState,
     /// Held during a membership change step, so that only one runs at a time.
     pub(crate) membership_lock: tokio::sync::Mutex<()>,
     pub(crate) fatal_latch: FatalLatch,

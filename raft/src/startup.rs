@@ -21,7 +21,7 @@ use crate::network::outbound::GroupNetwork;
 use crate::proposal::queue::{ProposalQueue, ProposeFn, schedule_on};
 use crate::proposal::read_index::ReadRounds;
 use crate::recovery::lost_state;
-use crate::recovery::suspect_log::Suspicion;
+use crate::recovery::suspect_log::SuspectLogState;
 use crate::replica::Replica;
 use crate::storage::apply::StateMachineAdapter;
 use crate::storage::log_store::{LogStore, SharedLogState};
@@ -103,7 +103,7 @@ impl GroupStartup {
             status,
             read_rounds: ReadRounds::default(),
             leadership: LeadershipState::default(),
-            suspicion: Suspicion::new(inner.journal.suspect_groups().contains(&group.0)),
+            suspect_log: SuspectLogState::new(inner.journal.suspect_groups().contains(&group.0)),
             membership_lock: tokio::sync::Mutex::default(),
             fatal_latch: inner.fatal_latch.clone(),
             health: inner.health.clone(),
@@ -137,7 +137,7 @@ fn start_replica(inner: &RaftInner, replica: &Arc<Replica>) {
     let group = replica.id;
     inner.groups.write().insert(group, replica.clone());
     replica.state_machine.mark_running();
-    if replica.suspicion.is_active() {
+    if replica.suspect_log.is_active() {
         replica.engine.runtime_config().elect(false);
         replica.runtime.spawn(replica.clone().verify_log(inner.journal.group(group.0)));
     }

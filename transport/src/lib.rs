@@ -12,7 +12,6 @@
 
 mod admission;
 mod bounded_listener;
-pub mod browsers;
 pub mod ca;
 pub mod client_listener;
 pub mod connection;
@@ -30,10 +29,10 @@ pub mod peer;
 mod public_certificates;
 mod reqwest_support;
 pub mod tls;
+pub mod web_transport_cert;
 
 pub use admission::ConnectionPermit;
 pub use bounded_listener::{BoundedListener, EvictableStream};
-pub use browsers::BrowserIdentity;
 pub use client_listener::ConnectionHandler;
 pub use connection::{
     CloseReason, Encoding, FrameReader, FrameWriter, FramedConnection, TransportError,
@@ -44,3 +43,4 @@ pub use error::{Certainty, Retry};
 pub use expiry::expires_at_ms;
 pub use public_certificates::PublicCertificates;
 pub use tls::{ClientTls, ServerIdentity, TlsError};
+pub use web_transport_cert::BrowserIdentity;

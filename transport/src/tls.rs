@@ -15,9 +15,9 @@ use rustls::{
 };
 
 use crate::{
-    browsers::{BrowserIdentity, CertificateHash, CertificateHashVerifier},
     dial::QuicEndpoints,
     public_certificates::{ALPN_ACME, PublicCertificates},
+    web_transport_cert::{BrowserIdentity, CertificateHash, CertificateHashVerifier},
 };
 
 /// ALPN of the native protocol over QUIC.

@@ -13,7 +13,7 @@ use chat::{
 };
 
 use crate::show;
-use crate::words::WordReader;
+use crate::tokenizer::Tokenizer;
 
 /// All state of one script run.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl World {
     /// Runs one command line and returns its output lines.
     #[allow(clippy::too_many_lines, reason = "one match arm per command")]
     pub(crate) fn run(&mut self, line: &str) -> Vec<String> {
-        let mut words = WordReader::new(line);
+        let mut words = Tokenizer::new(line);
         let first = words.word();
         match first.as_str() {
             "clock" => {
@@ -105,12 +105,7 @@ impl World {
         output
     }
 
-    fn run_send(
-        &mut self,
-        sender: UserId,
-        device: DeviceId,
-        words: &mut WordReader,
-    ) -> Vec<String> {
+    fn run_send(&mut self, sender: UserId, device: DeviceId, words: &mut Tokenizer) -> Vec<String> {
         let text = words.word();
         let (receiver, id) = destination(&sender, words);
         words.expect("as");
@@ -155,7 +150,7 @@ impl World {
         sender: UserId,
         device: DeviceId,
         verb: &str,
-        words: &mut WordReader,
+        words: &mut Tokenizer,
     ) -> Vec<String> {
         let epoch = Epoch(number(&words.word()));
         let (receiver, id) = destination(&sender, words);
@@ -196,7 +191,7 @@ impl World {
         by: UserId,
         device: DeviceId,
         verb: &str,
-        words: &mut WordReader,
+        words: &mut Tokenizer,
     ) -> Vec<String> {
         let seq = Seq(number(&words.word()));
         words.expect("of");
@@ -211,7 +206,7 @@ impl World {
         self.apply(id, Command::Change(ChangeMessage { by, device, change_id, seq, op }))
     }
 
-    fn run_create_group(&mut self, owner: UserId, words: &mut WordReader) -> Vec<String> {
+    fn run_create_group(&mut self, owner: UserId, words: &mut Tokenizer) -> Vec<String> {
         let group = GroupId::parse(&words.word()).expect("a valid group id");
         let name = words.word();
         words.expect("with");
@@ -327,7 +322,7 @@ impl World {
         id: &UserId,
         device: DeviceId,
         verb: &str,
-        words: &mut WordReader,
+        words: &mut Tokenizer,
     ) -> Vec<String> {
         let command = match verb {
             "registers" => {
@@ -433,7 +428,7 @@ impl World {
 }
 
 /// Parses an optional `by <issuer>`.
-fn origin(words: &mut WordReader) -> chat::AccountOrigin {
+fn origin(words: &mut Tokenizer) -> chat::AccountOrigin {
     match words.skip_if("by") {
         true => chat::AccountOrigin::Issuer(words.word()),
         false => chat::AccountOrigin::Password,
@@ -442,7 +437,7 @@ fn origin(words: &mut WordReader) -> chat::AccountOrigin {
 
 /// Parses the arguments of `signs-in`: `<name> <refresh token> [with <password hash>] [from
 /// <address>]`.
-fn open_session(device: DeviceId, words: &mut WordReader) -> UserCommand {
+fn open_session(device: DeviceId, words: &mut Tokenizer) -> UserCommand {
     UserCommand::OpenSession {
         device,
         name: words.word(),
@@ -454,7 +449,7 @@ fn open_session(device: DeviceId, words: &mut WordReader) -> UserCommand {
 }
 
 /// Parses the arguments of `push <id>`.
-fn push_command(id: &UserId, device: DeviceId, words: &mut WordReader) -> PushCommand {
+fn push_command(id: &UserId, device: DeviceId, words: &mut Tokenizer) -> PushCommand {
     match words.word().as_str() {
         "add" => {
             PushCommand::Add { device, target: chat::PushTarget::Apns { token: words.word() } }
@@ -482,7 +477,7 @@ fn push_command(id: &UserId, device: DeviceId, words: &mut WordReader) -> PushCo
 }
 
 /// Parses `to bob` or `in team`.
-fn destination(sender: &UserId, words: &mut WordReader) -> (Option<UserId>, ConversationId) {
+fn destination(sender: &UserId, words: &mut Tokenizer) -> (Option<UserId>, ConversationId) {
     match words.skip_if("to") {
         true => {
             let receiver = user(&words.word());
@@ -500,7 +495,7 @@ fn number(word: &str) -> u64 {
 }
 
 /// Parses an optional `<word> <number>`; 0 if it is absent.
-fn change_after(word: &str, words: &mut WordReader) -> ChangeNumber {
+fn change_after(word: &str, words: &mut Tokenizer) -> ChangeNumber {
     match words.skip_if(word) {
         true => ChangeNumber(number(&words.word())),
         false => ChangeNumber(0),

@@ -76,7 +76,7 @@ impl Default for Expectations {
         Expectations {
             ok_min: 1,
             faults: ExpectedFaults::None,
-            required: vec!["account", "order", "prefix"],
+            required: vec!["exactly_once", "order", "prefix"],
             recovery_ns: 0,
             presence_ns: CONVERGENCE_NS,
         }

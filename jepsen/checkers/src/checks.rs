@@ -2,16 +2,16 @@
 
 use crate::analysis::{Checker, Expectations, IndexedHistory};
 
-mod account;
+mod asset_durability;
 mod authz;
 mod changes;
 mod clock;
 mod cluster;
 mod delivery;
 mod epoch;
+mod exactly_once;
 mod inbox;
 mod liveness;
-mod media;
 mod order;
 mod prefix;
 mod presence;
@@ -24,7 +24,6 @@ pub use secrecy::SecretScanner;
 /// Returns every checker, configured with the time bounds in `expectations`.
 pub fn all(expectations: &Expectations) -> Vec<Box<dyn Checker>> {
     vec![
-        Box::new(account::AccountChecker),
         Box::new(authz::AuthzChecker),
         Box::new(changes::ChangesChecker),
         Box::new(clock::ClockChecker),
@@ -33,9 +32,10 @@ pub fn all(expectations: &Expectations) -> Vec<Box<dyn Checker>> {
         Box::new(cluster::PlacementChecker),
         Box::new(delivery::DeliveryChecker),
         Box::new(epoch::EpochChecker),
+        Box::new(exactly_once::ExactlyOnceChecker),
         Box::new(inbox::InboxChecker),
         Box::new(liveness::LivenessChecker { recovery_ns: expectations.recovery_ns }),
-        Box::new(media::MediaChecker),
+        Box::new(asset_durability::AssetDurabilityChecker),
         Box::new(order::OrderChecker),
         Box::new(prefix::PrefixChecker),
         Box::new(presence::PresenceChecker { stable_ns: expectations.presence_ns }),

@@ -81,11 +81,11 @@ fn lost_messages_are_classified_by_position() {
         entries.drain(from..to);
         builder.final_read("c", 1, entries);
         builder.final_reads("c");
-        assert_anomaly(builder, "account", anomaly);
+        assert_anomaly(builder, "exactly_once", anomaly);
     }
     let mut builder = basic_history();
     builder.final_read("c", 1, Vec::new());
-    assert_anomaly(builder, "account", "lost-tail");
+    assert_anomaly(builder, "exactly_once", "lost-tail");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn replaced_message_is_reported_as_lost() {
     entries[2] = entries[4];
     entries[2].seq = 3;
     builder.final_read("c", 1, entries);
-    assert_anomaly(builder, "account", "lost-replaced");
+    assert_anomaly(builder, "exactly_once", "lost-replaced");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn detects_duplicate_caused_by_retry() {
     builder.store("c", "alice/1", 4);
     builder.send_ok("alice/1", "c", 4);
     builder.final_reads("c");
-    assert_anomaly(builder, "account", "duplicate");
+    assert_anomaly(builder, "exactly_once", "duplicate");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn detects_retry_acknowledged_with_different_seq() {
     let mut builder = basic_history();
     builder.send_with_outcome("alice/1", "c", 2, OpKind::Ok, 4, None);
     builder.final_reads("c");
-    assert_anomaly(builder, "account", "moved-ack");
+    assert_anomaly(builder, "exactly_once", "moved-ack");
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn detects_refused_retry_of_stored_message() {
     let mut builder = basic_history();
     builder.send_with_outcome("alice/1", "c", 2, OpKind::Fail, 0, Some("conflict"));
     builder.final_reads("c");
-    assert_anomaly(builder, "account", "refused-retry");
+    assert_anomaly(builder, "exactly_once", "refused-retry");
 }
 
 #[test]
@@ -129,19 +129,19 @@ fn detects_phantom_altered_and_resurrected_messages() {
     let mut builder = basic_history();
     builder.store("c", "bob/1", 9);
     builder.final_reads("c");
-    assert_anomaly(builder, "account", "phantom");
+    assert_anomaly(builder, "exactly_once", "phantom");
 
     let mut builder = basic_history();
     builder.send_indeterminate("bob/1", "c", 4);
     builder.store_with_hash("c", "bob/1", 4, 77);
     builder.final_reads("c");
-    assert_anomaly(builder, "account", "altered");
+    assert_anomaly(builder, "exactly_once", "altered");
 
     let mut builder = basic_history();
     builder.send_with_outcome("bob/1", "c", 4, OpKind::Fail, 0, Some("unavailable"));
     builder.store("c", "bob/1", 4);
     builder.final_reads("c");
-    assert_anomaly(builder, "account", "resurrected");
+    assert_anomaly(builder, "exactly_once", "resurrected");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn detects_two_payloads_stored_with_same_order_number() {
     builder.store("c", "bob/1", 4);
     builder.store_with_hash("c", "bob/1", 4, 99);
     builder.final_reads("c");
-    assert_anomaly(builder, "account", "duplicate-order");
+    assert_anomaly(builder, "exactly_once", "duplicate-order");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn unnumbered_messages_are_identified_by_hash() {
     builder.send_unnumbered("alice/1", "c", 500);
     builder.store_with_hash("c", "alice/1", 5, 500);
     builder.final_reads("c");
-    assert_anomaly(builder, "account", "duplicate");
+    assert_anomaly(builder, "exactly_once", "duplicate");
 }
 
 /// The cluster assigns order numbers to unnumbered messages. Readers see them, but the sender's

@@ -17,9 +17,9 @@ use futures::future::{join, join_all};
 use futures::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
+use super::assets;
 use super::encryption;
 use super::external::ExternalClient;
-use super::media;
 use super::native::NativeClient;
 use super::population::ClientKind;
 use super::reactions;
@@ -68,7 +68,7 @@ pub(crate) async fn run(shared: &Arc<SharedState>, devices: &DeviceClients) -> V
     encryption::record_key_epochs(shared);
     wait_for_devices(shared, devices, &logs, deadline).await;
     missing.extend(read_inboxes(shared, deadline).await);
-    missing.extend(media::final_fetches(shared, deadline).await);
+    missing.extend(assets::final_fetches(shared, deadline).await);
     missing.extend(reactions::final_reads(shared, deadline).await);
     if shared.plan.workload.final_disconnect {
         disconnect_and_query_presence(shared, devices).await;

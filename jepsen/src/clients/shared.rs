@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use transport::{ClientTls, http};
 
+use super::assets::UploadedAssets;
 use super::encryption::CiphertextIndex;
-use super::media::UploadedAssets;
 use super::population::{self, ClientKind, Population};
 use super::rate_limiter::RateLimiter;
 use crate::recorder::HistoryRecorder;

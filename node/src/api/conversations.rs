@@ -13,7 +13,7 @@ use chat::{
 };
 use futures::future::try_join_all;
 use proto::spec_json::MessageView;
-use proto::{Addressee, Problem};
+use proto::{Destination, Problem};
 
 use super::ApiState;
 use super::caller::Caller;
@@ -180,7 +180,7 @@ fn last_message(
     overlay: Option<&Overlay>,
 ) -> api_types::messages::Message {
     let kind = conversation.head.kind.clone();
-    let to = Addressee::for_sender(&kind, &message.sender);
+    let to = Destination::for_sender(&kind, &message.sender);
     let status = DeliveryStatuses::new(Some(conversation)).status_of(message);
     message_response(MessageView { message, overlay, to, status })
 }

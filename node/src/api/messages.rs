@@ -14,7 +14,7 @@ use chat::limits::{
 };
 use chat::{CanonicalId, ChangeNumber, Message, Seq, UserId};
 use proto::spec_json::{self, MessageDetail, MessageView, NextPage};
-use proto::{Addressee, Problem, ProblemCode};
+use proto::{Destination, Problem, ProblemCode};
 
 use super::ApiState;
 use super::caller::Caller;
@@ -103,7 +103,7 @@ pub(super) async fn list(
         page.messages.iter().map(|message| MessageView {
             message,
             overlay: page.overlays.get(&message.seq),
-            to: Addressee::for_sender(kind, &message.sender),
+            to: Destination::for_sender(kind, &message.sender),
             status: statuses.status_of(message),
         })
     });
@@ -147,8 +147,8 @@ pub(super) async fn show(
     let message = message.ok_or_else(not_found)?;
     let conversation = state.replica.conversation(id.conversation).map_err(store_error)?;
     let conversation = conversation.ok_or_else(not_found)?;
-    let to = Addressee::for_sender(&readable.kind, &message.sender);
-    let receipts = matches!(to, Addressee::Group(_)).then(|| {
+    let to = Destination::for_sender(&readable.kind, &message.sender);
+    let receipts = matches!(to, Destination::Group(_)).then(|| {
         let delivered_to = without_sender(conversation.delivered_to(message.seq), &message);
         (delivered_to, without_sender(conversation.read_by(message.seq), &message))
     });

@@ -22,7 +22,8 @@ impl From<Problem> for ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let Self(problem) = self;
-        metrics::counter!("synod_problems_total", "code" => problem.code.as_str()).increment(1);
+        metrics::counter!("synod_request_errors_total", "code" => problem.code.as_str())
+            .increment(1);
         let status = StatusCode::from_u16(problem.code.status())
             .expect("every problem code has a valid HTTP status");
         let mut response = (status, problem.to_json()).into_response();

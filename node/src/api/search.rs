@@ -14,7 +14,7 @@ use axum::extract::State;
 use chat::{CanonicalId, ConversationId, Timestamp, UserId};
 use futures::future::try_join_all;
 use proto::spec_json::MessageView;
-use proto::{Addressee, Problem, ProblemCode};
+use proto::{Destination, Problem, ProblemCode};
 
 use super::ApiState;
 use super::caller::Caller;
@@ -259,7 +259,7 @@ impl MatchCollector<'_> {
         let Some(message) = messages.first() else { return Ok(()) };
         let overlay = overlays.get(&message.seq);
         if search::searchable_text(message, overlay).is_some_and(|text| self.terms.matches(text)) {
-            let to = Addressee::for_sender(&readable.kind, &message.sender);
+            let to = Destination::for_sender(&readable.kind, &message.sender);
             let view = MessageView { message, overlay, to, status: statuses.status_of(message) };
             self.matches.push((hit, message_response(view)));
         }

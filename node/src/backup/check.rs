@@ -11,7 +11,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use chat::{
-    Chain, ChangeNumber, ConversationHead, ConversationId, ConversationKind, ConversationLink,
+    Chain, ChangeNumber, ConversationHead, ConversationId, ConversationKind, ConversationListEntry,
     LinkTarget, Seq, UserId,
 };
 use proto::keys::{self, Key};
@@ -223,7 +223,7 @@ impl StateChecker<'_> {
                 self.user = Some(user);
             }
             Key::Link(user, _) => {
-                row::decode_link(value)?;
+                row::decode_list_entry(value)?;
                 self.require_account(&user, "a conversation list entry");
             }
             Key::Settings(user) => {
@@ -347,10 +347,10 @@ impl StateChecker<'_> {
         };
         let ConversationKind::Group { group, .. } = &head.kind else { return Ok(()) };
         let (to, at) = (LinkTarget::Group(group.clone()), head.created_at);
-        let link = ConversationLink { to, at, joined: ChangeNumber(0) };
+        let link = ConversationListEntry { to, at, joined: ChangeNumber(0) };
         let key = keys::link(user, id);
         if self.tables.get(&key)?.is_none() {
-            self.queue_fix(&key, row::encode_link(&link));
+            self.queue_fix(&key, row::encode_list_entry(&link));
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ use super::rebuild::BackupReader;
 use super::repository::BackupRepository;
 use super::time::rfc3339_millis;
 use super::{Error, archive};
-use crate::runtime::upgrade::is_rehearsed;
+use crate::runtime::upgrade::is_simulated_command;
 use crate::shard::state::ShardStateMachine;
 
 /// The archive segments needed to roll a backup forward to a target time.
@@ -376,7 +376,7 @@ impl ShardReplay {
         // ahead.
         self.past_target |= index > self.bounds.consistent.conversations && entry.at_ms > to_ms;
         let mut commands = Vec::with_capacity(entry.commands.len());
-        for bytes in entry.commands.into_iter().filter(|command| !is_rehearsed(command)) {
+        for bytes in entry.commands.into_iter().filter(|command| !is_simulated_command(command)) {
             let command = proto::decode_command(&bytes)?;
             if !self.bounds.includes(&command, index, self.past_target) {
                 continue;

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::check::{CheckReport, check_slot};
 use crate::runtime::blocking::blocking;
 use crate::runtime::clock::Clock;
-use crate::runtime::damage::DamageReports;
+use crate::runtime::corruption::CorruptionReports;
 use crate::shard::state::is_installing;
 
 pub(crate) use journal::scrub_journal;
@@ -52,7 +52,7 @@ const _: () = assert!(
 pub(crate) async fn scrub_rows(
     tables: Arc<dyn Tables>,
     clock: Arc<dyn Clock>,
-    damages: DamageReports,
+    damages: CorruptionReports,
 ) {
     let mut progress = load_progress(&tables, clock.now()).await;
     let mut took = Duration::ZERO;
@@ -128,7 +128,7 @@ pub(super) async fn scrub_slot(
     tables: &Arc<dyn Tables>,
     slot: u16,
     recheck_delay: Duration,
-    damages: &DamageReports,
+    damages: &CorruptionReports,
 ) -> Duration {
     let location = format!("slot {slot}");
     let check = || {
@@ -145,7 +145,7 @@ pub(super) async fn scrub_slot(
         (result, took) = (rechecked, took + recheck_took);
     }
     if has_problems(&result) {
-        metrics::counter!("synod_scrub_problems_total").increment(1);
+        metrics::counter!("synod_scrub_corruptions_total").increment(1);
     } else {
         damages.clear(&location);
     }

@@ -15,7 +15,7 @@ use store::MemoryTables;
 use store::tables::{Batch, Tables};
 
 use super::check::{CheckReport, check_and_reconcile};
-use crate::runtime::damage::DamageReports;
+use crate::runtime::corruption::CorruptionReports;
 
 fn user(name: &str) -> UserId {
     UserId::parse(name).expect("valid")
@@ -205,7 +205,7 @@ fn check_slot_reports_problems_without_writing() {
 async fn scrub_rechecks_before_reporting() {
     let tables: Arc<dyn Tables> = valid_tables();
     let (slot, recheck_delay) = (direct().slot(), std::time::Duration::from_secs(60));
-    let damages = DamageReports::default();
+    let damages = CorruptionReports::default();
     super::scrub::scrub_slot(&tables, slot, recheck_delay, &damages).await;
     assert!(damages.descriptions().is_empty());
     remove(&*tables, keys::message(direct(), Seq(5)));
@@ -224,7 +224,7 @@ async fn scrub_rechecks_before_reporting() {
 
 #[tokio::test(start_paused = true)]
 async fn scrub_reports_nothing_during_a_slow_snapshot_install() {
-    let (tables, damages): (Arc<dyn Tables>, _) = (valid_tables(), DamageReports::default());
+    let (tables, damages): (Arc<dyn Tables>, _) = (valid_tables(), CorruptionReports::default());
     let (head, marker) = (keys::head(direct()), keys::installing(raft::GroupId(1)));
     let row = tables.get(&head).expect("readable").expect("the head row exists");
     remove(&*tables, head.clone());
@@ -285,6 +285,6 @@ fn member_removed_during_backup_gets_the_list_entry_back() {
     let report = run_check(&*tables);
     assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
     let link = tables.get(&keys::link(&user("ben"), id)).expect("readable").expect("present");
-    assert_eq!(row::decode_link(&link).expect("valid").to, LinkTarget::Group(group));
+    assert_eq!(row::decode_list_entry(&link).expect("valid").to, LinkTarget::Group(group));
     assert_eq!(run_check(&*tables).reconciled, 0, "once");
 }

@@ -47,11 +47,11 @@ pub(crate) struct MembershipController {
     pub(crate) meta: MetaClient,
     /// Which group owns which slots.
     pub(crate) owners: SlotOwners,
-    pub(crate) assets: Arc<dyn AssetHoldings>,
+    pub(crate) assets: Arc<dyn AssetInventory>,
 }
 
 /// Tells whether a leaving node is still needed for the assets that it stores.
-pub(crate) trait AssetHoldings: Send + Sync {
+pub(crate) trait AssetInventory: Send + Sync {
     /// Returns whether `node` may hold an asset that too few other replicas have. The scan starts
     /// at `next_slot` and advances it, so a cancelled call can be resumed.
     fn depends_on_node<'a>(&'a self, node: NodeId, next_slot: &'a mut u16) -> BoxFuture<'a, bool>;
@@ -173,10 +173,12 @@ impl MembershipController {
         tasks.spawn_critical("feature level", async move {
             cancel.run_until_cancelled(this.run_level_upgrades(grace)).await;
         });
-        let (rehearsal, cancel) =
-            (upgrade::rehearse(self.raft.clone(), self.meta.clone()), stop.clone());
-        tasks.spawn_finite("rehearsal", async move {
-            cancel.run_until_cancelled(rehearsal).await;
+        let (simulation, cancel) = (
+            upgrade::propose_simulated_commands(self.raft.clone(), self.meta.clone()),
+            stop.clone(),
+        );
+        tasks.spawn_finite("simulated-release", async move {
+            cancel.run_until_cancelled(simulation).await;
         });
         let stop = stop.clone();
         tasks.spawn_finite("removal", async move {

@@ -1,7 +1,7 @@
 //! Finds out which feature levels the nodes of the cluster support during a rolling upgrade.
 
 #[cfg(any(debug_assertions, feature = "planted"))]
-mod rehearsal;
+mod simulated_release;
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,15 @@ use crate::runtime::upgrade::SupportedLevels;
 use crate::shard::peers::PeerClient;
 
 #[cfg(any(debug_assertions, feature = "planted"))]
-pub(crate) use rehearsal::rehearse;
+pub(crate) use simulated_release::propose_simulated_commands;
 
 /// Does nothing: release builds cannot simulate the next release.
 #[cfg(not(any(debug_assertions, feature = "planted")))]
-pub(crate) async fn rehearse(_raft: raft::Raft, _meta: crate::shard::meta::MetaClient) {}
+pub(crate) async fn propose_simulated_commands(
+    _raft: raft::Raft,
+    _meta: crate::shard::meta::MetaClient,
+) {
+}
 
 /// Queries every node of the cluster for its supported levels. Nodes that do not respond are
 /// omitted.

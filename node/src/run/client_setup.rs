@@ -392,7 +392,7 @@ impl RunningNode {
             key: api_state.push_key.clone(),
             services: Arc::clone(&self.push_services),
             settings: self.config.push.clone(),
-            absence_max: Arc::new(move || cluster_settings().session_idle_timeout()),
+            session_idle_timeout: Arc::new(move || cluster_settings().session_idle_timeout()),
         });
         self.spawn_background("pushes", pusher.run(self.stop.clone()));
     }

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::runtime::config;
-use crate::runtime::damage::DamageReports;
+use crate::runtime::corruption::CorruptionReports;
 use crate::runtime::node_key;
 
 /// The journal's subdirectory.
@@ -362,7 +362,7 @@ fn quarantine_tables(dir: &Path, damage: StoreError) -> Result<(), StoreError> {
 }
 
 /// Reports quarantined directories as damage until the operator removes them.
-pub(crate) async fn report_quarantined(dir: PathBuf, reports: DamageReports) {
+pub(crate) async fn report_quarantined(dir: PathBuf, reports: CorruptionReports) {
     let tables = "the tables were damaged; the state is rebuilt from the log and from other nodes";
     let journal = "the journal was damaged; the node rejoined under a new id and copies its state from \
          other nodes";
@@ -371,7 +371,7 @@ pub(crate) async fn report_quarantined(dir: PathBuf, reports: DamageReports) {
         .await;
 }
 
-async fn report_until_removed(dir: &Path, reports: &DamageReports, name: &str, summary: &str) {
+async fn report_until_removed(dir: &Path, reports: &CorruptionReports, name: &str, summary: &str) {
     while let Some(path) = find_quarantined(dir, name) {
         let path = path.display();
         let description = format!(

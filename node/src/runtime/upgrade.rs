@@ -6,14 +6,14 @@
 //! defines the levels and decides when to raise them. Nodes are queried over the peer transport,
 //! never through a log entry, which an older node could not decode.
 
-pub(crate) mod rehearsal;
+pub(crate) mod simulated_release;
 
 use cluster_config::{FeatureLevel, RaisedLevel, UnsupportedLevel};
 use raft::FatalError;
 use store::StoreError;
 use store::tables::Tables;
 
-pub(crate) use rehearsal::is_rehearsed;
+pub(crate) use simulated_release::is_simulated_command;
 
 /// The range of feature levels that a build supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl SupportedLevels {
     pub(crate) fn local() -> Self {
         let release = env!("CARGO_PKG_VERSION");
         let (min, max) = (FeatureLevel::MIN, FeatureLevel::MAX);
-        match rehearsal::level() {
+        match simulated_release::level() {
             Some(next) => Self { min, max: next, release: format!("{release}-next") },
             None => Self { min, max, release: release.to_owned() },
         }

@@ -11,6 +11,8 @@
 //!
 //! Changes work the same way, with the pointer `next_change`. A change is sent after all messages
 //! that preceded it, so a client never gets an edit of a message that it lacks.
+//!
+//! A hint is a best-effort notification of something that this node has just applied.
 
 mod changes;
 

@@ -3,6 +3,8 @@
 //! Each loop iteration takes whatever is ready (frames, hints, outcomes), executes the resulting
 //! actions, and writes all output at once. No task is spawned per message. Proposals are submitted
 //! in frame order, because submitting fixes their position in the queue.
+//!
+//! A hint is a best-effort notification of something that this node has just applied.
 
 mod inbound;
 mod outbound;

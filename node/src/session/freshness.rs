@@ -1,15 +1,14 @@
-//! Withholds delivery status until the local replica is fresh: at least as up to date as the
-//! cluster was when the connection opened.
+//! Monotonic reads of delivery status (sent, delivered, read) across reconnects.
 //!
-//! A message's status must never move back for a client, even across connections, but a lagging
-//! node could report less than the previous node did. So no status is sent for a slot until this
-//! node has caught up with its shard once since the connection opened. From then on the replica
-//! only moves forward. Hints queued before that point may be stale, so a conversation's first
-//! status is read from the replica, and hints only trigger that read.
+//! A client that reconnects to a lagging node must not see a status move back. So a connection
+//! sends no status for a slot (a hash partition of conversations) until the slot is *fresh*: a
+//! linearizable read barrier on its shard has completed since the connection opened. Notifications
+//! of applied entries that were queued before the barrier may be stale, so a conversation's first
+//! status is always read from the local replica.
 //!
-//! Messages are not withheld, because their seqs order them and reveal gaps. The exception is JSON,
-//! where a message includes its status: there the user's own messages wait for the slot too, and so
-//! do later messages of the same conversation.
+//! Messages are not withheld, because their sequence numbers order them and reveal gaps. The
+//! exception is JSON, where a message includes its status: there the user's own messages wait for
+//! the slot too, and so do later messages of the same conversation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +23,7 @@ pub(crate) struct Freshness {
     fresh: BTreeSet<u16>,
     /// Conversations with something to send, by the slot that they wait for.
     waiting: BTreeMap<u16, BTreeSet<ConversationId>>,
-    /// Conversations whose floors are about to be read, with the messages whose status has changed
+    /// Conversations whose status is about to be read, with the messages whose status has changed
     /// in the meantime.
     deferred: BTreeMap<ConversationId, SeqRanges>,
 }
@@ -41,12 +40,9 @@ impl Freshness {
         self.fresh.contains(&conversation.slot())
     }
 
-    /// Defers a status update until the floors are next read. Returns `true` if it is the first, so
-    /// the caller must request that read.
-    pub(crate) fn defer(&mut self, conversation: ConversationId, affected: &SeqRanges) -> bool {
-        let first = !self.deferred.contains_key(&conversation);
+    /// Defers a status update for the `affected` messages until the next read of the replica.
+    pub(crate) fn defer(&mut self, conversation: ConversationId, affected: &SeqRanges) {
         self.deferred.entry(conversation).or_default().insert_all(affected);
-        first
     }
 
     /// Removes and returns the conversation's deferred seq ranges.
@@ -62,12 +58,13 @@ impl Freshness {
         self.deferred.keys().copied()
     }
 
-    /// Registers a conversation as waiting for its slot. Returns `true` if it is the first for that
-    /// slot.
-    pub(crate) fn add_waiter(&mut self, conversation: ConversationId) -> bool {
-        let slot = conversation.slot();
-        let first = !self.waiting.contains_key(&slot);
-        self.waiting.entry(slot).or_default().insert(conversation);
-        first
+    /// Whether any conversation is waiting for `slot` to become fresh.
+    pub(crate) fn has_waiters(&self, slot: u16) -> bool {
+        self.waiting.contains_key(&slot)
+    }
+
+    /// Registers a conversation as waiting for its slot to become fresh.
+    pub(crate) fn add_waiter(&mut self, conversation: ConversationId) {
+        self.waiting.entry(conversation.slot()).or_default().insert(conversation);
     }
 }

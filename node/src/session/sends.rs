@@ -1,7 +1,7 @@
 //! The messages that a connection has proposed and whose outcome is pending.
 //!
-//! A message's hint may arrive before its outcome. This set identifies such a message as the
-//! connection's own, so that it is not echoed to its sender.
+//! The notification that a message was applied may arrive before the outcome of its proposal. This
+//! set identifies such a message as the connection's own, so that it is not echoed to its sender.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -5,19 +5,19 @@ use bytes::Bytes;
 use chat::{Message, Order, Overlay, Seq, Timestamp};
 use prost::Message as _;
 
-use crate::{Addressee, DecodeError, convert, frames, wire};
+use crate::{DecodeError, Destination, convert, frames, wire};
 
 /// Encodes a [`frames::Message`] that has no overlay. The result is the same for every recipient,
 /// so it can be shared.
-pub fn encode_message(message: &Message, to: Addressee<'_>) -> Bytes {
+pub fn encode_message(message: &Message, to: Destination<'_>) -> Bytes {
     let mut out = Vec::with_capacity(wire::body_capacity(&message.body));
     wire::bytes(&mut out, 1, message.conversation.as_bytes());
     wire::uint64(&mut out, 2, message.seq.0);
     wire::string(&mut out, 3, message.sender.as_str());
     wire::fixed64(&mut out, 4, message.device.0);
     match to {
-        Addressee::Receiver(receiver) => wire::string(&mut out, 5, receiver),
-        Addressee::Group(group) => wire::string(&mut out, 6, group),
+        Destination::Receiver(receiver) => wire::string(&mut out, 5, receiver),
+        Destination::Group(group) => wire::string(&mut out, 6, group),
     }
     wire::uint64(&mut out, 7, message.order.0);
     wire::string(&mut out, 8, message.message_id.as_str());
@@ -29,7 +29,7 @@ pub fn encode_message(message: &Message, to: Addressee<'_>) -> Bytes {
 }
 
 /// Encodes a [`frames::Message`] with its overlay applied.
-pub fn encode_changed_message(message: &Message, to: Addressee<'_>, overlay: &Overlay) -> Bytes {
+pub fn encode_changed_message(message: &Message, to: Destination<'_>, overlay: &Overlay) -> Bytes {
     frames::Message::from_message(message, to, Some(overlay)).encode_to_vec().into()
 }
 
@@ -51,7 +51,7 @@ impl frames::Message {
     /// Converts a stored message to its wire form, with its overlay applied.
     pub fn from_message(
         message: &Message,
-        to: Addressee<'_>,
+        to: Destination<'_>,
         overlay: Option<&Overlay>,
     ) -> frames::Message {
         let mut body = frames::MessageBody::from(message.body.clone());
@@ -62,8 +62,8 @@ impl frames::Message {
             salt = &[];
         }
         let (receiver, group) = match to {
-            Addressee::Receiver(receiver) => (receiver.to_owned(), String::new()),
-            Addressee::Group(group) => (String::new(), group.to_owned()),
+            Destination::Receiver(receiver) => (receiver.to_owned(), String::new()),
+            Destination::Group(group) => (String::new(), group.to_owned()),
         };
         frames::Message {
             conversation: convert::conversation_bytes(message.conversation),
@@ -85,7 +85,7 @@ impl frames::Message {
 
 /// Validates and converts a delivered message.
 ///
-/// The addressee and the message state are not part of the result; the caller reads them from the
+/// The destination and the message state are not part of the result; the caller reads them from the
 /// frame. If the message was edited or deleted, `erased` holds the digest of the original body.
 ///
 /// # Errors

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::Addressee;
+use crate::Destination;
 use crate::arbitrary::{body, conversation, garbage, group, message, message_id, overlay, user};
 
 fn send_target() -> impl Strategy<Value = SendTarget> {
@@ -34,7 +34,7 @@ proptest! {
     fn changed_message_keeps_its_original_digest(
         message in message(), overlay in overlay(), to in user(),
     ) {
-        let to = Addressee::Receiver(to.as_str());
+        let to = Destination::Receiver(to.as_str());
         let bytes = encode_changed_message(&message, to, &overlay);
         let wire = <frames::Message as prost::Message>::decode(bytes).expect("encoded message decodes");
         let decoded = message_from_wire(wire).expect("message is valid");
@@ -57,14 +57,14 @@ proptest! {
         let plain = |message| chat::Message { erased: None, ..message };
         let messages: Vec<_> =
             messages.into_iter().map(|(m, u, g)| (plain(m), to(&u, g))).collect();
-        fn addressee((name, is_group): &(String, bool)) -> Addressee<'_> {
-            if *is_group { Addressee::Group(name) } else { Addressee::Receiver(name) }
+        fn destination((name, is_group): &(String, bool)) -> Destination<'_> {
+            if *is_group { Destination::Group(name) } else { Destination::Receiver(name) }
         }
         let shared: Vec<Bytes> =
-            messages.iter().map(|(m, to)| encode_message(m, addressee(to))).collect();
+            messages.iter().map(|(m, to)| encode_message(m, destination(to))).collect();
         let frame = encode_deliver_frame(&shared, catching_up);
         let deliver = frames::Deliver {
-            messages: messages.iter().map(|(m, to)| frames::Message::from_message(m, addressee(to), None)).collect(),
+            messages: messages.iter().map(|(m, to)| frames::Message::from_message(m, destination(to), None)).collect(),
             catching_up,
         };
         prop_assert_eq!(&frame, &encode_server_frame(ServerFrame::Deliver(deliver)));

@@ -1,4 +1,5 @@
-//! Encoding of asset records, conversation fences, resumable uploads and storage accounting.
+//! Encoding of the rows for assets (uploaded files): their records, resumable uploads, storage
+//! accounting, and each conversation's fencing token, which invalidates older grants of access.
 
 use bytes::Bytes;
 use chat::{Asset, AssetCharge, Fence, Holder, StorageUsage, Timestamp, UserId};

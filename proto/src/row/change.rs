@@ -1,4 +1,5 @@
-//! Encoding of changes, message overlays and the change id index.
+//! Encoding of changes (such as edits, deletions and reactions), overlays (the combined effect of
+//! all changes on one message) and the index that deduplicates changes by id.
 
 use bytes::Bytes;
 use chat::{

@@ -1,5 +1,6 @@
-//! Encoding of conversation rows: head, retention index, MLS group info, members, producers and
-//! cursors.
+//! Encoding of conversation rows: the head (metadata and latest sequence number), retention index,
+//! MLS group info, members, and each device's send order (producer) and delivered and read
+//! positions (cursor).
 
 use bytes::Bytes;
 use chat::{

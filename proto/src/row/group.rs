@@ -1,4 +1,5 @@
-//! Encoding of a Raft group's own rows: outbox items and the applied state.
+//! Encoding of a Raft group's own rows: its applied state, and its transactional outbox of commands
+//! that are still to be proposed to other groups.
 
 use std::ops::Range;
 

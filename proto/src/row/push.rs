@@ -1,4 +1,5 @@
-//! Encoding of push registrations and their notifications, marks and dead letters.
+//! Encoding of push registrations, their queued notifications, marks (the last message of a
+//! conversation that caused a notification) and dead letters (undeliverable notifications).
 
 use bytes::Bytes;
 use chat::{DeadLetter, PushNotification, PushRegistration, PushTarget, Seq, Timestamp};

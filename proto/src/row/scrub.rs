@@ -1,4 +1,4 @@
-//! Encoding of a node's scrub progress.
+//! Encoding of the progress of a node's scrub, the background scan for corrupt data.
 
 use bytes::Bytes;
 use chat::Timestamp;

@@ -3,7 +3,7 @@
 
 use chat::{
     AssetCharge, ChangeDedupRecord, ChangeNumber, ConversationHead, ConversationKind,
-    ConversationLink, Cursor, DeadLetter, Device, EncryptionState, Epoch, HistoryVisibility,
+    ConversationListEntry, Cursor, DeadLetter, Device, EncryptionState, Epoch, HistoryVisibility,
     Member, Order, OutboxOp, Producer, PushNotification, PushRegistration, Role, SendDedupRecord,
     StorageUsage,
 };
@@ -150,8 +150,8 @@ proptest! {
         };
         prop_assert_eq!(decode_account(&encode_account(&account)), Ok(account));
         prop_assert_eq!(decode_device(&encode_device(&device)), Ok(device));
-        let link = ConversationLink { to, at: created_at, joined: ChangeNumber(joined.0) };
-        prop_assert_eq!(decode_link(&encode_link(&link)), Ok(link));
+        let link = ConversationListEntry { to, at: created_at, joined: ChangeNumber(joined.0) };
+        prop_assert_eq!(decode_list_entry(&encode_list_entry(&link)), Ok(link));
     }
 
     #[test]
@@ -236,7 +236,7 @@ fn decode_all(bytes: &[u8]) {
     let _ = (decode_message_ref(bytes), decode_account(bytes), decode_device(bytes));
     let _ = (decode_change(id, ChangeNumber(1), bytes), decode_overlay(bytes));
     let _ = (decode_change_ref(bytes), decode_settings(bytes));
-    let _ = (decode_link(bytes), decode_outbox_item(bytes), decode_applied(bytes));
+    let _ = (decode_list_entry(bytes), decode_outbox_item(bytes), decode_applied(bytes));
     let _ = (
         decode_upload(bytes),
         decode_asset(bytes),

@@ -1,11 +1,12 @@
-//! Encoding of user rows: account, settings, devices and conversation list entries.
+//! Encoding of the values stored for a user: the account, the settings, one row per device, and one
+//! row per entry of the user's conversation list (a *link* in the key layout and protobuf schema).
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chat::{
-    AccountOrigin, AddressDigest, ChangeNumber, ConversationLink, Device, DeviceId, Seq, Timestamp,
-    User,
+    AccountOrigin, AddressDigest, ChangeNumber, ConversationListEntry, Device, DeviceId, Seq,
+    Timestamp, User,
 };
 use prost::Message as _;
 
@@ -142,9 +143,9 @@ pub fn decode_device(bytes: &[u8]) -> Result<Device, DecodeError> {
 }
 
 /// Encodes an entry of a user's conversation list.
-pub fn encode_link(link: &ConversationLink) -> Bytes {
-    let (peer, group) = convert::link_fields(&link.to);
-    let (linked_at_ms, joined) = (link.at.0, link.joined.0);
+pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
+    let (peer, group) = convert::link_fields(&entry.to);
+    let (linked_at_ms, joined) = (entry.at.0, entry.joined.0);
     rows::ConversationLink { peer, group, linked_at_ms, joined }.encode_to_vec().into()
 }
 
@@ -152,8 +153,12 @@ pub fn encode_link(link: &ConversationLink) -> Bytes {
 ///
 /// # Errors
 /// [`DecodeError`] naming the invalid field.
-pub fn decode_link(bytes: &[u8]) -> Result<ConversationLink, DecodeError> {
+pub fn decode_list_entry(bytes: &[u8]) -> Result<ConversationListEntry, DecodeError> {
     let row = rows::ConversationLink::decode(bytes).map_err(DecodeError::for_field("link"))?;
     let to = convert::link_target("link.to", &row.peer, &row.group)?;
-    Ok(ConversationLink { to, at: Timestamp(row.linked_at_ms), joined: ChangeNumber(row.joined) })
+    Ok(ConversationListEntry {
+        to,
+        at: Timestamp(row.linked_at_ms),
+        joined: ChangeNumber(row.joined),
+    })
 }

@@ -10,7 +10,7 @@ use super::change::{write_change, write_state};
 use super::item::InvalidItem;
 use super::sealed::write_sealed;
 use super::writer::JsonWriter;
-use crate::{Addressee, Problem};
+use crate::{Destination, Problem};
 
 /// Estimated size of an item without its text, used to presize buffers.
 const ITEM_BYTES: usize = 512;
@@ -20,15 +20,15 @@ const ITEM_BYTES: usize = 512;
 pub struct MessageEcho<'a> {
     /// The sender's user id.
     pub sender: &'a str,
-    /// The addressee.
-    pub to: Addressee<'a>,
+    /// The destination.
+    pub to: Destination<'a>,
     /// The client-chosen message id.
     pub message_id: &'a str,
 }
 
 impl<'a> MessageEcho<'a> {
     /// Returns the identifying fields of a stored message.
-    pub fn from_message(message: &'a Message, to: Addressee<'a>) -> MessageEcho<'a> {
+    pub fn from_message(message: &'a Message, to: Destination<'a>) -> MessageEcho<'a> {
         let sender = message.sender.as_str();
         MessageEcho { sender, to, message_id: message.message_id.as_str() }
     }
@@ -173,7 +173,7 @@ impl PayloadBuilder {
         &mut self,
         message: &Message,
         overlay: Option<&Overlay>,
-        to: Addressee<'_>,
+        to: Destination<'_>,
         status: DeliveryStatus,
     ) {
         self.items += 1;
@@ -249,8 +249,8 @@ pub struct MessageView<'a> {
     pub message: &'a Message,
     /// Its edits, deletion and reactions.
     pub overlay: Option<&'a Overlay>,
-    /// Its addressee.
-    pub to: Addressee<'a>,
+    /// Its destination.
+    pub to: Destination<'a>,
     /// Its delivery status.
     pub status: DeliveryStatus,
 }
@@ -389,8 +389,8 @@ fn write_echo(out: &mut JsonWriter, echo: MessageEcho<'_>) {
     out.key("senderId");
     out.string(echo.sender);
     let (name, to) = match echo.to {
-        Addressee::Receiver(receiver) => ("receiverId", receiver),
-        Addressee::Group(group) => ("groupId", group),
+        Destination::Receiver(receiver) => ("receiverId", receiver),
+        Destination::Group(group) => ("groupId", group),
     };
     out.key(name);
     out.string(to);

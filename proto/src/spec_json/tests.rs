@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::arbitrary::{message, text};
-use crate::{Addressee, Problem, ProblemCode};
+use crate::{Destination, Problem, ProblemCode};
 
 const ALICE_TO_BOB: &str = r#"{
   "connection_id": "rLCkwH/SKGAsO9H/ZShrBAFTDKU=",
@@ -137,7 +137,7 @@ fn confirmations_are_distinguished_from_messages() {
 fn echoing_a_delivery_with_a_flag_confirms_it() {
     let message = sample_message();
     let mut payload = PayloadBuilder::new("c");
-    payload.add_message(&message, None, Addressee::Receiver("bob"), DeliveryStatus::default());
+    payload.add_message(&message, None, Destination::Receiver("bob"), DeliveryStatus::default());
     let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");
     let item = |field: &str| {
         let mut item = response["payload"][0].clone();
@@ -305,7 +305,7 @@ fn sample_message() -> Message {
     }
 }
 
-fn message_view<'a>(message: &'a Message, to: Addressee<'a>) -> MessageView<'a> {
+fn message_view<'a>(message: &'a Message, to: Destination<'a>) -> MessageView<'a> {
     MessageView { message, overlay: None, to, status: DeliveryStatus::default() }
 }
 
@@ -334,7 +334,7 @@ fn message_is_rendered_with_its_overlay_and_trail() {
     let detail = MessageDetail {
         view: MessageView {
             overlay: Some(&overlay),
-            ..message_view(&message, Addressee::Receiver("bob"))
+            ..message_view(&message, Destination::Receiver("bob"))
         },
         trail: Some(&[change]),
         receipts: None,
@@ -360,7 +360,7 @@ fn encrypted_content_is_rendered_as_base64_with_empty_text() {
             encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(3), content })),
             ..Body::default()
         };
-        let entity = message_view(&message, Addressee::Receiver("bob"));
+        let entity = message_view(&message, Destination::Receiver("bob"));
         let response = message_detail(&MessageDetail { view: entity, trail: None, receipts: None });
         let response: Value = serde_json::from_str(&response).expect("JSON");
         assert_eq!(response["messageText"], json!(""));
@@ -443,7 +443,7 @@ fn typing_takes_exactly_one_of_three_targets() {
 #[test]
 fn send_response_has_every_documented_field() {
     let message = sample_message();
-    let to = Addressee::Receiver("bob");
+    let to = Destination::Receiver("bob");
     let canonical_id = CanonicalId { conversation: message.conversation, seq: message.seq };
     let mut payload = PayloadBuilder::new("c/1=");
     let counts = Some((2, 1));
@@ -457,7 +457,7 @@ fn send_response_has_every_documented_field() {
     );
     let problem = Problem::from_code(ProblemCode::Unavailable)
         .with_retry_after(std::time::Duration::from_millis(250));
-    payload.add_failed(MessageEcho::from_message(&message, Addressee::Group("team")), &problem);
+    payload.add_failed(MessageEcho::from_message(&message, Destination::Group("team")), &problem);
     assert_eq!(payload.len(), 2);
     let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");
     let id = message.conversation.to_string();
@@ -479,7 +479,7 @@ fn recipients_get_the_full_message() {
     message.body.attachment_uris = vec!["/v1.0/asset/1".into()];
     message.body.attachment = true;
     let mut payload = PayloadBuilder::catching_up("c");
-    payload.add_message(&message, None, Addressee::Receiver("bob"), DeliveryStatus::default());
+    payload.add_message(&message, None, Destination::Receiver("bob"), DeliveryStatus::default());
     let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");
     let id = message.conversation.to_string();
     let entity = json!({
@@ -497,7 +497,7 @@ fn client_timestamp_is_preserved() {
     let mut message = sample_message();
     message.body.client_timestamp = "9:47PM 12-1-2023".into();
     let detail = MessageDetail {
-        view: message_view(&message, Addressee::Group("team")),
+        view: message_view(&message, Destination::Group("team")),
         trail: None,
         receipts: Some((vec![&message.sender], vec![])),
     };
@@ -515,7 +515,7 @@ fn history_pages_include_the_next_cursor() {
     let expired = history_page([], NextPage::After(None), Seq(9));
     assert_eq!(expired, r#"{"messages":[],"next_after_id":null,"expiredUpTo":9}"#);
     let message = sample_message();
-    let page = [message_view(&message, Addressee::Receiver("bob"))];
+    let page = [message_view(&message, Destination::Receiver("bob"))];
     let text = history_page(page, NextPage::Before(Some(message.canonical_id())), Seq(0));
     let response: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(response["next_before_id"], message.canonical_id().to_string());
@@ -534,7 +534,7 @@ proptest! {
     #[test]
     fn rendered_json_preserves_message_fields(message in message(), to in text(20)) {
         let mut payload = PayloadBuilder::new("c");
-        payload.add_message(&message, None, Addressee::Receiver(&to), DeliveryStatus::default());
+        payload.add_message(&message, None, Destination::Receiver(&to), DeliveryStatus::default());
         payload.add_confirmed(message.conversation, Seq(1), Seq(0));
         payload.add_confirm_failed(message.conversation, Seq(9), &Problem::from_code(ProblemCode::BeyondEnd).with_expected(8));
         let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");

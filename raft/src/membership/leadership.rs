@@ -77,7 +77,8 @@ impl Replica {
     /// suspect. `outgoing` is a leader that is still alive but began a transfer that has not
     /// completed.
     pub(crate) fn campaign(self: &Arc<Self>, outgoing: Option<LeaderId>) {
-        if self.suspicion.is_active() || self.leadership.campaigning.swap(true, Ordering::AcqRel) {
+        if self.suspect_log.is_active() || self.leadership.campaigning.swap(true, Ordering::AcqRel)
+        {
             return;
         }
         let replica = self.clone();
@@ -116,7 +117,7 @@ impl Replica {
 
     /// Starts an election immediately, with a pre-vote first.
     pub(crate) async fn campaign_now(&self, view: &EngineView) {
-        if self.suspicion.is_active() {
+        if self.suspect_log.is_active() {
             return;
         }
         self.release_lease(view).await;

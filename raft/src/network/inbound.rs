@@ -90,7 +90,9 @@ impl Replica {
         }
         let replica = self.clone();
         match rpc {
-            RpcRequest::AppendEntries(append) if !self.suspicion.admits(append.vote.leader_id) => {
+            RpcRequest::AppendEntries(append)
+                if !self.suspect_log.admits(append.vote.leader_id) =>
+            {
                 reject(SUSPECT_LOG)
             }
             RpcRequest::AppendEntries(append) => {
@@ -122,7 +124,7 @@ impl Replica {
                 eager::start(async move { respond(&replica.handle_pre_vote(from, request).await) })
             }
             RpcRequest::TransferLeader(request) => {
-                if self.suspicion.is_active() && *request.to_node_id() == self.node.0 {
+                if self.suspect_log.is_active() && *request.to_node_id() == self.node.0 {
                     return reject(SUSPECT_LOG);
                 }
                 self.watch_transfer(*request.from_leader().leader_id());
@@ -166,7 +168,7 @@ impl Replica {
 
     async fn handle_vote(&self, from: NodeId, mut request: VoteRequest) -> RpcResponse {
         request.leadership_transfer |= self.lease_is_void(from, &self.engine_view());
-        match self.engine.vote(self.suspicion.filter_vote_request(request)).await {
+        match self.engine.vote(self.suspect_log.filter_vote_request(request)).await {
             Ok(response) => RpcResponse::Vote(response),
             Err(_) => failure(STOPPED),
         }
@@ -181,7 +183,7 @@ impl Replica {
             self.release_lease(&view).await;
         }
         let original = request.clone();
-        match self.engine.pre_vote(self.suspicion.filter_vote_request(request)).await {
+        match self.engine.pre_vote(self.suspect_log.filter_vote_request(request)).await {
             Ok(response) => {
                 if lease_void && self.has_newer_log(&original, &response) {
                     let replica = self.clone();

@@ -45,7 +45,7 @@ const QUERY_TERM: u64 = 0;
 type QueryResponses = BTreeMap<NodeId, VoteResponse>;
 
 /// Whether a replica is suspect, and what it has learned about the others.
-pub(crate) struct Suspicion(Mutex<Option<VerificationProgress>>);
+pub(crate) struct SuspectLogState(Mutex<Option<VerificationProgress>>);
 
 #[derive(Debug, Default)]
 struct VerificationProgress {
@@ -112,7 +112,7 @@ pub(crate) fn is_query(request: &VoteRequest) -> bool {
     request.vote.leader_id.term == QUERY_TERM
 }
 
-impl Suspicion {
+impl SuspectLogState {
     pub(crate) fn new(is_suspect: bool) -> Self {
         Self(Mutex::new(is_suspect.then(VerificationProgress::default)))
     }
@@ -164,10 +164,10 @@ impl Replica {
             });
             let Ok((vote, others)) = state.await else { return };
             let last_rejected =
-                self.suspicion.0.lock().as_ref().and_then(|progress| progress.last_rejected);
+                self.suspect_log.0.lock().as_ref().and_then(|progress| progress.last_rejected);
             let responses =
                 self.query_all(others.iter().copied().chain(last_rejected).collect()).await;
-            let floor = self.suspicion.0.lock().as_mut().and_then(|progress| {
+            let floor = self.suspect_log.0.lock().as_mut().and_then(|progress| {
                 progress.update(&vote, &others, &responses);
                 progress.floor
             });
@@ -180,7 +180,7 @@ impl Replica {
     }
 
     fn end_suspicion(self: &Arc<Self>, log: &GroupLog, is_only_replica: bool) {
-        *self.suspicion.0.lock() = None;
+        *self.suspect_log.0.lock() = None;
         log.clear_suspicion();
         self.engine.runtime_config().elect(true);
         self.campaign(None);

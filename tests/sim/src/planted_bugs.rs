@@ -9,29 +9,29 @@
 /// Pairs of a bug name from `planted::BUGS` and its signatures. A violation must contain one of
 /// them.
 pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 39] = [
-    ("ack_before_fsync", &["account: lost"]),
+    ("ack_before_fsync", &["exactly_once: lost"]),
     ("failed_fsync_ignored", &["fsync: "]),
     // A segment whose directory entry was lost is missing at startup. The node refuses to start,
     // and so may a majority.
-    ("segment_without_dir_sync", &["account: lost", "liveness: not drained"]),
+    ("segment_without_dir_sync", &["exactly_once: lost", "liveness: not drained"]),
     ("recovery_without_fsync", &["adopted: "]),
     ("corruption_as_torn_tail", &["damage: "]),
     ("vote_not_saved", &["panicked at", "leaders:"]),
     ("read_index_skipped", &["order: stale-read"]),
     ("read_index_without_quorum", &["order: stale-read"]),
-    ("unknown_outcome_as_failure", &["account: resurrected"]),
+    ("unknown_outcome_as_failure", &["exactly_once: resurrected"]),
     // The log was purged beyond what the tables contain, so the node refuses to start.
-    ("state_not_flushed", &["account: lost", "liveness: not drained"]),
+    ("state_not_flushed", &["exactly_once: lost", "liveness: not drained"]),
     ("applied_index_before_rows", &[REPLICAS_DIFFER]),
     // Caught by the digest comparison that the nodes run themselves.
     ("follower_skips_entries", &["digest: "]),
     (
         "follower_applies_backwards",
-        &[REPLICAS_DIFFER, "prefix:", "account:", "liveness: not drained"],
+        &[REPLICAS_DIFFER, "prefix:", "exactly_once:", "liveness: not drained"],
     ),
-    ("dedupe_skipped", &["account:"]),
+    ("dedupe_skipped", &["exactly_once:"]),
     ("dedupe_not_in_snapshot", &[REPLICAS_DIFFER, "digest: "]),
-    ("partial_snapshot_install", &[REPLICAS_DIFFER, "digest: ", "account: lost"]),
+    ("partial_snapshot_install", &[REPLICAS_DIFFER, "digest: ", "exactly_once: lost"]),
     ("hint_without_gap_check", &["delivery: skip"]),
     ("lag_not_recorded", &["delivery: unseen"]),
     ("offline_messages_skipped", &["delivery: skip", "delivery: unseen"]),

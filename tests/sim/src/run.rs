@@ -164,7 +164,7 @@ fn build_report(plan: &Plan, world: World) -> Report {
     if let Ok(path) = std::env::var("SIM_HISTORY") {
         write_history(&path, &history);
     }
-    let mut required = vec!["account", "order", "prefix"];
+    let mut required = vec!["exactly_once", "order", "prefix"];
     required.extend(settings.encrypts.then_some("epoch"));
     required.extend(settings.changes_messages.then_some("changes"));
     let expectations = Expectations {

@@ -17,7 +17,7 @@ use proto::spec_json::{InboundFrame, PayloadItem};
 use serde_json::{Value, json};
 use tests::{ChatConnection, payload_items, with_timeout};
 use tokio::time::timeout;
-use transport::browsers::CertificateHash;
+use transport::web_transport_cert::CertificateHash;
 use transport::{ClientTls, Encoding, FramedConnection};
 
 use super::callers::{AccessRule, CallerKind};

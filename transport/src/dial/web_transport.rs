@@ -14,9 +14,9 @@ use super::{
 };
 use crate::{
     ClientTls, FramedConnection,
-    browsers::CertificateHash,
     connection::quic::session::{WebTransportSession, exchange_settings},
     tls::browser_config,
+    web_transport_cert::CertificateHash,
 };
 
 /// Connects over WebTransport to a node whose certificate has one of the hashes in `certificates`.

@@ -96,7 +96,7 @@ enum Step {
     PeerSends,
     TakeItem,
     Advance(u64),
-    Request(usize, RequestFate),
+    Request(usize, ServerBehaviour),
     Respond(usize),
     Disconnect,
     Welcome,
@@ -106,7 +106,7 @@ enum Step {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum RequestFate {
+enum ServerBehaviour {
     Apply,
     RefuseTransiently,
     RefusePermanently,
@@ -114,11 +114,11 @@ enum RequestFate {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let fate = prop_oneof![
-        14 => Just(RequestFate::Apply),
-        2 => Just(RequestFate::RefuseTransiently),
-        1 => Just(RequestFate::RefusePermanently),
-        2 => Just(RequestFate::ApplyAndLoseOutcome),
+    let behaviour = prop_oneof![
+        14 => Just(ServerBehaviour::Apply),
+        2 => Just(ServerBehaviour::RefuseTransiently),
+        1 => Just(ServerBehaviour::RefusePermanently),
+        2 => Just(ServerBehaviour::ApplyAndLoseOutcome),
     ];
     let crash = prop_oneof![Just(CrashPoint::BeforeCommit), Just(CrashPoint::AfterCommit)];
     prop_oneof![
@@ -126,7 +126,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::PeerSends),
         4 => Just(Step::TakeItem),
         3 => (1..120_u64).prop_map(Step::Advance),
-        12 => (0..4_usize, fate).prop_map(|(conn, fate)| Step::Request(conn, fate)),
+        12 => (0..4_usize, behaviour).prop_map(|(conn, behaviour)| Step::Request(conn, behaviour)),
         10 => (0..3_usize).prop_map(Step::Respond),
         1 => Just(Step::Disconnect),
         4 => Just(Step::Welcome),
@@ -362,7 +362,7 @@ impl<'a> Simulation<'a> {
                 self.harness.core.tick(self.harness.now);
                 self.commit_and_act();
             }
-            Step::Request(at, fate) => self.process_request(at, fate),
+            Step::Request(at, behaviour) => self.process_request(at, behaviour),
             Step::Respond(at) => self.respond(at),
             Step::Disconnect => {
                 if let Some(conn) = self.active.take() {
@@ -406,7 +406,7 @@ impl<'a> Simulation<'a> {
         self.commit_and_act();
     }
 
-    fn process_request(&mut self, at: usize, fate: RequestFate) {
+    fn process_request(&mut self, at: usize, behaviour: ServerBehaviour) {
         let queues: Vec<_> =
             self.requests.iter_mut().filter(|(_, queue)| !queue.is_empty()).collect();
         let count = queues.len().max(1);
@@ -415,14 +415,16 @@ impl<'a> Simulation<'a> {
         let problem = |code| sent::Result::Problem(proto::Problem::from_code(code).into());
         let known = self.cluster.log.iter().any(|message| message.message_id == send.message_id);
         let previous_len = self.cluster.log.len();
-        let result = match fate {
-            RequestFate::RefuseTransiently => problem(ProblemCode::Overloaded),
-            RequestFate::RefusePermanently if !known => {
+        let result = match behaviour {
+            ServerBehaviour::RefuseTransiently => problem(ProblemCode::Overloaded),
+            ServerBehaviour::RefusePermanently if !known => {
                 self.cluster.refused.insert(send.message_id.clone());
                 problem(ProblemCode::TooLarge)
             }
-            RequestFate::Apply | RequestFate::RefusePermanently => self.cluster.apply(&send),
-            RequestFate::ApplyAndLoseOutcome => {
+            ServerBehaviour::Apply | ServerBehaviour::RefusePermanently => {
+                self.cluster.apply(&send)
+            }
+            ServerBehaviour::ApplyAndLoseOutcome => {
                 self.cluster.apply(&send);
                 problem(ProblemCode::UnknownOutcome)
             }
@@ -490,7 +492,7 @@ impl<'a> Simulation<'a> {
             }
             self.step(Step::Welcome);
             for _ in 0..4 {
-                self.step(Step::Request(0, RequestFate::Apply));
+                self.step(Step::Request(0, ServerBehaviour::Apply));
                 self.step(Step::Respond(0));
                 self.step(Step::TakeItem);
             }
@@ -654,7 +656,8 @@ fn permanent_refusal_is_committed_durably() {
     let on_durable = || commits.set(commits.get() + 1);
     let reopen = |store: Box<dyn Store>, _: bool| store;
     let mut sim = Simulation::new(Box::new(MemoryStore::new()), &reopen, &on_durable);
-    for step in [Step::Enqueue, Step::Welcome, Step::Request(0, RequestFate::RefusePermanently)] {
+    for step in [Step::Enqueue, Step::Welcome, Step::Request(0, ServerBehaviour::RefusePermanently)]
+    {
         sim.step(step);
     }
     let before = commits.get();
@@ -673,14 +676,14 @@ fn unnumbered_before_numbered() -> Simulation<'static> {
     }
     for step in [
         Step::Welcome,
-        Step::Request(0, RequestFate::Apply),
+        Step::Request(0, ServerBehaviour::Apply),
         Step::Respond(0),
         // Messages 2 to 5 are in flight. The last is refused permanently, which invalidates the
         // numbering.
-        Step::Request(0, RequestFate::ApplyAndLoseOutcome),
-        Step::Request(0, RequestFate::Apply),
-        Step::Request(0, RequestFate::RefuseTransiently),
-        Step::Request(0, RequestFate::RefusePermanently),
+        Step::Request(0, ServerBehaviour::ApplyAndLoseOutcome),
+        Step::Request(0, ServerBehaviour::Apply),
+        Step::Request(0, ServerBehaviour::RefuseTransiently),
+        Step::Request(0, ServerBehaviour::RefusePermanently),
         Step::Respond(3),
         Step::Respond(0),
         Step::Advance(200),
@@ -702,7 +705,7 @@ fn unnumbered_before_numbered() -> Simulation<'static> {
 #[test]
 fn message_ahead_of_a_numbered_one_stays_unnumbered() {
     for step in [
-        Step::Request(0, RequestFate::RefuseTransiently),
+        Step::Request(0, ServerBehaviour::RefuseTransiently),
         Step::Disconnect,
         Step::Crash(CrashPoint::BeforeCommit, false),
         Step::Crash(CrashPoint::AfterCommit, true),

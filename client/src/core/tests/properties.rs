@@ -20,7 +20,7 @@ enum Step {
     Send,
     Advance(u64),
     /// The cluster handles the next request of a connection in the given way.
-    Request(usize, RequestFate),
+    Request(usize, ServerBehaviour),
     /// A pending response, not always the oldest, reaches the client.
     Respond(usize),
     Disconnect,
@@ -30,7 +30,7 @@ enum Step {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum RequestFate {
+enum ServerBehaviour {
     Apply,
     RefuseTransiently,
     ApplyAndLoseOutcome,
@@ -38,16 +38,16 @@ enum RequestFate {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let fate = prop_oneof![
-        12 => Just(RequestFate::Apply),
-        2 => Just(RequestFate::RefuseTransiently),
-        1 => Just(RequestFate::ApplyAndLoseOutcome),
-        1 => Just(RequestFate::DropAndLoseOutcome),
+    let behaviour = prop_oneof![
+        12 => Just(ServerBehaviour::Apply),
+        2 => Just(ServerBehaviour::RefuseTransiently),
+        1 => Just(ServerBehaviour::ApplyAndLoseOutcome),
+        1 => Just(ServerBehaviour::DropAndLoseOutcome),
     ];
     prop_oneof![
         6 => Just(Step::Send),
         3 => (1..120_u64).prop_map(Step::Advance),
-        12 => (0..4_usize, fate).prop_map(|(conn, fate)| Step::Request(conn, fate)),
+        12 => (0..4_usize, behaviour).prop_map(|(conn, behaviour)| Step::Request(conn, behaviour)),
         10 => (0..3_usize).prop_map(Step::Respond),
         1 => Just(Step::Disconnect),
         4 => Just(Step::Welcome),
@@ -97,7 +97,7 @@ impl Simulation {
                 self.harness.send(&id);
             }
             Step::Advance(millis) => self.harness.advance(ms(millis)),
-            Step::Request(conn, fate) => self.process_request(conn, fate),
+            Step::Request(conn, behaviour) => self.process_request(conn, behaviour),
             Step::Respond(at) => {
                 let at = at.min(self.responses.len().saturating_sub(1));
                 if let Some((conn, send, result)) = self.responses.remove(at) {
@@ -126,20 +126,20 @@ impl Simulation {
         self.collect_requests();
     }
 
-    fn process_request(&mut self, conn: usize, fate: RequestFate) {
+    fn process_request(&mut self, conn: usize, behaviour: ServerBehaviour) {
         let with_requests = self.requests.iter_mut().filter(|(_, queue)| !queue.is_empty());
         let queues: Vec<_> = with_requests.collect();
         let count = queues.len().max(1);
         let Some((conn, queue)) = queues.into_iter().nth(conn % count) else { return };
         let ((restarts, conn), send) = (*conn, queue.pop_front().expect("not empty"));
-        let result = match fate {
-            RequestFate::Apply => self.cluster.apply(&send),
-            RequestFate::RefuseTransiently => problem(ProblemCode::Overloaded),
-            RequestFate::ApplyAndLoseOutcome => {
+        let result = match behaviour {
+            ServerBehaviour::Apply => self.cluster.apply(&send),
+            ServerBehaviour::RefuseTransiently => problem(ProblemCode::Overloaded),
+            ServerBehaviour::ApplyAndLoseOutcome => {
                 self.cluster.apply(&send);
                 problem(ProblemCode::UnknownOutcome)
             }
-            RequestFate::DropAndLoseOutcome => problem(ProblemCode::UnknownOutcome),
+            ServerBehaviour::DropAndLoseOutcome => problem(ProblemCode::UnknownOutcome),
         };
         if restarts == self.restarts {
             self.responses.push_back((conn, send, result));
@@ -155,7 +155,7 @@ impl Simulation {
             }
             self.step(Step::Welcome);
             for _ in 0..4 {
-                self.step(Step::Request(0, RequestFate::Apply));
+                self.step(Step::Request(0, ServerBehaviour::Apply));
                 self.step(Step::Respond(0));
             }
             self.step(Step::Advance(1));

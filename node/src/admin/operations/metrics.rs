@@ -84,11 +84,11 @@ fn describe_all() {
 /// Exports as 0 the counters that alerts watch with `increase()`. Prometheus sees no increase in a
 /// counter that first appears with a non-zero value.
 fn init_alert_counters() {
-    metrics::counter!("synod_scrub_problems_total").increment(0);
+    metrics::counter!("synod_scrub_corruptions_total").increment(0);
     metrics::counter!("synod_asset_repairs_total", "repaired" => "no").increment(0);
     metrics::counter!("synod_log_lines_dropped_total").increment(0);
     let internal = ProblemCode::Internal.as_str();
-    metrics::counter!("synod_problems_total", "code" => internal).increment(0);
+    metrics::counter!("synod_request_errors_total", "code" => internal).increment(0);
     for kind in ["webhook", "webpush", "apns", "fcm"] {
         metrics::counter!("synod_push_dead_letters_total", "kind" => kind).increment(0);
     }

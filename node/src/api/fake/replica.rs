@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationLink, Cursor, Device, DeviceId, Fence, Member, Message, MessageId,
-    Overlay, PushId, PushRegistration, Seq, StorageUsage, UserId,
+    ConversationId, ConversationListEntry, Cursor, Device, DeviceId, Fence, Member, Message,
+    MessageId, Overlay, PushId, PushRegistration, Seq, StorageUsage, UserId,
 };
 use proto::row::{Account, GroupInfo};
 use store::StoreError;
@@ -119,7 +119,10 @@ impl Replica for FakeCluster {
         Ok(devices.unwrap_or_default().into_iter().collect())
     }
 
-    fn links(&self, user: &UserId) -> Result<Vec<(ConversationId, ConversationLink)>, StoreError> {
+    fn links(
+        &self,
+        user: &UserId,
+    ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError> {
         self.lists_read.fetch_add(1, Ordering::Relaxed);
         let state = self.state.lock();
         let links = state.users.get(user).map(|user| user.conversations.clone());

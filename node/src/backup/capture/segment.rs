@@ -27,7 +27,7 @@ use crate::backup::chunker::RowChunker;
 use crate::backup::previous::PreviousBackup;
 use crate::backup::repository::BackupRepository;
 use crate::runtime::blocking::blocking;
-use crate::runtime::upgrade::is_rehearsed;
+use crate::runtime::upgrade::is_simulated_command;
 
 /// A chunk is written once this many bytes of entries are buffered. The last read can add as much
 /// again, or one large entry.
@@ -182,7 +182,7 @@ impl EntryWriter {
     /// Records the assets and groups that the entry at `index` creates.
     fn scan_entry(&mut self, index: u64, payload: Bytes) -> Result<(), DecodeError> {
         let entry = proto::decode_entry(payload)?;
-        for command in entry.commands.iter().filter(|command| !is_rehearsed(command)) {
+        for command in entry.commands.iter().filter(|command| !is_simulated_command(command)) {
             match proto::decode_command(command)? {
                 Command::Asset { id, command: command @ AssetCommand::Create { .. } } => {
                     let mut asset = None;

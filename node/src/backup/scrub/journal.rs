@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::runtime::blocking::blocking;
 use crate::runtime::byte_rate::ByteRateLimiter;
-use crate::runtime::damage::DamageReports;
+use crate::runtime::corruption::CorruptionReports;
 
 /// Pause before each round. Startup reads the whole journal, so the first round also waits this
 /// long.
@@ -29,7 +29,7 @@ const POLLS_PER_ATTEMPT: u32 = 100;
 const RETIRE_ATTEMPTS: u32 = 6;
 
 /// Scrubs the journal forever.
-pub(crate) async fn scrub_journal(raft: Raft, damages: DamageReports) {
+pub(crate) async fn scrub_journal(raft: Raft, damages: CorruptionReports) {
     loop {
         sleep(ROUND_INTERVAL).await;
         scrub_round(&raft, &damages).await;
@@ -38,7 +38,7 @@ pub(crate) async fn scrub_journal(raft: Raft, damages: DamageReports) {
 }
 
 /// Checks every segment once and returns the number of damaged ones.
-pub(crate) async fn scrub_round(raft: &Raft, damages: &DamageReports) -> usize {
+pub(crate) async fn scrub_round(raft: &Raft, damages: &CorruptionReports) -> usize {
     let mut limiter = ByteRateLimiter::new(BYTES_PER_SECOND);
     let (mut segment_number, mut damaged) = (0, 0);
     while let Some(scrub) = raft.scrub_journal(segment_number) {
@@ -50,7 +50,7 @@ pub(crate) async fn scrub_round(raft: &Raft, damages: &DamageReports) -> usize {
             Err(_) if !segment_exists(raft, segment_number) => damages.clear(&location),
             Err(error) => {
                 damaged += 1;
-                metrics::counter!("synod_scrub_problems_total").increment(1);
+                metrics::counter!("synod_scrub_corruptions_total").increment(1);
                 tracing::error!(%error, "the scrub found a corrupt record in this node's journal");
                 damages.report(&location, error.to_string());
                 if retire_segment(raft, segment_number).await {

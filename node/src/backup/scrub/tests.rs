@@ -62,7 +62,7 @@ const HOUR: Duration = Duration::from_secs(60 * 60);
 async fn run_scrub_for(tables: &Arc<RecordingTables>, clock: &Arc<TokioClock>, time: Duration) {
     let (tables, clock) = (Arc::clone(tables), Arc::clone(clock));
     let result =
-        tokio::time::timeout(time, scrub_rows(tables, clock, DamageReports::default())).await;
+        tokio::time::timeout(time, scrub_rows(tables, clock, CorruptionReports::default())).await;
     assert!(result.is_err(), "the scrubber never returns");
 }
 

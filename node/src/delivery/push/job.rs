@@ -121,12 +121,12 @@ impl PushJob {
     /// Returns whether the registration's device has been offline for so long that it must log in
     /// again. Registering counts as activity.
     fn has_lapsed(&self, push: &PushRegistration) -> Result<bool, StoreError> {
-        let JobContext { replica, clock, absence_max, .. } = &*self.context;
+        let JobContext { replica, clock, session_idle_timeout, .. } = &*self.context;
         let seen = replica
             .user(&self.user)?
             .and_then(|user| user.devices_last_seen.get(&push.device).copied());
         let since = seen.unwrap_or_default().max(push.created_at);
-        Ok(Duration::from_millis(clock.now().0.saturating_sub(since.0)) > absence_max())
+        Ok(Duration::from_millis(clock.now().0.saturating_sub(since.0)) > session_idle_timeout())
     }
 
     /// Sends a registration's outstanding notifications in order. Stops at the first that must be

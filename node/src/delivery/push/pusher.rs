@@ -46,7 +46,7 @@ const COOLDOWN_PER_ROW: Duration = Duration::from_micros(500);
 
 /// Returns how long a device may be offline before its session lapses, according to the current
 /// cluster settings.
-pub(crate) type AbsenceMax = Arc<dyn Fn() -> Duration + Send + Sync>;
+pub(crate) type SessionIdleTimeoutFn = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 const _: () = assert!(
     SLOTS.is_multiple_of(SCAN_SLOTS_PER_STEP),
@@ -78,7 +78,7 @@ pub(crate) struct PusherDeps {
     /// The `push` section of the node's config.
     pub(crate) settings: PushConfig,
     /// When a registration lapses with its session.
-    pub(crate) absence_max: AbsenceMax,
+    pub(crate) session_idle_timeout: SessionIdleTimeoutFn,
 }
 
 /// The state shared by all push jobs.
@@ -92,7 +92,7 @@ pub(super) struct JobContext {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) settings: PushConfig,
-    pub(super) absence_max: AbsenceMax,
+    pub(super) session_idle_timeout: SessionIdleTimeoutFn,
 }
 
 /// The per-node task that sends push notifications.
@@ -143,7 +143,7 @@ impl Pusher {
             clock,
             entropy,
             settings: deps.settings,
-            absence_max: deps.absence_max,
+            session_idle_timeout: deps.session_idle_timeout,
         };
         Self {
             hints,

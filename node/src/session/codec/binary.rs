@@ -10,7 +10,7 @@ use proto::frame::{
     decode_client_frame, encode_changed_message, encode_deliver_frame, encode_message,
     encode_server_frame,
 };
-use proto::{Addressee, DecodeError, Problem, ProblemCode, frames};
+use proto::{DecodeError, Destination, Problem, ProblemCode, frames};
 
 use super::{BATCH_BYTES_MAX, FrameBuffer, PAGE_BYTES_MAX, check_watch_limit};
 use crate::delivery::presence::PresenceUpdate;
@@ -398,7 +398,7 @@ fn send_result(result: Result<SendAck, Problem>) -> frames::sent::Result {
 
 /// Encodes a complete frame for one live message.
 fn live_frame(message: &Message, kind: &ConversationKind) -> Bytes {
-    let message = encode_message(message, Addressee::for_sender(kind, &message.sender));
+    let message = encode_message(message, Destination::for_sender(kind, &message.sender));
     encode_deliver_frame(&[message], false)
 }
 
@@ -430,7 +430,7 @@ fn push_messages(
     let mut batch = Vec::new();
     let mut bytes = 0;
     for message in messages {
-        let to = Addressee::for_sender(kind, &message.sender);
+        let to = Destination::for_sender(kind, &message.sender);
         let message = match overlays.get(&message.seq) {
             Some(overlay) => encode_changed_message(message, to, overlay),
             None => encode_message(message, to),
@@ -461,7 +461,7 @@ fn page_frame(tag: u64, result: Result<HistoryPage, Problem>) -> frames::History
         let overlay = page.overlays.get(&message.seq);
         frames::Message::from_message(
             message,
-            Addressee::for_sender(kind, &message.sender),
+            Destination::for_sender(kind, &message.sender),
             overlay,
         )
     };

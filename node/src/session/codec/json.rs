@@ -18,7 +18,7 @@ use proto::spec_json::{
     self, InboundFrame, InvalidItem, JsonError, MessageEcho, MessageItem, PayloadBuilder,
     PayloadItem, Recipient,
 };
-use proto::{Addressee, Problem};
+use proto::{Destination, Problem};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -283,7 +283,7 @@ impl JsonCodec {
             let payload = || PayloadBuilder::catching_up(&self.connection_id);
             let payload = self.backlog.get_or_insert_with(payload);
             let (to, overlay) =
-                (Addressee::for_sender(kind, &message.sender), overlays.get(&message.seq));
+                (Destination::for_sender(kind, &message.sender), overlays.get(&message.seq));
             payload.add_message(message, overlay, to, statuses.status_of(message));
             // Measure the encoded size: the message may have been edited, and escaping can turn one
             // byte into six.
@@ -303,7 +303,7 @@ impl JsonCodec {
         let mut payload = PayloadBuilder::new(&self.connection_id);
         for message in messages {
             let (to, overlay) =
-                (Addressee::for_sender(kind, &message.sender), overlays.get(&message.seq));
+                (Destination::for_sender(kind, &message.sender), overlays.get(&message.seq));
             payload.add_message(message, overlay, to, statuses.status_of(message));
             if payload.size_bytes() > BATCH_BYTES_MAX {
                 let full =
@@ -340,7 +340,7 @@ impl JsonCodec {
                 (PendingItem::Message { sender, to, message_id }, result) => {
                     let echo = MessageEcho {
                         sender: sender.as_deref().unwrap_or(&self.user),
-                        to: addressee(to),
+                        to: destination(to),
                         message_id: message_id.as_str(),
                     };
                     match result {
@@ -407,10 +407,10 @@ fn push_payload(payload: PayloadBuilder, out: &mut FrameBuffer) {
     }
 }
 
-fn addressee(to: &Recipient) -> Addressee<'_> {
+fn destination(to: &Recipient) -> Destination<'_> {
     match to {
-        Recipient::Receiver(user) => Addressee::Receiver(user.as_str()),
-        Recipient::Group(group) => Addressee::Group(group.as_str()),
+        Recipient::Receiver(user) => Destination::Receiver(user.as_str()),
+        Recipient::Group(group) => Destination::Group(group.as_str()),
     }
 }
 
@@ -439,7 +439,7 @@ fn encode_live_item(message: &Message, Audience { kind, .. }: &Audience) -> Byte
     let status = spec_json::DeliveryStatus { delivered: false, read: false, counts };
     let empty = PayloadBuilder::new("").finish();
     let mut payload = PayloadBuilder::new("");
-    payload.add_message(message, None, Addressee::for_sender(kind, &message.sender), status);
+    payload.add_message(message, None, Destination::for_sender(kind, &message.sender), status);
     let frame = Bytes::from(payload.finish());
     frame.slice(empty.len() - PAYLOAD_SUFFIX.len()..frame.len() - PAYLOAD_SUFFIX.len())
 }

@@ -302,7 +302,12 @@ impl Session {
     /// hint of a conversation cannot be trusted: it may have been queued before the slot became
     /// fresh.
     fn report_after_floors_read(&mut self, id: ConversationId, affected: &SeqRanges) {
-        if self.ensure_fresh(id, affected) && self.freshness.defer(id, affected) {
+        if !self.ensure_fresh(id, affected) {
+            return;
+        }
+        let already_requested = self.freshness.has_deferred(id);
+        self.freshness.defer(id, affected);
+        if !already_requested {
             self.request_floors(id);
         }
     }
@@ -319,9 +324,10 @@ impl Session {
     }
 
     fn wait_until_fresh(&mut self, id: ConversationId) {
-        if self.freshness.add_waiter(id) {
+        if !self.freshness.has_waiters(id.slot()) {
             self.actions.push_back(Action::Linearize(id.slot()));
         }
+        self.freshness.add_waiter(id);
     }
 
     /// Buffers progress in a conversation whose position is not loaded yet. An own message may be

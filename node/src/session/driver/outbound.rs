@@ -5,6 +5,8 @@
 //! carries absolute floors (how far all members have received and read). JSON has one item for each
 //! message whose status changed, so missed updates are recovered from the node's record of recent
 //! changes. If that is incomplete, the client gets the current status of the newest messages.
+//!
+//! A hint is a best-effort notification of something that this node has just applied.
 
 use std::sync::Arc;
 use std::time::Duration;

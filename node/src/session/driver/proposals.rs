@@ -1,5 +1,13 @@
-//! Submits a connection's proposals to the router and handles their outcomes. A message with
-//! attachments is submitted only after its conversation was granted access to them.
+//! Submits a connection's proposals to the router, which forwards them to the shard's leader, and
+//! returns each outcome to the session core under its [`Ticket`], the core's id for the proposal.
+//!
+//! Two kinds of message need a step before they are submitted:
+//!
+//! * An end-to-end encrypted message that changes the group's keys (an MLS handshake) is checked
+//!   for well-formedness.
+//! * A message with attachments waits until its conversation is granted access to them. The grant
+//!   may commit in another Raft group, so it yields a fencing token ([`Fence`]) that the message
+//!   carries. The conversation refuses a stale token, whose grant may have been revoked.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,7 +23,7 @@ use crate::runtime::stats;
 use crate::session::core::ProposalError;
 use crate::session::grant_queue::QueuedProposal;
 use crate::session::protocol::{Proposal, Ticket};
-use crate::session::{SessionContext, handshake};
+use crate::session::{SessionContext, mls_validation};
 use crate::shard::config_watch::require_encryption_support;
 use crate::shard::problems;
 use crate::shard::router::{OutcomeFuture, RouteError};
@@ -28,9 +36,9 @@ impl Driver {
             *hidden = self.context.replica.hides_read(user).unwrap_or(true);
         }
         if let Command::Send(message) = &proposal.command
-            && let Some(sealed) = &message.body.encrypted
+            && let Some(encrypted) = &message.body.encrypted
             && let Err(problem) = require_encryption_support((self.context.feature_level)())
-                .and_then(|()| handshake::validate(proposal.conversation, sealed))
+                .and_then(|()| mls_validation::validate_handshake(proposal.conversation, encrypted))
         {
             return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
         }
@@ -79,6 +87,8 @@ impl Driver {
         }
     }
 
+    /// Submits the message that waited for this grant, or fails it if the grant failed. Then
+    /// submits the proposals that it blocked.
     pub(super) fn handle_granted(&mut self, id: ConversationId, result: Result<Fence, Problem>) {
         let (mut first, unblocked) = self.grant_queues.complete_grant(id);
         match result {
@@ -109,7 +119,7 @@ impl Driver {
             (proposal.new_direct_peer, proposal.command)
         {
             let (context, members) = (Arc::clone(&self.context), [message.sender, receiver]);
-            routed = Box::pin(await_and_link_conversation(context, id, members, routed));
+            routed = Box::pin(await_and_add_to_lists(context, id, members, routed));
         }
         // Binary clients get the status separately from the acknowledgement.
         let router = (!self.binary).then(|| self.context.router.clone());
@@ -149,7 +159,7 @@ impl Driver {
 
 /// Awaits the outcome of a message that may start a direct conversation. If it does, adds the
 /// conversation to both users' lists before returning.
-async fn await_and_link_conversation(
+async fn await_and_add_to_lists(
     context: Arc<SessionContext>,
     id: ConversationId,
     [sender, receiver]: [UserId; 2],

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationKind, ConversationLink, Cursor, Device, DeviceId, Fence,
+    ConversationId, ConversationKind, ConversationListEntry, Cursor, Device, DeviceId, Fence,
     HistoryVisibility, Member, Message, MessageId, Overlay, PushId, PushRegistration, Seq,
     StorageUsage, UserId,
 };
@@ -102,7 +102,10 @@ pub(crate) trait Replica: Send + Sync + 'static {
     /// Returns all of a user's devices that have a session.
     fn devices(&self, user: &UserId) -> Result<Vec<(DeviceId, Device)>, StoreError>;
     /// Returns a user's conversation list.
-    fn links(&self, user: &UserId) -> Result<Vec<(ConversationId, ConversationLink)>, StoreError>;
+    fn links(
+        &self,
+        user: &UserId,
+    ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError>;
     /// Returns an asset's record.
     fn asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError>;
     /// Returns the conversation's fence: its messages may not rely on an asset grant older than
@@ -282,7 +285,10 @@ impl Replica for ShardReader {
         Self::devices(self, user)
     }
 
-    fn links(&self, user: &UserId) -> Result<Vec<(ConversationId, ConversationLink)>, StoreError> {
+    fn links(
+        &self,
+        user: &UserId,
+    ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError> {
         Self::links(self, user)
     }
 

@@ -127,7 +127,7 @@ impl CommandExecutor {
         let mut outcomes =
             Vec::with_capacity(if wants_outcomes { entry.commands.len() } else { 0 });
         for command in &entry.commands {
-            if crate::runtime::upgrade::is_rehearsed(command) {
+            if crate::runtime::upgrade::is_simulated_command(command) {
                 outcomes.extend(wants_outcomes.then(Bytes::new));
                 continue;
             }

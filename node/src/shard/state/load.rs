@@ -74,7 +74,8 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
                 devices.insert(device, row::decode_device(&value).map_err(corrupt_row)?);
             }
             Key::Link(_, conversation) => {
-                conversations.insert(conversation, row::decode_link(&value).map_err(corrupt_row)?);
+                conversations
+                    .insert(conversation, row::decode_list_entry(&value).map_err(corrupt_row)?);
             }
             other => return Err(unexpected_key(&other)),
         }

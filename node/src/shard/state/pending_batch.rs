@@ -370,7 +370,7 @@ impl PendingBatch {
             put_or_delete(batch, keys::device(id, *device), value);
         }
         for (id, conversation) in &self.links {
-            let value = user(id).conversations.get(conversation).map(row::encode_link);
+            let value = user(id).conversations.get(conversation).map(row::encode_list_entry);
             put_or_delete(batch, keys::link(id, *conversation), value);
         }
         for (id, changed) in &self.pushes {

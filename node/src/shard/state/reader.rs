@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationLink, Cursor, Device, DeviceId, Fence, Member, Message, MessageId,
-    Overlay, PushId, PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId,
+    ConversationId, ConversationListEntry, Cursor, Device, DeviceId, Fence, Member, Message,
+    MessageId, Overlay, PushId, PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -206,12 +206,12 @@ impl ShardReader {
     pub(crate) fn links(
         &self,
         user: &UserId,
-    ) -> Result<Vec<(ConversationId, ConversationLink)>, StoreError> {
+    ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError> {
         let rows = load::scan_all(&*self.tables, keys::link_range(user))?;
         rows.iter()
             .map(|(key, value)| {
                 let (_, conversation) = keys::decode_link(key).map_err(corrupt_row)?;
-                Ok((conversation, row::decode_link(value).map_err(corrupt_row)?))
+                Ok((conversation, row::decode_list_entry(value).map_err(corrupt_row)?))
             })
             .collect()
     }

@@ -127,7 +127,7 @@ fn change_frames() -> Vec<(&'static str, frame::ServerFrame)> {
     let all = old.map(|(_, kind)| frames::Change::from(&change(kind)));
     let changed = frames::Message::from_message(
         &message(),
-        proto::Addressee::Receiver("bob"),
+        proto::Destination::Receiver("bob"),
         Some(&overlay()),
     );
     vec![
@@ -168,7 +168,7 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
     use frame::ServerFrame;
     let conversation = Bytes::copy_from_slice(direct().as_bytes());
     let message =
-        frames::Message::from_message(&message(), proto::Addressee::Receiver("bob"), None);
+        frames::Message::from_message(&message(), proto::Destination::Receiver("bob"), None);
     let problem = frames::Problem {
         code: "out_of_order".into(),
         detail: "the next order number is 18".into(),

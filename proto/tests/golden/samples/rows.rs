@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use chat::{
     Asset, AssetCharge, Body, Chain, ChangeDedupRecord, ChangeNumber, ConversationHead,
-    ConversationKind, ConversationLink, Cursor, DeadLetter, Device, Digest, EncryptionState, Epoch,
-    Fence, HistoryVisibility, Holder, LinkTarget, Member, Message, Order, OutboxOp, Producer,
-    PushNotification, PushRegistration, Retention, Role, SendDedupRecord, Seq, StorageUsage,
-    Timestamp,
+    ConversationKind, ConversationListEntry, Cursor, DeadLetter, Device, Digest, EncryptionState,
+    Epoch, Fence, HistoryVisibility, Holder, LinkTarget, Member, Message, Order, OutboxOp,
+    Producer, PushNotification, PushRegistration, Retention, Role, SendDedupRecord, Seq,
+    StorageUsage, Timestamp,
 };
 use proto::{row, rows};
 
@@ -77,12 +77,12 @@ pub(super) fn samples() -> Vec<Sample> {
         tokens_revoked_at: chat::Timestamp(0),
     };
     let with_key_package = Device { key_package: vec![5; 6], ..device.clone() };
-    let link = ConversationLink {
+    let link = ConversationListEntry {
         to: LinkTarget::Group(team()),
         at: message().at,
         joined: ChangeNumber(0),
     };
-    let joined = ConversationLink { joined: ChangeNumber(300), ..link.clone() };
+    let joined = ConversationListEntry { joined: ChangeNumber(300), ..link.clone() };
     let outbox_link = OutboxOp::Link {
         user: user("bob"),
         conversation: direct(),
@@ -161,8 +161,13 @@ pub(super) fn samples() -> Vec<Sample> {
             row::encode_device(&with_key_package),
             row::decode_device,
         ),
-        sample("link", link.clone(), row::encode_link(&link), row::decode_link),
-        sample("link_joined", joined.clone(), row::encode_link(&joined), row::decode_link),
+        sample("link", link.clone(), row::encode_list_entry(&link), row::decode_list_entry),
+        sample(
+            "link_joined",
+            joined.clone(),
+            row::encode_list_entry(&joined),
+            row::decode_list_entry,
+        ),
         sample(
             "outbox_link",
             outbox_link.clone(),

@@ -102,6 +102,6 @@ pub(super) fn row(data: &[u8]) {
         13 => twice!(row::decode_push_registration, row::encode_push_registration),
         14 => twice!(row::decode_push_notification, row::encode_push_notification),
         15 => twice!(row::decode_dead_letter, row::encode_dead_letter),
-        _ => twice!(row::decode_link, row::encode_link),
+        _ => twice!(row::decode_list_entry, row::encode_list_entry),
     }
 }

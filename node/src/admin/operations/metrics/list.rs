@@ -110,7 +110,7 @@ const CONNECTIONS: &[Metric] = &[
         "`user`; for an IP address `rejected_requests` or `failed_passwords`",
     )]),
     histogram("synod_request_seconds", "Time from the request headers to the response headers."),
-    counter("synod_problems_total", "Requests answered with an error (RFC 9457 problem).")
+    counter("synod_request_errors_total", "Requests answered with an error (RFC 9457 problem).")
         .with_labels(&[("code", "the error codes in docs/reference/protocol.md")]),
 ];
 
@@ -281,7 +281,7 @@ const BACKGROUND: &[Metric] = &[
     counter("synod_scrub_journal_rounds_total", "Completed scrub passes over the journal."),
     counter("synod_scrub_journal_bytes_total", "Journal bytes read by scrubbing."),
     counter(
-        "synod_scrub_problems_total",
+        "synod_scrub_corruptions_total",
         "Slots and journal segments in which scrubbing found a problem.",
     ),
     counter("synod_scrub_repaired_total", "Corrupt journal segments that are no longer needed."),

@@ -20,7 +20,7 @@ use crate::runtime::clock::SeededEntropy;
 const SLOW: Duration = Duration::from_secs(9);
 /// Response time of the other hosts.
 const QUICK: Duration = Duration::from_millis(100);
-const ABSENCE_MAX: Duration = Duration::from_secs(90 * 86_400);
+const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(90 * 86_400);
 
 /// Fake webhook servers that record the requested URLs. `slow.example` responds slowly and
 /// `failing.example` with 503.
@@ -52,7 +52,7 @@ fn new_pusher(fake: &Arc<FakeCluster>, state: &ApiState, servers: &Arc<FakeServe
         key: VapidKeySource::default(),
         services: Arc::default(),
         settings: PushConfig::default(),
-        absence_max: Arc::new(|| ABSENCE_MAX),
+        session_idle_timeout: Arc::new(|| SESSION_IDLE_TIMEOUT),
     })
 }
 
@@ -289,7 +289,7 @@ async fn a_registration_ends_when_its_session_lapses() {
     let servers = Arc::new(FakeServers::default());
     let context = new_pusher(&fake, &state, &servers).context;
     add_user_with_webhook(&fake, "ben", "quick");
-    fake.clock.advance(u64::try_from(ABSENCE_MAX.as_millis()).expect("small") + 1);
+    fake.clock.advance(u64::try_from(SESSION_IDLE_TIMEOUT.as_millis()).expect("small") + 1);
     fake.send_direct(&fake.create_user("anna", 1), "ben", "hello");
     PushJob { context, user: user("ben"), grace_elapsed: true, retries: UserRetries::new() }
         .run()

@@ -9,7 +9,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 use chat::{Conversation, ConversationId, Seq};
-use proto::Addressee;
+use proto::Destination;
 use proto::spec_json::{MessageEcho, PayloadBuilder};
 use store::StoreError;
 
@@ -122,7 +122,7 @@ impl JsonCodec {
             if reached {
                 let echo = MessageEcho::from_message(
                     message,
-                    Addressee::for_sender(&update.kind, &message.sender),
+                    Destination::for_sender(&update.kind, &message.sender),
                 );
                 let id = message.canonical_id();
                 payload.add_stored(echo, id, message.order, message.at, status);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use chat::{CommitInfo, ConversationLink, Refusal};
+use chat::{CommitInfo, ConversationListEntry, Refusal};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use proto::keys::{self, Key};
 
@@ -345,5 +345,5 @@ fn delivering_a_link_twice_is_idempotent() {
     let link = Command::User { user: user("alice"), command };
     shard.run(&[register("alice"), link.clone(), link]);
     let links = shard.reader().links(&user("alice")).expect("no error");
-    assert_eq!(links, [(conversation, ConversationLink { to, at: Timestamp(1000), joined })]);
+    assert_eq!(links, [(conversation, ConversationListEntry { to, at: Timestamp(1000), joined })]);
 }

@@ -19,13 +19,13 @@ const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed2
 ///
 /// # Errors
 /// `invalid_request`, with the malformed part as the field.
-pub(super) fn validate(
+pub(super) fn validate_handshake(
     conversation: ConversationId,
-    sealed: &EncryptedPayload,
+    encrypted: &EncryptedPayload,
 ) -> Result<(), Problem> {
-    let handshake = sealed.handshake().filter(|_| sealed.byte_len() <= HANDSHAKE_BYTES_MAX);
+    let handshake = encrypted.handshake().filter(|_| encrypted.byte_len() <= HANDSHAKE_BYTES_MAX);
     let Some(handshake) = handshake else { return Ok(()) };
-    let info = validate_group_info(conversation, sealed.epoch, &handshake.group_info)
+    let info = validate_group_info(conversation, encrypted.epoch, &handshake.group_info)
         .map_err(|reason| malformed("group_info", reason))?;
     validate_commit(&info, &handshake.commit).map_err(|reason| malformed("commit", reason))?;
     match parse(&handshake.welcome) {

@@ -1,4 +1,4 @@
-//! Unresolved damage that this node has found on its own disk or by comparison with other replicas.
+//! Unrepaired data corruption that this node has found on its disk or by comparing replicas.
 //!
 //! The reports appear in the node's status and in `synod health`. They do not stop anything by
 //! themselves.
@@ -14,9 +14,9 @@ const REPORTS_MAX: usize = 32;
 
 /// Descriptions of damage, by location. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct DamageReports(Arc<Mutex<BTreeMap<String, String>>>);
+pub(crate) struct CorruptionReports(Arc<Mutex<BTreeMap<String, String>>>);
 
-impl DamageReports {
+impl CorruptionReports {
     /// Records damage at `location`, replacing any earlier report for it.
     pub(crate) fn report(&self, location: &str, description: String) {
         let mut reports = self.0.lock();
@@ -40,8 +40,12 @@ impl DamageReports {
     }
 }
 
-/// Explains the wait of [`raft::Raft::suspect_groups`] to an operator; `None` if there are none.
-pub(crate) fn describe_suspect_groups(
+/// Returns the operator's warning about Raft groups whose local log may lack acknowledged entries,
+/// because the journal's corrupt tail was truncated at startup. `None` if there are none.
+///
+/// `groups` maps each to the voters that this node must hear from before it can safely vote again;
+/// see [`raft::Raft::suspect_groups`].
+pub(crate) fn describe_possible_log_loss(
     groups: &BTreeMap<GroupId, BTreeSet<NodeId>>,
 ) -> Option<String> {
     if groups.is_empty() {
@@ -72,18 +76,18 @@ mod tests {
 
     #[test]
     fn reports_are_bounded_and_remain_until_cleared() {
-        let damages = DamageReports::default();
+        let reports = CorruptionReports::default();
         for location in 0..2 * REPORTS_MAX {
-            damages.report(&format!("slot {location:03}"), "a row is missing".to_owned());
+            reports.report(&format!("slot {location:03}"), "a row is missing".to_owned());
         }
-        assert_eq!(damages.descriptions().len(), REPORTS_MAX);
-        damages.report("slot 000", "two rows are missing".to_owned());
+        assert_eq!(reports.descriptions().len(), REPORTS_MAX);
+        reports.report("slot 000", "two rows are missing".to_owned());
         assert_eq!(
-            damages.descriptions()[0],
+            reports.descriptions()[0],
             "slot 000: two rows are missing",
             "the latest report wins"
         );
-        damages.clear("slot 000");
-        assert_eq!(damages.descriptions().len(), REPORTS_MAX - 1);
+        reports.clear("slot 000");
+        assert_eq!(reports.descriptions().len(), REPORTS_MAX - 1);
     }
 }

@@ -7,9 +7,9 @@ use crate::history::{OpKind, OpValue};
 use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
-pub(super) struct MediaChecker;
+pub(super) struct AssetDurabilityChecker;
 
-impl Checker for MediaChecker {
+impl Checker for AssetDurabilityChecker {
     fn name(&self) -> &'static str {
         "media"
     }

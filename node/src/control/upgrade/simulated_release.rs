@@ -1,5 +1,5 @@
 //! The task that writes the commands of the simulated next release; see
-//! [`crate::runtime::upgrade::rehearsal`].
+//! [`crate::runtime::upgrade::simulated_release`].
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cluster_config::FeatureLevel;
 use raft::Raft;
 
-use crate::runtime::upgrade::rehearsal::{ENV_VAR, FUTURE_COMMAND, level};
+use crate::runtime::upgrade::simulated_release::{ENV_VAR, FUTURE_COMMAND, level};
 use crate::shard::meta::MetaClient;
 
 /// How often each leader proposes the command.
@@ -15,7 +15,7 @@ const PROPOSE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until the cluster reaches the next feature level, then keeps proposing the new command
 /// to every shard that this node leads.
-pub(crate) async fn rehearse(raft: Raft, meta: MetaClient) {
+pub(crate) async fn propose_simulated_commands(raft: Raft, meta: MetaClient) {
     let Some(next) = level() else { return };
     let mut configured = meta.watch_config();
     let early = std::env::var_os(ENV_VAR).is_some_and(|mode| mode == "early");
@@ -34,7 +34,7 @@ pub(crate) async fn rehearse(raft: Raft, meta: MetaClient) {
             if group.status().is_leader
                 && let Ok(_) = group.propose(Bytes::from_static(FUTURE_COMMAND)).await
             {
-                tracing::debug!(group = %group.id(), "upgrade rehearsal: proposed a command of the next feature level");
+                tracing::debug!(group = %group.id(), "simulated release: proposed a command of the next feature level");
             }
         }
         tokio::time::sleep(PROPOSE_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! Accounts for every message: none is lost, duplicated or invented.
+//! Checks that no message is lost, duplicated or invented.
 //!
 //! Each acknowledged message must be stored exactly once, at its acknowledged seq, on every
 //! replica. A message that was never sent, or whose sends all definitely failed, must not be
@@ -13,11 +13,11 @@ use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 use std::borrow::Cow;
 
-pub(super) struct AccountChecker;
+pub(super) struct ExactlyOnceChecker;
 
-impl Checker for AccountChecker {
+impl Checker for ExactlyOnceChecker {
     fn name(&self) -> &'static str {
-        "account"
+        "exactly_once"
     }
 
     fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {

@@ -1,11 +1,11 @@
 //! Tokenizer for script commands. A word is bare, quoted, or a repetition such as `"x"*70000`.
 
 /// The words of one command line, consumed from left to right.
-pub(crate) struct WordReader {
+pub(crate) struct Tokenizer {
     words: std::vec::IntoIter<String>,
 }
 
-impl WordReader {
+impl Tokenizer {
     pub(crate) fn new(line: &str) -> Self {
         let mut words = Vec::new();
         let mut rest = line.trim();

@@ -23,7 +23,7 @@ mod next {
     }
 
     /// Returns whether the simulation is enabled and `command` is its no-op command.
-    pub(crate) fn is_rehearsed(command: &[u8]) -> bool {
+    pub(crate) fn is_simulated_command(command: &[u8]) -> bool {
         level().is_some() && command == FUTURE_COMMAND
     }
 
@@ -33,7 +33,7 @@ mod next {
 
         #[test]
         fn future_command_is_undecodable_in_this_release() {
-            assert!(!is_rehearsed(FUTURE_COMMAND), "the rehearsal is not enabled");
+            assert!(!is_simulated_command(FUTURE_COMMAND), "the simulation is not enabled");
             assert!(proto::decode_command(FUTURE_COMMAND).is_err());
         }
     }
@@ -47,11 +47,11 @@ mod next {
         None
     }
 
-    pub(crate) const fn is_rehearsed(_command: &[u8]) -> bool {
+    pub(crate) const fn is_simulated_command(_command: &[u8]) -> bool {
         false
     }
 }
 
 #[cfg(any(debug_assertions, feature = "planted"))]
 pub(crate) use next::{ENV_VAR, FUTURE_COMMAND};
-pub(crate) use next::{is_rehearsed, level};
+pub(crate) use next::{is_simulated_command, level};
