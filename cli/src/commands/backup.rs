@@ -427,7 +427,7 @@ fn require_directory(dir: &Path) -> Result<(), Failure> {
 fn summarize(contents: &CheckReport, missing: u64) -> String {
     let CheckReport { rows, conversations, messages, users, assets, .. } = contents;
     let counts = format!(
-        "{rows} rows, {conversations} conversations, {messages} messages, {users} users, \
+        "{rows} data rows, {conversations} conversations, {messages} messages, {users} users, \
          {assets} assets"
     );
     if missing == 0 { counts } else { format!("{counts} ({missing} without data)") }

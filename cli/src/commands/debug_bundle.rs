@@ -199,6 +199,7 @@ fn write_archive(output: &Path, files: &[(String, Vec<u8>)]) -> io::Result<()> {
     for (path, content) in files {
         let mut header = tar::Header::new_ustar();
         header.set_mode(0o600);
+        header.set_mtime(SystemClock.now().0 / 1000);
         header.set_uid(0);
         header.set_gid(0);
         header.set_size(content.len() as u64);

@@ -123,7 +123,7 @@ async fn claim(admin: &AdminArgs, secret: &str, name: &str) -> CommandResult {
     }
     let output = json!({ "schema": "synod/operator/v1", "name": name, "tokenFile": file });
     print_response(admin, &output, |_| {
-        outln!("{name} is now an operator; the token is stored in {}", file.display());
+        outln!("added operator `{name}`; the token is stored in {}", file.display());
     })
 }
 

@@ -10,7 +10,7 @@ use std::{io::IsTerminal as _, time::Duration};
 use chat::Timestamp;
 use crossterm::{
     cursor::MoveTo,
-    terminal::{Clear, ClearType},
+    terminal::{Clear, ClearType, DisableLineWrap, EnableLineWrap},
 };
 use futures::future::join_all;
 use node::{Clock as _, SystemClock};
@@ -54,7 +54,9 @@ pub(crate) async fn run(args: TopArgs) -> CommandResult {
         };
         match live {
             true => {
-                outln!("{}{}{text}\n\nPress Ctrl-C to quit", MoveTo(0, 0), Clear(ClearType::All))
+                // A narrow terminal cuts off the last columns instead of wrapping every row.
+                let page = format!("{DisableLineWrap}{text}{EnableLineWrap}");
+                outln!("{}{}{page}\n\nPress Ctrl-C to quit", MoveTo(0, 0), Clear(ClearType::All))
             }
             false => outln!("{text}"),
         }

@@ -159,10 +159,10 @@ fn footer(ui: &UiState) -> Vec<Span> {
         spans.push((TextStyle::Warning, "older messages: PageDown for newer   ".to_owned()));
     }
     let shown = ui.new_messages.iter().take(FOOTER_CONVERSATIONS_MAX);
-    let shown: Vec<String> = shown.map(|(name, count)| format!("{name} {count}")).collect();
+    let shown: Vec<String> = shown.map(|(name, count)| format!("{name} ({count})")).collect();
     match shown.is_empty() {
         true => spans.push((TextStyle::Faint, "/help".to_owned())),
-        false => spans.push((TextStyle::Good, format!("new: {}", shown.join(", ")))),
+        false => spans.push((TextStyle::Good, format!("unread: {}", shown.join(", ")))),
     }
     spans
 }
@@ -336,7 +336,7 @@ pub(super) mod tests {
             "       you?",
             " 01:03 alice: fine  ✓✓ delivered",
             "",
-            " new: carol 2",
+            " unread: carol (2)",
             "> and y|ou?",
         ];
         assert_eq!(screen_text(&ui, (40, 8)), expected.join("\n"));

@@ -86,7 +86,7 @@ fn node_line(node: &NodeRow) -> Vec<Span> {
         let (led, all) = (node.shards_led.min(40), node.shards.min(40));
         spans.push((TextStyle::Accent, "■".repeat(led)));
         spans.push((TextStyle::Faint, "·".repeat(all.saturating_sub(led))));
-        spans.push((TextStyle::Plain, format!("  {:>2} led", node.shards_led)));
+        spans.push((TextStyle::Plain, format!("  leads {:>2}", node.shards_led)));
         spans.push((TextStyle::Faint, format!("  {} connections", node.connections)));
     }
     spans

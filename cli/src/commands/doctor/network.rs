@@ -68,8 +68,9 @@ fn rate_peers(running: Option<&NodeStatus>) -> CheckResult {
         return CheckResult::skipped(NAME, "no node is running on this machine");
     };
     let unreachable = node.nodes.iter().filter(|other| !other.alive);
-    let unreachable: Vec<String> =
-        unreachable.map(|other| format!("{} ({})", other.id, other.client)).collect();
+    let unreachable: Vec<String> = unreachable
+        .map(|other| format!("{} (client address {})", other.id, other.client))
+        .collect();
     if unreachable.is_empty() {
         return CheckResult::ok(NAME, "the local node reaches all its peers");
     }
