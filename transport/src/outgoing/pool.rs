@@ -34,6 +34,7 @@ impl PooledClient {
         // connection each.
         tls.alpn_protocols = vec![ALPN_HTTP11.to_vec()];
         let client = client_builder(&tls)
+            // Only for its limit on the number of addresses.
             .dns_resolver(ssrf::CheckedResolver { allow_private: true })
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)

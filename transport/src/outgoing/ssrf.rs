@@ -12,7 +12,7 @@ use super::Error;
 
 /// Maximum addresses tried per host name and IP version. `reqwest` divides the connect timeout
 /// among them, and each needs time to retransmit a lost SYN.
-const ADDRESSES_PER_FAMILY_MAX: usize = 2;
+const ADDRESSES_PER_FAMILY_MAX: usize = 4;
 
 /// A DNS resolver that rejects names with a non-public address. `reqwest` does not call it for a
 /// literal IP address, so URLs must also pass [`may_be_public`].
@@ -104,8 +104,10 @@ mod tests {
 
     #[test]
     fn addresses_are_limited_per_family() {
-        let all = ["[::1]:0", "[::2]:0", "[::3]:0", "1.0.0.1:0", "1.0.0.2:0", "1.0.0.3:0"]
-            .map(|address| address.parse::<SocketAddr>().expect("valid"));
-        assert_eq!(limit_per_family(all.into_iter()), [all[0], all[1], all[3], all[4]]);
+        let addresses = |count: u8| {
+            let v6 = (1..=count).map(|n| SocketAddr::from(([n; 16], 0)));
+            v6.chain((1..=count).map(|n| SocketAddr::from(([n; 4], 0))))
+        };
+        assert_eq!(limit_per_family(addresses(9)), addresses(4).collect::<Vec<_>>());
     }
 }
