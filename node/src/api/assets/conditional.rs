@@ -23,9 +23,10 @@ pub(in crate::api) fn strong_etag(digest: &[u8]) -> ETag {
 /// Returns whether `If-None-Match` matches `etag`, meaning that the client's cached copy is
 /// current.
 pub(in crate::api) fn is_not_modified(headers: &HeaderMap, etag: &ETag) -> bool {
-    let lists = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|list| list.to_str().ok());
-    let mut tags = lists.flat_map(|list| list.split(',')).map(str::trim);
-    tags.any(|tag| tag == "*" || is_same_tag(tag.strip_prefix("W/").unwrap_or(tag), etag))
+    let matches = |tag: &str| is_same_tag(tag.strip_prefix("W/").unwrap_or(tag), etag);
+    let lists = headers.get_all(header::IF_NONE_MATCH);
+    let mut lists = lists.iter().filter_map(|list| list.to_str().ok());
+    lists.any(|list| list == "*" || list.split(',').map(str::trim).any(matches))
 }
 
 /// Compares a client's tag with `etag`. Whitespace in a tag fails a debug assertion in `headers`,
@@ -150,6 +151,7 @@ mod tests {
             ("*", true),
             ("\"a\"", false),
             ("t", false),
+            ("\"a,*,b\"", false),
             ("\"a b\"", false),
             ("W/\"a\tb\"", false),
             ("\"a, b\", \"t\"", true),
