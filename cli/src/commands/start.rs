@@ -321,5 +321,8 @@ async fn wait_for_stdin_close(enabled: bool) -> Result<(), Failure> {
 fn exit_and_remove(dir: &Path) -> CommandResult {
     // `exec` returns only if it fails, as in a container image without `rm`.
     let _ = std::process::Command::new("rm").args(["-rf", "--"]).arg(dir).exec();
-    std::fs::remove_dir_all(dir).map(|()| Exit::Ok).map_err(Failure::internal)
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if dir.exists() => Err(Failure::internal(error)),
+        _ => Ok(Exit::Ok),
+    }
 }

@@ -104,8 +104,8 @@ fn forward_events(sender: &mpsc::Sender<Event>) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes ratatui position the cursor after each emoji with variation selector 16. Otherwise it
-/// prints a space for the emoji's second cell, which shifts the rest of the row.
+/// Makes ratatui skip the second cell of each emoji with variation selector 16. Otherwise it
+/// prints a space there, which shifts the rest of the row.
 fn force_emoji_widths(buffer: &mut Buffer) {
     for cell in buffer.content.iter_mut().filter(|cell| cell.symbol().contains('\u{fe0f}')) {
         let Some(width) = NonZeroU16::new(cell.cell_width()) else { continue };

@@ -7,7 +7,7 @@
 //!   for well-formedness.
 //! * A message with attachments waits until its conversation is granted access to them. The grant
 //!   may commit in another Raft group, so it yields a fencing token ([`Fence`]) that the message
-//!   carries. The conversation refuses a stale token, whose grant may have been revoked.
+//!   carries. The conversation refuses it if the grant may have been revoked since.
 
 use std::sync::{Arc, LazyLock};
 

@@ -307,9 +307,9 @@ impl World {
         }
     }
 
-    /// Plays the operator. A node whose torn tail is not provably incomplete waits for all other
-    /// voters, even for one that is permanently lost. If its own disk is intact, the documented
-    /// override must lose nothing.
+    /// Plays the operator. A node that cannot tell whether its damaged last write was acknowledged
+    /// waits for all other voters, even for one that is permanently lost. If the write was only
+    /// torn by a crash, telling the node to accept the loss must lose nothing.
     pub(super) fn accept_loss_if_blocked(&mut self) {
         if !self.servers.iter().any(|server| matches!(server.state, ServerState::Corrupted(_))) {
             return;
