@@ -9,6 +9,7 @@ use std::{io::IsTerminal as _, time::Duration};
 
 use chat::Timestamp;
 use crossterm::{
+    Command as _,
     cursor::MoveTo,
     terminal::{Clear, ClearType, DisableLineWrap, EnableLineWrap},
 };
@@ -55,7 +56,10 @@ pub(crate) async fn run(args: TopArgs) -> CommandResult {
         match live {
             true => {
                 // A narrow terminal cuts off the last columns instead of wrapping every row.
-                let page = format!("{DisableLineWrap}{text}{EnableLineWrap}");
+                let mut page = String::new();
+                DisableLineWrap.write_ansi(&mut page).map_err(Failure::internal)?;
+                page.push_str(&text);
+                EnableLineWrap.write_ansi(&mut page).map_err(Failure::internal)?;
                 outln!("{}{}{page}\n\nPress Ctrl-C to quit", MoveTo(0, 0), Clear(ClearType::All))
             }
             false => outln!("{text}"),
