@@ -204,7 +204,7 @@ pub(crate) enum DiagnosticsGroup {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShellGroup {
-    /// Print a tab completion script for bash, zsh, fish or another shell
+    /// Print a tab completion script for bash, zsh or fish
     Completions {
         /// Shell to generate the script for
         shell: clap_complete::Shell,

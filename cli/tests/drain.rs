@@ -88,5 +88,5 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
     assert!(stop_times.iter().any(|stop_times| *stop_times < STOP_TIMEOUT), "{stop_times:?}");
     let (runtime, sent) = load.stop();
     assert_history(&runtime, &sent, &all, &ca);
-    receivers.assert_delivered(&runtime, &sent);
+    receivers.assert_delivered(&sent);
 }

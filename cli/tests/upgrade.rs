@@ -135,5 +135,5 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
 
     let (runtime, sent) = load.stop();
     assert_history(&runtime, &sent, &all, &ca);
-    receivers.assert_delivered(&runtime, &sent);
+    receivers.assert_delivered(&sent);
 }

@@ -8,13 +8,14 @@
 )]
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
 use chat::{ConversationId, Seq, UserId};
 use client::{
-    Client, Config, Consistency, Credentials, HistoryQuery, Recipient, SendReceipt, login, register,
+    Client, Config, Consistency, Credentials, HistoryQuery, Recipient, RequestError, SendReceipt,
+    login, register,
 };
 
 use crate::synod::eventually;
@@ -26,6 +27,8 @@ pub const PAIRS: usize = 4;
 const SEND_INTERVAL: Duration = Duration::from_millis(15);
 /// The pause while the test is not waiting for messages. The full rate would take half a core.
 const IDLE_SEND_INTERVAL: Duration = Duration::from_millis(75);
+/// How long a node or a receiver may take to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn user(name: &str) -> UserId {
     UserId::parse(name).expect("a valid user id")
@@ -143,6 +146,7 @@ pub async fn read_history(config: &Config, sent: &SentMessages) -> Vec<(Seq, Str
     let (client, _inbox) =
         Client::connect(config.clone(), sent.sender.clone()).expect("a valid config");
     let mut all: Vec<(Seq, String)> = Vec::new();
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let after = all.last().map_or(Seq(0), |(seq, _)| *seq);
         let query = HistoryQuery {
@@ -152,7 +156,11 @@ pub async fn read_history(config: &Config, sent: &SentMessages) -> Vec<(Seq, Str
             limit: 100,
             consistency: Consistency::Linearizable,
         };
-        let page = client.history(query).await.expect("the node responds");
+        let page = match client.history(query).await {
+            // A node that has just restarted responds only after it has caught up.
+            Err(RequestError::Timeout) if Instant::now() < deadline => continue,
+            result => result.expect("the node responds"),
+        };
         if page.messages.is_empty() {
             client.stop().await;
             return all;
@@ -188,24 +196,32 @@ pub fn assert_history(
 }
 
 /// One connected device per receiver, which records the seqs that it receives.
-pub struct Receivers(Vec<tokio::task::JoinHandle<Vec<u64>>>);
+pub struct Receivers(Vec<mpsc::Receiver<u64>>);
 
 impl Receivers {
     /// Starts the receivers, once the senders have registered their accounts.
     pub fn start(load: &BackgroundLoad, config: &Config) -> Self {
         load.wait_for_acks(PAIRS * 2);
-        let spawn_receiver =
-            |pair| load.runtime.spawn(run_receiver(config.clone(), pair, load.stop.clone()));
+        let spawn_receiver = |pair| {
+            let (seqs, received) = mpsc::channel();
+            load.runtime.spawn(run_receiver(config.clone(), pair, seqs));
+            received
+        };
         Self((0..PAIRS).map(spawn_receiver).collect())
     }
 
     /// Asserts that each receiver got every message since it connected, once and in order.
-    pub fn assert_delivered(self, runtime: &tokio::runtime::Runtime, sent: &[SentMessages]) {
+    pub fn assert_delivered(self, sent: &[SentMessages]) {
         for (pair, receiver) in self.0.into_iter().enumerate() {
-            let received = runtime.block_on(receiver).expect("the receiver does not panic");
             let to = user(&format!("receiver-{pair}"));
             let sent = sent.iter().find(|sent| sent.to == to).expect("each receiver has a sender");
             let last = sent.receipts.last().expect("messages were sent").0.seq.0;
+            let mut received = Vec::new();
+            while received.last() != Some(&last) {
+                let Ok(seq) = receiver.recv_timeout(CATCH_UP_TIMEOUT) else { break };
+                received.push(seq);
+            }
+            received.extend(receiver.recv_timeout(DUPLICATE_WAIT));
             let first = *received.first().expect("messages were received");
             let expected: Vec<u64> = (first..=last).collect();
             assert_eq!(received, expected, "{to} received every message once and in order");
@@ -213,23 +229,19 @@ impl Receivers {
     }
 }
 
-/// After the load has stopped, a receiver exits when nothing arrives for this long.
-const QUIET_PERIOD: Duration = Duration::from_secs(3);
+/// How long to wait for a duplicate after the last message.
+const DUPLICATE_WAIT: Duration = Duration::from_millis(500);
 
-async fn run_receiver(config: Config, pair: usize, stop: Arc<AtomicBool>) -> Vec<u64> {
+async fn run_receiver(config: Config, pair: usize, seqs: mpsc::Sender<u64>) {
     let name = user(&format!("receiver-{pair}"));
     let credentials = login(&config, &name, PASSWORD, "listener").await.expect("the user exists");
     let (client, mut inbox) = Client::connect(config, credentials).expect("a valid config");
-    let mut received = Vec::new();
-    loop {
-        match tokio::time::timeout(QUIET_PERIOD, inbox.next()).await {
-            Ok(Some(client::ClientEvent::Message(message))) => received.push(message.seq),
-            Ok(Some(_)) => {}
-            Ok(None) => break,
-            Err(_) if stop.load(Ordering::Relaxed) => break,
-            Err(_) => {}
+    while let Some(event) = inbox.next().await {
+        if let client::ClientEvent::Message(message) = event
+            && seqs.send(message.seq).is_err()
+        {
+            break;
         }
     }
     client.stop().await;
-    received
 }

@@ -247,6 +247,29 @@ impl BinaryConnection {
         Self { conn: conn.expect("any caller can connect"), received: Vec::new() }
     }
 
+    /// Connects and sends `frames`, and reconnects while the first response is a retryable error.
+    async fn open(
+        world: &World,
+        caller: CallerKind,
+        transport_kind: BinaryTransport,
+        frames: impl IntoIterator<Item = client_frame::Frame> + Clone,
+    ) -> (Self, Verdict) {
+        let attempts = async {
+            let mut received = Vec::new();
+            loop {
+                let mut conn = Self::connect(world, caller, transport_kind).await;
+                conn.received = received;
+                conn.send(frames.clone()).await;
+                let verdict = conn.read_verdict().await;
+                if !verdict.is_retryable() {
+                    return (conn, verdict);
+                }
+                received = conn.received;
+            }
+        };
+        with_timeout(Box::pin(attempts)).await
+    }
+
     async fn send(&mut self, frames: impl IntoIterator<Item = client_frame::Frame>) {
         let bytes = |frame| ClientFrame { frame: Some(frame) }.encode_to_vec().into();
         let mut frames = frames.into_iter().map(bytes).collect();
@@ -352,10 +375,9 @@ async fn check_binary_frames(
             let batch_size = if hello.is_some() { FRAMES_PER_BAD_TOKEN } else { 1 };
             for cases in cases.chunks(batch_size) {
                 // Pipelined right after the token, to catch a node that authenticates too late.
-                let mut conn = BinaryConnection::connect(world, caller, transport_kind).await;
-                let frames = cases.iter().map(|case| case.frame.clone());
-                conn.send(hello.clone().into_iter().chain(frames)).await;
-                let actual = conn.read_verdict().await;
+                let frames = hello.iter().chain(cases.iter().map(|case| &case.frame)).cloned();
+                let (mut conn, actual) =
+                    BinaryConnection::open(world, caller, transport_kind, frames).await;
                 for case in cases {
                     let call = format!("{} {} over {transport_kind:?}", case.kind, case.label);
                     matrix.check_cell(&call, caller, &expected, &actual);
@@ -365,9 +387,8 @@ async fn check_binary_frames(
             received
         }
         None => {
-            let mut conn = BinaryConnection::connect(world, caller, transport_kind).await;
-            conn.send(hello(world, caller)).await;
-            let actual = conn.read_verdict().await;
+            let (mut conn, actual) =
+                BinaryConnection::open(world, caller, transport_kind, hello(world, caller)).await;
             matrix.check_cell(
                 &format!("hello over {transport_kind:?}"),
                 caller,
@@ -417,11 +438,16 @@ async fn check_json_frames(world: &World, matrix: &AuthzMatrix, caller: CallerKi
         let token = world.tokens.get(&caller).map(String::as_str);
         let label =
             if token_in_header { "a token in the header" } else { "a token in the first frame" };
-        let opened = open_json_chat(world, caller, token, token_in_header).await;
-        let (actual, chat) = match opened {
-            Ok(chat) => (Verdict::Allowed, Some(chat)),
-            Err(code) => (Verdict::refused(code), None),
+        let attempts = async {
+            loop {
+                match open_json_chat(world, caller, token, token_in_header).await {
+                    Ok(chat) => return (Verdict::Allowed, Some(chat)),
+                    Err(code) if Verdict::refused(&code).is_retryable() => {}
+                    Err(code) => return (Verdict::refused(code), None),
+                }
+            }
         };
+        let (actual, chat) = with_timeout(Box::pin(attempts)).await;
         let expected = AccessRule::Authenticated.expected_for(caller);
         matrix.check_cell(label, caller, &expected, &actual);
         if let Some(mut chat) = chat {

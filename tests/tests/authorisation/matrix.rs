@@ -33,10 +33,8 @@ impl Verdict {
 
     /// Returns whether this is a retryable error, which says nothing about authorisation.
     pub(crate) fn is_retryable(&self) -> bool {
-        let is_retryable_code = |is_retryable_code: &str| {
-            ProblemCode::from_code(is_retryable_code).is_some_and(ProblemCode::retryable)
-        };
-        matches!(self, Self::Refused(refused) if is_retryable_code(refused))
+        let Self::Refused(code) = self else { return false };
+        ProblemCode::from_code(code).is_some_and(ProblemCode::retryable)
     }
 }
 

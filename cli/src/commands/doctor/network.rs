@@ -165,7 +165,10 @@ mod tests {
         assert_eq!(rate_peers(Some(&status_with_peer(true))).status, CheckStatus::Ok);
         let unreachable = rate_peers(Some(&status_with_peer(false)));
         assert_eq!(unreachable.status, CheckStatus::Warning);
-        assert!(unreachable.finding.ends_with("node 3 (n3:7400)"), "{unreachable:?}");
+        assert!(
+            unreachable.finding.ends_with("node 3 (client address n3:7400)"),
+            "{unreachable:?}"
+        );
     }
 
     #[test]
