@@ -53,7 +53,7 @@ impl FeatureLevel {
     /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);
     /// The highest level that this build supports.
-    pub const MAX: FeatureLevel = FeatureLevel(7);
+    pub const MAX: FeatureLevel = FeatureLevel(8);
 
     pub(crate) fn first() -> FeatureLevel {
         FeatureLevel::FIRST
