@@ -4,7 +4,6 @@
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
 use std::cell::Cell;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -18,11 +17,10 @@ use proto::frame::{ClientFrame, VERSION, encode_client_frame};
 use proto::frames;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpSocket;
 use tokio::time::{sleep, timeout};
 use transport::{CloseReason, Encoding, FramedConnection, TransportError};
 
+use crate::api::RestClient;
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
 use crate::synod::{TEST_TIMEOUT, TestHome, http_request, http_request_with_token, stderr};
@@ -92,73 +90,6 @@ fn jwt(issuer: &str, user: &str, lifetime: Duration) -> String {
     let encode = |value: Value| URL_SAFE_NO_PAD.encode(value.to_string());
     let signed = format!("{}.{}", encode(json!({ "alg": "EdDSA" })), encode(claims));
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(issuer_key().sign(signed.as_bytes())))
-}
-
-/// The REST API of one node, called from `127.0.0.<host>`.
-#[derive(Clone, Copy)]
-pub(crate) struct RestClient {
-    pub(crate) node: SocketAddr,
-    pub(crate) host: u8,
-}
-
-impl RestClient {
-    /// Status and body of `request`, such as `GET /v1/push`. Retries while the node is unavailable.
-    pub(crate) async fn call(self, request: &str, token: &str, body: Value) -> (u16, Value) {
-        let retrying = async {
-            loop {
-                match self.try_call(request, token, &body.to_string()).await {
-                    Some((503 | 504, _)) | None => sleep(Duration::from_millis(100)).await,
-                    Some(response) => return response,
-                }
-            }
-        };
-        timeout(TEST_TIMEOUT, retrying).await.expect("the node responds")
-    }
-
-    async fn try_call(self, request: &str, token: &str, body: &str) -> Option<(u16, Value)> {
-        let socket = TcpSocket::new_v4().expect("a socket");
-        socket.bind(([127, 0, 0, self.host], 0).into()).expect("a loopback address");
-        let mut stream = socket.connect(self.node).await.ok()?;
-        let request = format!(
-            "{request} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
-             authorization: Bearer {token}\r\ncontent-length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        stream.write_all(request.as_bytes()).await.ok()?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.ok()?;
-        let (head, body) = response.split_once("\r\n\r\n")?;
-        Some((
-            head.split(' ').nth(1)?.parse().ok()?,
-            serde_json::from_str(body).unwrap_or_default(),
-        ))
-    }
-
-    /// The length of the list `field` at `path`.
-    async fn count(self, path: &str, token: &str, field: &str) -> usize {
-        let (_, response) = self.call(&format!("GET {path}"), token, json!({})).await;
-        response[field].as_array().unwrap_or_else(|| panic!("{field} in {response}")).len()
-    }
-
-    async fn register(self, user: &str, password: &str) -> u16 {
-        self.call("POST /v1/users", "", json!({ "userId": user, "password": password })).await.0
-    }
-
-    async fn sign_in(self, user: &str, password: &str) -> (u16, Value) {
-        self.call("POST /v1/sessions", "", json!({ "userId": user, "password": password })).await
-    }
-
-    /// The access token of a new session.
-    pub(crate) async fn session(self, user: &str, password: &str) -> String {
-        let (status, session) = self.sign_in(user, password).await;
-        assert_eq!(status, 201, "{session}");
-        session["accessToken"].as_str().expect("a token").to_owned()
-    }
-
-    async fn change_password(self, token: &str, old: &str, new: &str) -> u16 {
-        let body = json!({ "oldPassword": old, "newPassword": new });
-        self.call("PUT /v1/users/me/password", token, body).await.0
-    }
 }
 
 fn the_operations_port_needs_a_credential(home: &TestHome, cluster: &TestCluster<'_>) {

@@ -19,7 +19,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::access::RestClient;
+use crate::api::RestClient;
 use crate::incidents::build_clock_library;
 use crate::load::{SentMessages, assert_history, user};
 use crate::node_clients::{TestCluster, TestNode};

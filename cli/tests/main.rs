@@ -4,6 +4,8 @@
 
 #![allow(clippy::too_many_lines, reason = "a test may be one long scenario")]
 
+#[path = "support/api.rs"]
+mod api;
 #[path = "support/load.rs"]
 mod load;
 #[path = "../../tests/src/mls_framing.rs"]

@@ -1,0 +1,101 @@
+//! A minimal client for the REST API on a node's plain HTTP port.
+
+#![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpSocket;
+use tokio::time::{sleep, timeout};
+
+use crate::node_clients::{TestCluster, TestNode};
+use crate::ports::free;
+use crate::synod::{TEST_TIMEOUT, TestHome};
+
+/// Starts `N` nodes with the shipped defaults, and returns a REST client for each.
+pub(crate) fn start_default_cluster<const N: usize>(
+    home: &TestHome,
+) -> (TestCluster<'_>, [RestClient; N]) {
+    let clients = [(); N].map(|()| RestClient { node: free(), host: 1 });
+    let mut nodes = clients.iter().zip(1..).map(|(client, number)| {
+        TestNode::with_defaults(home, number, &format!("plain = \"{}\"\n", client.node))
+    });
+    let mut cluster = TestCluster::bootstrap(home, nodes.next().expect("N is not 0"), N);
+    let join_token = cluster.join_token.clone();
+    nodes.for_each(|node| cluster.join(node, &join_token));
+    (cluster, clients)
+}
+
+/// The REST API of one node, called from `127.0.0.<host>`.
+#[derive(Clone, Copy)]
+pub(crate) struct RestClient {
+    pub(crate) node: SocketAddr,
+    pub(crate) host: u8,
+}
+
+impl RestClient {
+    /// Status and body of `request`, such as `GET /v1/push`. Retries while the node is unavailable.
+    pub(crate) async fn call(self, request: &str, token: &str, body: Value) -> (u16, Value) {
+        self.call_raw(request, token, &body.to_string()).await
+    }
+
+    /// Like [`Self::call`], with a body that need not be valid JSON.
+    pub(crate) async fn call_raw(self, request: &str, token: &str, body: &str) -> (u16, Value) {
+        let retrying = async {
+            loop {
+                match self.try_call(request, token, body).await {
+                    Some((503 | 504, _)) | None => sleep(Duration::from_millis(100)).await,
+                    Some(response) => return response,
+                }
+            }
+        };
+        timeout(TEST_TIMEOUT, retrying).await.expect("the node responds")
+    }
+
+    async fn try_call(self, request: &str, token: &str, body: &str) -> Option<(u16, Value)> {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, self.host], 0).into()).expect("a loopback address");
+        let mut stream = socket.connect(self.node).await.ok()?;
+        let request = format!(
+            "{request} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+             authorization: Bearer {token}\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).await.ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
+        Some((
+            head.split(' ').nth(1)?.parse().ok()?,
+            serde_json::from_str(body).unwrap_or_default(),
+        ))
+    }
+
+    /// The length of the list `field` at `path`.
+    pub(crate) async fn count(self, path: &str, token: &str, field: &str) -> usize {
+        let (_, response) = self.call(&format!("GET {path}"), token, json!({})).await;
+        response[field].as_array().unwrap_or_else(|| panic!("{field} in {response}")).len()
+    }
+
+    pub(crate) async fn register(self, user: &str, password: &str) -> u16 {
+        self.call("POST /v1/users", "", json!({ "userId": user, "password": password })).await.0
+    }
+
+    pub(crate) async fn sign_in(self, user: &str, password: &str) -> (u16, Value) {
+        self.call("POST /v1/sessions", "", json!({ "userId": user, "password": password })).await
+    }
+
+    /// The access token of a new session.
+    pub(crate) async fn session(self, user: &str, password: &str) -> String {
+        let (status, session) = self.sign_in(user, password).await;
+        assert_eq!(status, 201, "{session}");
+        session["accessToken"].as_str().expect("a token").to_owned()
+    }
+
+    pub(crate) async fn change_password(self, token: &str, old: &str, new: &str) -> u16 {
+        let body = json!({ "oldPassword": old, "newPassword": new });
+        self.call("PUT /v1/users/me/password", token, body).await.0
+    }
+}
