@@ -1,10 +1,12 @@
 <!-- An initial on a colour derived from the name, with an online indicator. -->
 <script lang="ts">
+  import { initial } from './format'
+
   const { name, group = false, online = false }: { name: string; group?: boolean; online?: boolean } = $props()
   const hue = $derived([...name].reduce((sum, char) => (sum * 31 + char.codePointAt(0)!) % 6, 7))
 </script>
 
-<span class="avatar hue{hue}" class:group aria-hidden="true">{[...name][0]?.toUpperCase()}{#if online}<i></i>{/if}</span>
+<span class="avatar hue{hue}" class:group aria-hidden="true"><span class="cut">{initial(name)}</span>{#if online}<i></i>{/if}</span>
 
 <style>
   .avatar { position: relative; display: grid; place-items: center; flex: none; width: 2.6rem; height: 2.6rem; border-radius: 50%; color: #fff; font-weight: 600; user-select: none; }

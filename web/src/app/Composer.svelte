@@ -16,6 +16,8 @@
   const TYPING_MS = 3_000
   const TEXT_BYTES_MAX = 64 << 10
   const FILES_MAX = 32
+  /** Marks a key that an input method handled. Safari clears `isComposing` before the last one. */
+  const IME_KEY_CODE = 229
 
   let text = $state(untrack(() => conversation.draft))
   /** The draft, saved while a message is being edited. */
@@ -66,7 +68,8 @@
     if (empty || tooLong) return
     clearTimeout(saveTimer)
     saveTimer = undefined
-    const [body, repliedTo, edited, attached] = [text.trim(), replying, editing, files]
+    // Blank lines around the text are dropped, but the first line keeps its indentation.
+    const [body, repliedTo, edited, attached] = [text.trimEnd().replace(/^\s*\n/, ''), replying, editing, files]
     text = ''
     problem = ''
     if (!edited) files = []
@@ -91,7 +94,8 @@
     editing = undefined
   }
   function onKeydown(event: KeyboardEvent) {
-    if (event.key === 'Enter' && !event.shiftKey && !event.isComposing) void send(event)
+    if (event.isComposing || event.keyCode === IME_KEY_CODE) return
+    if (event.key === 'Enter' && !event.shiftKey) void send(event)
     if (event.key === 'Escape') cancel()
   }
   async function add(more: FileList | null | undefined) {
@@ -100,7 +104,10 @@
     files = [...files, ...added].slice(0, FILES_MAX)
   }
   function onPaste(event: ClipboardEvent) {
-    if (event.clipboardData?.files.length) { event.preventDefault(); void add(event.clipboardData.files) }
+    const data = event.clipboardData
+    // Office programs put a picture of the copied text on the clipboard too.
+    const isRichText = data?.types.includes('text/html') && data.getData('text/plain').trim() !== ''
+    if (data?.files.length && !isRichText) { event.preventDefault(); void add(data.files) }
   }
 </script>
 

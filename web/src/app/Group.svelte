@@ -2,6 +2,7 @@
 <script lang="ts">
   import type { Conversation, Group, Role } from '../client'
   import type { Chat } from './chat.svelte'
+  import { NAME_LENGTH_MAX } from './format'
   import Sheet from './Sheet.svelte'
 
   const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
@@ -41,7 +42,7 @@
   {#if canManage}
     <form onsubmit={rename}>
       <label class="sr-only" for="group-name">Group name</label>
-      <input id="group-name" bind:value={title} maxlength="100" required />
+      <input id="group-name" bind:value={title} maxlength={NAME_LENGTH_MAX} required />
       <button disabled={title.trim() === group?.name}>Rename</button>
     </form>
     <form onsubmit={add}>

@@ -1,6 +1,7 @@
 <!-- Dialog that starts a direct conversation or creates a group. -->
 <script lang="ts">
   import type { Chat } from './chat.svelte'
+  import { NAME_LENGTH_MAX } from './format'
   import Sheet from './Sheet.svelte'
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()
@@ -14,7 +15,7 @@
     event.preventDefault()
     problem = await chat.attempt(async () => {
       if (isGroup) {
-        chat.show(await chat.client.createGroup(title.trim() || people.join(', '), people.filter((name) => name !== chat.me)))
+        chat.show(await chat.client.createGroup(title.trim() || people.join(', ').slice(0, NAME_LENGTH_MAX), people.filter((name) => name !== chat.me)))
       } else {
         const name = people[0]!
         const isKnown = chat.conversations.some(({ peer }) => peer.kind === 'direct' && peer.name === name)
@@ -32,7 +33,7 @@
       <input bind:value={names} required autocapitalize="none" spellcheck="false" placeholder="bob, or several names for a group" />
     </label>
     <label>Group name (optional)
-      <input bind:value={title} maxlength="100" />
+      <input bind:value={title} maxlength={NAME_LENGTH_MAX} />
     </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
     <button class="main" disabled={people.length === 0}>{isGroup ? 'Create group' : 'Start conversation'}</button>

@@ -14,7 +14,7 @@
     event.preventDefault()
     busy = true
     const { client } = chat
-    problem = await chat.attempt(() => (registering ? client.register(user, password, device()) : client.signIn(user, password, device())))
+    problem = await chat.attempt(() => (registering ? client.register(user.trim(), password, device()) : client.signIn(user.trim(), password, device())))
     busy = false
   }
 
@@ -34,7 +34,7 @@
       <p class="soft" role="status">You were signed out. The messages of {chat.owner} stay in this browser until another user signs in.</p>
     {/if}
     <label>Name
-      <input bind:value={user} name="username" autocomplete="username" autocapitalize="none" spellcheck="false" required maxlength="64" pattern={'[A-Za-z0-9._=+\\/\\-]+'} title="Letters, digits and . _ - = + /" />
+      <input bind:value={user} name="username" autocomplete="username" autocapitalize="none" spellcheck="false" required maxlength="64" pattern={'\\s*[A-Za-z0-9._=+\\/\\-]+\\s*'} title="Letters, digits and . _ - = + /" />
     </label>
     <label>Password
       <input bind:value={password} name="password" type="password" autocomplete={registering ? 'new-password' : 'current-password'} required minlength={registering ? 8 : 1} />

@@ -8,8 +8,11 @@ const date = new Intl.DateTimeFormat(undefined, { day: 'numeric', month: 'short'
 const dateTime = new Intl.DateTimeFormat(undefined, { dateStyle: 'full', timeStyle: 'short' })
 const long = new Intl.DateTimeFormat(undefined, { weekday: 'long', day: 'numeric', month: 'long' })
 const relative = new Intl.RelativeTimeFormat(undefined, { numeric: 'auto' })
+const graphemes = new Intl.Segmenter()
 
 const DAY_MS = 86_400_000
+/** UTF-16 code units that fit the 256 bytes of a group's name in any script. */
+export const NAME_LENGTH_MAX = 85
 
 export const formatTime = (at: number): string => clock.format(at)
 export const formatDateTime = (at: number): string => dateTime.format(at)
@@ -18,12 +21,12 @@ export const formatDateTime = (at: number): string => dateTime.format(at)
 export function formatShortDate(at: number, now = Date.now()): string {
   if (at === 0) return ''
   if (new Date(at).toDateString() === new Date(now).toDateString()) return clock.format(at)
-  return now - at < 6 * DAY_MS ? weekday.format(at) : date.format(at)
+  return at < now && now - at < 6 * DAY_MS ? weekday.format(at) : date.format(at)
 }
 
 export function formatDay(at: number, now = Date.now()): string {
   const days = Math.round((new Date(at).setHours(12, 0, 0, 0) - new Date(now).setHours(12, 0, 0, 0)) / DAY_MS)
-  return days >= -1 ? capitalize(relative.format(days, 'day')) : long.format(at)
+  return days === 0 || days === -1 ? capitalize(relative.format(days, 'day')) : long.format(at)
 }
 
 export function formatPresence(presence: UserPresence | undefined, now = Date.now()): string {
@@ -67,11 +70,36 @@ export function messageSummary({ deleted, seal, text, uris }: Message): string {
   return text || (uris[0] ? fileMetadata(uris[0]).name : '')
 }
 
+/** Returns the first character of a name as a reader sees it, such as a whole flag, in upper case. */
+export const initial = (name: string): string => graphemes.segment(name).containing(0)?.segment.toUpperCase() ?? ''
+
+/** Characters that end a link. Punctuation outside ASCII does, since a space need not follow it. */
+const LINK_END = /[\s<>"…\p{Bidi_Control}]|(?!\p{ASCII})[\p{Terminal_Punctuation}\p{Quotation_Mark}\p{Ps}\p{Pe}]/u
+
+/** Returns the link that `text` starts with, without the sentence's punctuation and brackets. */
+function leadingLink(text: string): string {
+  let [end, depth] = [0, 0]
+  for (let at = 0; at < text.length; at += 1) {
+    const char = text.charAt(at)
+    if ('([{'.includes(char)) depth += 1
+    if (')]}'.includes(char)) depth -= 1
+    if (depth < 0 || LINK_END.test(char)) break
+    if (!".,;:!?'([{".includes(char)) end = at + 1
+  }
+  return text.slice(0, end)
+}
+
 /** Splits text into plain parts and http(s) links. Nothing is interpreted as markup. */
 export function splitLinks(text: string): { text: string; href?: string }[] {
-  return text.split(/(https?:\/\/[^\s<>"]+[^\s<>".,;:!?)\]}'])/g).filter(Boolean).map((part) => {
-    return /^https?:\/\//.test(part) && URL.canParse(part) ? { text: part, href: part } : { text: part }
-  })
+  const parts = []
+  let done = 0
+  for (const { index } of text.matchAll(/https?:\/\//gi)) {
+    if (index < done) continue
+    const link = leadingLink(text.slice(index))
+    parts.push({ text: text.slice(done, index) }, URL.canParse(link) ? { text: link, href: link } : { text: link })
+    done = index + link.length
+  }
+  return [...parts, { text: text.slice(done) }].filter((part) => part.text)
 }
 
 /** Parses file metadata from a URI fragment. The sender controls it, so render it as text only. */

@@ -69,6 +69,36 @@ describe('the page', { timeout: 20 * TEST_MS }, () => {
     await ann.sees('and hello to you')
   })
 
+  scenario('text from input methods, phone keyboards and office programs arrives as meant', async () => {
+    const { page } = await join('yuki')
+    const ken = await join('kenji ')
+    await ken.openDirect('yuki')
+    const input = ken.page.getByRole('textbox', { name: /^Message to/ })
+    await input.fill('日本')
+    for (const ime of [{ isComposing: true }, { keyCode: 229 }]) await input.dispatchEvent('keydown', { key: 'Enter', ...ime })
+    assert.equal(await input.inputValue(), '日本')
+
+    await ken.send('\n  a: 1\n  b: 2\n')
+    await ken.sees('b: 2')
+    assert.deepEqual(await ken.texts(), ['  a: 1\n  b: 2'])
+
+    const pastesAsText = (types) => input.evaluate((area, types) => {
+      const clipboardData = new DataTransfer()
+      for (const type of types) clipboardData.setData(type, 'cell')
+      clipboardData.items.add(new File([], 'image.png', { type: 'image/png' }))
+      return area.dispatchEvent(new ClipboardEvent('paste', { clipboardData, bubbles: true, cancelable: true }))
+    }, types)
+    assert.equal(await pastesAsText(['text/plain', 'text/html']), true, 'cells of a spreadsheet')
+    assert.equal(await pastesAsText(['text/html']), false, 'a picture from a web page')
+    assert.equal(await pastesAsText(['text/plain']), false, 'a file with its name')
+
+    await page.getByRole('button', { name: 'New conversation' }).click()
+    await page.getByLabel('Participants').fill('kenji')
+    await page.getByLabel('Group name').fill('ก'.repeat(90))
+    await page.getByRole('button', { name: 'Create group' }).click()
+    await page.getByRole('heading', { name: 'ก'.repeat(85) }).waitFor()
+  })
+
   scenario('no message breaks the page, and a rendering error stays within its message', async () => {
     const [mal, vic] = [await join('mallory'), await join('victim')]
     const uri = 'https://example.org/twice'
