@@ -114,7 +114,7 @@ pub struct Reaction {
     /// The user who reacted.
     pub user_id: Name,
     /// Usually an emoji.
-    #[schema(max_length = 32)]
+    #[schema(max_length = 64)]
     pub reaction: String,
 }
 
@@ -164,7 +164,7 @@ pub struct HistoryPage {
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct SearchParams {
-    /// Search words, all of which must match; the last may be a prefix. At most 256 bytes.
+    /// Search words, all of which must match; the last may be a prefix. At most 256 characters.
     pub q: String,
     /// The `next_before` of the previous page.
     #[serde(default, deserialize_with = "crate::query::cursor")]

@@ -22,6 +22,7 @@ use rustix::{
 use serde_json::Value;
 
 use crate::{
+    api::start_default_cluster,
     load::user,
     mls_framing,
     node_clients::TestCluster,
@@ -221,6 +222,41 @@ fn nodes_cannot_read_an_encrypted_conversation() {
     assert!(login.status.success(), "{}", stderr(&login));
     let list = users.run("bob", &["chat"], "");
     assert!(stdout(&list).trim_end().ends_with("  /encrypt"), "{}", stdout(&list));
+}
+
+#[test]
+fn search_finds_words_in_every_script() {
+    let home = TestHome::new();
+    let (cluster, [_]) = start_default_cluster(&home);
+    let users = ChatUsers::sign_in(&home, &cluster);
+    let (chinese, vietnamese) = ("明天一起开会".repeat(40), "hẹn gặp lại nhé ".repeat(8) + "bạn");
+    // Each query finds its own text and no other.
+    let cases = [
+        ("cafe", "on se voit au café"),
+        ("manana", "nos vemos mañana"),
+        ("r\u{E9}sum\u{E9}", "re\u{301}sume\u{301}"),
+        ("กาแฟ", "ไปกินกาแฟกันไหม"),
+        ("上海", "我下周去上海出差"),
+        ("海鲜", "晚上吃海鲜吧"),
+        ("风", "海上风很大"),
+        ("北京大学", "在北京大学"),
+        ("和大学", "北京的京大和大学"),
+        (&chinese, &chinese),
+        (&vietnamese, &vietnamese),
+    ];
+    let texts = cases.map(|(_, text)| text.to_owned());
+    let mut alice = users.spawn_chat("alice", "bob");
+    alice.send_lines(&texts);
+    assert_eq!(alice.finish(), Some(0));
+    // Newest first, so that every message is indexed once the first query has a result.
+    for (query, text) in cases.into_iter().rev() {
+        let mut found = String::new();
+        eventually(&format!("`{query}` is found"), || {
+            found = stdout(&users.run("bob", &["search", query], ""));
+            !found.is_empty()
+        });
+        assert!(found.lines().count() == 1 && found.contains(text), "{query}: {found}");
+    }
 }
 
 /// Connects another device of `name`. It has no keys and sends handshakes unchecked.

@@ -13,6 +13,7 @@
 
 mod backlog;
 mod directory;
+mod folding;
 mod index;
 mod tokenizer;
 mod worker;
@@ -38,7 +39,7 @@ use crate::shard::history::Replica;
 
 pub(crate) use backlog::SearchFeed;
 pub(crate) use index::{IndexError, SearchHit, SearchScope};
-pub(crate) use tokenizer::{QueryError, SearchQuery, WORDS_MAX};
+pub(crate) use tokenizer::SearchQuery;
 pub(crate) use worker::searchable_text;
 
 /// Time within which an applied message becomes searchable on this node, unless indexing is

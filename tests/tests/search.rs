@@ -189,7 +189,7 @@ async fn invalid_queries_are_refused() {
         ("/v1/search", "q"),
         ("/v1/search?q=%21%3F", "q"),
         (&format!("/v1/search?q={}", "a".repeat(257)), "q"),
-        (&format!("/v1/search?q={}", "a%20".repeat(17)), "q"),
+        (&format!("/v1/search?q={}", "%E4%B8%8A".repeat(257)), "q"),
         ("/v1/search?q=a&before=yesterday", "before"),
         ("/v1/search?q=a&limit=0", "limit"),
         ("/v1/conversations/no/search?q=a", "conversationId"),

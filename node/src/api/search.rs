@@ -22,12 +22,13 @@ use super::extract::{ApiQuery, PathParam, invalid_field};
 use super::messages::{message_response, parse_consistency, parse_limit};
 use super::problems::{self, ApiError};
 use crate::runtime::pool::yield_periodically;
-use crate::search::{self, QueryError, Search, SearchHit, SearchQuery, SearchScope, WORDS_MAX};
+use crate::search::{self, Search, SearchHit, SearchQuery, SearchScope};
 use crate::shard::history::{
     Consistency, DeliveryStatuses, LIMIT_MAX, MessageRange, VisibleHistory, visible_from,
 };
 
-const QUERY_BYTES_MAX: usize = 256;
+/// Counted in characters, so that the limit does not depend on the script.
+const QUERY_CHARS_MAX: usize = 256;
 /// Hits fetched from the index at once: the largest page, and as many again to replace stale hits.
 const HITS_PER_QUERY: usize = 2 * LIMIT_MAX as usize;
 
@@ -120,15 +121,14 @@ impl SearchRequest {
         consistency: &ConsistencyQuery,
     ) -> Result<Self, Problem> {
         let text = &params.q;
-        if text.len() > QUERY_BYTES_MAX {
-            return Err(invalid_field("q", format!("must be at most {QUERY_BYTES_MAX} bytes")));
+        if text.chars().count() > QUERY_CHARS_MAX {
+            return Err(invalid_field(
+                "q",
+                format!("must be at most {QUERY_CHARS_MAX} characters"),
+            ));
         }
-        let terms = SearchQuery::parse(text).map_err(|error| match error {
-            QueryError::NoWords => invalid_field("q", "must contain at least one word"),
-            QueryError::TooManyWords => {
-                invalid_field("q", format!("must have at most {WORDS_MAX} words"))
-            }
-        })?;
+        let terms = SearchQuery::parse(text)
+            .ok_or_else(|| invalid_field("q", "must contain at least one word"))?;
         Ok(Self {
             terms,
             before: params.before.as_deref().map(parse_cursor).transpose()?,
@@ -200,8 +200,8 @@ impl ApiState {
         let mut collector =
             MatchCollector { state: self, user, terms: &terms, access, matches: Vec::new() };
         // Only a verified match beyond the page proves that a next page exists. Stopping earlier
-        // would reveal hits on deleted or edited text. The loop repeats only for such stale hits,
-        // so the lag of the index bounds it.
+        // would reveal hits on deleted or edited text. The loop repeats only for such stale hits
+        // and for texts that have all terms of a word but in another order.
         let mut more = true;
         while more && collector.matches.len() <= limit {
             let query = (Arc::clone(&scope), terms.clone());

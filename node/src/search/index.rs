@@ -1,4 +1,4 @@
-//! The tantivy index. Only this module and [`directory`](super::directory) depend on tantivy.
+//! The tantivy index.
 //!
 //! There are two kinds of documents. A message document holds the conversation, seq, timestamp and
 //! terms, but neither the text nor the sender. A progress document records up to which message and
@@ -151,7 +151,7 @@ impl SearchIndex {
     /// Adds a message. To replace its text, call [`SearchIndex::delete_messages`] first.
     pub(super) fn add_message(&self, hit: SearchHit, text: &str) -> Result<(), IndexError> {
         let fields = &self.searcher.fields;
-        let words = tokenizer::join_words(text);
+        let words = tokenizer::index_terms(text);
         if words.is_empty() {
             return Ok(());
         }
@@ -383,12 +383,15 @@ fn schema() -> (Schema, Fields) {
         .set_index_option(IndexRecordOption::Basic)
         .set_fieldnorms(false)
         .set_tokenizer("whitespace");
+    // The version is part of the schema, so that an outdated index fails to open and is rebuilt.
+    let words_name = format!("words_v{}", tokenizer::TERMS_VERSION);
     let number = || NumericOptions::default() | FAST;
     let fields = Fields {
         conversation: builder.add_bytes_field("conversation", INDEXED | FAST),
         seq: builder.add_u64_field("seq", number()),
         at: builder.add_u64_field("at", number()),
-        words: builder.add_text_field("words", TextOptions::default().set_indexing_options(words)),
+        words: builder
+            .add_text_field(&words_name, TextOptions::default().set_indexing_options(words)),
         progress: builder.add_bytes_field("place", INDEXED),
         change: builder.add_u64_field("change", number()),
         expired: builder.add_u64_field("expired", number()),

@@ -48,6 +48,7 @@ impl Fixture {
             change_id: MessageId::parse(&format!("c{seq}{op:?}")).expect("valid"),
             seq: Seq(seq),
             op,
+            long_reactions: true,
         });
         self.apply(&command);
     }
@@ -222,6 +223,20 @@ fn damaged_index_is_rebuilt_from_tables() {
     let reopened = reopened.expect("memory");
     reopened.index_pending(&*fixture.fake);
     assert_eq!(find(&reopened, fixture.id, "red"), [2, 1]);
+}
+
+#[test]
+fn index_of_another_version_is_rebuilt_from_tables() {
+    let (fixture, blobs) = (with_messages(&["café", "去上海", "海上"]), blobs());
+    let dir = directory::BlobDirectory::create_empty(blobs.clone()).expect("memory");
+    let mut schema = tantivy::schema::Schema::builder();
+    schema.add_text_field("words", tantivy::schema::TEXT);
+    tantivy::Index::open_or_create(dir.clone(), schema.build()).expect("memory");
+    dir.persist().expect("memory");
+    let reopened = Search::open(blobs, Arc::clone(&fixture.fake.clock) as _).expect("memory");
+    reopened.index_pending(&*fixture.fake);
+    assert_eq!(find(&reopened, fixture.id, "cafe"), [1]);
+    assert_eq!(find(&reopened, fixture.id, "上海"), [2]);
 }
 
 /// Upper bound on the calls needed until all files that result from thirty small commits are merged

@@ -1,165 +1,240 @@
 //! The tokenizer for messages and search queries.
 //!
-//! Both are tokenized by the same rule. Index hits are tokenized and matched again, so that every
-//! result contains the query words in its current text.
+//! Text is [folded](super::folding) and split into *words* at spaces and punctuation. Most words
+//! are one *token*. In scripts without spaces, a word may be a whole sentence, so each character
+//! with its marks is a token. A word of a query matches where its tokens occur consecutively.
 //!
-//! A word is a run of letters and digits of any script, lowercased. In scripts without spaces
-//! between words (Han, Kana), each character is a word. There is no accent folding or Unicode
-//! normalization.
+//! The index has no positions. Its *terms* are the tokens and the pairs of adjacent characters
+//! (bigrams), which select candidates. [`SearchQuery::matches`] then decides on the current text.
+//!
+//! Raise [`TERMS_VERSION`] with any change to the terms of a text.
 
 use std::collections::BTreeSet;
-use std::iter::Peekable;
-use std::str::Chars;
 
-/// Longer words are truncated to this many characters.
-const WORD_CHARS_MAX: usize = 64;
+use icu_properties::props::{EnumeratedProperty as _, LineBreak};
+
+use super::folding::{TOKEN_BOUNDARY, fold, is_mark};
+
+/// An index that was written with another version is rebuilt.
+pub(super) const TERMS_VERSION: u32 = 2;
+/// Longer tokens are truncated to this many bytes.
+const TOKEN_BYTES_MAX: usize = 256;
 /// Minimum length of a prefix, in characters. A shorter one would match a large part of the index.
 const PREFIX_CHARS_MIN: usize = 2;
-/// Maximum number of words in a query.
-pub(crate) const WORDS_MAX: usize = 16;
+/// The zero-width space and non-joiner, for which a reader may type either a space or nothing.
+const OPTIONAL_SPACES: [char; 2] = ['\u{200B}', '\u{200C}'];
 
 /// A parsed query. A message matches if it contains every word.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SearchQuery {
-    /// Words that must match exactly.
+    /// Index terms that every match has.
     pub(super) exact: BTreeSet<String>,
-    /// The last word of the query if no separator follows it, matched as a prefix.
+    /// The last token of the query if no separator follows it, matched as a prefix.
     pub(super) prefix: Option<String>,
-}
-
-/// Why a query is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum QueryError {
-    /// The query contains no word.
-    NoWords,
-    /// The query has more than [`WORDS_MAX`] words.
-    TooManyWords,
+    /// The words, in the format of [`join_tokens`].
+    words: Vec<String>,
 }
 
 impl SearchQuery {
-    /// Parses a query.
-    ///
-    /// # Errors
-    /// If it has no words, or too many.
-    pub(crate) fn parse(input: &str) -> Result<Self, QueryError> {
-        let mut words: Vec<String> = tokenize(input).take(WORDS_MAX + 1).collect();
-        if words.len() > WORDS_MAX {
-            return Err(QueryError::TooManyWords);
+    /// Parses a query. Returns `None` if it contains no word.
+    pub(crate) fn parse(input: &str) -> Option<Self> {
+        let folded = fold(input);
+        let last = split_words(&folded).flat_map(split_tokens).last()?;
+        let is_prefix = !folded.ends_with([' ', TOKEN_BOUNDARY])
+            && !last.starts_with(is_unspaced)
+            && last.chars().count() >= PREFIX_CHARS_MIN;
+        let mut words: Vec<String> = split_words(&folded).map(join_tokens).collect();
+        let mut terms: Vec<String> =
+            join_terms(&folded).split_whitespace().map(str::to_owned).collect();
+        let prefix = terms.pop_if(|_| is_prefix);
+        if is_prefix {
+            // Without its closing space, the word also matches longer ones.
+            words.last_mut()?.pop();
         }
-        let last = words.last().ok_or(QueryError::NoWords)?;
-        let is_terminated = input.chars().next_back().is_none_or(|ch| !is_word_char(ch));
-        let is_cjk_word = last.chars().all(is_cjk);
-        let long_enough = last.chars().count() >= PREFIX_CHARS_MIN;
-        let prefix = if is_terminated || is_cjk_word || !long_enough { None } else { words.pop() };
-        Ok(Self { exact: words.into_iter().collect(), prefix })
+        Some(Self { exact: terms.into_iter().collect(), prefix, words })
     }
 
     /// Whether `text` contains every word of the query.
     pub(crate) fn matches(&self, text: &str) -> bool {
-        let found: BTreeSet<String> = tokenize(text).collect();
-        let has_prefix = |prefix: &String| {
-            found
-                .range(prefix.clone()..)
-                .next()
-                .is_some_and(|word| word.starts_with(prefix.as_str()))
-        };
-        self.exact.is_subset(&found) && self.prefix.as_ref().is_none_or(has_prefix)
+        let tokens = join_tokens(&fold_message(text));
+        self.words.iter().all(|word| tokens.contains(word))
     }
 }
 
-/// Returns the words of `text`, each followed by a space: the input format of the index.
-pub(super) fn join_words(text: &str) -> String {
-    let mut joined = String::with_capacity(text.len() + 1);
-    let mut rest = text.chars().peekable();
-    while push_next_word(&mut rest, &mut joined) {
-        joined.push(' ');
+/// Returns the terms of a message, each followed by a space: the input format of the index.
+pub(super) fn index_terms(text: &str) -> String {
+    join_terms(&fold_message(text))
+}
+
+/// Folds a message. If it has [`OPTIONAL_SPACES`], the result holds both ways to read it.
+fn fold_message(text: &str) -> String {
+    match !text.is_ascii() && text.contains(OPTIONAL_SPACES) {
+        true => fold(&format!("{text} {}", text.replace(OPTIONAL_SPACES, " "))),
+        false => fold(text),
+    }
+}
+
+fn join_terms(folded: &str) -> String {
+    let mut joined = String::with_capacity(folded.len() + 1);
+    for word in split_words(folded) {
+        let mut previous = None;
+        for token in split_tokens(word) {
+            let character = token.starts_with(is_unspaced).then_some(token);
+            if let (Some(first), Some(second)) = (previous, character) {
+                joined.extend([first, second, " "]);
+            }
+            joined.extend([token, " "]);
+            previous = character;
+        }
     }
     joined
 }
 
-/// Splits `text` into words.
-pub(super) fn tokenize(text: &str) -> impl Iterator<Item = String> {
-    let mut rest = text.chars().peekable();
+/// Returns the tokens with a space around each, and a second space between words. The second space
+/// is omitted where writers disagree about it, as in `3 月` and `3月`.
+fn join_tokens(folded: &str) -> String {
+    let (mut joined, mut was_unspaced) = (String::from(" "), None);
+    for (position, token) in split_words(folded).flat_map(|word| split_tokens(word).enumerate()) {
+        let unspaced = Some(token.starts_with(is_unspaced));
+        if position == 0 && unspaced == was_unspaced {
+            joined.push(' ');
+        }
+        joined.extend([token, " "]);
+        was_unspaced = unspaced;
+    }
+    joined
+}
+
+fn split_words(folded: &str) -> impl Iterator<Item = &str> {
+    folded.split_ascii_whitespace()
+}
+
+fn split_tokens(mut word: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
-        let mut word = String::new();
-        push_next_word(&mut rest, &mut word).then_some(word)
+        word = word.trim_start_matches(TOKEN_BOUNDARY);
+        let mut chars = word.char_indices();
+        let unspaced = is_unspaced(chars.next()?.1);
+        let ends_token = |ch| (unspaced || ch == TOKEN_BOUNDARY || is_unspaced(ch)) && !is_mark(ch);
+        let end = chars.find(|(_, ch)| ends_token(*ch)).map_or(word.len(), |(at, _)| at);
+        let (token, rest) = word.split_at(end);
+        word = rest;
+        token.get(..token.floor_char_boundary(TOKEN_BYTES_MAX))
     })
 }
 
-/// Appends the next word of `rest` to `text`. Returns `false` if there is none.
-fn push_next_word(rest: &mut Peekable<Chars<'_>>, text: &mut String) -> bool {
-    while rest.next_if(|ch| !is_word_char(*ch)).is_some() {}
-    let Some(first) = rest.next() else { return false };
-    push_lowercase(first, text);
-    let mut char_count = 1;
-    while !is_cjk(first)
-        && let Some(ch) = rest.next_if(|ch| is_word_char(*ch) && !is_cjk(*ch))
-    {
-        if char_count < WORD_CHARS_MAX {
-            push_lowercase(ch, text);
-        }
-        char_count += 1;
-    }
-    true
-}
-
-/// Letters, digits and combining accents.
-fn is_word_char(ch: char) -> bool {
-    ch.is_alphanumeric() || ('\u{300}'..='\u{36F}').contains(&ch)
-}
-
-/// Kana and Han characters, which are written without spaces between words.
-fn is_cjk(ch: char) -> bool {
-    matches!(u32::from(ch), 0x3040..=0x30FF | 0x3400..=0x4DBF | 0x4E00..=0x9FFF | 0xF900..=0xFAFF | 0x20000..=0x3FFFF)
-}
-
-/// Appends `ch` in lower case to `text`. A final sigma is folded to the ordinary one.
-fn push_lowercase(ch: char, text: &mut String) {
-    match ch.is_ascii() {
-        true => text.push(ch.to_ascii_lowercase()),
-        false => text.extend(ch.to_lowercase().map(|ch| if ch == 'ς' { 'σ' } else { ch })),
-    }
+/// Whether the letter `ch` is of a script in which lines break without a space (UAX #14). That
+/// includes Korean, which attaches particles to words.
+fn is_unspaced(ch: char) -> bool {
+    !ch.is_ascii()
+        && matches!(
+            LineBreak::for_char(ch),
+            LineBreak::Ideographic
+                | LineBreak::ConditionalJapaneseStarter
+                | LineBreak::Nonstarter
+                | LineBreak::ComplexContext
+                | LineBreak::Aksara
+                | LineBreak::AksaraStart
+                | LineBreak::H2
+                | LineBreak::H3
+                | LineBreak::JL
+                | LineBreak::JV
+                | LineBreak::JT
+        )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn tokens(text: &str) -> Vec<String> {
-        tokenize(text).collect()
+    /// Whether `query` finds `text`. Also checks that the index would select a matching text.
+    fn finds(query: &str, text: &str) -> bool {
+        let query = SearchQuery::parse(query).expect("a valid query");
+        let terms: BTreeSet<_> = index_terms(text).split(' ').map(str::to_owned).collect();
+        let is_candidate = query.exact.is_subset(&terms)
+            && query.prefix.iter().all(|prefix| terms.iter().any(|term| term.starts_with(prefix)));
+        assert!(is_candidate || !query.matches(text), "{query:?} is not in {terms:?}");
+        query.matches(text)
     }
 
     #[test]
     fn text_is_split_at_non_alphanumeric_characters() {
-        assert_eq!(tokens("Hello, WORLD-wide  2nd!"), ["hello", "world", "wide", "2nd"]);
-        assert_eq!(tokens("Straße ΟΔΟΣ öde"), ["straße", "οδοσ", "öde"]);
-        assert_eq!(tokens("東京へ go"), ["東", "京", "へ", "go"]);
-        assert_eq!(tokens("?! …"), Vec::<String>::new());
-        assert_eq!(tokens(&"x".repeat(100)), ["x".repeat(WORD_CHARS_MAX)]);
-        assert_eq!(join_words("Hello, WORLD-wide 東京!"), "hello world wide 東 京 ");
+        assert_eq!(index_terms("Hello, WORLD-wide  2nd!"), "hello world wide 2nd ");
+        assert_eq!(index_terms("東京へ go"), "東 東京 京 京へ へ go ");
+        assert_eq!(index_terms("?! …"), "");
+        assert_eq!(index_terms(&"x".repeat(1000)).trim(), "x".repeat(TOKEN_BYTES_MAX));
     }
 
     #[test]
     fn last_word_is_a_prefix_unless_followed_by_separator() {
-        let query = |input| SearchQuery::parse(input).expect("a valid query");
-        assert!(query("lunch tom").matches("Tomorrow we lunch"));
-        assert!(!query("lunch tom ").matches("Tomorrow we lunch"), "finished");
-        assert!(
-            !query("lun tomorrow").matches("Tomorrow we lunch"),
-            "only the last word is a prefix"
-        );
-        assert!(query("LUNCH").matches("lunch"));
-        assert!(!query("t").matches("tomorrow"), "one letter is too short for a prefix");
-        assert!(query("京").matches("東京"));
+        assert!(finds("lunch tom", "Tomorrow we lunch"));
+        assert!(!finds("lunch tom ", "Tomorrow we lunch"), "finished");
+        assert!(!finds("lun tomorrow", "Tomorrow we lunch"), "only the last word is a prefix");
+        assert!(!finds("t", "tomorrow"), "one letter is too short for a prefix");
     }
 
     #[test]
-    fn query_without_words_or_with_too_many_is_rejected() {
-        assert_eq!(SearchQuery::parse("  !? "), Err(QueryError::NoWords));
-        assert_eq!(
-            SearchQuery::parse(&"word ".repeat(WORDS_MAX + 1)),
-            Err(QueryError::TooManyWords)
-        );
-        assert!(SearchQuery::parse(&"word ".repeat(WORDS_MAX)).is_ok());
+    fn query_without_words_is_rejected() {
+        for query in ["", "  !? ", "\u{301}", "\u{200B}", "❤\u{FE0F}"] {
+            assert_eq!(SearchQuery::parse(query), None, "{query}");
+        }
+    }
+
+    #[test]
+    fn accents_case_and_unicode_form_are_ignored() {
+        for (one, other) in [
+            ("résumé", "RE\u{301}SUME\u{301}"),
+            ("Straße GROẞ", "STRASSE gross"),
+            ("İstanbul ışık", "istanbul ISIK"),
+            ("οδός τῷ", "ΟΔΟΣ τω"),
+            ("Søren Łódź cœur", "soren lodz coeur"),
+            ("Đường Việt", "duong viet"),
+            ("Ｗｉｆｉ５ ﬁle 𝐁𝐨𝐥𝐝 1\u{FE0F}\u{20E3}", "wifi5 file bold 1"),
+            ("Ёлка", "елка"),
+            ("ᲗᲑᲘᲚᲘᲡᲘ", "თბილისი"),
+            ("أَحْمَد مرحـــبا ٱلله مدرسة", "احمد مرحبا الله مدرسه"),
+            ("کتابی", "كتابي"),
+            ("שָׁלוֹם", "שלום"),
+            ("\u{95B}रूर", "जरूर"),
+            ("한글", "\u{1112}\u{1161}\u{11AB}\u{1100}\u{1173}\u{11AF}"),
+            ("ｶﾞｲﾄﾞ", "カ\u{3099}イド"),
+            ("ラーメン", "らーめん"),
+            ("葛\u{E0100}城 \u{2F24}学", "葛城 大学"),
+            ("co\u{AD}op\u{200D}er\u{200B}ate\u{200F}", "cooperate"),
+        ] {
+            assert!(finds(&format!("{one} "), other), "{one} in {other}");
+            assert!(finds(&format!("{other} "), one), "{other} in {one}");
+        }
+    }
+
+    #[test]
+    fn words_match_only_as_consecutive_characters_with_their_marks() {
+        for (query, found, not_found) in [
+            ("上海", "我下周去上海出差", "晚上，海上 海"),
+            ("上海 出差", "出差去上海", "上海出了差错"),
+            ("上海大学", "在上海大学", "上海的海大和大学"),
+            ("哈哈哈", "哈哈哈哈", "哈哈"),
+            ("猫", "我的猫很好", "狗"),
+            ("3月", "在 3 月见", "5月3日"),
+            ("买iph", "想买iPhone手机", "iPhone不买"),
+            ("人々", "多くの人々が", "時々人が"),
+            ("ビール", "生ビールを", "ヒールとビル"),
+            ("서울 학교", "서울에서 대학교를", "서울 교학"),
+            ("하", "하고", "한국"),
+            ("ㅋㅋ", "아ㅋㅋㅠㅠ", "크크"),
+            ("กาแฟ", "ไปกินกาแฟกันไหม", "แฟนกา"),
+            ("ข้าว", "กินข้าวกัน", "สีขาว"),
+            ("น้ำ", "ดื่มน้ำเย็น", "น้า"),
+            ("ກາເຟ", "ໄປກິນກາເຟບໍ", "ເຟກາ"),
+            ("ផឹកកាហ្វេ", "ខ្ញុំផឹក\u{200B}កាហ្វេ", "កាហ្វេផឹក"),
+            ("ကော်ဖီ", "မနက်ကော်ဖီသောက်", "ကောဖီ"),
+            ("བོད་སྐད", "ང་བོད་སྐད་ཤེས།", "སྐད་བོད"),
+            ("काम", "मेरा काम", "कम"),
+            ("क्या", "यह क्या है", "क या"),
+            ("می خواهم", "می\u{200C}خواهم", "خواهم"),
+            ("synod 👍", "Synod™", "synods"),
+        ] {
+            assert!(finds(query, found), "{query} in {found}");
+            assert!(!finds(query, not_found), "{query} in {not_found}");
+        }
     }
 }

@@ -9,13 +9,14 @@
   import Icon from './Icon.svelte'
   import MessagePreview from './MessagePreview.svelte'
   import { formatShortDate, formatDateTime, messageSummary } from './format'
+  import { containsText } from './search'
 
   const { chat }: { chat: Chat } = $props()
   let sheet = $state<'new' | 'devices' | undefined>()
   let query = $state('')
   let found = $state.raw<Message[] | undefined>()
   let problem = $state('')
-  const names = $derived(chat.conversations.filter((row) => row.title.toLowerCase().includes(query.trim().toLowerCase())))
+  const names = $derived(chat.conversations.filter((row) => containsText(row.title, query.trim())))
   const waiting = $derived(chat.waiting.filter((message) => !message.failed).length)
 
   /** Debounced search. */
@@ -23,7 +24,7 @@
     const term = query.trim()
     found = undefined
     problem = ''
-    if (term.length < 2) return
+    if (!term) return
     const timer = setTimeout(async () => {
       const result = { found: [] as Message[] }
       const failure = await chat.attempt(async () => { result.found = await chat.client.rest.search(term) })

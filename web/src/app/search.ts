@@ -1,0 +1,17 @@
+// Matching of conversation names. Messages are searched by the server.
+
+/** English uses the root collation, in which no accented letter is a letter of its own. */
+const { compare } = new Intl.Collator('en', { sensitivity: 'base' })
+
+/** Removes differences that the collation keeps, such as the dotless i and the hamza on an alef. */
+function fold(text: string): string {
+  return text.normalize('NFKD').replace(/\p{Script=Inherited}/gu, '').toUpperCase()
+}
+
+/** Whether `text` contains `query`, ignoring case, accents and Unicode form. */
+export function containsText(text: string, query: string): boolean {
+  const [folded, prefix] = [fold(text), fold(query)]
+  // U+FFFF sorts last, so this range holds the strings that start with the prefix (UTS #35, part 5).
+  const hasPrefix = (rest: string) => compare(prefix, rest) <= 0 && compare(rest, `${prefix}\uffff`) < 0
+  return folded.includes(prefix) || [...folded].some((_, at, chars) => hasPrefix(chars.slice(at).join('')))
+}
