@@ -11,11 +11,12 @@ use crate::exit::{Exit, Failure};
 const PASSWORD_BYTES_MAX: u64 = 4096;
 
 pub(crate) fn parse_user(name: &str) -> Result<UserId, Failure> {
-    UserId::parse(name).map_err(|e| Failure::usage(format!("invalid user id `{name}`: {e}")))
+    UserId::parse(name.trim()).map_err(|e| Failure::usage(format!("invalid user id `{name}`: {e}")))
 }
 
 pub(crate) fn parse_group(name: &str) -> Result<GroupId, Failure> {
-    GroupId::parse(name).map_err(|e| Failure::usage(format!("invalid group id `{name}`: {e}")))
+    GroupId::parse(name.trim())
+        .map_err(|e| Failure::usage(format!("invalid group id `{name}`: {e}")))
 }
 
 /// Parses a conversation id (32 hex digits) or a name. Users and groups share one namespace, so a
@@ -25,6 +26,11 @@ pub(crate) fn parse_conversation(name: &str) -> Result<Recipient, Failure> {
         Ok(id) => Ok(Recipient::Conversation(id)),
         Err(_) => parse_user(name).map(Recipient::User),
     }
+}
+
+/// Removes the byte order mark and converts the CRLF line endings that Windows programs write.
+pub(crate) fn normalize_text(text: &str) -> String {
+    text.trim_start_matches('\u{feff}').replace("\r\n", "\n")
 }
 
 /// Reads a password from the first line of `file`, or of stdin.
@@ -42,7 +48,7 @@ pub(crate) fn read_password(file: Option<&Path>) -> Result<String, Failure> {
             line
         }
     };
-    let password = text.lines().next().unwrap_or_default().to_owned();
+    let password = normalize_text(&text).lines().next().unwrap_or_default().to_owned();
     if password.is_empty() {
         return Err(Failure::usage("the password is empty"));
     }
@@ -61,5 +67,6 @@ mod tests {
             matches!(parse_conversation(&id.to_string()), Ok(Recipient::Conversation(found)) if found == id)
         );
         assert!(parse_conversation("").is_err());
+        assert!(parse_user("alice ").is_ok_and(|user| user.as_str() == "alice"));
     }
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::args::SendArgs;
 use crate::exit::{CommandResult, Exit, Failure, send_failure};
-use crate::user_input::{parse_group, parse_user};
+use crate::user_input::{normalize_text, parse_group, parse_user};
 use crate::user_session::{connect, stop_and_save};
 
 /// Maximum bytes read from stdin for a message. The cluster enforces the actual, lower limit.
@@ -61,5 +61,5 @@ fn read_stdin(bytes_max: u64) -> Result<String, Failure> {
     let mut text = String::new();
     let read = std::io::stdin().take(bytes_max).read_to_string(&mut text);
     read.map_err(|e| Failure::usage(format!("cannot read stdin: {e}")))?;
-    Ok(text)
+    Ok(normalize_text(&text))
 }

@@ -1,6 +1,7 @@
 //! A single-line text editor, stored as the text before and after the cursor.
 
 use chat::limits::TEXT_BYTES_MAX;
+use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::keys::Key;
 
@@ -29,15 +30,16 @@ impl LineEditor {
                 }
             }
             Key::Backspace => {
-                self.before.pop();
-            }
-            Key::Delete => drop(self.after.drain(..first_char_len(&self.after))),
-            Key::Left => {
-                if let Some(c) = self.before.pop() {
-                    self.after.insert(0, c);
+                let mut last = pop_grapheme(&mut self.before);
+                // A letter loses its marks one by one, as they were typed (UAX #29, section 3).
+                if last.starts_with(char::is_alphabetic) && !last.ends_with('\u{fe0f}') {
+                    last.pop();
+                    self.before.push_str(&last);
                 }
             }
-            Key::Right => self.before.extend(self.after.drain(..first_char_len(&self.after))),
+            Key::Delete => drop(self.after.drain(..first_grapheme_len(&self.after))),
+            Key::Left => self.after.insert_str(0, &pop_grapheme(&mut self.before)),
+            Key::Right => self.before.extend(self.after.drain(..first_grapheme_len(&self.after))),
             Key::Home => self.after.insert_str(0, &std::mem::take(&mut self.before)),
             Key::End => self.before.push_str(&std::mem::take(&mut self.after)),
             Key::EraseWord => {
@@ -50,8 +52,13 @@ impl LineEditor {
     }
 }
 
-fn first_char_len(text: &str) -> usize {
-    text.chars().next().map_or(0, char::len_utf8)
+fn first_grapheme_len(text: &str) -> usize {
+    text.graphemes(true).next().map_or(0, str::len)
+}
+
+fn pop_grapheme(text: &mut String) -> String {
+    let start = text.grapheme_indices(true).next_back().map_or(0, |(start, _)| start);
+    text.split_off(start)
 }
 
 #[cfg(test)]
@@ -73,6 +80,20 @@ mod tests {
         assert_eq!(press(&[Key::Backspace, Key::End, Key::EraseWord]), at("ac ", ""));
         assert_eq!(press(&[Key::Backspace, Key::Delete, Key::Right]), at("ac", ""));
         assert_eq!(press(&[Key::EraseLine]), at("", ""));
+    }
+
+    #[test]
+    fn emoji_are_edited_whole_and_marks_are_erased_singly() {
+        for emoji in ["🇩🇪", "👩🏽\u{200d}💻", "ℹ\u{fe0f}"] {
+            let mut line = LineEditor { before: emoji.repeat(3), after: String::new() };
+            for key in [Key::Backspace, Key::Left, Key::Left, Key::Right, Key::Delete] {
+                line.handle_key(key);
+            }
+            assert_eq!(line.take(), emoji);
+        }
+        let mut line = LineEditor { before: "ที่".to_owned(), after: String::new() };
+        line.handle_key(Key::Backspace);
+        assert_eq!(line.take(), "ที");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use chat::limits::TEXT_BYTES_MAX;
 use tokio::sync::mpsc;
 
 use crate::exit::Failure;
+use crate::user_input::normalize_text;
 
 const CHUNK_BYTES: usize = 4096;
 /// Channel capacity. A full channel applies backpressure to the writer of stdin.
@@ -81,7 +82,7 @@ fn decode_line(line: Vec<u8>, too_long: bool) -> Result<String, Failure> {
         let message = format!("a line of more than {TEXT_BYTES_MAX} bytes was not sent");
         return Err(Failure::usage(message));
     }
-    Ok(text.to_owned())
+    Ok(normalize_text(text))
 }
 
 #[cfg(test)]
@@ -93,7 +94,7 @@ mod tests {
         let (sender, receiver) = mpsc::channel(64);
         let long = "x".repeat(TEXT_BYTES_MAX / 2 + 1);
         let long = long.as_str();
-        let input = ["on", "e\n\ntwo\r\nth", long, long, "\nfour\n", "fi", "ve"];
+        let input = ["\u{feff}on", "e\n\ntwo\r\nth", long, long, "\nfour\n", "fi", "ve"];
         for chunk in input {
             sender.send(chunk.as_bytes().to_vec()).await.expect("the channel has capacity");
         }

@@ -2,6 +2,8 @@
 
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyModifiers};
 
+use crate::user_input::normalize_text;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Key {
     Char(char),
@@ -24,7 +26,7 @@ pub(super) enum Key {
 pub(super) fn from_event(event: Event) -> Vec<Key> {
     match event {
         Event::Key(key) => binding(key).into_iter().collect(),
-        Event::Paste(text) => text.chars().filter_map(pasted_key).collect(),
+        Event::Paste(text) => normalize_text(&text).chars().filter_map(pasted_key).collect(),
         _ => Vec::new(),
     }
 }
@@ -66,6 +68,7 @@ mod tests {
     fn pasted_newlines_are_text_rather_than_enter() {
         let pasted = from_event(Event::Paste("a\r\x03b".to_owned()));
         assert_eq!(pasted, ['a', '\n', 'b'].map(Key::Char));
+        assert_eq!(from_event(Event::Paste("a\r\nb".to_owned())), pasted);
         assert_eq!(from_event(Event::Key(KeyCode::Enter.into())), [Key::Enter]);
     }
 }
