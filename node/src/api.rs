@@ -12,6 +12,7 @@ pub(crate) mod caller;
 mod changes;
 mod conversations;
 mod cors;
+mod display_name;
 mod encryption;
 pub(crate) mod extract;
 #[cfg(test)]

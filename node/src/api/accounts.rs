@@ -9,23 +9,25 @@ use api_types::accounts::{
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use chat::{AccountOrigin, DeviceId, Outcome, Refusal, Timestamp, UserCommand, UserId};
+use chat::{AccountOrigin, DeviceId, Outcome, Refusal, UserCommand, UserId};
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
 use super::ApiState;
 use super::caller::{Caller, ClientIp};
+use super::display_name;
 use super::extract::{ApiJson, invalid_field, parse_user_id};
 use super::problems::{self, ApiError};
 use super::proposals::require_accepted;
 use super::sessions::last_seen;
 use crate::auth::passwords::{self, PASSWORD_BYTES_MAX};
 use crate::auth::rate_limits::{AttemptOrigin, address_digest};
-use crate::auth::tokens::{AccessToken, Identity, REFRESH_RETRY_WINDOW, RefreshToken, TokenError};
+use crate::auth::tokens::{AccessToken, Identity, RefreshToken, TokenError};
 
 /// Create an account.
 ///
-/// Fails with `not_allowed` if the cluster's operators have closed registration.
+/// Fails with `not_allowed` if the cluster's operators have closed registration, and with
+/// `name_taken` if a user or group has this id in any letter case.
 #[utoipa::path(
     post,
     path = "/v1/users",
@@ -56,6 +58,7 @@ pub(super) async fn register(
     state.entropy.fill(&mut salt);
     let hashed = state.passwords.hash(address, password, salt).await;
     let password_hash = hashed.map_err(Problem::from)?;
+    state.authenticator.names.claim(&user).await?;
     let command = UserCommand::Create {
         password_hash: password_hash.clone(),
         origin: AccountOrigin::Password,
@@ -90,9 +93,10 @@ pub(super) async fn login(
     ApiJson(request): ApiJson<LoginRequest>,
 ) -> Result<(StatusCode, Json<SessionTokens>), ApiError> {
     let password = parse_password("password", &request.password)?;
-    let device_name = request.device_name.unwrap_or_default();
+    let device_name = display_name::normalize(&request.device_name.unwrap_or_default());
     let wrong_credentials = || Problem::from_code(ProblemCode::WrongCredentials);
-    let user = UserId::parse(&request.user_id).map_err(|_| wrong_credentials())?;
+    // Phone keyboards add a space after a completed word, and no id contains one.
+    let user = UserId::parse(request.user_id.trim()).map_err(|_| wrong_credentials())?;
     // Check the address first, so that a throttled client causes no work on other nodes.
     state.limits.check_password_rate(Instant::now(), address).map_err(Problem::from)?;
     // Always do a linearizable read and one hash, so that timing does not reveal whether the user
@@ -130,10 +134,9 @@ pub(super) async fn login(
 
 /// Exchange a refresh token for new tokens.
 ///
-/// A refresh token can be used once. Repeating the request within a minute, for example after a
-/// lost response, returns the same new refresh token. Presenting a used token later than that, or
-/// after its successor has been used, ends the session. The session also ends if the device has
-/// been inactive for too long (90 days by default).
+/// Repeating the request, for example after a lost response, returns the same new refresh token for
+/// as long as that token has not been used. Presenting the old token after that ends the session.
+/// The session also ends if the device has been inactive for too long (90 days by default).
 #[utoipa::path(
     post,
     path = "/v1/sessions/refresh",
@@ -161,49 +164,36 @@ pub(super) async fn refresh(
         }
         return Err(stale().into());
     }
+    let new =
+        state.tokens.next_refresh_token(&old.identity, &presented).map_err(problems::from_token)?;
     // A forged token must neither end the session nor reach the log. A token whose key was retired
     // looks the same as a forged one, so compare it with the stored digest.
-    let stored_digest = match genuine {
-        true => None,
-        false => Some(state.stored_refresh_digest(&old.identity).await?.ok_or_else(stale)?),
-    };
-    let now = state.clock.now().0;
-    let window_ms = u64::try_from(REFRESH_RETRY_WINDOW.as_millis()).expect("a minute");
-    // This may be a retry after a lost response. That response was then derived in the previous
-    // window, or in the next one if the other node's clock is ahead.
-    for at in [now, now.saturating_sub(window_ms), now + window_ms] {
-        let new = state
-            .tokens
-            .next_refresh_token(&old.identity, &presented, Timestamp(at))
-            .map_err(problems::from_token)?;
-        if stored_digest
-            .is_some_and(|stored_digest| ![old.digest(), new.digest()].contains(&stored_digest))
-        {
-            continue;
-        }
-        let command = UserCommand::RefreshSession { device, old: old.digest(), new: new.digest() };
-        match state.propose_to_user(&user, &command).await?.outcome {
-            Outcome::Refused(Refusal::StaleRefresh) if genuine => {}
-            Outcome::Refused(
-                Refusal::StaleRefresh | Refusal::NoSuchDevice | Refusal::NoSuchUser,
-            ) => return Err(stale().into()),
-            outcome => {
-                require_accepted(&outcome)?;
-                // A refresh counts as activity, so a device that never opens a connection does not
-                // expire.
-                state.presence.record_connected(&new.identity).await;
-                return Ok(Json(state.session_tokens(&new)?));
-            }
-        }
-    }
     if !genuine {
-        return Err(stale().into());
+        let stored = state.stored_refresh_digest(&old.identity).await?.ok_or_else(stale)?;
+        if stored != old.digest() && stored != new.digest() {
+            return Err(stale().into());
+        }
     }
-    // A token that was already replaced is being reused. The client and a thief cannot be told
-    // apart, so end the session.
-    tracing::warn!(%user, %device, "refresh token was reused; ending the session");
-    state.propose_to_user(&user, &UserCommand::EndSession { device }).await?;
-    Err(stale().into())
+    let command = UserCommand::RefreshSession { device, old: old.digest(), new: new.digest() };
+    match state.propose_to_user(&user, &command).await?.outcome {
+        Outcome::Refused(Refusal::StaleRefresh) if genuine => {
+            // The token's successor has been used. The client and a thief cannot be told apart, so
+            // end the session.
+            tracing::warn!(%user, %device, "refresh token was reused; ending the session");
+            state.propose_to_user(&user, &UserCommand::EndSession { device }).await?;
+            Err(stale().into())
+        }
+        Outcome::Refused(Refusal::StaleRefresh | Refusal::NoSuchDevice | Refusal::NoSuchUser) => {
+            Err(stale().into())
+        }
+        outcome => {
+            require_accepted(&outcome)?;
+            // A refresh counts as activity, so a device that never opens a connection does not
+            // expire.
+            state.presence.record_connected(&new.identity).await;
+            Ok(Json(state.session_tokens(&new)?))
+        }
+    }
 }
 
 /// Sign out the current device.
@@ -228,7 +218,7 @@ pub(super) async fn logout(
 ///
 /// The jitter keeps devices that got their tokens at the same moment from refreshing in lockstep.
 /// It is fixed per device because programs that share a session must refresh together: presenting a
-/// refresh token long after its first use ends the session.
+/// refresh token after its successor was used ends the session.
 fn jittered_ttl(ttl: Duration, device: DeviceId) -> Duration {
     let [lowest, ..] = device.0.to_le_bytes();
     ttl - ttl * u32::from(lowest) / 1024

@@ -16,11 +16,13 @@ use chat::{
     Command, Conversation, ConversationId, ConversationKind, GroupId, HistoryVisibility, Role,
     UserId,
 };
+use cluster_config::FeatureLevel;
 use futures::future::try_join_all;
 use proto::{Problem, ProblemCode};
 
 use super::ApiState;
 use super::caller::Caller;
+use super::display_name;
 use super::extract::{self, ApiJson, PathParam, PathParams, invalid_field};
 use super::problems::{self, ApiError};
 use crate::shard::history::{self, Consistency};
@@ -51,22 +53,26 @@ pub(super) async fn create(
     Caller(caller): Caller,
     ApiJson(request): ApiJson<CreateGroupRequest>,
 ) -> Result<(StatusCode, Json<GroupIds>), ApiError> {
-    let group = match request.group_id {
-        Some(id) => extract::parse_group_id("groupId", &id)?,
+    let group = match &request.group_id {
+        Some(id) => extract::parse_group_id("groupId", id)?,
         None => state.generate_group_id(),
     };
-    let name = request.name.unwrap_or_default();
+    let name = display_name::normalize(&request.name.unwrap_or_default());
     let history = request.history.map_or(HistoryVisibility::SinceJoin, Into::into);
     let members = state.parse_members(&request.members.unwrap_or_default()).await?;
     let id = ConversationId::group(&group);
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
     let all_members = members.iter().chain([&caller.user]).cloned().collect();
+    if request.group_id.is_some() {
+        state.authenticator.names.claim(&(&group).into()).await?;
+    }
     let command = Command::CreateGroup {
         group: group.clone(),
         name: name.clone(),
         owner: caller.user.clone(),
         members,
         history,
+        passive: state.has_membership_rules(),
     };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let by = &caller.user;
@@ -152,7 +158,11 @@ pub(super) async fn add(
         return Err(invalid_field("members", "must not be empty").into());
     }
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
-    let command = Command::AddMembers { by: caller.user, members: members.clone() };
+    let command = Command::AddMembers {
+        by: caller.user,
+        members: members.clone(),
+        passive: state.has_membership_rules(),
+    };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let are_members =
         |conversation: &Conversation| members.iter().all(|member| conversation.is_member(member));
@@ -187,7 +197,7 @@ pub(super) async fn rename(
 ) -> Result<Json<RenamedGroup>, ApiError> {
     let group = extract::parse_group_id("group", &group)?;
     let id = ConversationId::group(&group);
-    let name = request.name;
+    let name = display_name::normalize(&request.name);
     let command = Command::RenameGroup { by: caller.user, name: name.clone() };
     let proposed = state.propose_to_conversation(id, &command).await?;
     state.check_applied(id, &proposed, |conversation| has_name(conversation, &name)).await?;
@@ -268,7 +278,15 @@ pub(super) async fn remove(
     let group = extract::parse_group_id("group", &group)?;
     let member = extract::parse_user_id("user", &member)?;
     let id = ConversationId::group(&group);
-    let command = Command::RemoveMember { by: caller.user, member: member.clone() };
+    let has_left = state.has_membership_rules()
+        && member != caller.user
+        && state.has_left(&caller.user, &member, id).await?;
+    let command = Command::RemoveMember {
+        by: caller.user,
+        member: member.clone(),
+        by_join_order: state.has_membership_rules(),
+        has_left,
+    };
     let proposed = state.propose_to_conversation(id, &command).await?;
     state.check_applied(id, &proposed, |conversation| !conversation.is_member(&member)).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -287,6 +305,11 @@ pub(super) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
+    /// Returns whether commands may use the fields of [`FeatureLevel::MEMBERSHIP_RULES`].
+    pub(super) fn has_membership_rules(&self) -> bool {
+        (self.feature_level)() >= FeatureLevel::MEMBERSHIP_RULES
+    }
+
     /// Generates an unguessable group id.
     fn generate_group_id(&self) -> GroupId {
         let name = format!("g-{:016x}{:016x}", self.entropy.next_u64(), self.entropy.next_u64());

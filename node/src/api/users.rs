@@ -14,6 +14,7 @@ use proto::{Problem, ProblemCode};
 
 use super::ApiState;
 use super::caller::Caller;
+use super::display_name;
 use super::extract::{self, ApiJson, ApiQuery, PathParam};
 use super::messages::parse_consistency;
 use super::problems::{self, ApiError};
@@ -77,14 +78,16 @@ pub(super) async fn set_profile(
     Caller(caller): Caller,
     ApiJson(request): ApiJson<SetProfileRequest>,
 ) -> Result<StatusCode, ApiError> {
-    let command = UserCommand::SetProfile { display_name: request.display_name };
+    let command =
+        UserCommand::SetProfile { display_name: display_name::normalize(&request.display_name) };
     require_accepted(&state.propose_to_user(&caller.user, &command).await?.outcome)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Get a user's presence.
 ///
-/// Visible to the user and to anyone who shares a conversation with them.
+/// Visible to the user and, unless they hide it, to the members of a conversation that they created,
+/// wrote in or joined by invitation.
 #[utoipa::path(
     get,
     path = "/v1/presence/{user}",
@@ -109,7 +112,7 @@ pub(super) async fn presence(
     if history::find_account(&*state.replica, &state.router, &user).await?.is_none() {
         return Err(Problem::from_code(ProblemCode::NoSuchUser).into());
     }
-    if !contacts::are_contacts(
+    if !contacts::is_contact(
         &*state.replica,
         &state.router,
         &state.lists.scan_locks,
@@ -118,7 +121,7 @@ pub(super) async fn presence(
     )
     .await?
     {
-        let detail = "presence is visible only to users who share a conversation with this user";
+        let detail = "this user hides their presence or has not acted in a conversation with you";
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
     let status =
