@@ -36,6 +36,7 @@ mod id;
 pub mod limits;
 mod message;
 mod mls;
+mod name;
 mod number;
 mod outcome;
 mod push;
@@ -61,8 +62,9 @@ pub use event::{
 };
 pub use fingerprint::Fingerprint;
 pub use id::{DeviceId, GroupId, IdError, MessageId, UserId};
-pub use message::{Body, Message};
+pub use message::{Attachment, Body, Message};
 pub use mls::{EncryptedPayload, Handshake, MlsContent, mls_base_epoch, mls_group_id};
+pub use name::{NAME_CLAIM_LEASE_MS, NameClaim, claim_name};
 pub use number::{ChangeNumber, Epoch, Fence, Order, Seq, Timestamp};
 pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
 pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};

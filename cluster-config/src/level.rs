@@ -14,6 +14,10 @@
 //! | 5 | revocation of asset grants: `RaiseFence`, `RevokeAsset`, the `fence` of grants and messages, and their rows |
 //! | 6 | versioned conversation list entries: `joined` and `left` of `LinkConversation` and `UnlinkConversation`, and their row |
 //! | 7 | discarding dead letters: `DiscardDeadLetter` |
+//! | 8 | membership rules: `passive` members, `by_join_order` and `has_left` of `RemoveMember`, and `HidePresence` |
+//! | 8 | names that are unique in any letter case: `ClaimName` and its row |
+//! | 8 | file names: `name` of `CreateAsset` and of its row, and `attachments` of `MessageBody` |
+//! | 8 | reactions of up to 64 bytes: `long_reactions` of `ChangeMessage` |
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -50,6 +54,14 @@ impl FeatureLevel {
     pub const VERSIONED_LINKS: FeatureLevel = FeatureLevel(6);
     /// Dead letters can be discarded.
     pub const DISCARD_DEAD_LETTERS: FeatureLevel = FeatureLevel(7);
+    /// A reaction may have 64 bytes. An older node refuses more than 32.
+    pub const LONG_REACTIONS: FeatureLevel = FeatureLevel(8);
+    /// Assets have names, and messages describe their assets. An older node drops both.
+    pub const FILE_NAMES: FeatureLevel = FeatureLevel(8);
+    /// Names are claimed before they are created, so that they differ in more than letter case.
+    pub const NAME_CLAIMS: FeatureLevel = FeatureLevel(8);
+    /// Passive members, hidden presence, succession in join order, and removal of a user who left.
+    pub const MEMBERSHIP_RULES: FeatureLevel = FeatureLevel(8);
     /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);
     /// The highest level that this build supports.

@@ -6,6 +6,7 @@ pub(crate) mod conversation_lists;
 pub(crate) mod history;
 pub(crate) mod meta;
 pub(crate) mod meta_state_machine;
+pub(crate) mod names;
 pub(crate) mod peer_network;
 pub(crate) mod peers;
 pub(crate) mod problems;

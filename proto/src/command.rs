@@ -66,6 +66,13 @@ pub enum Command {
         /// The new minimum value of the fence.
         to: Fence,
     },
+    /// Claims a user or group id in the slot of its lowercase form; see [`chat::claim_name`].
+    ClaimName {
+        /// The id, in its own letter case.
+        name: UserId,
+        /// Another spelling, for which the proposer found neither a user nor a group.
+        unused: Option<UserId>,
+    },
     /// Marks the shard's outbox items as done up to and including this number.
     OutboxDone(u64),
     /// Transfers slots to another Raft group, starting at this log entry.
@@ -88,6 +95,7 @@ impl Command {
                 encode_storage_command(user, *asset, command)
             }
             Command::RaiseFence { conversation, to } => encode_raise_fence(*conversation, *to),
+            Command::ClaimName { name, unused } => encode_claim_name(name, unused.as_ref()),
             Command::OutboxDone(up_to) => encode_outbox_done(*up_to),
             Command::Split { to, slots } => encode_split(*to, slots),
         }
@@ -117,9 +125,16 @@ impl Command {
                 matches!(command, AssetCommand::Create { .. } | AssetCommand::Grant { .. })
             }
             Command::Storage { command, .. } => matches!(command, StorageCommand::Reserve { .. }),
+            Command::ClaimName { .. } => true,
             Command::RaiseFence { .. } | Command::OutboxDone(_) | Command::Split { .. } => false,
         }
     }
+}
+
+fn encode_claim_name(name: &UserId, unused: Option<&UserId>) -> Bytes {
+    let (name, unused) = (name.to_string(), unused.map(UserId::to_string).unwrap_or_default());
+    let command = log::command::Command::ClaimName(log::ClaimName { name, unused });
+    log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
 /// Encodes a [`Command::OutboxDone`].
@@ -163,6 +178,12 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
         }
         log::command::Command::Asset(command) => asset::from_wire(command),
         log::command::Command::RaiseFence(raise) => asset::raise_fence_from_wire(&raise),
+        log::command::Command::ClaimName(claim) => Ok(Command::ClaimName {
+            name: convert::user("claim_name.name", &claim.name)?,
+            unused: (!claim.unused.is_empty())
+                .then(|| convert::user("claim_name.unused", &claim.unused))
+                .transpose()?,
+        }),
         log::command::Command::OutboxDone(done) => Ok(Command::OutboxDone(done.up_to)),
         log::command::Command::Split(split) => split_from_wire(split),
     }

@@ -30,6 +30,7 @@
 //! [slot u16] 0x80 [conversation 14]                                retention index
 //! [slot u16] 0x90 [conversation 14]                                MLS group info
 //! [slot u16] 0xa0 [conversation 14]                                asset grant fence
+//! [slot u16] 0xa8 [lowercase name] 0x00                            name claim
 //! 0xFFFF     0x01 [group u32]                                      applied state of a Raft group
 //! 0xFFFF     0x02 [group u32] [number u64]                         outbox item of a Raft group
 //! 0xFFFF     0x03 [group u32] [key]                                staged snapshot row
@@ -60,6 +61,7 @@ mod link;
 mod member;
 mod message;
 mod message_ref;
+mod name_claim;
 mod outbox;
 mod overlay;
 mod parser;
@@ -92,6 +94,7 @@ pub use link::{decode_link, link, link_range};
 pub use member::{decode_member, member, member_range};
 pub use message::{all_messages_range, decode_message, message, message_range};
 pub use message_ref::{all_message_refs_range, decode_message_ref, message_ref, message_ref_range};
+pub use name_claim::{decode_name_claim, name_claim};
 pub use outbox::{decode_outbox, outbox, outbox_range};
 pub use overlay::{decode_overlay, overlay, overlay_range};
 pub use parser::{Key, parse};

@@ -38,8 +38,9 @@ pub use push::{
 pub(crate) use push::{push_target_from_wire, push_target_to_wire};
 pub use scrub::{ScrubProgress, decode_scrub, encode_scrub};
 pub use user::{
-    Account, decode_account, decode_device, decode_list_entry, decode_settings, encode_account,
-    encode_device, encode_list_entry, encode_settings,
+    Account, Settings, decode_account, decode_device, decode_list_entry, decode_name_claim,
+    decode_settings, encode_account, encode_device, encode_list_entry, encode_name_claim,
+    encode_settings,
 };
 
 #[cfg(test)]

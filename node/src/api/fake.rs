@@ -18,8 +18,8 @@ use bytes::Bytes;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet,
     Conversation, ConversationId, DeviceId, Digest, Fence, Message, MessageId, MessageWithOverlay,
-    OutboxOp, Outcome, Overlay, PrefetchedRows, SendDedupRecord, Seq, StorageUsage, Timestamp,
-    User, UserCommand, UserId,
+    NameClaim, OutboxOp, Outcome, Overlay, PrefetchedRows, SendDedupRecord, Seq, StorageUsage,
+    Timestamp, User, UserCommand, UserId,
 };
 use cluster_config::{FeatureLevel, Settings};
 use futures::future::BoxFuture;
@@ -69,6 +69,7 @@ struct FakeState {
     storages: BTreeMap<UserId, StorageUsage>,
     charges: BTreeMap<(UserId, AssetId), AssetCharge>,
     fences: BTreeMap<ConversationId, Fence>,
+    name_claims: BTreeMap<UserId, Option<NameClaim>>,
 }
 
 pub(crate) struct FakeCluster {
@@ -193,6 +194,7 @@ pub(crate) fn session_context(
         router.clone(),
         replica.clone(),
         clock.clone(),
+        Arc::new(|| FeatureLevel::MAX),
     );
     let presence = Presence::new(
         session_registry.clone(),
@@ -380,6 +382,7 @@ impl FakeCluster {
             message_id,
             body,
             fence,
+            passive_receiver: false,
         };
         match self.apply(id, &chat::Command::Send(message)) {
             Outcome::Accepted(position) => position.seq,
@@ -487,6 +490,11 @@ impl FakeCluster {
                 self.apply_storage((user, asset), &command)
             }
             proto::Command::RaiseFence { conversation, to } => self.raise_fence(conversation, to),
+            proto::Command::ClaimName { name, unused } => {
+                let mut state = self.state.lock();
+                let claim = state.name_claims.entry(name.to_lowercase()).or_default();
+                chat::claim_name(claim, self.clock.now(), &name, unused.as_ref())
+            }
             proto::Command::OutboxDone(_) | proto::Command::Split { .. } => {
                 panic!("sessions never propose this command")
             }

@@ -15,8 +15,10 @@ use super::issuers::{ExternalToken, Issuers};
 use super::problems::from_token;
 use super::tokens::{Identity, TokenService};
 use crate::runtime::clock::Clock;
+use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{self, Replica};
+use crate::shard::names::NameRegistry;
 use crate::shard::problems;
 use crate::shard::proposals::{propose_to_user, require_accepted};
 use crate::shard::router::Router;
@@ -56,6 +58,7 @@ pub(crate) struct Authenticator {
     pub(crate) replica: Arc<dyn Replica>,
     /// Supplies the initial cursors of a device that an external token introduces.
     pub(crate) lists: Arc<ConversationLists>,
+    pub(crate) names: NameRegistry,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
@@ -66,9 +69,12 @@ impl Authenticator {
         router: Router,
         replica: Arc<dyn Replica>,
         clock: Arc<dyn Clock>,
+        feature_level: FeatureLevelSource,
     ) -> Self {
+        let names =
+            NameRegistry { router: router.clone(), replica: replica.clone(), feature_level };
         let lists = ConversationLists::new(router.clone(), replica.clone(), clock.clone());
-        Self { tokens, issuers, router, replica, lists: Arc::new(lists), clock }
+        Self { tokens, issuers, router, replica, lists: Arc::new(lists), names, clock }
     }
 
     /// Verifies `token` against the trusted issuer that it names, or otherwise against the
@@ -147,6 +153,12 @@ impl Authenticator {
             return Err(other_origin());
         }
         if account.is_none() {
+            // An issuer's ids are case-sensitive. The claim only keeps people from registering
+            // another spelling.
+            match self.names.claim(&identity.user).await {
+                Err(problem) if problem.code != ProblemCode::NameTaken => return Err(problem),
+                _ => {}
+            }
             let origin = AccountOrigin::Issuer(issuer.clone());
             // No password matches an empty hash.
             let create = UserCommand::Create { password_hash: String::new(), origin };

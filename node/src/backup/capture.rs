@@ -372,6 +372,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Device(..)
         | Key::Link(..)
         | Key::Settings(_)
+        | Key::NameClaim(_)
         | Key::Asset(_)
         | Key::StorageUsage(_)
         | Key::StorageCharge(..)

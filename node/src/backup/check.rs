@@ -236,6 +236,7 @@ impl StateChecker<'_> {
             }
             // A fence may exist before its conversation does.
             Key::Fence(_) => drop(row::decode_fence(value)?),
+            Key::NameClaim(_) => drop(row::decode_name_claim(value)?),
             Key::StorageUsage(_) => drop(row::decode_storage_usage(value)?),
             Key::StorageCharge(..) => drop(row::decode_storage_charge(value)?),
             Key::PushUser(_) => drop(row::decode_push_user(value)?),

@@ -284,7 +284,10 @@ impl ReplayBounds {
     /// Returns whether a command of the entry at `index` is applied.
     fn includes(&self, command: &Command, index: u64, past_target: bool) -> bool {
         match command {
-            Command::User { .. } | Command::Asset { .. } | Command::Storage { .. } => {
+            Command::User { .. }
+            | Command::ClaimName { .. }
+            | Command::Asset { .. }
+            | Command::Storage { .. } => {
                 let in_range = self.base.users < index && index <= self.last.users;
                 let in_time = !past_target && !matches!(command, Command::Asset { .. });
                 in_range && (index <= self.consistent.users || in_time || is_dependency(command))
@@ -310,6 +313,7 @@ fn is_dependency(command: &Command) -> bool {
             matches!(command, AssetCommand::Create { .. } | AssetCommand::Grant { .. })
         }
         Command::Storage { command, .. } => matches!(command, StorageCommand::Reserve { .. }),
+        Command::ClaimName { .. } => true,
         _ => false,
     }
 }

@@ -23,7 +23,7 @@ fn chat_command() -> impl Strategy<Value = Chat> {
     let create = (group(), text(20), user(), users(), any::<bool>()).prop_map(
         |(group, name, owner, members, all)| {
             let history = if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin };
-            Chat::CreateGroup { group, name, owner, members, history }
+            Chat::CreateGroup { group, name, owner, members, history, passive: false }
         },
     );
     let numbers = (0..5_u64, 0..3_u64, proptest::option::of(0..3_u64));
@@ -42,14 +42,24 @@ fn chat_command() -> impl Strategy<Value = Chat> {
                         message_id,
                         body,
                         fence,
+                        passive_receiver: false,
                     })
                 },
             );
     prop_oneof![
         create,
         send,
-        (user(), users()).prop_map(|(by, members)| Chat::AddMembers { by, members }),
-        (user(), user()).prop_map(|(by, member)| Chat::RemoveMember { by, member }),
+        (user(), users()).prop_map(|(by, members)| Chat::AddMembers {
+            by,
+            members,
+            passive: false
+        }),
+        (user(), user()).prop_map(|(by, member)| Chat::RemoveMember {
+            by,
+            member,
+            by_join_order: false,
+            has_left: false
+        }),
         (user(), device(), seq(), any::<bool>(), any::<bool>()).prop_map(
             |(user, device, seq, read, hidden)| Chat::Confirm { user, device, seq, read, hidden }
         ),
@@ -69,6 +79,7 @@ fn chat_command() -> impl Strategy<Value = Chat> {
                 change_id,
                 seq,
                 op,
+                long_reactions: true
             })
         ),
     ]
@@ -121,6 +132,7 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
             conversation,
             left: ChangeNumber(left.0)
         }),
+        any::<bool>().prop_map(|hidden| UserCommand::HidePresence { hidden }),
         any::<bool>().prop_map(|hide_read| UserCommand::Configure { hide_read }),
         (timestamp(), proptest::option::of(device()))
             .prop_map(|(at, device)| UserCommand::MarkSeen { at, device }),
@@ -161,11 +173,12 @@ fn push_command() -> impl Strategy<Value = PushCommand> {
 }
 
 fn asset_command() -> impl Strategy<Value = AssetCommand> {
-    let create = (user(), any::<u64>(), digest(), text(20), holders()).prop_map(
-        |(owner, size, sha256, media_type, holders)| AssetCommand::Create {
+    let create = (user(), any::<u64>(), digest(), text(20), text(20), holders()).prop_map(
+        |(owner, size, sha256, name, media_type, holders)| AssetCommand::Create {
             owner,
             size,
             sha256,
+            name,
             media_type,
             holders,
         },
@@ -199,6 +212,8 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(user, asset, command)| Command::Storage { user, asset, command }),
         (conversation(), fence())
             .prop_map(|(conversation, to)| Command::RaiseFence { conversation, to }),
+        (user(), proptest::option::of(user()))
+            .prop_map(|(name, unused)| Command::ClaimName { name, unused }),
         any::<u64>().prop_map(Command::OutboxDone),
         (1..u32::MAX, 0..chat::SLOTS, 1..=chat::SLOTS).prop_map(|(to, from, count)| {
             let end = from.saturating_add(count).min(chat::SLOTS);
@@ -290,7 +305,14 @@ fn only_commands_that_add_data_need_disk_space() {
     let device = chat::DeviceId(1);
     let change = |op| {
         let change_id = chat::MessageId::parse("c").expect("valid change id");
-        let change = ChangeMessage { by: user(), device, change_id, seq: chat::Seq(1), op };
+        let change = ChangeMessage {
+            by: user(),
+            device,
+            change_id,
+            seq: chat::Seq(1),
+            op,
+            long_reactions: true,
+        };
         let id = ConversationId::from_bytes(&[0; 16]).expect("valid conversation id");
         Command::Conversation { id, command: Chat::Change(change) }
     };

@@ -38,6 +38,9 @@ pub(super) const GROUP_INFO: u8 = 0x90;
 /// The asset grant fences of conversations.
 pub(super) const FENCE: u8 = 0xa0;
 
+/// The claims on user and group ids.
+pub(super) const NAME_CLAIM: u8 = 0xa8;
+
 /// Kinds under [`RESERVED`].
 pub(super) const APPLIED: u8 = 0x01;
 pub(super) const OUTBOX: u8 = 0x02;

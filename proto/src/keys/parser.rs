@@ -6,9 +6,9 @@ use cluster_config::GroupId;
 use super::encoding::{
     ACCOUNT, APPLIED, ASSET, ASSETS, ATTACHMENT, CHANGE, CHANGE_REF, CHANGES, CHARGE,
     CLUSTER_CONFIG, CURSOR, DEAD_LETTER, DEVICE, FENCE, GROUP_INFO, HEAD, INSTALLING, KeyReader,
-    LINK, MEMBER, MESSAGE, MESSAGE_REF, OUTBOX, OVERLAY, PRODUCER, PUSH_MARK, PUSH_NOTIFICATION,
-    PUSH_REGISTRATION, PUSH_USER, RESERVED, RETENTION, SCRUB, SETTINGS, STAGING, STATE, STORAGE,
-    USAGE, USER,
+    LINK, MEMBER, MESSAGE, MESSAGE_REF, NAME_CLAIM, OUTBOX, OVERLAY, PRODUCER, PUSH_MARK,
+    PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER, RESERVED, RETENTION, SCRUB, SETTINGS, STAGING,
+    STATE, STORAGE, USAGE, USER,
 };
 use crate::DecodeError;
 
@@ -65,6 +65,8 @@ pub enum Key {
     GroupInfo(ConversationId),
     /// A conversation's fence, which rules out older asset grants.
     Fence(ConversationId),
+    /// The claim on all spellings of this lowercase user or group id.
+    NameClaim(UserId),
     /// Applied state of a Raft group.
     Applied(GroupId),
     /// An item of a Raft group's outbox.
@@ -113,6 +115,7 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         (_, RETENTION) => super::decode_retention(key).map(Key::Retention),
         (_, GROUP_INFO) => super::decode_group_info(key).map(Key::GroupInfo),
         (_, FENCE) => super::decode_fence(key).map(Key::Fence),
+        (_, NAME_CLAIM) => super::decode_name_claim(key).map(Key::NameClaim),
         _ => Err(reader.error("unknown kind")),
     }
 }

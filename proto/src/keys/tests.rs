@@ -47,6 +47,7 @@ fn sample_keys(
         (Key::Retention(id), retention(id)),
         (Key::GroupInfo(id), group_info(id)),
         (Key::Fence(id), fence(id)),
+        (Key::NameClaim(user_id.clone()), name_claim(&user_id)),
         (Key::Applied(group), applied(group)),
         (Key::Outbox(group, 9), outbox(group, 9)),
         (Key::Staging(group, head(id).to_vec()), staging(group, &head(id))),

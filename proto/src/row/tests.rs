@@ -104,7 +104,7 @@ proptest! {
     ) {
         let role = [Role::Member, Role::Admin, Role::Owner][role];
         let joined_change = ChangeNumber(other.0);
-        let member = Member { role, joined_at: one, joined_change };
+        let member = Member { role, joined_at: one, joined_change, passive: false };
         prop_assert_eq!(decode_member(&encode_member(&member)), Ok(member));
         let producer = Producer { user: user.clone(), last_order: Order(one.0), last_message: chat::Fingerprint(!one.0) };
         prop_assert_eq!(decode_producer(&encode_producer(&producer)), Ok(producer));
@@ -162,6 +162,7 @@ proptest! {
         let upload = UploadMetadata {
             owner: asset.owner.clone(),
             size: bytes,
+            name: asset.name.clone(),
             media_type: asset.media_type.clone(),
             created_at: at,
         };
@@ -249,6 +250,7 @@ fn decode_all(bytes: &[u8]) {
         decode_dead_letter(bytes),
     );
     let _ = (decode_push_mark(bytes), decode_push_user(bytes), decode_retention(bytes));
+    let _ = decode_name_claim(bytes);
     let _ = (decode_group_info(bytes), decode_fence(bytes), decode_scrub(bytes));
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chat::{
-    AccountOrigin, AddressDigest, ChangeNumber, ConversationListEntry, Device, DeviceId, Seq,
-    Timestamp, User,
+    AccountOrigin, AddressDigest, ChangeNumber, ConversationListEntry, Device, DeviceId, NameClaim,
+    Seq, Timestamp, User,
 };
 use prost::Message as _;
 
@@ -90,19 +90,34 @@ pub fn decode_account(bytes: &[u8]) -> Result<Account, DecodeError> {
     })
 }
 
-/// Encodes a user's settings. Returns `None` for the defaults, which need no row.
-pub fn encode_settings(hide_read: bool) -> Option<Bytes> {
-    let row = rows::Settings { hide_read };
-    hide_read.then(|| row.encode_to_vec().into())
+/// A user's settings.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// Whether read receipts are hidden from other users.
+    pub hide_read: bool,
+    /// Whether presence is hidden from other users.
+    pub hide_presence: bool,
 }
 
-/// Decodes a user's settings and returns whether the user hides read receipts.
+impl From<&User> for Settings {
+    fn from(user: &User) -> Self {
+        Self { hide_read: user.hide_read, hide_presence: user.hide_presence }
+    }
+}
+
+/// Encodes a user's settings. Returns `None` for the defaults, which need no row.
+pub fn encode_settings(Settings { hide_read, hide_presence }: Settings) -> Option<Bytes> {
+    let row = rows::Settings { hide_read, hide_presence };
+    (hide_read || hide_presence).then(|| row.encode_to_vec().into())
+}
+
+/// Decodes a user's settings.
 ///
 /// # Errors
 /// [`DecodeError`] if the row is malformed.
-pub fn decode_settings(bytes: &[u8]) -> Result<bool, DecodeError> {
+pub fn decode_settings(bytes: &[u8]) -> Result<Settings, DecodeError> {
     let row = rows::Settings::decode(bytes).map_err(DecodeError::for_field("settings"))?;
-    Ok(row.hide_read)
+    Ok(Settings { hide_read: row.hide_read, hide_presence: row.hide_presence })
 }
 
 /// Encodes a device.
@@ -161,4 +176,18 @@ pub fn decode_list_entry(bytes: &[u8]) -> Result<ConversationListEntry, DecodeEr
         at: Timestamp(row.linked_at_ms),
         joined: ChangeNumber(row.joined),
     })
+}
+
+/// Encodes a name claim.
+pub fn encode_name_claim(claim: &NameClaim) -> Bytes {
+    rows::NameClaim { name: claim.name.to_string(), at_ms: claim.at.0 }.encode_to_vec().into()
+}
+
+/// Decodes a name claim.
+///
+/// # Errors
+/// [`DecodeError`] if the row is malformed.
+pub fn decode_name_claim(bytes: &[u8]) -> Result<NameClaim, DecodeError> {
+    let row = rows::NameClaim::decode(bytes).map_err(DecodeError::for_field("name_claim"))?;
+    Ok(NameClaim { name: convert::user("name_claim.name", &row.name)?, at: Timestamp(row.at_ms) })
 }

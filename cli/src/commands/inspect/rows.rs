@@ -59,6 +59,7 @@ fn key_kind(key: &Key) -> &'static str {
         Key::Retention(_) => "retained",
         Key::GroupInfo(_) => "group-info",
         Key::Fence(_) => "fence",
+        Key::NameClaim(_) => "name-claim",
         Key::Applied(_) => "applied",
         Key::Outbox(..) => "outbox",
         Key::Staging(..) => "staging",

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
     ConversationId, ConversationListEntry, Cursor, Device, DeviceId, Fence, Member, Message,
-    MessageId, Overlay, PushId, PushRegistration, Seq, StorageUsage, UserId,
+    MessageId, NameClaim, Overlay, PushId, PushRegistration, Seq, StorageUsage, UserId,
 };
-use proto::row::{Account, GroupInfo};
+use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
 
 use super::FakeCluster;
@@ -100,8 +100,12 @@ impl Replica for FakeCluster {
         Ok(state.conversations.get(&id).map(|stored| stored.members.clone()).unwrap_or_default())
     }
 
-    fn hides_read(&self, user: &UserId) -> Result<bool, StoreError> {
-        Ok(self.state.lock().users.get(user).is_some_and(|user| user.hide_read))
+    fn settings(&self, user: &UserId) -> Result<Settings, StoreError> {
+        Ok(self.state.lock().users.get(user).map(Settings::from).unwrap_or_default())
+    }
+
+    fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError> {
+        Ok(self.state.lock().name_claims.get(lowercase).cloned().flatten())
     }
 
     fn user(&self, user: &UserId) -> Result<Option<Account>, StoreError> {

@@ -18,6 +18,8 @@ const UNAVAILABLE: RouteError = RouteError::Unavailable { retry_after: Duration:
 /// A fault that affects one submitted command.
 #[derive(Debug)]
 pub(crate) enum InjectedFault {
+    /// The command is unaffected, so that the next fault hits a later one.
+    Skip,
     /// The command is applied, but its response is lost.
     ResponseLost,
     /// The response is lost, and the given command is applied before the retry.
@@ -33,7 +35,7 @@ impl RouterBackend for FakeCluster {
         let fault = self.faults.lock().pop_front();
         let result = match fault {
             _ if self.partitioned.load(Ordering::Relaxed) => Err(UNAVAILABLE),
-            None => Ok(self.apply_encoded(&command)),
+            None | Some(InjectedFault::Skip) => Ok(self.apply_encoded(&command)),
             Some(InjectedFault::AppliedLate(id, other)) => {
                 let other = proto::encode_conversation_command(id, &other);
                 self.unapplied.lock().extend([other, command]);

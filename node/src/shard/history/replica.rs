@@ -7,10 +7,10 @@ use std::ops::Range;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
     ConversationId, ConversationKind, ConversationListEntry, Cursor, Device, DeviceId, Fence,
-    HistoryVisibility, Member, Message, MessageId, Overlay, PushId, PushRegistration, Seq,
-    StorageUsage, UserId,
+    HistoryVisibility, Member, Message, MessageId, NameClaim, Overlay, PushId, PushRegistration,
+    Seq, StorageUsage, UserId,
 };
-use proto::row::{Account, GroupInfo};
+use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
 
 use crate::shard::state::ShardReader;
@@ -87,14 +87,16 @@ pub(crate) trait Replica: Send + Sync + 'static {
     fn group_info(&self, id: ConversationId) -> Result<Option<GroupInfo>, StoreError>;
     /// Returns all members.
     fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError>;
-    /// Returns whether the user has turned off read receipts.
-    fn hides_read(&self, user: &UserId) -> Result<bool, StoreError>;
+    /// Returns a user's settings.
+    fn settings(&self, user: &UserId) -> Result<Settings, StoreError>;
     /// Returns the messages with this client message id, one for each device that used it.
     fn locate_message(
         &self,
         id: ConversationId,
         message: &MessageId,
     ) -> Result<Vec<MessageLocation>, StoreError>;
+    /// Returns the claim on all spellings of a lowercase user or group id.
+    fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError>;
     /// Returns a user's account.
     fn user(&self, user: &UserId) -> Result<Option<Account>, StoreError>;
     /// Returns one device's session record.
@@ -225,8 +227,8 @@ impl Replica for ShardReader {
         Self::members(self, id)
     }
 
-    fn hides_read(&self, user: &UserId) -> Result<bool, StoreError> {
-        Self::hides_read(self, user)
+    fn settings(&self, user: &UserId) -> Result<Settings, StoreError> {
+        Self::settings(self, user)
     }
 
     fn locate_message(
@@ -239,6 +241,10 @@ impl Replica for ShardReader {
             .into_iter()
             .map(|(device, record)| MessageLocation { device, seq: record.seq })
             .collect())
+    }
+
+    fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError> {
+        Self::name_claim(self, lowercase)
     }
 
     fn user(&self, user: &UserId) -> Result<Option<Account>, StoreError> {

@@ -154,6 +154,9 @@ impl CommandExecutor {
                 proto::Command::RaiseFence { conversation, to } => {
                     self.apply_raise_fence(conversation, at, to, pending)?
                 }
+                proto::Command::ClaimName { name, unused } => {
+                    self.apply_name_claim(at, &name, unused.as_ref(), pending)?
+                }
                 proto::Command::OutboxDone(up_to) => self.apply_outbox_done(at, up_to, pending),
                 proto::Command::Split { to, slots } => self.apply_split(at, to, &slots, pending)?,
             };
@@ -209,6 +212,14 @@ impl CommandExecutor {
         if !planted::bug(planted::Bug::OutboxNotDrained) {
             pending.enqueue_outbox(self.group, &mut self.counters, &applied.outbox);
         }
+        // A message rewrites the membership of a sender who was passive until now.
+        if let Some(message) = &applied.writes.message
+            && !applied.writes.members.is_empty()
+            && applied.outbox.is_empty()
+        {
+            let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
+            pending.events.push(ShardEvent::User { user, event });
+        }
         if let Some(event) = applied.event {
             push_shard_events(id, cached, event, &mut pending.events);
         }
@@ -233,6 +244,25 @@ impl CommandExecutor {
         Ok(applied.outcome)
     }
 
+    fn apply_name_claim(
+        &self,
+        at: Timestamp,
+        name: &UserId,
+        unused: Option<&UserId>,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let key = proto::keys::name_claim(&name.to_lowercase());
+        let mut claim = match pending.name_claims.get(&key) {
+            Some(claim) => Some(claim.clone()),
+            None => prefetch::read_row(&*self.tables, &key, proto::row::decode_name_claim)?,
+        };
+        let outcome = chat::claim_name(&mut claim, at, name, unused);
+        if let (Outcome::Accepted(_), Some(claim)) = (&outcome, claim) {
+            pending.name_claims.insert(key, claim);
+        }
+        Ok(outcome)
+    }
+
     /// Marks outbox items up to `up_to` as delivered. Idempotent; numbers that have not been
     /// assigned yet are ignored.
     fn apply_outbox_done(
@@ -249,13 +279,12 @@ impl CommandExecutor {
     /// Users and groups share one namespace, so equal names map to the same slot and hence to this
     /// shard.
     fn user_exists(&mut self, group: &ChatGroup) -> Result<bool, FatalError> {
-        let user = UserId::parse(group.as_str()).expect("user and group ids have the same syntax");
+        let user = UserId::from(group);
         Ok(load_user(&mut self.users, &*self.tables, &user)?.state.is_some())
     }
 
     fn group_exists(&mut self, user: &UserId) -> Result<bool, FatalError> {
-        let group =
-            ChatGroup::parse(user.as_str()).expect("user and group ids have the same syntax");
+        let group = ChatGroup::from(user);
         let id = ConversationId::group(&group);
         Ok(load_conversation(&mut self.conversations, &*self.tables, id)?.state.is_some())
     }
@@ -270,6 +299,7 @@ fn slot_of(command: &proto::Command) -> Option<u16> {
             Some(user.slot())
         }
         proto::Command::Asset { id, .. } => Some(id.slot()),
+        proto::Command::ClaimName { name, .. } => Some(name.to_lowercase().slot()),
         proto::Command::OutboxDone(_) | proto::Command::Split { .. } => None,
     }
 }

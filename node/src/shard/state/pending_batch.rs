@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chat::{
     Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, ConversationId, DeviceId,
-    ExpiryWriteSet, Message, MessageWithOverlay, OutboxOp, Overlay, PushId, PushRegistration,
-    PushWriteSet, SendDedupRecord, Seq, User, UserId, UserWriteSet, WriteSet,
+    ExpiryWriteSet, Message, MessageWithOverlay, NameClaim, OutboxOp, Overlay, PushId,
+    PushRegistration, PushWriteSet, SendDedupRecord, Seq, User, UserId, UserWriteSet, WriteSet,
 };
 use proto::row::Account;
 use proto::{keys, row};
@@ -55,6 +55,8 @@ pub(super) struct PendingBatch {
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
     links: BTreeSet<(UserId, ConversationId)>,
+    /// Changed name claims, by row key.
+    pub(super) name_claims: BTreeMap<Bytes, NameClaim>,
     /// Changes to assets, storage usage and fences.
     pub(super) assets: PendingAssetWrites,
     pushes: BTreeMap<UserId, PushWriteSet>,
@@ -330,6 +332,9 @@ impl PendingBatch {
         }
         self.write_change_rows(&mut batch);
         self.write_user_rows(users, &mut batch);
+        for (key, claim) in &self.name_claims {
+            batch.put(key.clone(), row::encode_name_claim(claim));
+        }
         self.assets.write_rows(&mut batch);
         batch
     }
@@ -363,7 +368,7 @@ impl PendingBatch {
             batch.put(keys::user(id), row::encode_account(&Account::from(user(id))));
         }
         for id in &self.settings {
-            put_or_delete(batch, keys::settings(id), row::encode_settings(user(id).hide_read));
+            put_or_delete(batch, keys::settings(id), row::encode_settings(user(id).into()));
         }
         for (id, device) in &self.devices {
             let value = user(id).devices.get(device).map(row::encode_device);

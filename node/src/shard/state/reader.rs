@@ -10,7 +10,8 @@ use std::sync::Arc;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
     ConversationId, ConversationListEntry, Cursor, Device, DeviceId, Fence, Member, Message,
-    MessageId, Overlay, PushId, PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId,
+    MessageId, NameClaim, Overlay, PushId, PushRegistration, SendDedupRecord, Seq, StorageUsage,
+    UserId,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -40,6 +41,11 @@ impl ShardReader {
         id: ConversationId,
     ) -> Result<Option<Conversation>, StoreError> {
         load::conversation(&*self.tables, id)
+    }
+
+    /// Returns the claim on all spellings of a lowercase user or group id.
+    pub(crate) fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError> {
+        self.read_row(&keys::name_claim(lowercase), row::decode_name_claim)
     }
 
     pub(crate) fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
@@ -155,9 +161,9 @@ impl ShardReader {
             .collect()
     }
 
-    /// Returns whether the user hides their read receipts.
-    pub(crate) fn hides_read(&self, user: &UserId) -> Result<bool, StoreError> {
-        Ok(self.read_row(&keys::settings(user), row::decode_settings)?.unwrap_or(false))
+    /// Returns a user's settings.
+    pub(crate) fn settings(&self, user: &UserId) -> Result<row::Settings, StoreError> {
+        Ok(self.read_row(&keys::settings(user), row::decode_settings)?.unwrap_or_default())
     }
 
     /// Returns the deduplication records of a message id, one per device that used it, ordered by

@@ -60,6 +60,7 @@ pub(super) fn samples() -> Vec<Sample> {
             keys::attachment(id, asset_id, Seq(300)),
         ),
         ("fence", Key::Fence(id), keys::fence(id)),
+        ("name_claim", Key::NameClaim(user("alice")), keys::name_claim(&user("alice"))),
         ("applied", Key::Applied(group), keys::applied(group)),
         ("outbox", Key::Outbox(group, 41), keys::outbox(group, 41)),
         ("staging", Key::Staging(group, vec![1, 2]), keys::staging(group, &[1, 2])),

@@ -31,6 +31,7 @@ pub(super) fn samples() -> Vec<Sample> {
             message_id,
             body: body(),
             fence: Fence::default(),
+            passive_receiver: false,
         })
     };
     let create = chat::Command::CreateGroup {
@@ -39,6 +40,7 @@ pub(super) fn samples() -> Vec<Sample> {
         owner: alice.clone(),
         members: members.clone(),
         history: HistoryVisibility::All,
+        passive: false,
     };
     let open = UserCommand::OpenSession {
         password_hash: "$argon2id$".into(),
@@ -70,6 +72,7 @@ pub(super) fn samples() -> Vec<Sample> {
             change_id,
             seq: Seq(300),
             op,
+            long_reactions: false,
         })
     };
     let with_references = {
@@ -85,6 +88,7 @@ pub(super) fn samples() -> Vec<Sample> {
             message_id,
             body,
             fence,
+            passive_receiver: false,
         };
         chat::Command::Send(send)
     };
@@ -110,10 +114,18 @@ pub(super) fn samples() -> Vec<Sample> {
         PushCommand::GiveUp { number: 41, attempts: 18, reason: "answered 503".to_owned() };
     let commands = [
         ("create_group", conversation(create)),
-        ("add_members", conversation(chat::Command::AddMembers { by: alice.clone(), members })),
+        (
+            "add_members",
+            conversation(chat::Command::AddMembers { by: alice.clone(), members, passive: false }),
+        ),
         (
             "remove_member",
-            conversation(chat::Command::RemoveMember { by: alice, member: bob.clone() }),
+            conversation(chat::Command::RemoveMember {
+                by: alice,
+                member: bob.clone(),
+                by_join_order: false,
+                has_left: false,
+            }),
         ),
         ("send_direct", conversation(send(Some(Order(17)), Some(bob)))),
         ("send_group_uncounted", conversation(send(None, None))),
@@ -168,6 +180,7 @@ pub(super) fn samples() -> Vec<Sample> {
             "set_key_package",
             for_alice(UserCommand::SetKeyPackage { device, key_package: vec![5; 6] }),
         ),
+        ("claim_name", Command::ClaimName { name: user("Alice"), unused: Some(user("ALICE")) }),
         ("outbox_done", Command::OutboxDone(41)),
         ("split", Command::Split { to: cluster_config::GroupId(17), slots: 512..1024 }),
         ("send_referring", conversation(with_references)),
@@ -231,6 +244,7 @@ pub(super) fn samples() -> Vec<Sample> {
             message_id,
             body,
             fence,
+            passive_receiver: false,
         };
         (name, conversation(chat::Command::Send(send)))
     });
@@ -254,6 +268,7 @@ fn assets() -> Vec<(&'static str, Command)> {
         owner: user("alice"),
         size: 300,
         sha256: Digest([3; 32]),
+        name: String::new(),
         media_type: "image/png".into(),
         holders: BTreeSet::from([Holder(1), Holder(3)]),
     };

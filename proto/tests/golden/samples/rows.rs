@@ -38,7 +38,7 @@ pub(super) fn samples() -> Vec<Sample> {
         history: HistoryVisibility::SinceJoin,
     });
     let joined_change = ChangeNumber(0);
-    let member = Member { role: Role::Owner, joined_at: Seq(3), joined_change };
+    let member = Member { role: Role::Owner, joined_at: Seq(3), joined_change, passive: false };
     let producer =
         Producer { user: user("alice"), last_order: Order(17), last_message: chat::Fingerprint(5) };
     let changes = ChangeNumber(0);
@@ -103,6 +103,7 @@ pub(super) fn samples() -> Vec<Sample> {
         owner: user("alice"),
         size: 300,
         sha256: Digest([3; 32]),
+        name: String::new(),
         media_type: "image/png".into(),
         created_at: Timestamp(1_600_000_000_000),
         holders: BTreeSet::from([Holder(1), Holder(3)]),
@@ -112,6 +113,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let upload = row::UploadMetadata {
         owner: user("alice"),
         size: 300,
+        name: String::new(),
         media_type: "image/png".into(),
         created_at: Timestamp(1_600_000_000_000),
     };
@@ -203,6 +205,15 @@ pub(super) fn samples() -> Vec<Sample> {
         sample("asset", asset.clone(), row::encode_asset(&asset), row::decode_asset),
         sample("asset_fenced", fenced.clone(), row::encode_asset(&fenced), row::decode_asset),
         sample("fence", Fence(4), row::encode_fence(Fence(4)), row::decode_fence),
+        {
+            let claim = chat::NameClaim { name: user("Alice"), at: Timestamp(7) };
+            sample(
+                "name_claim",
+                claim.clone(),
+                row::encode_name_claim(&claim),
+                row::decode_name_claim,
+            )
+        },
         sample("scrub", scrub, row::encode_scrub(scrub), row::decode_scrub),
         sample("upload", upload.clone(), row::encode_upload(&upload), row::decode_upload),
         sample("storage", storage, row::encode_storage_usage(&storage), row::decode_storage_usage),
@@ -263,7 +274,12 @@ fn change_samples() -> Vec<Sample> {
     let with_retention =
         ConversationHead { retention: Some(Retention(86_400)), expired: Seq(200), ..head.clone() };
     let retention_row = row::encode_retention(Retention(86_400));
-    let member = Member { role: Role::Member, joined_at: Seq(3), joined_change: ChangeNumber(9) };
+    let member = Member {
+        role: Role::Member,
+        joined_at: Seq(3),
+        joined_change: ChangeNumber(9),
+        passive: false,
+    };
     let cursor = Cursor {
         user: user("bob"),
         delivered: Seq(300),
@@ -309,7 +325,7 @@ fn change_samples() -> Vec<Sample> {
             row::encode_change_ref(&change_ref),
             row::decode_change_ref,
         ),
-        sample("settings", true, settings(), row::decode_settings),
+        sample("settings", SETTINGS, settings(), row::decode_settings),
     ];
     samples.extend(changes().into_iter().map(|(name, kind)| {
         let value = change(kind);
@@ -319,6 +335,8 @@ fn change_samples() -> Vec<Sample> {
     samples
 }
 
+const SETTINGS: row::Settings = row::Settings { hide_read: true, hide_presence: false };
+
 fn settings() -> Bytes {
-    row::encode_settings(true).expect("non-default settings have a row")
+    row::encode_settings(SETTINGS).expect("non-default settings have a row")
 }

@@ -51,6 +51,7 @@ pub(super) fn key(data: &[u8]) {
         Key::Retention(id) => keys::retention(*id),
         Key::GroupInfo(id) => keys::group_info(*id),
         Key::Fence(id) => keys::fence(*id),
+        Key::NameClaim(name) => keys::name_claim(name),
         Key::Applied(group) => keys::applied(*group),
         Key::Outbox(group, number) => keys::outbox(*group, *number),
         Key::Staging(group, key) => keys::staging(*group, key),

@@ -91,3 +91,14 @@ fn membership_is_checked_in_batch_order() {
     assert_eq!(outcomes[3], Outcome::Refused(Refusal::NotAMember));
     assert_eq!(seq_and_order(&outcomes[5]), (2, 2));
 }
+
+#[test]
+fn name_claim_holds_within_its_batch_and_after_a_restart() {
+    let claim = |name| Command::ClaimName { name: user(name), unused: None };
+    let taken = Outcome::Refused(Refusal::NameTaken);
+    let mut shard = TestShard::new();
+    assert_eq!(shard.run(&[claim("Maria"), claim("maria")])[1], taken);
+    let outcomes = shard.reopen().run(&[claim("MARIA"), claim("Maria")]);
+    assert_eq!(outcomes[0], taken);
+    assert!(matches!(outcomes[1], Outcome::Accepted(_)));
+}

@@ -1,0 +1,59 @@
+//! Name claims, which keep user and group ids that differ only in letter case apart.
+//!
+//! `Maria` and `maria` hash to different slots, so neither's shard can decide between them. The
+//! shard of the lowercase form does: it stores the one spelling that may be created.
+
+use crate::id::{GroupId, UserId};
+use crate::number::Timestamp;
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+
+/// Milliseconds until a claim whose user or group was never created can be replaced. Far longer
+/// than a request takes from the claim to the creation.
+pub const NAME_CLAIM_LEASE_MS: u64 = 10 * 60 * 1000;
+
+/// The spelling that holds a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NameClaim {
+    /// The id of the user or group, in its own letter case.
+    pub name: UserId,
+    /// When it was last claimed.
+    pub at: Timestamp,
+}
+
+impl UserId {
+    /// Returns the lowercase form, which is the key of the name's claim. Ids are ASCII.
+    #[must_use]
+    pub fn to_lowercase(&self) -> Self {
+        Self::parse(&self.as_str().to_ascii_lowercase()).expect("lowercase letters are valid")
+    }
+}
+
+impl From<&GroupId> for UserId {
+    fn from(group: &GroupId) -> Self {
+        Self::parse(group.as_str()).expect("user and group ids have the same syntax")
+    }
+}
+
+impl From<&UserId> for GroupId {
+    fn from(user: &UserId) -> Self {
+        Self::parse(user.as_str()).expect("user and group ids have the same syntax")
+    }
+}
+
+/// Claims `name`, or renews its claim. Refuses with [`Refusal::NameTaken`] if another spelling
+/// holds it, unless that is `unused` and its lease has ended.
+pub fn claim_name(
+    claim: &mut Option<NameClaim>,
+    at: Timestamp,
+    name: &UserId,
+    unused: Option<&UserId>,
+) -> Outcome {
+    let is_abandoned = |held: &NameClaim| {
+        unused == Some(&held.name) && at.0.saturating_sub(held.at.0) >= NAME_CLAIM_LEASE_MS
+    };
+    if claim.as_ref().is_some_and(|held| held.name != *name && !is_abandoned(held)) {
+        return Outcome::Refused(Refusal::NameTaken);
+    }
+    *claim = Some(NameClaim { name: name.clone(), at });
+    Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
+}

@@ -1,0 +1,66 @@
+//! Claims a user or group id before it is created, so that ids differ in more than letter case.
+//!
+//! The claim and the creation commit in different shards. If the creation never happens, the same
+//! spelling can be created at once, and another one after [`chat::NAME_CLAIM_LEASE_MS`].
+
+use std::sync::Arc;
+
+use chat::{ConversationId, Outcome, UserId};
+use cluster_config::FeatureLevel;
+use proto::{Problem, ProblemCode};
+
+use super::config_watch::FeatureLevelSource;
+use super::history::{Replica, find_account};
+use super::problems::from_store;
+use super::proposals::propose;
+use super::router::Router;
+
+/// Proposes name claims.
+pub(crate) struct NameRegistry {
+    pub(crate) router: Router,
+    pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) feature_level: FeatureLevelSource,
+}
+
+impl NameRegistry {
+    /// Reserves all spellings of `name` for this one. Whether this spelling itself is free is
+    /// decided when it is created.
+    ///
+    /// # Errors
+    /// [`ProblemCode::NameTaken`] if another spelling is in use, or a routing or storage failure.
+    pub(crate) async fn claim(&self, name: &UserId) -> Result<(), Problem> {
+        let taken = || {
+            let detail = "a user or group has this id in another letter case; choose another id";
+            Problem::new(ProblemCode::NameTaken, detail)
+        };
+        let lowercase = name.to_lowercase();
+        // Generated group ids, and ids from before the feature level, have no claim.
+        if lowercase != *name && self.exists(&lowercase).await? {
+            return Err(taken());
+        }
+        if (self.feature_level)() < FeatureLevel::NAME_CLAIMS {
+            return Ok(());
+        }
+        // The shard checks the holder again, so a stale read can at worst miss an abandoned claim.
+        let claim = self.replica.name_claim(&lowercase).map_err(|error| from_store(&error))?;
+        let other = claim.map(|claim| claim.name).filter(|holder| holder != name);
+        if let Some(other) = &other
+            && self.exists(other).await?
+        {
+            return Err(taken());
+        }
+        let command = proto::Command::ClaimName { name: name.clone(), unused: other };
+        match propose(&self.router, lowercase.slot(), command.encode()).await?.outcome {
+            Outcome::Accepted(_) => Ok(()),
+            _ => Err(taken()),
+        }
+    }
+
+    /// Returns whether a user or group has exactly this id. `false` is linearizable, because
+    /// [`find_account`] catches up with the slot that both would be in.
+    async fn exists(&self, name: &UserId) -> Result<bool, Problem> {
+        let account = find_account(&*self.replica, &self.router, name).await?;
+        let group = self.replica.head(ConversationId::group(&name.into()));
+        Ok(account.is_some() || group.map_err(|error| from_store(&error))?.is_some())
+    }
+}
