@@ -56,7 +56,7 @@ pub struct SessionTokens {
     pub device_id: DeviceId,
     /// The bearer token for requests and connections.
     pub access_token: String,
-    /// Can be exchanged once for new tokens.
+    /// Can be exchanged for new tokens until its successor is used.
     pub refresh_token: String,
     /// When the access token expires.
     pub expires_at: DateTime,

@@ -17,6 +17,7 @@ use crate::auth::tokens::Identity;
 mod cluster_settings;
 mod conversation_lists;
 mod fair_shares;
+mod names;
 mod removed_member;
 
 struct TestResponse {
@@ -115,10 +116,19 @@ async fn account_is_created_once_and_can_sign_in() {
 #[tokio::test]
 async fn registration_retried_after_lost_response_is_not_name_taken() {
     let (fake, state) = fake_node();
-    fake.faults.lock().push_back(InjectedFault::ResponseLost);
+    // The first response to each of the two commands is lost: the name claim and the creation.
+    fake.faults.lock().extend([
+        InjectedFault::ResponseLost,
+        InjectedFault::Skip,
+        InjectedFault::ResponseLost,
+    ]);
     let created = post(&state, "/v1/users", credentials("alice", "a secret")).await;
     assert_eq!(created.status, StatusCode::CREATED, "{}", created.body);
-    fake.faults.lock().extend([InjectedFault::ResponseLost, InjectedFault::ResponseLost]);
+    fake.faults.lock().extend([
+        InjectedFault::Skip,
+        InjectedFault::ResponseLost,
+        InjectedFault::ResponseLost,
+    ]);
     let unknown = post(&state, "/v1/users", credentials("bob", "a secret")).await;
     assert_problem(&unknown, 504, "unknown_outcome");
     assert_eq!(unknown.body["retryable"], true);
@@ -189,7 +199,7 @@ async fn ended_session_is_rejected_by_all_endpoints() {
 }
 
 #[tokio::test]
-async fn refresh_token_is_single_use_and_reuse_ends_the_session() {
+async fn refresh_can_be_repeated_until_the_successor_is_used() {
     let (fake, state) = fake_node();
     post(&state, "/v1/users", credentials("alice", "a secret")).await;
     let first = post(&state, "/v1/sessions", credentials("alice", "a secret")).await.body;
@@ -209,18 +219,21 @@ async fn refresh_token_is_single_use_and_reuse_ends_the_session() {
     let alive = send_json(&state, "GET", "/v1/conversations", Some(&access), Value::Null).await;
     assert_eq!(alive.status, StatusCode::OK);
 
-    // A retry within a minute gets the same token, since the response may have been lost.
-    fake.clock.advance(60_000);
-    let again = post(&state, "/v1/sessions/refresh", refresh(&first)).await;
-    assert_eq!(again.status, StatusCode::OK);
-    assert_eq!(again.body["refreshToken"], second.body["refreshToken"]);
+    // Any number of responses may be lost, over any time.
+    for delay_ms in [0, 125_000, 30 * 24 * 3_600_000] {
+        fake.clock.advance(delay_ms);
+        let again = post(&state, "/v1/sessions/refresh", refresh(&first)).await;
+        assert_eq!(again.status, StatusCode::OK);
+        assert_eq!(again.body["refreshToken"], second.body["refreshToken"]);
+    }
 
-    fake.clock.advance(60_000);
+    let third = post(&state, "/v1/sessions/refresh", refresh(&second.body)).await.body;
+    let access = text(&third, "accessToken").to_owned();
     let reused = post(&state, "/v1/sessions/refresh", refresh(&first)).await;
     assert_problem(&reused, 401, "stale_refresh");
     let dead = send_json(&state, "GET", "/v1/conversations", Some(&access), Value::Null).await;
     assert_problem(&dead, 401, "session_ended");
-    let dead = post(&state, "/v1/sessions/refresh", refresh(&second.body)).await;
+    let dead = post(&state, "/v1/sessions/refresh", refresh(&third)).await;
     assert_problem(&dead, 401, "stale_refresh");
 }
 
@@ -479,6 +492,7 @@ async fn invitation_respects_member_limit_of_plain_and_encrypted_groups() {
             owner: alice.user.clone(),
             members: (1..limit).map(|n| user(&format!("member-{n}"))).collect(),
             history: chat::HistoryVisibility::All,
+            passive: false,
         };
         fake.apply(id, &create);
         if name == "encrypted" {
@@ -492,8 +506,12 @@ async fn invitation_respects_member_limit_of_plain_and_encrypted_groups() {
             send_json(&state, "POST", "/v1/invitations", Some(&carol), invitation.clone()).await;
         assert_problem(&rejected, 422, "too_many_members");
         assert_eq!(rejected.body["expected"], json!(limit));
-        let leave =
-            chat::Command::RemoveMember { by: alice.user.clone(), member: user("member-1") };
+        let leave = chat::Command::RemoveMember {
+            by: alice.user.clone(),
+            member: user("member-1"),
+            by_join_order: false,
+            has_left: false,
+        };
         fake.apply(id, &leave);
         let joined = send_json(&state, "POST", "/v1/invitations", Some(&carol), invitation).await;
         assert_eq!(joined.status, StatusCode::OK, "{}", joined.body);

@@ -36,10 +36,7 @@ const REFRESH_TOKEN_BYTES_MAX: usize = 256;
 /// Label for deriving the MAC key of refresh tokens from a signing seed.
 const REFRESH_MAC_DOMAIN: &[u8] = b"synod/refresh/1";
 /// Label for deriving a refresh token's successor.
-const SUCCESSOR_DOMAIN: &[u8] = b"synod/refresh-next/1";
-/// Minimum time for which repeating a refresh returns the same token; longer than a client retries
-/// after a lost response. Later reuse is treated as theft.
-pub(crate) const REFRESH_RETRY_WINDOW: Duration = Duration::from_secs(60);
+const SUCCESSOR_DOMAIN: &[u8] = b"synod/refresh-next/2";
 /// Label for deriving the MAC key of resume tokens.
 const RESUME_DOMAIN: &[u8] = b"synod/resume/1";
 /// PKCS #8 prefix (RFC 8410) of a raw Ed25519 seed.
@@ -282,10 +279,10 @@ impl TokenService {
             .any(|key| hmac::verify(key, payload, mac).is_ok())
     }
 
-    /// Derives the refresh token that replaces `presented` at time `at`.
+    /// Derives the refresh token that replaces `presented`.
     ///
-    /// The result is the same throughout one [`REFRESH_RETRY_WINDOW`], so that a client can retry
-    /// after a lost response. It cannot be predicted without the cluster's key.
+    /// The result is the same on every node and at any time, so that a client can retry after a
+    /// lost response. It cannot be predicted without the cluster's key.
     ///
     /// # Errors
     /// [`TokenError::NoKey`] if the cluster has no signing key yet.
@@ -293,11 +290,9 @@ impl TokenService {
         &self,
         identity: &Identity,
         presented: &str,
-        at: Timestamp,
     ) -> Result<RefreshToken, TokenError> {
         let keys = self.keys.current();
-        let window = Duration::from_millis(at.0).as_secs() / REFRESH_RETRY_WINDOW.as_secs();
-        let input = [SUCCESSOR_DOMAIN, &window.to_be_bytes(), presented.as_bytes()].concat();
+        let input = [SUCCESSOR_DOMAIN, presented.as_bytes()].concat();
         // Prefer the key that authenticated the token, so that a key rotation between retries does
         // not change the result.
         let key = keys

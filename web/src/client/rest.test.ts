@@ -75,6 +75,18 @@ test('a one-minute token is refreshed in its last quarter, regardless of clock s
   }
 })
 
+test('a failed refresh signs out only if the cluster refuses the token', async () => {
+  const store = shared(session(0))
+  for (const status of [200, 403, 408, 429, 502]) {
+    stubFetch(() => new Response('<html>', { status }))
+    await expect(tab(store).session()).rejects.toThrow()
+    expect(await store.session()).toEqual(session(0))
+  }
+  stubFetch(() => problem(401, 'stale_refresh'))
+  await tab(store).session()
+  expect(await store.session()).toBeUndefined()
+})
+
 test('only one tab refreshes the token, and the others wait', async () => {
   const tokens = new Tokens()
   stubFetch(() => tokens.next())
@@ -136,7 +148,7 @@ const BYTES = Uint8Array.from({ length: 2_500_000 }, (_, at) => at % 251)
 /** Makes one upload attempt, and appends its resume path to `addresses`. */
 function upload(addresses: string[], progress: (part: number) => void = () => {}): Promise<string> {
   const onCreated = async (at: string) => { addresses.push(at) }
-  return tab(shared(session(Infinity))).upload(new Blob([BYTES]), 'image/png', { resumeFrom: addresses.at(-1), onCreated, onProgress: progress })
+  return tab(shared(session(Infinity))).upload(new Blob([BYTES]), { name: '写真.png', type: 'image/png' }, { resumeFrom: addresses.at(-1), onCreated, onProgress: progress })
 }
 
 test('an interrupted upload resumes, even in another tab', async () => {

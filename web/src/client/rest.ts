@@ -3,7 +3,7 @@
 import type { Peer } from './ids'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys'
 import type { WebTransportInfo } from './connection'
-import { isAuthProblem, newConversation, type Conversation, type Message, type Problem } from './records'
+import { isAuthProblem, newConversation, toAttachments, type Conversation, type Message, type Problem } from './records'
 import type { Session, Store } from './store'
 
 /** A request was refused, or the server was unreachable. */
@@ -23,6 +23,8 @@ const REQUEST_TIMEOUT_MS = 10_000
 /** Upload chunk size. If a chunk times out, the node keeps the bytes it received. */
 const CHUNK_BYTES = 1 << 20
 const CHUNK_TIMEOUT_MS = 60_000
+/** 32 kbit/s. A transfer that cannot be resumed gets the time that it takes at this rate. */
+const BYTES_PER_MS_MIN = 4
 /** An upload's bytes are on one node. These retries last long enough for that node to restart. */
 const OFFSET_ATTEMPTS_MAX = 5
 const OFFSET_RETRY_DELAY_MS = 3_000
@@ -71,7 +73,7 @@ export class RestClient {
   async session(at = this.baseUrl): Promise<Session | undefined> {
     const session = await this.store.session()
     if (!session || this.#isFresh(session)) return session
-    // A refresh token is single-use: two tabs using the same one would end the session.
+    // A tab that presented a token after another had used its successor would end the session.
     return navigator.locks.request('synod-token', async () => {
       const now = await this.store.session()
       if (!now || this.#isFresh(now)) return now
@@ -80,7 +82,9 @@ export class RestClient {
         await this.store.saveSession(renewed)
         return renewed
       } catch (error) {
-        if (!(error instanceof RestError) || error.problem.retryable) throw error
+        if (!(error instanceof RestError)) throw error
+        // Only the cluster ends a session. A proxy's 403, 408 or 429 is a lost response.
+        if (error.problem.code !== 'stale_refresh' && !isAuthProblem(error.problem)) throw new RestError({ ...error.problem, retryable: true })
         await this.store.clearSession()
         this.onSessionEnded()
         return undefined
@@ -126,6 +130,9 @@ export class RestClient {
   addMembers(name: string, members: string[]): Promise<unknown> { return this.#call('POST', `${groupPath(name)}/members`, { members }) }
   removeMember(name: string, user: string): Promise<unknown> { return this.#call('DELETE', `${groupPath(name)}/members/${encodeURIComponent(user)}`) }
   setRole(name: string, user: string, role: Role): Promise<unknown> { return this.#call('PUT', `${groupPath(name)}/members/${encodeURIComponent(user)}`, { role }) }
+
+  settings(): Promise<{ hideRead: boolean; hidePresence: boolean }> { return this.#call('GET', '/v1/users/me/settings') }
+  hidePresence(hidePresence: boolean): Promise<unknown> { return this.#call('PUT', '/v1/users/me/settings', { hidePresence }) }
 
   async devices(): Promise<Device[]> { return (await this.#call<{ sessions: Device[] }>('GET', '/v1/sessions')).sessions }
   endSession(device: string): Promise<unknown> { return this.#call('DELETE', `/v1/sessions/${device}`) }
@@ -192,11 +199,12 @@ export class RestClient {
   }
 
   /** Uploads a file in chunks (tus 1.0), resuming an earlier attempt. Returns the asset's URI. */
-  async upload(blob: Blob, type: string, { resumeFrom, onCreated, onProgress }: UploadOptions): Promise<string> {
+  async upload(blob: Blob, { name, type }: { name: string; type: string }, { resumeFrom, onCreated, onProgress }: UploadOptions): Promise<string> {
     let at = resumeFrom ?? ''
     let received = resumeFrom ? await this.#uploadOffset(resumeFrom) : undefined
     if (received === undefined) {
-      const extraHeaders = { 'upload-length': String(blob.size), 'upload-metadata': `filetype ${btoa(type || 'application/octet-stream')}` }
+      const filename = btoa(String.fromCharCode(...new TextEncoder().encode(name)))
+      const extraHeaders = { 'upload-length': String(blob.size), 'upload-metadata': `filetype ${btoa(type || 'application/octet-stream')},filename ${filename}` }
       const response = await this.#uploadChunk('POST', '/v1/uploads', blob, 0, extraHeaders)
       at = new URL(response.headers.get('location') ?? '', this.baseUrl).pathname
       await onCreated(at)
@@ -219,7 +227,9 @@ export class RestClient {
     const body = blob.slice(from, from + CHUNK_BYTES)
     return this.#withAuth((authorization) => {
       const headers = { ...TUS_HEADERS, ...extraHeaders, authorization, 'content-type': 'application/offset+octet-stream' }
-      return this.#fetch(path, { method, headers, body, signal: AbortSignal.timeout(CHUNK_TIMEOUT_MS) })
+      // Only the response to the first chunk says where to resume.
+      const timeoutMs = CHUNK_TIMEOUT_MS + (method === 'POST' ? Math.ceil(body.size / BYTES_PER_MS_MIN) : 0)
+      return this.#fetch(path, { method, headers, body, signal: AbortSignal.timeout(timeoutMs) })
     })
   }
 
@@ -278,13 +288,27 @@ export class RestClient {
   }
 
   /** Returns the response whatever its status. */
-  async #fetchRaw(path: string, { baseUrl: at = this.baseUrl, signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS), ...init }: FetchOptions): Promise<Response> {
+  async #fetchRaw(path: string, { baseUrl: at = this.baseUrl, ...init }: FetchOptions): Promise<Response> {
     try {
-      return await fetch(at + path, { ...init, signal })
+      return await (init.signal === undefined ? fetchUnlessStalled : fetch)(at + path, init)
     } catch {
       throw new RestError(UNREACHABLE)
     }
   }
+}
+
+/** Fetches a whole response. The request timeout restarts with each part that arrives. */
+async function fetchUnlessStalled(url: string, init: RequestInit): Promise<Response> {
+  const controller = new AbortController()
+  const unlessStalled = <T>(step: Promise<T>) => {
+    const timer = setTimeout(() => controller.abort(), REQUEST_TIMEOUT_MS)
+    return step.finally(() => clearTimeout(timer))
+  }
+  const response = await unlessStalled(fetch(url, { ...init, signal: controller.signal }))
+  // Reading a clone buffers the body for the caller.
+  const reader = response.clone().body?.getReader()
+  while (reader && !(await unlessStalled(reader.read())).done) continue
+  return response
 }
 
 /**
@@ -310,6 +334,7 @@ function groupPath(name: string): string { return `/v1/groups/${encodeURICompone
 interface JsonMessage {
   conversationId: string; sequence: number; senderId: string; receiverId?: string; groupId?: string; messageId: string
   serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; edited?: boolean; deleted?: boolean
+  attachments?: { uri: string; name: string; type: string; size: number }[]
   reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object }
 }
 interface JsonConversation {
@@ -323,6 +348,7 @@ function toMessage(from: JsonMessage): Message {
     conversation: from.conversationId, seq: from.sequence, sender: from.senderId,
     peer: from.groupId ? { kind: 'group', name: from.groupId } : { kind: 'direct', name: from.receiverId ?? '' },
     messageId: from.messageId, at: Date.parse(from.serverTimestamp), text: from.messageText, uris: from.attachmentURI,
+    attachments: from.attachments && toAttachments(from.attachments),
     replyTo: Number(from.replyTo?.split('-')[1] ?? 0), edits: from.edited ? 1 : 0, deleted: from.deleted ?? false,
     reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({ user: userId, text: reaction })), chain: '',
     ...(from.sealed ? { seal: !from.sealed.handshake ? 'before' as const : Number(from.sealed.epoch) === 0 ? 'beginning' as const : 'keys' as const } : {}),

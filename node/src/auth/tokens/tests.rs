@@ -186,7 +186,7 @@ fn refresh_retry_is_stable_across_key_rotation() {
     let (before, after) = (tokens(&[seed("k1", 1)]), tokens(&[seed("k1", 1), seed("k2", 2)]));
     let token = RefreshToken::generate(&SeededEntropy::new(5), alice());
     let next = |tokens: &TokenService, presented: &str| {
-        tokens.next_refresh_token(&alice(), presented, NOW).expect("there is a key")
+        tokens.next_refresh_token(&alice(), presented).expect("there is a key")
     };
     let presented = before.encode_refresh_token(&token);
     assert_eq!(next(&after, &presented), next(&before, &presented), "a retry gets the same token");
