@@ -35,6 +35,20 @@ pub struct StoredAsset {
     pub sha256: String,
 }
 
+/// An uploaded file that a message refers to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Attachment {
+    /// The download path.
+    pub uri: String,
+    /// The file name, or empty if it was uploaded without one.
+    pub name: String,
+    /// The media type.
+    #[serde(rename = "type")]
+    pub media_type: String,
+    /// The size in bytes.
+    pub size: u64,
+}
+
 /// The headers of a conditional or partial download.
 #[derive(Debug, Clone, IntoParams)]
 #[into_params(parameter_in = Header)]
@@ -74,7 +88,7 @@ pub struct CreateUploadHeaders {
     /// The size of the whole file in bytes.
     #[param(rename = "Upload-Length")]
     pub upload_length: u64,
-    /// The key `filetype` sets the asset's media type. At most 4096 bytes.
+    /// The keys `filename` and `filetype` set the asset's name and media type. At most 4096 bytes.
     #[param(rename = "Upload-Metadata", nullable = false)]
     pub upload_metadata: Option<String>,
     /// The checksum of this request's body: `sha1` or `sha256`, a space, and the digest in base64.

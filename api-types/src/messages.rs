@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::assets::Attachment;
 use crate::changes::Change;
 use crate::encryption::EncryptedContent;
 use crate::scalars::{CanonicalId, ConversationId, DateTime, Name};
@@ -35,6 +36,11 @@ pub struct Message {
     #[serde(rename = "attachmentURI")]
     #[schema(max_items = 32)]
     pub attachment_uri: Vec<String>,
+    /// Describes the uploaded files among `attachmentURI`, unless the message is end-to-end
+    /// encrypted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 32)]
+    pub attachments: Vec<Attachment>,
     /// The current text.
     #[schema(max_length = 65536)]
     pub message_text: String,

@@ -102,7 +102,9 @@ pub struct Asset {
     pub size: u64,
     /// SHA-256 of the content.
     pub sha256: Digest,
-    /// The media type declared by the owner.
+    /// The file name, or empty if it has none.
+    pub name: String,
+    /// The media type.
     pub media_type: String,
     /// When the record was created.
     pub created_at: Timestamp,
@@ -124,7 +126,9 @@ pub enum AssetCommand {
         size: u64,
         /// SHA-256 of the content.
         sha256: Digest,
-        /// The declared media type.
+        /// The file name, or empty if it has none.
+        name: String,
+        /// The media type.
         media_type: String,
         /// The holders that store the bytes.
         holders: BTreeSet<Holder>,
@@ -178,11 +182,12 @@ pub fn apply_asset(
 ) -> AssetApplyResult {
     let before = state.clone();
     let outcome = match (state.as_mut(), command) {
-        (existing, AssetCommand::Create { owner, size, sha256, media_type, holders }) => {
+        (existing, AssetCommand::Create { owner, size, sha256, name, media_type, holders }) => {
             let new = Asset {
                 owner: owner.clone(),
                 size: *size,
                 sha256: *sha256,
+                name: name.clone(),
                 media_type: media_type.clone(),
                 created_at: at,
                 holders: holders.clone(),

@@ -55,7 +55,7 @@ pub use change::{
 pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
     Conversation, ConversationHead, ConversationKind, Cursor, EncryptionState, HistoryVisibility,
-    Member, Producer, ReceiptFloors, Retention, Role, UserProgress, apply,
+    Member, Producer, ReceiptFloors, Retention, RetentionSpan, Role, UserProgress, apply,
 };
 pub use event::{
     ApplyResult, Event, ExpiryWriteSet, LinkTarget, MemberDeparture, OutboxOp, WriteSet,

@@ -43,6 +43,13 @@ pub const MESSAGE_ID_BYTES_MAX: usize = 128;
 /// Maximum number of attachments per message, enough for a photo album.
 pub const ATTACHMENTS_MAX: usize = 32;
 
+/// Maximum length of a file name, as in common file systems.
+pub const FILE_NAME_BYTES_MAX: usize = 255;
+
+/// Upper bound on one attachment: its URI, name and media type, and 32 bytes for its id and size.
+pub const ATTACHMENT_BYTES_MAX: usize =
+    URI_BYTES_MAX + FILE_NAME_BYTES_MAX + MEDIA_TYPE_BYTES_MAX + 32;
+
 /// Maximum number of mentions per message. Mentioning more users amounts to addressing the whole
 /// group.
 pub const MENTIONS_MAX: usize = 64;
@@ -59,8 +66,11 @@ pub const RETENTION_SECONDS_MAX: u64 = 10 * 366 * 24 * 3600;
 /// entry does.
 pub const EXPIRE_MAX: u64 = 128;
 
-/// Maximum size of a reaction, about the size of the longest emoji sequences.
-pub const REACTION_BYTES_MAX: usize = 32;
+/// Maximum size of a reaction. The longest standard emoji (Unicode TS 51) has 35 bytes.
+pub const REACTION_BYTES_MAX: usize = 64;
+
+/// Maximum size of a reaction in a command without [`crate::ChangeMessage::long_reactions`].
+pub const SHORT_REACTION_BYTES_MAX: usize = 32;
 
 /// Maximum number of users who react to one message. All reactions share one row, which is sent to
 /// every reader of the message.
@@ -123,7 +133,7 @@ pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
 
 const _: () = assert!(
     TEXT_BYTES_MAX
-        + ATTACHMENTS_MAX * URI_BYTES_MAX
+        + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX
         + CLIENT_TIMESTAMP_BYTES_MAX
         + MESSAGE_ID_BYTES_MAX
         + (MENTIONS_MAX + 2) * ID_BYTES_MAX

@@ -11,6 +11,19 @@ use crate::mls::{EncryptedPayload, Handshake};
 use crate::number::{Order, Seq, Timestamp};
 use crate::slot::{CanonicalId, ConversationId};
 
+/// The description of an asset that a message refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attachment {
+    /// The asset.
+    pub asset: AssetId,
+    /// The file name, or empty if it has none.
+    pub name: String,
+    /// The media type.
+    pub media_type: String,
+    /// The size in bytes.
+    pub size: u64,
+}
+
 /// The content of a message, as supplied by the client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Body {
@@ -22,6 +35,10 @@ pub struct Body {
     pub attachment: bool,
     /// The URIs of the attachments.
     pub attachment_uris: Vec<String>,
+    /// Describes the assets among the URIs. The proposing node copies this from their records and
+    /// ignores a client's value, so it is not part of [`Body::digest`]. In an end-to-end encrypted
+    /// message the sender supplies it, inside the ciphertext.
+    pub attachments: Vec<Attachment>,
     /// The message that this one replies to.
     pub reply_to: Option<Seq>,
     /// The first message of the thread that this one belongs to.
@@ -60,10 +77,15 @@ impl Body {
         paths.filter_map(|path| AssetId::from_path(path)?.ok())
     }
 
-    /// Returns the payload size in bytes: text, attachment URIs and encrypted payload.
+    /// Returns the payload size in bytes: text, attachments and encrypted payload.
     pub fn byte_len(&self) -> usize {
         let uris: usize = self.attachment_uris.iter().map(String::len).sum();
-        self.text.len() + uris + self.encrypted.as_ref().map_or(0, |payload| payload.byte_len())
+        let files: usize =
+            self.attachments.iter().map(|file| file.name.len() + file.media_type.len()).sum();
+        self.text.len()
+            + uris
+            + files
+            + self.encrypted.as_ref().map_or(0, |payload| payload.byte_len())
     }
 }
 
@@ -96,6 +118,11 @@ impl Message {
     /// Returns the salted digest of the original content, whether or not that has been erased.
     pub fn digest(&self) -> Digest {
         self.erased.unwrap_or_else(|| self.body.digest().salted(&self.body.salt))
+    }
+
+    /// Returns whether there is anything to read: it is not deleted, expired or a handshake.
+    pub fn has_content(&self) -> bool {
+        self.erased.is_none() && self.body.handshake().is_none()
     }
 
     /// Returns the message's permanent, cluster-wide id.

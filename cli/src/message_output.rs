@@ -54,7 +54,8 @@ pub(crate) fn print_message(message: &Message, json: bool) -> bool {
         (group, _) => group,
     };
     let at = format_time_of_day(message.at_ms);
-    outln!("{}", sanitize(&format!("{at}  {} → {recipient}  {text}", message.sender)));
+    let files = message.body.as_ref().map(attachment_labels).unwrap_or_default();
+    outln!("{}", sanitize(&format!("{at}  {} → {recipient}  {text}{files}", message.sender)));
     true
 }
 
@@ -138,10 +139,29 @@ fn message_json(message: &Message, conversation: &str, body: &frames::MessageBod
         output["attachment"] = true.into();
         output["attachmentURI"] = body.attachment_uris.clone().into();
     }
+    if !body.attachments.is_empty() {
+        let describe = |file: &frames::Attachment| {
+            let uri = format!("/v1.0/asset/{:x}", file.asset);
+            json!({ "uri": uri, "name": file.name, "type": file.media_type, "size": file.size })
+        };
+        output["attachments"] = body.attachments.iter().map(describe).collect();
+    }
     if EncryptionStatus::of(message) != EncryptionStatus::Plaintext {
         output["encrypted"] = true.into();
     }
     output
+}
+
+/// Returns ` [file NAME URI]` for each attachment. The result is not sanitized for a terminal.
+pub(crate) fn attachment_labels(body: &frames::MessageBody) -> String {
+    let label = |uri: &String| {
+        let mut named = body.attachments.iter().filter(|file| !file.name.is_empty());
+        match named.find(|file| uri.contains(&format!("{:x}", file.asset))) {
+            Some(file) => format!(" [file {} {uri}]", file.name),
+            None => format!(" [file {uri}]"),
+        }
+    };
+    body.attachment_uris.iter().map(label).collect()
 }
 
 /// Formats a timestamp as `HH:MM:SS` in UTC.

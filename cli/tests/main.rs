@@ -42,6 +42,7 @@ mod emoji;
 mod erasure;
 mod files;
 mod groups_and_presence;
+mod hidden_messages;
 mod incidents;
 mod limits;
 mod membership;

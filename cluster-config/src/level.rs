@@ -17,6 +17,8 @@
 //! | 8 | membership rules: `passive` members, `by_join_order` and `has_left` of `RemoveMember`, and `HidePresence` |
 //! | 8 | names that are unique in any letter case: `ClaimName` and its row |
 //! | 8 | file names: `name` of `CreateAsset` and of its row, and `attachments` of `MessageBody` |
+//! | 8 | replies to messages that the sender cannot see: `hidden_targets` of `SendMessage` |
+//! | 8 | retention that keeps earlier direct messages: `keep_earlier` of `SetRetention`, `MarkExpired`, and the head's `retention_spans` |
 //! | 8 | reactions of up to 64 bytes: `long_reactions` of `ChangeMessage` |
 
 use std::collections::BTreeMap;
@@ -62,6 +64,10 @@ impl FeatureLevel {
     pub const NAME_CLAIMS: FeatureLevel = FeatureLevel(8);
     /// Passive members, hidden presence, succession in join order, and removal of a user who left.
     pub const MEMBERSHIP_RULES: FeatureLevel = FeatureLevel(8);
+    /// A reply may refer to a message that its sender cannot see. An older node refuses it.
+    pub const HIDDEN_TARGETS: FeatureLevel = FeatureLevel(8);
+    /// In a direct conversation, retention applies only to messages sent while it is on.
+    pub const RETENTION_SPANS: FeatureLevel = FeatureLevel(8);
     /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);
     /// The highest level that this build supports.

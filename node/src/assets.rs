@@ -40,8 +40,9 @@ use proto::Problem;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use access::GrantedAssets;
 pub(crate) use local::LocalBlobs;
-pub(crate) use media_type::is_safe_inline;
+pub(crate) use media_type::{DEFAULT_MEDIA_TYPE, is_safe_inline};
 pub(crate) use resumable::{UploadProgress, UploadStep};
 pub(crate) use upload::{UploadRequest, UploadedAsset};
 pub(crate) use uri::{normalize_asset_uris, referenced_assets};

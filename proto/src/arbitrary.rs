@@ -50,12 +50,12 @@ prop_compose! {
         owner in user(),
         size in any::<u64>(),
         sha256 in digest(),
-        media_type in text(20),
+        (name, media_type) in (text(20), text(20)),
         created_at in timestamp(),
         holders in holders(),
         grants in proptest::collection::btree_map(conversation(), fence(), 0..4),
     ) -> Asset {
-        Asset { owner, size, sha256, media_type, created_at, holders, grants }
+        Asset { owner, size, sha256, name, media_type, created_at, holders, grants }
     }
 }
 
@@ -128,13 +128,22 @@ pub(crate) fn body() -> impl Strategy<Value = Body> {
     let reference = || proptest::option::of((1..300_u64).prop_map(Seq));
     let mentions = proptest::collection::btree_set(user(), 0..3);
     let sealed = proptest::option::of(sealed());
-    let attached = (any::<bool>(), uris);
+    let file = (any::<[u8; 16]>(), text(20), text(20), any::<u64>()).prop_map(
+        |(id, name, media_type, size)| chat::Attachment {
+            asset: AssetId::new(id),
+            name,
+            media_type,
+            size,
+        },
+    );
+    let attached = (any::<bool>(), uris, proptest::collection::vec(file, 0..3));
     (text(300), text(30), attached, reference(), reference(), mentions, sealed).prop_map(
         |(text, client_timestamp, attached, reply_to, thread, mentions, sealed)| Body {
             text,
             client_timestamp,
             attachment: attached.0,
             attachment_uris: attached.1,
+            attachments: attached.2,
             reply_to,
             thread,
             mentions,

@@ -83,11 +83,17 @@ pub(crate) fn body(
         client_timestamp: body.client_timestamp,
         attachment: body.attachment,
         attachment_uris: body.attachment_uris,
+        attachments: body.attachments.into_iter().map(attachment).collect::<Result<_, _>>()?,
         reply_to: optional_seq(body.reply_to),
         thread: optional_seq(body.thread),
         encrypted: body.sealed.map(sealed::from_wire).transpose()?,
         salt: Salt::default(),
     })
+}
+
+fn attachment(file: frames::Attachment) -> Result<chat::Attachment, DecodeError> {
+    let asset = asset("body.attachments", &file.asset)?;
+    Ok(chat::Attachment { asset, name: file.name, media_type: file.media_type, size: file.size })
 }
 
 /// Parses a body together with its salt, which is a separate field. An empty `salt` means none.
@@ -144,6 +150,13 @@ fn array(field: &'static str, bytes: &[u8]) -> Result<[u8; 32], DecodeError> {
     bytes.try_into().map_err(|_| DecodeError::new(field, "expected 32 bytes"))
 }
 
+impl From<chat::Attachment> for frames::Attachment {
+    fn from(file: chat::Attachment) -> Self {
+        let asset = Bytes::copy_from_slice(file.asset.as_bytes());
+        Self { asset, name: file.name, media_type: file.media_type, size: file.size }
+    }
+}
+
 impl From<Body> for frames::MessageBody {
     fn from(body: Body) -> frames::MessageBody {
         frames::MessageBody {
@@ -151,6 +164,7 @@ impl From<Body> for frames::MessageBody {
             client_timestamp: body.client_timestamp,
             attachment: body.attachment,
             attachment_uris: body.attachment_uris,
+            attachments: body.attachments.into_iter().map(Into::into).collect(),
             reply_to: body.reply_to.unwrap_or_default().0,
             thread: body.thread.unwrap_or_default().0,
             mentions: body.mentions.iter().map(|user| user.as_str().to_owned()).collect(),

@@ -84,6 +84,14 @@ pub(crate) fn body(out: &mut Vec<u8>, body: &chat::Body) {
     for uri in &body.attachment_uris {
         bytes_always(out, 4, uri.as_bytes());
     }
+    for file in &body.attachments {
+        nested(out, 5, |out| {
+            bytes(out, 1, file.asset.as_bytes());
+            string(out, 2, &file.name);
+            string(out, 3, &file.media_type);
+            uint64(out, 4, file.size);
+        });
+    }
     uint64(out, 10, body.reply_to.unwrap_or_default().0);
     uint64(out, 11, body.thread.unwrap_or_default().0);
     for mention in &body.mentions {

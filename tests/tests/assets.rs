@@ -129,9 +129,8 @@ async fn empty_assets_work_and_unsafe_types_are_served_as_attachments() {
         ("application/octet-stream", &b""[..]),
         ("text/html", b"<script>alert(1)</script>"),
         ("image/svg+xml", b"<svg onload='alert(1)'/>"),
-        // Media formats that the node cannot validate are treated the same way.
+        // Vendor formats are treated the same way.
         ("image/vnd.adobe.photoshop", b"8BPS"),
-        ("video/x-ms-wmv", b"<script>alert(1)</script>"),
     ] {
         let uri = anna.upload(media_type, content).await;
         let response = get(&anna.via(cluster.plain_address(3)), &uri, &[]).await;
@@ -142,6 +141,10 @@ async fn empty_assets_work_and_unsafe_types_are_served_as_attachments() {
         let policy = response.header("content-security-policy").expect("a policy");
         assert!(policy.contains("sandbox"), "{policy}");
     }
+    let disguised = anna.upload("video/x-ms-wmv", b"<script>alert(1)</script>").await;
+    let response = get(&anna, &disguised, &[]).await;
+    assert_eq!(response.header("content-type"), Some("application/octet-stream"));
+    assert_eq!(response.header("content-disposition"), Some("attachment"));
     let untyped = anna.request_raw("POST", "/asset", &[], b"x").await;
     let uri = untyped.json()["uri"].as_str().expect("a URI").to_owned();
     let response = get(&anna, &uri, &[]).await;
@@ -328,16 +331,8 @@ async fn oversized_over_quota_and_mistyped_uploads_are_refused() {
     let response = anna.try_upload("image/png", &fake_png(200_001)).await;
     assert_eq!(status_and_code(&response), refusal(413, "too_large"));
     assert_eq!(expect_problem(&response)["expected"], json!(200_000));
-    for (media_type, content) in
-        [("image/png", &b"MZ\x90 not a picture"[..]), ("video/mp4", b""), ("nonsense", b"x")]
-    {
-        let response = anna.try_upload(media_type, content).await;
-        assert_eq!(
-            status_and_code(&response),
-            refusal(415, "unsupported_media_type"),
-            "{media_type}"
-        );
-    }
+    let response = anna.try_upload("nonsense", b"x").await;
+    assert_eq!(status_and_code(&response), refusal(415, "unsupported_media_type"));
     anna.upload("image/png", &fake_png(200_000)).await;
     let second = anna.via(cluster.plain_address(3)).upload("image/png", &fake_png(200_000)).await;
     let over_quota = anna.try_upload("image/png", &fake_png(150_000)).await;
@@ -632,11 +627,11 @@ async fn resumable_upload_refuses_other_users_and_invalid_requests() {
     let deleted = anna.request_raw("DELETE", &upload, &[TUS], b"").await;
     assert_eq!(deleted.status, 204);
     assert_eq!(upload_offset(&anna, &upload).await.0, 404);
-    // Content that does not match the declared image type is refused at the end and discarded.
+    // Content that does not match the declared image type is accepted too.
     let mistyped = create_upload(&anna, 20, b"").await;
     let end = patch(&anna, &mistyped, 0, b"MZ this is a program").await;
-    assert_eq!(status_and_code(&end), refusal(415, "unsupported_media_type"));
-    assert_eq!(upload_offset(&anna, &mistyped).await.0, 404);
+    assert_eq!(end.status, 204);
+    assert_eq!(upload_offset(&anna, &mistyped).await.0, 200);
     for (length, status, name) in [("1073741825", 413, "too_large"), ("-1", 400, "invalid_request")]
     {
         let headers = [TUS, ("Upload-Length", length)];

@@ -17,6 +17,7 @@ fn create(owner: &str) -> AssetCommand {
         owner: user(owner),
         size: 5,
         sha256: Digest([1; 32]),
+        name: String::new(),
         media_type: "image/png".to_owned(),
         holders: BTreeSet::from([Holder(1), Holder(2)]),
     }

@@ -390,10 +390,16 @@ fn only_the_asset_path_of_an_attachment_stays_in_plaintext() {
     world.run_until_idle();
     let path = "/v1.0/asset/30313233343536373839616263646566";
     let uris = [format!("{path}#name=plan.pdf&key=00ff"), "https://example.org/plan".to_owned()];
-    let body = Body { attachment: true, attachment_uris: uris.into(), ..Body::default() };
-    assert_eq!(
-        world.encrypt(anna, body).attachment_uris,
-        [path],
-        "the cluster needs the path to grant members access"
-    );
+    let asset = chat::AssetId::new(*b"0123456789abcdef");
+    let attachments = vec![chat::Attachment {
+        asset,
+        name: "plan.pdf".into(),
+        media_type: "a/b".into(),
+        size: 1,
+    }];
+    let body =
+        Body { attachment: true, attachment_uris: uris.into(), attachments, ..Body::default() };
+    let sent = world.encrypt(anna, body);
+    assert_eq!(sent.attachments, []);
+    assert_eq!(sent.attachment_uris, [path], "the cluster needs the path to grant members access");
 }

@@ -3,6 +3,7 @@
 //! Bodies are streamed; at most one chunk is held in memory.
 
 mod conditional;
+pub(super) mod file_name;
 mod multipart;
 mod upload_body;
 
@@ -30,10 +31,10 @@ use super::caller::Caller;
 use super::extract::{ApiQuery, PathParam};
 use super::messages::parse_consistency;
 use super::problems::ApiError;
-use crate::assets::{CHUNK_BYTES, UploadRequest, UploadedAsset, is_safe_inline};
+use crate::assets::{
+    CHUNK_BYTES, DEFAULT_MEDIA_TYPE, UploadRequest, UploadedAsset, is_safe_inline,
+};
 
-/// Media type assumed for a body without `Content-Type` (RFC 9110, 8.3).
-pub(super) const DEFAULT_MEDIA_TYPE: &str = "application/octet-stream";
 /// Retry delay suggested when no holder of an asset is reachable.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
@@ -44,10 +45,10 @@ const _: () = assert!(
 
 /// Upload a file.
 ///
-/// Stores a file that messages can attach. The body is either the file itself, whose media type is
-/// preserved, or multipart/form-data, from which the first file is taken. The response is sent once
-/// a majority of the nodes that store the file have it on stable storage. Images, audio and video
-/// in common formats must start with the file signature of their declared type.
+/// Stores a file that messages can attach. The body is either the file itself, optionally named by a
+/// `Content-Disposition` header, or multipart/form-data, from which the first file is taken. The
+/// declared media type is kept unless the content contradicts it. The response is sent once a
+/// majority of the nodes that store the file have it on stable storage.
 #[utoipa::path(
     post,
     path = "/asset",
@@ -90,12 +91,13 @@ async fn store_upload(
 ) -> Result<UploadedAsset, Problem> {
     let (media_type, size) = (media_type(headers)?, content_length(headers));
     let Some(boundary) = multipart::boundary(&media_type)? else {
-        let incoming = UploadRequest { owner, media_type, size };
+        let name = file_name::from_headers(headers);
+        let incoming = UploadRequest { owner, name, media_type, size };
         return state.assets.upload(incoming, body).await;
     };
-    let (media_type, content) = multipart::first_file(body, &boundary).await?;
+    let (name, media_type, content) = multipart::first_file(body, &boundary).await?;
     // `Content-Length` covers the whole form, so the size of the file is not known in advance.
-    state.assets.upload(UploadRequest { owner, media_type, size: None }, content).await
+    state.assets.upload(UploadRequest { owner, name, media_type, size: None }, content).await
 }
 
 /// Download a file.
@@ -259,7 +261,8 @@ fn set_asset_headers(headers: &mut HeaderMap, asset: &Asset, etag: ETag) {
     let policy = HeaderValue::from_static("default-src 'none'; sandbox");
     headers.insert(header::CONTENT_SECURITY_POLICY, policy);
     let disposition = if is_safe_inline(&asset.media_type) { "inline" } else { "attachment" };
-    headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(disposition));
+    let disposition = file_name::content_disposition(disposition, &asset.name);
+    headers.insert(header::CONTENT_DISPOSITION, header_value(&disposition));
 }
 
 fn range_not_satisfiable(size: u64) -> Response {
@@ -284,7 +287,7 @@ fn created_response(uploaded: &UploadedAsset) -> Response {
 
 fn header_value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text)
-        .expect("ids, digests, numbers and validated media types are visible ASCII")
+        .expect("ids, digests, numbers, encoded names and validated media types are visible ASCII")
 }
 
 fn media_type(headers: &HeaderMap) -> Result<String, Problem> {

@@ -10,7 +10,8 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use chat::limits::{
-    ATTACHMENTS_MAX, ID_BYTES_MAX, REACTION_BYTES_MAX, REACTIONS_MAX, TEXT_BYTES_MAX, URI_BYTES_MAX,
+    ATTACHMENT_BYTES_MAX, ATTACHMENTS_MAX, ID_BYTES_MAX, REACTION_BYTES_MAX, REACTIONS_MAX,
+    TEXT_BYTES_MAX,
 };
 use chat::{CanonicalId, ChangeNumber, Message, Seq, UserId};
 use proto::spec_json::{self, MessageDetail, MessageView, NextPage};
@@ -26,10 +27,10 @@ use crate::shard::history::{
 };
 
 /// Most message bytes in one page. Only a page with many MLS handshakes reaches this limit.
-const PAGE_BYTES_MAX: usize = 24 << 20;
+const PAGE_BYTES_MAX: usize = 32 << 20;
 /// Size of the largest possible message, with the maximum number of reactions.
 const MESSAGE_BYTES_MAX: usize = TEXT_BYTES_MAX
-    + ATTACHMENTS_MAX * URI_BYTES_MAX
+    + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX
     + REACTIONS_MAX * (ID_BYTES_MAX + REACTION_BYTES_MAX);
 
 const _: () = assert!(LIMIT_MAX == 100 && LIMIT_DEFAULT == 50, "update `LimitQuery`");

@@ -21,11 +21,13 @@ use proto::{Problem, ProblemCode};
 use time::OffsetDateTime;
 
 use super::ApiState;
-use super::assets::{DEFAULT_MEDIA_TYPE, UploadBody};
+use super::assets::{UploadBody, file_name};
 use super::caller::Caller;
 use super::extract::{PathParam, invalid_field};
 use super::problems::ApiError;
-use crate::assets::{CHUNK_BYTES, CHUNK_BYTES_MAX, UploadProgress, UploadRequest, UploadStep};
+use crate::assets::{
+    CHUNK_BYTES, CHUNK_BYTES_MAX, DEFAULT_MEDIA_TYPE, UploadProgress, UploadRequest, UploadStep,
+};
 use crate::runtime::pool::PoolPermit;
 
 /// The only supported tus version.
@@ -120,8 +122,9 @@ async fn create_upload(
     let size = size.ok_or_else(|| invalid_field("Upload-Length", "is required"))?;
     let media_type =
         metadata(headers, "filetype")?.unwrap_or_else(|| DEFAULT_MEDIA_TYPE.to_owned());
+    let name = file_name::sanitize(&metadata(headers, "filename")?.unwrap_or_default());
     let has_data = content_type(headers) == Some(CHUNK_MEDIA_TYPE);
-    let incoming = UploadRequest { owner: owner.clone(), media_type, size: Some(size) };
+    let incoming = UploadRequest { owner: owner.clone(), name, media_type, size: Some(size) };
     // Verify the checksum before creating any state.
     let body = AppendBody::read(state, &owner, headers, body).await?;
     let (id, initial) = state.assets.create_upload(&incoming).await?;
@@ -159,7 +162,7 @@ async fn create_upload(
             ),
         ),
     ),
-    extensions(("x-problem-codes" = json!(["unsupported_version", "unsupported_media_type"]))),
+    extensions(("x-problem-codes" = json!(["unsupported_version"]))),
 )]
 pub(super) async fn progress(
     State(state): State<Arc<ApiState>>,
@@ -399,7 +402,7 @@ fn metadata(headers: &HeaderMap, name: &str) -> Result<Option<String>, Problem> 
     let mut pairs = pairs.map(|pair| pair.split_once(' ').unwrap_or((pair, "")));
     let Some((_, encoded)) = pairs.find(|(key, _)| *key == name) else { return Ok(None) };
     let decoded = STANDARD.decode(encoded.trim()).map_err(|_| malformed())?;
-    let decoded = String::from_utf8(decoded).map_err(|_| malformed())?;
+    let decoded = file_name::decode(&decoded);
     Ok((!decoded.is_empty()).then_some(decoded))
 }
 

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use chat::{Asset, AssetCommand, AssetId, ConversationId, Fence, Refusal, UserId};
+use chat::{Asset, AssetCommand, AssetId, Attachment, ConversationId, Fence, Refusal, UserId};
+use cluster_config::FeatureLevel;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
 use proto::{Problem, ProblemCode};
 
@@ -14,6 +15,28 @@ use crate::shard::proposals::{propose, require_accepted};
 
 /// Maximum concurrent read barriers for one access check.
 const LINEARIZE_CONCURRENCY_MAX: usize = 64;
+
+/// The assets that were granted to a conversation for one message.
+#[derive(Debug, Default)]
+pub(crate) struct GrantedAssets {
+    /// The conversation's fence; every grant is at or above it. The message carries this fence and
+    /// is refused once one of the grants may have been revoked.
+    pub(crate) fence: Fence,
+    /// Empty below [`FeatureLevel::FILE_NAMES`].
+    attachments: Vec<Attachment>,
+}
+
+impl GrantedAssets {
+    /// Sets the fence of `message` and, unless it is encrypted, describes its assets in the order
+    /// of their URIs.
+    pub(crate) fn apply_to(&self, message: &mut chat::SendMessage) {
+        message.fence = self.fence;
+        if message.body.encrypted.is_none() {
+            let describe = |id| self.attachments.iter().find(|file| file.asset == id).cloned();
+            message.body.attachments = message.body.assets().filter_map(describe).collect();
+        }
+    }
+}
 
 impl AssetService {
     /// Returns the asset's record if `user` may currently read it.
@@ -79,9 +102,6 @@ impl AssetService {
     /// Grants `assets` to a conversation on behalf of `user`, who must be allowed to read each of
     /// them.
     ///
-    /// Returns the conversation's fence; every grant is at or above it. The message that relies on
-    /// the grants carries this fence and is refused once one of them may have been revoked.
-    ///
     /// # Errors
     /// `asset_not_accessible`, `too_many_grants`, or a routing or storage error.
     pub(crate) async fn grant_to_conversation(
@@ -89,24 +109,29 @@ impl AssetService {
         user: &UserId,
         assets: &BTreeSet<AssetId>,
         to: ConversationId,
-    ) -> Result<Fence, Problem> {
+    ) -> Result<GrantedAssets, Problem> {
         // A local read is enough: if the fence has been raised since, the conversation refuses the
         // message.
         let fence = self.local_fence(to)?;
+        let mut attachments = Vec::new();
         for id in assets {
             // A grant outlives its messages, so only the owner may skip the access check.
-            let is_own_and_granted =
-                |asset: Asset| asset.owner == *user && is_granted(&asset, to, fence);
-            if self.local_record(*id)?.is_some_and(is_own_and_granted) {
-                continue;
-            }
-            let asset = self.authorize_read(user, *id, Consistency::Linearizable).await;
-            let asset = asset.map_err(mask_not_found)?;
+            let asset = match self.local_record(*id)? {
+                Some(asset) if asset.owner == *user && is_granted(&asset, to, fence) => asset,
+                _ => self
+                    .authorize_read(user, *id, Consistency::Linearizable)
+                    .await
+                    .map_err(mask_not_found)?,
+            };
             if !is_granted(&asset, to, fence) {
                 self.propose_grant(user, *id, (to, fence)).await?;
             }
+            if (self.deps.level)() >= FeatureLevel::FILE_NAMES {
+                let Asset { name, media_type, size, .. } = asset;
+                attachments.push(Attachment { asset: *id, name, media_type, size });
+            }
         }
-        Ok(fence)
+        Ok(GrantedAssets { fence, attachments })
     }
 
     async fn propose_grant(

@@ -140,7 +140,12 @@ mod tests {
         let fake = fake_node().0;
         let owner = fake.create_user("anna", 1).user;
         let assets = assets_with_object_store(&fake, None);
-        let incoming = UploadRequest { owner, media_type: "text/plain".to_owned(), size: None };
+        let incoming = UploadRequest {
+            owner,
+            name: String::new(),
+            media_type: "text/plain".to_owned(),
+            size: None,
+        };
         let id = assets.upload(incoming, stream::empty()).await.expect("accepted").id;
         let asset = assets.local_record(id).expect("readable").expect("recorded");
         let chunks = assets.read_range(id, &asset, 0..0).await.expect("served");

@@ -19,7 +19,7 @@ use store::StoreError;
 use tokio::sync::Mutex;
 
 use super::AssetService;
-use super::media_type::{MediaTypeValidator, SNIFF_BYTES};
+use super::media_type;
 use super::replication::BlobInfo;
 use super::upload::{UploadRequest, disk_problem};
 use super::writer::UploadWriter;
@@ -88,7 +88,7 @@ impl AssetService {
         request: &UploadRequest,
     ) -> Result<(AssetId, UploadProgress), Problem> {
         let size = request.size.unwrap_or(0);
-        MediaTypeValidator::new(&request.media_type)?;
+        media_type::validate(&request.media_type)?;
         self.check_upload_allowed(&request.owner, size).await?;
         let id = self.new_id();
         let limit = self.deps.settings.quota_bytes;
@@ -97,6 +97,7 @@ impl AssetService {
         let upload = UploadMetadata {
             owner: request.owner.clone(),
             size,
+            name: request.name.clone(),
             media_type: request.media_type.clone(),
             created_at: self.deps.clock.now(),
         };
@@ -121,7 +122,7 @@ impl AssetService {
     ///
     /// # Errors
     /// `not_found` if the upload does not exist or belongs to another user, `offset_mismatch`, or
-    /// the error from validating or storing the data.
+    /// the error from storing the data.
     pub(crate) async fn handle_step(
         &self,
         user: &UserId,
@@ -215,26 +216,11 @@ impl AssetService {
         };
         self.linearize(id.slot()).await?;
         if self.local_record(id)?.is_none() {
-            let owner = open.upload.owner.clone();
-            if let Err(problem) = self.validate_media_type(id, &open.upload.media_type).await {
-                self.discard(id, &owner).await;
-                return Err(problem);
-            }
-            let media_type = open.upload.media_type.clone();
-            let request = UploadRequest { owner, media_type, size: Some(info.size) };
+            let UploadMetadata { owner, name, media_type, .. } = open.upload.clone();
+            let request = UploadRequest { owner, name, media_type, size: Some(info.size) };
             self.publish(id, &request, info).await?;
         }
         self.deps.local.remove_upload_info(id).await.map_err(disk_problem)
-    }
-
-    async fn validate_media_type(&self, id: AssetId, media_type: &str) -> Result<(), Problem> {
-        let mut validator = MediaTypeValidator::new(media_type)?;
-        let blob = self.deps.local.open(id).await.map_err(disk_problem)?;
-        let blob = blob.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?;
-        let length = usize::try_from(blob.bytes()).unwrap_or(SNIFF_BYTES).min(SNIFF_BYTES);
-        let head = self.deps.local.read(&blob, 0, length).await;
-        validator.update(&head.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?)?;
-        validator.finish()
     }
 
     /// Handles a step for which this node has no session: reports the upload as complete if it

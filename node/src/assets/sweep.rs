@@ -334,7 +334,7 @@ mod tests {
         let owner = fake.create_user("anna", 1).user;
         let assets = assets_with_object_store(&fake, None);
         let media_type = "application/octet-stream".to_owned();
-        let request = UploadRequest { owner, media_type, size: None };
+        let request = UploadRequest { owner, name: String::new(), media_type, size: None };
         let body = stream::iter([Ok(Bytes::from_static(b"bytes"))]);
         let id = assets.upload(request, body).await.expect("accepted").id;
         let asset = assets.local_record(id).expect("readable").expect("recorded");

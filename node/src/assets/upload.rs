@@ -3,12 +3,13 @@
 
 use bytes::Bytes;
 use chat::{AssetCommand, AssetId, Digest, Outcome, StorageCommand, UserId};
+use cluster_config::FeatureLevel;
 use futures::stream::{Stream, StreamExt as _};
 use proto::{Problem, ProblemCode};
 use store::StoreError;
 
 use super::AssetService;
-use super::media_type::MediaTypeValidator;
+use super::media_type::{self, SNIFF_BYTES};
 use super::replication::BlobInfo;
 use super::writer::UploadWriter;
 use crate::shard::problems;
@@ -19,6 +20,8 @@ use crate::shard::proposals::{propose, require_accepted};
 pub(crate) struct UploadRequest {
     /// The uploading user.
     pub(crate) owner: UserId,
+    /// The sanitized file name, or empty if there is none.
+    pub(crate) name: String,
     /// The declared media type.
     pub(crate) media_type: String,
     /// The declared size in bytes, if any.
@@ -48,8 +51,9 @@ impl AssetService {
     ) -> Result<UploadedAsset, Problem> {
         let _permit = self.state.uploads.try_acquire(&request.owner)?;
         self.check_upload_allowed(&request.owner, request.size.unwrap_or(0)).await?;
+        media_type::validate(&request.media_type)?;
         let id = self.new_id();
-        let info = self.receive_body(id, &request.media_type, body).await?;
+        let info = self.receive_body(id, body).await?;
         let published = self.publish(id, &request, info).await;
         if let Err(problem) = &published
             && !problem.code.is_unknown()
@@ -89,18 +93,14 @@ impl AssetService {
     async fn receive_body(
         &self,
         id: AssetId,
-        media_type: &str,
         mut body: impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin,
     ) -> Result<BlobInfo, Problem> {
-        let mut validator = MediaTypeValidator::new(media_type)?;
         let mut writer = UploadWriter::create(&self.deps.local, id).await.map_err(disk_problem)?;
         while let Some(chunk) = body.next().await {
             let chunk = chunk?;
             self.check_size(writer.size() + chunk.len() as u64)?;
-            validator.update(&chunk)?;
             writer.write(&chunk).await.map_err(disk_problem)?;
         }
-        validator.finish()?;
         let sha256 = writer.digest().await.map_err(disk_problem)?;
         let size = writer.size();
         writer.finish().await.map_err(disk_problem)?;
@@ -121,6 +121,9 @@ impl AssetService {
         require_accepted(&self.propose_storage(&request.owner, id, &reserve).await?)?;
         let blob = self.deps.local.open(id).await.map_err(disk_problem)?;
         let blob = blob.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?;
+        let length = usize::try_from(size).unwrap_or(SNIFF_BYTES).min(SNIFF_BYTES);
+        let head = self.deps.local.read(&blob, 0, length).await;
+        let head = head.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?;
         let (holders, pending) = match self.deps.objects.clone() {
             Some(objects) => (self.put_object(&objects, id, info, blob).await?, None),
             None => {
@@ -128,11 +131,13 @@ impl AssetService {
                 (holders, Some(pending))
             }
         };
+        let has_names = (self.deps.level)() >= FeatureLevel::FILE_NAMES;
         let create = AssetCommand::Create {
             owner: request.owner.clone(),
             size,
             sha256,
-            media_type: request.media_type.clone(),
+            name: if has_names { request.name.clone() } else { String::new() },
+            media_type: media_type::resolve(&request.media_type, &head).to_owned(),
             holders,
         };
         let create = proto::encode_asset_command(id, &create);

@@ -16,12 +16,14 @@ enum UriTarget {
     External,
 }
 
-/// Rewrites a message's asset URIs to the path at which every node serves them.
+/// Rewrites a message's asset URIs to the path at which every node serves them, and drops the
+/// client's description of the assets.
 ///
 /// Clients may prefix the path with a node's address, or send the URL of a resumable upload. The
 /// host is ignored: a retry must normalize to the same text as the first attempt, and a node does
 /// not know all the names it is reached by.
 pub(crate) fn normalize_asset_uris(mut body: Body) -> Body {
+    body.attachments.clear();
     for uri in &mut body.attachment_uris {
         if let Some(path) = normalized_path(uri) {
             *uri = path;

@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::UserId;
-use chat::limits::{ATTACHMENTS_MAX, TEXT_BYTES_MAX, URI_BYTES_MAX};
+use chat::limits::{ATTACHMENT_BYTES_MAX, ATTACHMENTS_MAX, TEXT_BYTES_MAX};
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 use transport::Encoding;
-use transport::connection::{FRAME_BYTES_MAX, KEEPALIVE_TIMEOUT, WRITE_BATCH_BYTES, WRITE_TIMEOUT};
+use transport::connection::{FRAME_BYTES_MAX, WRITE_BATCH_BYTES};
 
 use super::AddressProvider;
 use super::protocol::{ClientRequest, SessionOutput};
@@ -26,12 +26,9 @@ use crate::shard::history::Replica;
 
 /// Bytes of messages per frame. A single message may be larger.
 ///
-/// Most clients send nothing until a frame has arrived completely, and a client that is silent for
-/// too long is considered dead. On the slowest supported connection, a frame of this size takes at
-/// most half of that timeout.
+/// Most clients see no progress until a frame has arrived completely. At 64 kbit/s, a frame of this
+/// size takes two seconds.
 const BATCH_BYTES_MAX: usize = WRITE_BATCH_BYTES / 4;
-
-const _: () = assert!(WRITE_TIMEOUT.as_millis() / 4 <= KEEPALIVE_TIMEOUT.as_millis() / 2);
 
 /// Bytes of messages per history page. Far below the frame size limit, because the last message may
 /// be of maximum size.
@@ -43,7 +40,8 @@ const _: () = assert!(PAGE_BYTES_MAX + chat::limits::MESSAGE_BYTES_MAX < FRAME_B
 const JSON_ESCAPE_BYTES_MAX: usize = 6;
 
 const _: () = assert!(
-    BATCH_BYTES_MAX + JSON_ESCAPE_BYTES_MAX * (TEXT_BYTES_MAX + ATTACHMENTS_MAX * URI_BYTES_MAX)
+    BATCH_BYTES_MAX
+        + JSON_ESCAPE_BYTES_MAX * (TEXT_BYTES_MAX + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX)
         < FRAME_BYTES_MAX
 );
 

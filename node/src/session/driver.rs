@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chat::{ConversationId, Fence, Outcome, UserId};
+use chat::{ConversationId, Outcome, UserId};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -40,6 +40,7 @@ use super::grant_queue::GrantQueues;
 use super::protocol::{Action, ClientRequest, Ticket};
 use super::setup::{self, LoadedPositions, SessionSetup};
 use super::{AddressProvider, NodeAddresses};
+use crate::assets::GrantedAssets;
 use crate::auth::rate_limits::Throttle;
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
@@ -73,7 +74,7 @@ enum Completion {
     /// The local replica has caught up with this slot.
     Fresh(u16),
     /// Granting the attachments of the conversation's first queued message has succeeded or failed.
-    Granted(ConversationId, Result<Fence, Problem>),
+    Granted(ConversationId, Result<GrantedAssets, Problem>),
     History(Ticket, Result<HistoryPage, Problem>),
     /// The node is stopping.
     Stop,
@@ -201,6 +202,8 @@ async fn close(
     // Drop the driver first, so that a client that does not answer the close does not keep the user
     // online.
     let (identity, context) = (driver.identity.take(), Arc::clone(&driver.context));
+    // The last-seen time of a silent client was recorded when it fell silent.
+    let identity = identity.filter(|_| !driver.mailbox.as_ref().is_some_and(Mailbox::is_silent));
     drop(driver);
     // The reader and writer move into this future, so that the presence write does not keep the
     // connection open.
@@ -298,7 +301,12 @@ impl Driver {
                 self.advance_status_sent();
             }
             if !self.out.frames.is_empty() {
-                if let Err(error) = writer.send(&mut self.out.frames).await {
+                let sent = tokio::select! {
+                    biased;
+                    sent = writer.send(&mut self.out.frames) => sent,
+                    never = reader.read_ahead() => match never {},
+                };
+                if let Err(error) = sent {
                     return Disconnect::Failed(error);
                 }
                 self.out.bytes = 0;
@@ -317,6 +325,11 @@ impl Driver {
                     self.session.handle_stop((signals.address_provider)(), resume);
                     None
                 }
+                DriverEvent::Completed(completion @ Completion::Authenticated(_)) => {
+                    self.handle_completion(completion);
+                    self.track_silence(reader, signals.stop.clone());
+                    None
+                }
                 event => {
                     if matches!(event, DriverEvent::Timer) {
                         self.poll_drain(signals);
@@ -330,6 +343,25 @@ impl Driver {
             }
             self.handle_ready(more);
         }
+    }
+
+    /// Makes presence treat the client as disconnected for as long as it is silent.
+    fn track_silence(&self, reader: &mut FrameReader, stop: CancellationToken) {
+        let (Some(mailbox), Some(identity)) = (&self.mailbox, self.identity.clone()) else {
+            return;
+        };
+        let (set_silent, context) = (mailbox.silence_setter(), Arc::clone(&self.context));
+        reader.on_silence(move |is_silent| {
+            set_silent(is_silent);
+            let (presence, identity) = (context.presence.clone(), identity.clone());
+            // A separate task, because the driver may be blocked in a write.
+            tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+                match is_silent {
+                    true => presence.record_disconnected(&identity).await,
+                    false => presence.record_connected(&identity).await,
+                }
+            }));
+        });
     }
 
     async fn next_event(&mut self, reader: &mut FrameReader, more: bool) -> DriverEvent {

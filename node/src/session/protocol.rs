@@ -26,6 +26,7 @@ pub(crate) type Ticket = u64;
 
 /// A request from the client. A `tag` is the client's id for the request, echoed in the response.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "boxing would add an allocation to every send")]
 pub(crate) enum ClientRequest {
     /// Presents an access token.
     Hello {

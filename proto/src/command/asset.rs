@@ -15,11 +15,12 @@ pub fn encode_asset_command(asset: AssetId, command: &AssetCommand) -> Bytes {
     encode(
         asset,
         match command {
-            AssetCommand::Create { owner, size, sha256, media_type, holders } => {
+            AssetCommand::Create { owner, size, sha256, name, media_type, holders } => {
                 Wire::Create(log::CreateAsset {
                     owner: owner.as_str().to_owned(),
                     size: *size,
                     sha256: Bytes::copy_from_slice(&sha256.0),
+                    name: name.clone(),
                     media_type: media_type.clone(),
                     holders: holders.iter().map(|holder| holder.0).collect(),
                 })
@@ -88,6 +89,7 @@ pub(super) fn from_wire(command: log::AssetCommand) -> Result<Command, DecodeErr
             owner: convert::user("create.owner", &create.owner)?,
             size: create.size,
             sha256: convert::digest("create.sha256", &create.sha256)?,
+            name: create.name,
             media_type: create.media_type,
             holders: create.holders.into_iter().map(Holder).collect(),
         }),

@@ -43,6 +43,7 @@ fn chat_command() -> impl Strategy<Value = Chat> {
                         body,
                         fence,
                         passive_receiver: false,
+                        hidden_targets: false,
                     })
                 },
             );
@@ -70,7 +71,12 @@ fn chat_command() -> impl Strategy<Value = Chat> {
         }),
         (user(), text(20)).prop_map(|(by, name)| Chat::RenameGroup { by, name }),
         (user(), user(), role()).prop_map(|(by, member, role)| Chat::SetRole { by, member, role }),
-        (user(), retention()).prop_map(|(by, retention)| Chat::SetRetention { by, retention }),
+        (user(), retention()).prop_map(|(by, retention)| Chat::SetRetention {
+            by,
+            retention,
+            keep_earlier: false
+        }),
+        seq().prop_map(|up_to| Chat::MarkExpired { up_to }),
         seq().prop_map(|up_to| Chat::Expire { up_to }),
         (user(), device(), message_id(), seq(), message_op()).prop_map(
             |(by, device, change_id, seq, op)| Chat::Change(ChangeMessage {

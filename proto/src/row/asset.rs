@@ -15,6 +15,7 @@ pub fn encode_asset(asset: &Asset) -> Bytes {
         owner: asset.owner.as_str().to_owned(),
         size: asset.size,
         sha256: Bytes::copy_from_slice(&asset.sha256.0),
+        name: asset.name.clone(),
         media_type: asset.media_type.clone(),
         created_at_ms: asset.created_at.0,
         holders: asset.holders.iter().map(|holder| holder.0).collect(),
@@ -51,6 +52,7 @@ pub fn decode_asset(bytes: &[u8]) -> Result<Asset, DecodeError> {
         created_at: Timestamp(row.created_at_ms),
         holders: row.holders.into_iter().map(Holder).collect(),
         grants: grants.collect::<Result<_, _>>()?,
+        name: row.name,
         media_type: row.media_type,
     })
 }
@@ -75,6 +77,8 @@ pub struct UploadMetadata {
     pub owner: UserId,
     /// The total size in bytes.
     pub size: u64,
+    /// The file name, or empty if it has none.
+    pub name: String,
     /// The declared media type.
     pub media_type: String,
     /// When the upload was created.
@@ -86,6 +90,7 @@ pub fn encode_upload(upload: &UploadMetadata) -> Bytes {
     let row = rows::UploadMetadata {
         owner: upload.owner.as_str().to_owned(),
         size: upload.size,
+        name: upload.name.clone(),
         media_type: upload.media_type.clone(),
         created_at_ms: upload.created_at.0,
     };
@@ -101,6 +106,7 @@ pub fn decode_upload(bytes: &[u8]) -> Result<UploadMetadata, DecodeError> {
     Ok(UploadMetadata {
         owner: convert::user("upload.owner", &row.owner)?,
         size: row.size,
+        name: row.name,
         media_type: row.media_type,
         created_at: Timestamp(row.created_at_ms),
     })

@@ -46,6 +46,11 @@ fn head() -> impl Strategy<Value = ConversationHead> {
                     last_change: ChangeNumber(last_change.0),
                     last_change_at,
                     retention: extra.0,
+                    retention_spans: vec![chat::RetentionSpan {
+                        after: extra.1,
+                        up_to: Some(extra.1),
+                        retention: chat::Retention(1),
+                    }],
                     expired: extra.1,
                     encryption: extra.2,
                 }

@@ -211,6 +211,7 @@ fn parse_message(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonErr
             client_timestamp: take_string(fields, "timestamp")?.unwrap_or_default(),
             attachment,
             attachment_uris: uris,
+            attachments: Vec::new(),
             salt: chat::Salt::default(),
             reply_to,
             thread,

@@ -375,6 +375,9 @@ fn write_message_fields(out: &mut JsonWriter, view: MessageView<'_>) {
         out.string(uri);
     }
     out.close(b']');
+    if !body.attachments.is_empty() {
+        write_attachments(out, &body.attachments);
+    }
     out.key("messageText");
     out.string(overlay.and_then(|overlay| overlay.text.as_ref()).unwrap_or(&body.text));
     if let Some(sealed) = &body.encrypted {
@@ -383,6 +386,24 @@ fn write_message_fields(out: &mut JsonWriter, view: MessageView<'_>) {
     write_state(out, message, overlay);
     write_status(out, status);
     write_position(out, message.canonical_id(), message.order);
+}
+
+fn write_attachments(out: &mut JsonWriter, files: &[chat::Attachment]) {
+    out.key("attachments");
+    out.open(b'[');
+    for file in files {
+        out.open(b'{');
+        out.key("uri");
+        out.unescaped_string(format_args!("/v1.0/asset/{}", file.asset));
+        out.key("name");
+        out.string(&file.name);
+        out.key("type");
+        out.string(&file.media_type);
+        out.key("size");
+        out.number(file.size);
+        out.close(b'}');
+    }
+    out.close(b']');
 }
 
 fn write_echo(out: &mut JsonWriter, echo: MessageEcho<'_>) {

@@ -127,9 +127,7 @@ pub(super) fn display_text(message: &Message) -> Option<String> {
     // Messages that arrive in order get decrypted, so one that was never tried predates this
     // device.
     let mut text = encryption::display_text(message, encryption::BEFORE_JOINING_PLACEHOLDER)?;
-    for uri in &body.attachment_uris {
-        text.push_str(&format!(" [file {uri}]"));
-    }
+    text.push_str(&crate::message_output::attachment_labels(body));
     if let Some(state) = &message.state {
         if state.edits > 0 {
             text.push_str(" (edited)");

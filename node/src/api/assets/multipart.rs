@@ -10,7 +10,8 @@ use futures::channel::mpsc;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use proto::{Problem, ProblemCode};
 
-use super::DEFAULT_MEDIA_TYPE;
+use super::file_name::{self, parameter};
+use crate::assets::DEFAULT_MEDIA_TYPE;
 
 /// Longest boundary (RFC 2046, 5.1.1).
 const BOUNDARY_BYTES_MAX: usize = 70;
@@ -36,14 +37,14 @@ pub(super) fn boundary(media_type: &str) -> Result<Option<String>, Problem> {
     }
 }
 
-/// Reads up to the first file part, and returns its media type and a stream of its content.
+/// Reads up to the first file part, and returns its name, its media type and a stream of its content.
 ///
 /// # Errors
 /// `invalid_request` if the form is malformed or has no file, and any error of the body stream.
 pub(super) async fn first_file(
     body: impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin,
     boundary: &str,
-) -> Result<(String, impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin), Problem> {
+) -> Result<(String, String, impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin), Problem> {
     let (parser, input) = mpsc::unbounded();
     let mut form = multer::Multipart::new(input, boundary);
     let mut feeder = ParserFeeder { body, unread: Bytes::new(), parser, budget: SKIPPED_BYTES_MAX };
@@ -51,12 +52,13 @@ pub(super) async fn first_file(
         let header = |name| Some(String::from_utf8_lossy(part.headers().get(name)?.as_bytes()));
         if header(CONTENT_DISPOSITION).is_some_and(|disposition| is_file(&disposition)) {
             let media_type = header(CONTENT_TYPE).unwrap_or(DEFAULT_MEDIA_TYPE.into()).into_owned();
+            let name = file_name::from_headers(part.headers());
             // The asset service limits the size of the file.
             feeder.budget = usize::MAX;
             let content = futures::stream::unfold((feeder, part), |(mut feeder, mut part)| async {
                 Some((feeder.run(part.chunk()).await.transpose()?, (feeder, part)))
             });
-            return Ok((media_type, Box::pin(content)));
+            return Ok((name, media_type, Box::pin(content)));
         }
         while feeder.run(part.chunk()).await?.is_some() {}
     }
@@ -115,24 +117,6 @@ fn is_file(disposition: &str) -> bool {
     })
 }
 
-/// Returns the value of a header parameter, which may be quoted. Unlike `multer`, this accepts
-/// `filename*`, file names that are not UTF-8, and unquoted boundaries that contain `=`.
-fn parameter(text: &str, name: &str) -> Option<String> {
-    let mut rest = text;
-    loop {
-        let (key, value) = rest.trim_start_matches([';', ' ', '\t']).split_once('=')?;
-        let value = value.trim_start();
-        let (value, after) = match value.strip_prefix('"') {
-            Some(quoted) => quoted.split_once('"')?,
-            None => value.split_once(';').unwrap_or((value, "")),
-        };
-        if key.trim().eq_ignore_ascii_case(name) {
-            return Some(value.trim_end().to_owned());
-        }
-        rest = after;
-    }
-}
-
 fn malformed(detail: &str) -> Problem {
     Problem::new(ProblemCode::InvalidRequest, detail)
 }
@@ -149,7 +133,7 @@ mod tests {
         let chunks: Vec<_> =
             form.chunks(step).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
         let file = first_file(futures::stream::iter(chunks), "x1").await;
-        let (media_type, mut content) = file.map_err(|problem| problem.code)?;
+        let (_, media_type, mut content) = file.map_err(|problem| problem.code)?;
         let mut bytes = Vec::new();
         while let Some(chunk) = content.next().await {
             bytes.extend_from_slice(&chunk.map_err(|problem| problem.code)?);
@@ -216,7 +200,7 @@ mod tests {
     #[tokio::test]
     async fn file_of_a_fast_sender_is_not_buffered() {
         let body = endless("--x1\r\nContent-Disposition: form-data; name=file\r\n\r\n");
-        let (_, mut content) = first_file(body, "x1").await.expect("the form has a file");
+        let (_, _, mut content) = first_file(body, "x1").await.expect("the form has a file");
         for _ in 0..2 * SKIPPED_BYTES_MAX / FEED_BYTES_MAX {
             let chunk = content.next().await.expect("a chunk").expect("no error");
             assert_eq!(chunk.len(), FEED_BYTES_MAX);

@@ -34,7 +34,12 @@ impl Fixture {
 
     async fn upload(&self) -> AssetId {
         let media_type = "application/octet-stream".to_owned();
-        let incoming = UploadRequest { owner: self.anna.user.clone(), media_type, size: None };
+        let incoming = UploadRequest {
+            owner: self.anna.user.clone(),
+            name: String::new(),
+            media_type,
+            size: None,
+        };
         let body = stream::iter([Ok(Bytes::from_static(b"bytes"))]);
         self.assets.upload(incoming, body).await.expect("accepted").id
     }
@@ -44,7 +49,7 @@ impl Fixture {
             .assets
             .grant_to_conversation(&self.anna.user, &[asset].into(), conversation())
             .await;
-        granted.expect("anna owns the asset")
+        granted.expect("anna owns the asset").fence
     }
 
     /// Sends a message from anna to ben that references an asset granted at `fence`.
@@ -62,6 +67,8 @@ impl Fixture {
             message_id: MessageId::parse(name).expect("valid"),
             body: Body { attachment_uris: vec![format!("/asset/{asset}")], ..Body::default() },
             fence,
+            passive_receiver: false,
+            hidden_targets: false,
         })
     }
 
@@ -72,6 +79,7 @@ impl Fixture {
             change_id: MessageId::parse(&format!("c{seq}")).expect("valid"),
             seq: Seq(seq),
             op: MessageOp::Delete,
+            long_reactions: true,
         };
         let outcome = self.fake.apply(conversation(), &Command::Change(change));
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");

@@ -119,6 +119,7 @@ mod tests {
             owner: UserId::parse("anna").expect("valid"),
             size: 5,
             sha256,
+            name: String::new(),
             media_type: String::new(),
             created_at: Timestamp(1),
             holders: [].into(),

@@ -45,6 +45,8 @@ fn send(id: &str) -> Command {
         message_id: MessageId::parse(id).expect("valid"),
         body: Body { text: id.to_owned(), ..Body::default() },
         fence: Fence::default(),
+        passive_receiver: false,
+        hidden_targets: false,
     };
     Command::Conversation { id: direct(), command: chat::Command::Send(message) }
 }
@@ -54,6 +56,7 @@ fn upload() -> Command {
         owner: user("anna"),
         size: 5,
         sha256: Digest([0; 32]),
+        name: String::new(),
         media_type: String::new(),
         holders: [Holder(9)].into(),
     };

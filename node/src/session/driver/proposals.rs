@@ -6,18 +6,18 @@
 //! * An end-to-end encrypted message that changes the group's keys (an MLS handshake) is checked
 //!   for well-formedness.
 //! * A message with attachments waits until its conversation is granted access to them. The grant
-//!   may commit in another Raft group, so it yields a fencing token ([`Fence`]) that the message
+//!   may commit in another Raft group, so it yields a fencing token (`Fence`) that the message
 //!   carries. The conversation refuses it if the grant may have been revoked since.
 
 use std::sync::{Arc, LazyLock};
 
-use chat::{
-    CanonicalId, Command, ConversationId, Fence, LinkTarget, MessageId, Outcome, Seq, UserId,
-};
+use chat::{CanonicalId, Command, ConversationId, LinkTarget, MessageId, Outcome, Seq, UserId};
+use cluster_config::FeatureLevel;
 use metrics::{Counter, counter};
 use proto::{Problem, ProblemCode};
 
 use super::{Completion, Driver, PendingProposal};
+use crate::assets::GrantedAssets;
 use crate::auth::tokens::Identity;
 use crate::runtime::stats;
 use crate::session::core::ProposalError;
@@ -30,10 +30,25 @@ use crate::shard::router::{OutcomeFuture, RouteError};
 
 impl Driver {
     pub(super) async fn propose(&mut self, ticket: Ticket, mut proposal: Proposal) {
+        if let Command::Change(change) = &mut proposal.command {
+            change.long_reactions = (self.context.feature_level)() >= FeatureLevel::LONG_REACTIONS;
+        }
+        if let Command::Send(message) = &mut proposal.command
+            && message.receiver.is_some()
+        {
+            message.passive_receiver =
+                (self.context.feature_level)() >= FeatureLevel::MEMBERSHIP_RULES;
+        }
+        if let Command::Send(message) = &mut proposal.command
+            && message.body.reply_to.or(message.body.thread).is_some()
+        {
+            message.hidden_targets = (self.context.feature_level)() >= FeatureLevel::HIDDEN_TARGETS;
+        }
         if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
             // Uses this node's copy of the user's record. If that cannot be read, the receipt is
             // hidden.
-            *hidden = self.context.replica.hides_read(user).unwrap_or(true);
+            *hidden =
+                self.context.replica.settings(user).map_or(true, |settings| settings.hide_read);
         }
         if let Command::Send(message) = &proposal.command
             && let Some(encrypted) = &message.body.encrypted
@@ -89,12 +104,16 @@ impl Driver {
 
     /// Submits the message that waited for this grant, or fails it if the grant failed. Then
     /// submits the proposals that it blocked.
-    pub(super) fn handle_granted(&mut self, id: ConversationId, result: Result<Fence, Problem>) {
+    pub(super) fn handle_granted(
+        &mut self,
+        id: ConversationId,
+        result: Result<GrantedAssets, Problem>,
+    ) {
         let (mut first, unblocked) = self.grant_queues.complete_grant(id);
         match result {
-            Ok(fence) => {
+            Ok(granted) => {
                 if let Command::Send(message) = &mut first.proposal.command {
-                    message.fence = fence;
+                    granted.apply_to(message);
                 }
                 self.submit(first);
             }
@@ -186,7 +205,7 @@ async fn allow_if_duplicate(
     identity: &Identity,
     (id, message): (ConversationId, &MessageId),
     problem: Problem,
-) -> Result<Fence, Problem> {
+) -> Result<GrantedAssets, Problem> {
     context.router.linearize(id.slot()).await.map_err(|error| problems::from_route(&error))?;
     let earlier_sends = context
         .replica
@@ -195,7 +214,7 @@ async fn allow_if_duplicate(
     match earlier_sends.iter().any(|earlier| earlier.device == identity.device) {
         // Any fence will do: different content under a used message id is a conflict, so nothing
         // new is stored.
-        true => Ok(Fence::default()),
+        true => Ok(GrantedAssets::default()),
         false => Err(problem),
     }
 }

@@ -57,7 +57,12 @@ impl CommandExecutor {
             Some(state) => state.clone(),
             None => read_row(&*self.tables, &keys::asset(id), row::decode_asset)?,
         };
+        let name_bytes = state.as_ref().map_or(0, |asset| asset.name.len());
         let applied = chat::apply_asset(&mut state, at, command);
+        if state.is_none() {
+            // A file name must leave the disk like the text of a deleted message.
+            pending.erased_bytes += name_bytes as u64;
+        }
         if applied.changed {
             pending.assets.assets.insert(id, state);
         }

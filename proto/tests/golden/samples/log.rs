@@ -32,6 +32,7 @@ pub(super) fn samples() -> Vec<Sample> {
             body: body(),
             fence: Fence::default(),
             passive_receiver: false,
+            hidden_targets: false,
         })
     };
     let create = chat::Command::CreateGroup {
@@ -89,6 +90,7 @@ pub(super) fn samples() -> Vec<Sample> {
             body,
             fence,
             passive_receiver: false,
+            hidden_targets: false,
         };
         chat::Command::Send(send)
     };
@@ -206,6 +208,7 @@ pub(super) fn samples() -> Vec<Sample> {
             conversation(chat::Command::SetRetention {
                 by: user("alice"),
                 retention: Some(chat::Retention(86_400)),
+                keep_earlier: false,
             }),
         ),
         ("expire", conversation(chat::Command::Expire { up_to: Seq(300) })),
@@ -245,6 +248,7 @@ pub(super) fn samples() -> Vec<Sample> {
             body,
             fence,
             passive_receiver: false,
+            hidden_targets: false,
         };
         (name, conversation(chat::Command::Send(send)))
     });

@@ -27,6 +27,7 @@ pub(super) fn samples() -> Vec<Sample> {
         last_change: ChangeNumber(0),
         last_change_at: Timestamp(0),
         retention: None,
+        retention_spans: Vec::new(),
         expired: Seq(0),
         encryption: None,
     };
@@ -240,6 +241,7 @@ fn encryption_samples() -> Vec<Sample> {
         last_change: ChangeNumber(9),
         last_change_at: message().at,
         retention: None,
+        retention_spans: Vec::new(),
         expired: Seq(0),
         encryption: Some(encryption),
     };
@@ -268,6 +270,7 @@ fn change_samples() -> Vec<Sample> {
         last_change: ChangeNumber(9),
         last_change_at: message().at,
         retention: None,
+        retention_spans: Vec::new(),
         expired: Seq(0),
         encryption: None,
     };
