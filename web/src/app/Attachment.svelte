@@ -3,16 +3,22 @@
   rendered as links and load nothing.
 -->
 <script lang="ts">
+  import { assetId, type Message } from '../client'
   import type { Chat } from './chat.svelte'
   import Icon from './Icon.svelte'
   import { fileMetadata, formatSize } from './format'
 
-  const { chat, uri }: { chat: Chat; uri: string } = $props()
+  const { chat, uri, attachments }: { chat: Chat; uri: string; attachments: Message['attachments'] } = $props()
   /** Larger files are fetched only on request. */
   const SHOWN_BYTES_MAX = 12 << 20
-  const isAsset = $derived(/^(\/v1\.0)?\/asset\/[0-9a-f]{32}($|[?#])/.test(uri))
-  const file = $derived(fileMetadata(uri))
-  const shown = $derived(isAsset && /^(image|video|audio)\//.test(file.type) && file.type !== 'image/svg+xml' && file.size <= SHOWN_BYTES_MAX)
+  const isAsset = $derived(assetId(uri) !== undefined)
+  const file = $derived(fileMetadata(uri, attachments))
+  /** Derived separately, so that reloading the message does not fetch the file again. */
+  const type = $derived(file.type)
+  let undecodable = $state(false)
+  const onerror = () => { undecodable = true }
+  // The pattern excludes `+xml` types such as SVG, which can run scripts.
+  const shown = $derived(isAsset && !undecodable && /^(image|video|audio)\/[\w.-]+$/.test(type) && file.size <= SHOWN_BYTES_MAX)
   const isHttpUrl = $derived(/^https?:\/\//.test(uri) && URL.canParse(uri))
   let url = $state('')
   let problem = $state('')
@@ -24,7 +30,7 @@
     void chat.attempt(async () => {
       const blob = await chat.client.file(uri)
       if (cancelled) return
-      objectUrl = URL.createObjectURL(blob.slice(0, blob.size, file.type))
+      objectUrl = URL.createObjectURL(blob.slice(0, blob.size, type))
       url = objectUrl
     }).then((failure) => { problem = failure })
     return () => { cancelled = true; URL.revokeObjectURL(objectUrl) }
@@ -43,9 +49,9 @@
 {#if shown && !problem}
   <div class="seen">
     {#if !url}<span class="small soft">{file.name}</span>
-    {:else if file.type.startsWith('image/')}<button class="picture" onclick={save} aria-label="Save {file.name}"><img src={url} alt={file.name} /></button>
-    {:else if file.type.startsWith('video/')}<!-- svelte-ignore a11y_media_has_caption (people send what they have) --><video src={url} controls aria-label={file.name}></video>
-    {:else}<audio src={url} controls aria-label={file.name}></audio>{/if}
+    {:else if file.type.startsWith('image/')}<button class="picture" onclick={save} aria-label="Save {file.name}"><img src={url} {onerror} alt={file.name} /></button>
+    {:else if file.type.startsWith('video/')}<!-- svelte-ignore a11y_media_has_caption (people send what they have) --><video src={url} {onerror} controls aria-label={file.name}></video>
+    {:else}<audio src={url} {onerror} controls aria-label={file.name}></audio>{/if}
   </div>
 {:else if isAsset}
   <button class="file" onclick={save}><Icon name="file" /> <span class="cut">{file.name}</span> {#if file.size > 0}<span class="small soft">{formatSize(file.size)}</span>{/if}</button>

@@ -70,7 +70,7 @@
     {:else if unreadable}
       <p class="soft sealed"><Icon name="lock" size={16} /> {unreadable}</p>
     {:else}
-      {#each stored?.uris ?? [] as uri, at (`${at} ${uri}`)}<Attachment {chat} {uri} />{/each}
+      {#each stored?.uris ?? [] as uri, at (`${at} ${uri}`)}<Attachment {chat} {uri} attachments={stored?.attachments} />{/each}
       {#each outgoing?.files ?? [] as file, at (at)}
         <p class="file"><Icon name="file" /> <span class="cut">{file.name}</span> <span class="small soft">{formatSize(file.size)}</span></p>
       {/each}

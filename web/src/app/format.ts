@@ -1,6 +1,6 @@
 // Formatting of times, sizes, problems and messages for display.
 
-import type { Message, Problem, UserPresence } from '../client'
+import { assetId, type Attachment, type Message, type Problem, type UserPresence } from '../client'
 
 const clock = new Intl.DateTimeFormat(undefined, { hour: '2-digit', minute: '2-digit' })
 const weekday = new Intl.DateTimeFormat(undefined, { weekday: 'short' })
@@ -53,7 +53,7 @@ const PROBLEMS: Record<string, string> = {
   quota_exceeded: 'Your file storage is full.',
   too_many_devices: 'You have reached the device limit. Sign out on one of them first.',
   rate_limited: 'That was a little too fast. Try again in a moment.',
-  unsupported_media_type: 'The contents of this file do not match its type.',
+  unsupported_media_type: 'The type of this file is not valid.',
   unavailable: 'The server cannot be reached right now.',
   encrypted_only: 'This is not possible in an encrypted conversation.',
   no_reader: 'No other member can receive encrypted messages yet. They need to sign in once with a client that supports encryption.',
@@ -63,11 +63,11 @@ const PROBLEMS: Record<string, string> = {
 export function formatProblem({ code, detail }: Problem): string { return PROBLEMS[code] ?? `${capitalize(detail)}${/[.!?]$/.test(detail) ? '' : '.'}` }
 
 /** Returns a one-line summary, for previews and quotes. */
-export function messageSummary({ deleted, seal, text, uris }: Message): string {
+export function messageSummary({ deleted, seal, text, uris, attachments }: Message): string {
   if (deleted) return 'Message deleted'
   if (seal === 'invalid') return 'Invalid key change'
   if (seal && seal !== 'opened') return 'Encrypted message'
-  return text || (uris[0] ? fileMetadata(uris[0]).name : '')
+  return text || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
 }
 
 /** Returns the first character of a name as a reader sees it, such as a whole flag, in upper case. */
@@ -102,10 +102,14 @@ export function splitLinks(text: string): { text: string; href?: string }[] {
   return [...parts, { text: text.slice(done) }].filter((part) => part.text)
 }
 
-/** Parses file metadata from a URI fragment. The sender controls it, so render it as text only. */
-export function fileMetadata(uri: string): { name: string; type: string; size: number } {
-  const metadata = new URLSearchParams(uri.split('#')[1] ?? '')
-  return { name: metadata.get('name') || 'File', type: metadata.get('type') ?? '', size: Number(metadata.get('size') ?? 0) || 0 }
+/**
+ * Describes the file at `uri`; older messages do so in its fragment. The server cannot check an
+ * encrypted message, so the name is cleaned here. The type has no parameters.
+ */
+export function fileMetadata(uri: string, attachments: Attachment[] = []): { name: string; type: string; size: number } {
+  const { name = '', type = '', size } = attachments.find(({ asset }) => asset === assetId(uri))
+    ?? Object.fromEntries(new URLSearchParams(uri.split('#')[1] ?? ''))
+  return { name: name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, '') || 'File', type: type.split(';')[0]!.trim().toLowerCase(), size: Number(size) || 0 }
 }
 
 function capitalize(text: string): string { return text.charAt(0).toUpperCase() + text.slice(1) }

@@ -80,6 +80,8 @@ test('only http(s) URLs become links, and file metadata is parsed as text', () =
     { text: 'see ' }, { text: 'https://example.org/a?b=1', href: 'https://example.org/a?b=1' }, { text: ', or javascript:alert(1)' },
   ])
   expect(fileMetadata('/v1.0/asset/1#name=a%20b.png&type=image%2Fpng&size=7')).toEqual({ name: 'a b.png', type: 'image/png', size: 7 })
+  const file = { asset: '1f'.repeat(16), name: 'a\u202e.jpg', type: 'Image/JPEG; a=b', size: 4 }
+  expect(fileMetadata(`/asset/${file.asset}#name=b`, [file])).toEqual({ name: 'a.jpg', type: 'image/jpeg', size: 4 })
   expect(fileMetadata('/v1.0/asset/1')).toEqual({ name: 'File', type: '', size: 0 })
 })
 

@@ -20,8 +20,6 @@ const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>(['stored', 'failed', 'r
  * the cluster.
  */
 const KEY_REQUESTS_MAX = 4
-/** Room for the file name in an attachment URI, after the asset path and size. */
-const NAME_BYTES_MAX = 800
 
 export interface EngineListener {
   onStoreChanged(): void
@@ -310,13 +308,12 @@ export class Engine {
         if (!this.#keys) throw new RestError(KEYS_PENDING)
         // An upload resumes only if its key, or lack of one, is unchanged.
         const key = this.#keys.hasKeys(message.conversation) ? file.upload?.key || generateFileKey() : ''
-        const uri = await this.rest.upload(key ? await encryptFile(file.blob, key) : file.blob, key ? '' : file.type, {
+        const uri = await this.rest.upload(key ? await encryptFile(file.blob, key) : file.blob, key ? { name: '', type: '' } : file, {
           resumeFrom: file.upload?.key === key ? file.upload.at : undefined,
           onCreated: (upload) => this.store.saveUploadState(message.id, at, { at: upload, key }),
           onProgress: (part) => this.listener.onLiveEvent({ kind: 'progress', id: message.id, part: (at + part) / message.files.length }),
         })
-        const metadata = new URLSearchParams({ name: truncateFileName(file.name), type: file.type, size: String(file.size), ...(key ? { key } : {}) })
-        await this.store.finishUpload(message.id, at, `${uri}#${metadata}`)
+        await this.store.finishUpload(message.id, at, key ? `${uri}#key=${key}` : uri)
       }
       this.dispatch({ kind: 'uploaded', message })
     } catch (error) {
@@ -328,10 +325,3 @@ export class Engine {
 }
 
 const KEYS_PENDING = { code: 'keys_pending', detail: 'The conversation keys are being updated.', retryable: true, retryAfter: 0, unknown: false, expected: 0 }
-
-/** Drops the start of a file name until its URI encoding fits, which keeps the extension. */
-function truncateFileName(name: string): string {
-  let short = name
-  while (encodeURIComponent(short).length > NAME_BYTES_MAX) short = short.slice(Math.ceil(short.length / 10))
-  return short
-}

@@ -38,10 +38,28 @@ export type EncryptionStatus = 'opened' | 'beginning' | 'keys' | 'before' | 'gon
 /** Whether the message is a valid handshake rather than user content. */
 export function isHandshake({ seal }: Message): boolean { return seal === 'keys' || seal === 'beginning' }
 
+/** Describes an uploaded file. `asset` is its id in hexadecimal, and `size` is in bytes. */
+export interface Attachment { asset: string; name: string; type: string; size: number }
+
+/** Returns the id of the asset that a URI refers to, or undefined for any other URI. */
+export function assetId(uri: string): string | undefined {
+  return /^(?:\/v1\.0)?\/asset\/([0-9a-f]{32})(?:$|[?#])/.exec(uri)?.[1]
+}
+
+/** Describes those of the files that have been uploaded. */
+export function toAttachments(files: OutgoingFile[]): Attachment[] {
+  return files.flatMap(({ uri, name, type, size }) => {
+    const asset = assetId(uri ?? '')
+    return asset ? { asset, name, type, size } : []
+  })
+}
+
 /** A message with its permanent sequence number, in its current state. */
 export interface Message {
   conversation: ConversationId; seq: number; sender: string; peer: Peer
   messageId: string; at: number; text: string; uris: string[]; replyTo: number
+  /** Describes the assets among `uris`. */
+  attachments?: Attachment[] | undefined
   /** Number of edits. */
   edits: number; deleted: boolean; reactions: Reaction[]
   seal?: EncryptionStatus
@@ -136,6 +154,11 @@ export function newConversation(id: ConversationId, peer: Peer): Conversation {
   }
 }
 
+/** Whether the message counts towards the conversation's `unread`. */
+export function isUnread({ read, first }: Conversation, message: Message, me: string): boolean {
+  return message.seq > read && message.seq >= first && message.sender !== me && !message.deleted && !isHandshake(message)
+}
+
 /** Applies a received message to its conversation. Idempotent. */
 export function withMessage(old: Conversation, message: Message, me: string): Conversation {
   const next = { ...old }
@@ -148,7 +171,7 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     if (isHandshake(message)) {
       next.newest = old.newest
       if (old.read === message.seq - 1) next.read = message.seq
-    } else if (message.sender !== me && message.seq > old.read) next.unread += 1
+    } else if (isUnread(old, message, me)) next.unread += 1
   } else if (message.seq === old.last && !isHandshake(message)) {
     next.newest = message
   }
@@ -218,7 +241,7 @@ export function withChange(old: Message, change: Change): Message {
   const { what } = change
   if (!('seq' in what) || what.seq !== old.seq || old.deleted) return old
   if (what.kind === 'edited') return what.text === undefined ? old : { ...old, text: what.text, edits: old.edits + 1 }
-  if (what.kind === 'deleted') return { ...old, text: '', uris: [], reactions: [], deleted: true }
+  if (what.kind === 'deleted') return { ...old, text: '', uris: [], attachments: undefined, reactions: [], deleted: true }
   const others = old.reactions.filter((reaction) => reaction.user !== change.by)
   return { ...old, reactions: what.text ? [...others, { user: change.by, text: what.text }] : others }
 }
@@ -227,7 +250,7 @@ export function withChange(old: Message, change: Change): Message {
 export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, at: number): Message {
   return {
     conversation: sent.conversation, seq, sender: me, peer: sent.peer, messageId: sent.id, at, text: sent.text,
-    uris: sent.files.flatMap((file) => file.uri ?? []), replyTo: sent.replyTo,
+    uris: sent.files.flatMap((file) => file.uri ?? []), attachments: toAttachments(sent.files), replyTo: sent.replyTo,
     edits: 0, deleted: false, reactions: [], ...(sent.sealed ? { seal: 'opened' as const } : {}), chain: '',
   }
 }

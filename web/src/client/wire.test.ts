@@ -23,14 +23,15 @@ test('a message goes out with its id, number and files', () => {
 })
 
 test('an encrypted message leaks no content, and its body round-trips', () => {
-  const files = [{ name: 'plan.pdf', type: 'application/pdf', size: 9, uri: '/v1.0/asset/1f#name=plan.pdf' }]
+  const files = [{ name: 'plan.pdf', type: 'application/pdf', size: 9, uri: '/v1.0/asset/1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f#key=00' }]
   const plaintext = { ...outgoing, text: 'the secret', files }
   const bytes = encode({ type: 'send', tag: 1, predecessor: 0, message: { ...plaintext, sealed: { epoch: 3, message: Uint8Array.of(0, 1, 0, 2) } } })
   const { frame } = fromBinary(pb.ClientFrameSchema, bytes)
   const body = frame.case === 'send' ? frame.value.body : undefined
-  expect(body).toMatchObject({ text: '', replyTo: 0n, attachmentUris: ['/v1.0/asset/1f'], sealed: { epoch: 3n, content: { case: 'message' } } })
+  expect(body).toMatchObject({ text: '', replyTo: 0n, attachmentUris: ['/v1.0/asset/1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f'], attachments: [], sealed: { epoch: 3n, content: { case: 'message' } } })
   expect(new TextDecoder().decode(bytes)).not.toMatch(/secret|plan/)
-  expect(decodeBody(encodeBody(plaintext))).toEqual({ text: 'the secret', uris: [files[0]!.uri], replyTo: plaintext.replyTo })
+  const attachments = [{ asset: '1f'.repeat(16), name: 'plan.pdf', type: 'application/pdf', size: 9 }]
+  expect(decodeBody(encodeBody(plaintext))).toEqual({ text: 'the secret', uris: [files[0]!.uri], attachments, replyTo: plaintext.replyTo })
 })
 
 test('an encrypted message decodes with its device and ciphertext', () => {

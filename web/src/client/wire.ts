@@ -4,7 +4,7 @@
 import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/protobuf'
 import * as pb from './generated/frames_pb'
 import { fromHex, toHex, type ConversationId } from './ids'
-import type { Change, Message, OutgoingMessage, Problem, EncryptedPayload, MessageOp } from './records'
+import { toAttachments, type Attachment, type Change, type Message, type OutgoingMessage, type Problem, type EncryptedPayload, type MessageOp } from './records'
 
 /** A frame from the client to a node. */
 export type ClientFrame =
@@ -94,6 +94,7 @@ function toProtoBody(message: OutgoingMessage): MessageInitShape<typeof pb.Messa
   return {
     text: message.text, clientTimestamp: new Date(message.at).toISOString(),
     attachment: uris.length > 0, attachmentUris: uris, replyTo: BigInt(message.replyTo),
+    attachments: toAttachments(message.files).map(({ asset, name, type, size }) => ({ asset: fromHex(asset), name, mediaType: type, size: BigInt(size) })),
   }
 }
 
@@ -118,9 +119,14 @@ export function encodeBody(message: OutgoingMessage): Uint8Array {
   return toBinary(pb.MessageBodySchema, create(pb.MessageBodySchema, toProtoBody(message)))
 }
 
-export function decodeBody(bytes: Uint8Array): { text: string; uris: string[]; replyTo: number } {
-  const { text, attachmentUris, replyTo } = fromBinary(pb.MessageBodySchema, bytes)
-  return { text, uris: attachmentUris.slice(0, ATTACHMENTS_MAX), replyTo: Number(replyTo) }
+function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undefined {
+  if (files.length === 0) return undefined
+  return files.slice(0, ATTACHMENTS_MAX).map(({ asset, name, mediaType, size }) => ({ asset: toHex(asset), name, type: mediaType, size: Number(size) }))
+}
+
+export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'uris' | 'attachments' | 'replyTo'> {
+  const { text, attachmentUris, attachments, replyTo } = fromBinary(pb.MessageBodySchema, bytes)
+  return { text, uris: attachmentUris.slice(0, ATTACHMENTS_MAX), attachments: fromProtoAttachments(attachments), replyTo: Number(replyTo) }
 }
 
 function toProtoChange(tag: bigint, op: MessageOp): MessageInitShape<typeof pb.ChangeMessageSchema> {
@@ -195,6 +201,7 @@ function message(from: pb.Message): Message {
     conversation: toHex(from.conversation), seq: Number(from.seq), sender: from.sender,
     peer: from.group ? { kind: 'group', name: from.group } : { kind: 'direct', name: from.receiver },
     messageId: from.messageId, at: Number(from.atMs), text: body?.text ?? '', uris: body?.attachmentUris ?? [],
+    attachments: fromProtoAttachments(body?.attachments),
     replyTo: Number(body?.replyTo ?? 0), edits: state?.edits ?? 0, deleted: state?.deleted ?? false,
     reactions: (state?.reactions ?? []).map(({ user, text }) => ({ user, text })),
     chain: toHex(from.chain), device: formatDeviceId(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),

@@ -396,6 +396,19 @@ describe('the page', { timeout: 20 * TEST_MS }, () => {
     await until('there is one connection again', () => proxy.connections === 2)
   })
 
+  scenario('a JPEG sent with a bare URI and the wrong type is shown as a picture', async () => {
+    const [sender, reader] = [await join('jpeg-sender'), await join('jpeg-reader')]
+    const jpeg = await sender.page.screenshot({ type: 'jpeg', clip: { x: 0, y: 0, width: 8, height: 8 } })
+    const form = new FormData()
+    form.set('file', new Blob([jpeg], { type: 'image/png' }), 'März.png')
+    const headers = { authorization: `Bearer ${await sender.accessToken()}` }
+    const { uri } = await (await fetch(new URL('/asset', proxy.url), { method: 'POST', headers, body: form })).json()
+    await sender.sendBulk('jpeg-reader', [{ attachment: true, attachmentURI: uri }])
+    await reader.openDirect('jpeg-sender')
+    const picture = reader.page.getByRole('img', { name: 'März.png' })
+    await until('the picture is shown', () => picture.evaluate((image) => image.naturalWidth > 0))
+  })
+
   scenario('only recipients can fetch a picture', async () => {
     const [gil, hana, ivo] = [await join('gil'), await join('hana'), await join('ivo')]
     await gil.openDirect('hana')

@@ -148,16 +148,19 @@ export class Person {
     throw new Error(`the Tab key does not lead to ${name}`)
   }
 
+  /** Returns this user's current access token. */
+  accessToken() {
+    return this.page.evaluate(() => new Promise((resolve) => {
+      indexedDB.open('synod').onsuccess = (event) => {
+        event.target.result.transaction('meta').objectStore('meta').get('session').onsuccess = (found) => resolve(found.target.result.access)
+      }
+    }))
+  }
+
   /** Returns the HTTP status of fetching a file as this user. */
-  fetchStatus(uri) {
-    return this.page.evaluate(async (uri) => {
-      const session = await new Promise((resolve) => {
-        indexedDB.open('synod').onsuccess = (event) => {
-          event.target.result.transaction('meta').objectStore('meta').get('session').onsuccess = (found) => resolve(found.target.result)
-        }
-      })
-      return (await fetch(uri, { headers: { authorization: `Bearer ${session.access}` } })).status
-    }, uri)
+  async fetchStatus(uri) {
+    const headers = { authorization: `Bearer ${await this.accessToken()}` }
+    return this.page.evaluate(async ([uri, headers]) => (await fetch(uri, { headers })).status, [uri, headers])
   }
 
   /**

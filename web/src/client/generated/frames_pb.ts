@@ -17,7 +17,7 @@ import type { Message as Message$1 } from "@bufbuild/protobuf";
  * Describes the file frames.proto.
  */
 export const file_frames: GenFile = /*@__PURE__*/
-  fileDesc("CgxmcmFtZXMucHJvdG8SD3N5bm9kLmZyYW1lcy52MSLLAwoLQ2xpZW50RnJhbWUSJwoFaGVsbG8YASABKAsyFi5zeW5vZC5mcmFtZXMudjEuSGVsbG9IABIlCgRzZW5kGAIgASgLMhUuc3lub2QuZnJhbWVzLnYxLlNlbmRIABIrCgdjb25maXJtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1IABIlCgRwaW5nGAQgASgLMhUuc3lub2QuZnJhbWVzLnYxLlBpbmdIABI0CgxyZWFkX2hpc3RvcnkYBSABKAsyHC5zeW5vZC5mcmFtZXMudjEuUmVhZEhpc3RvcnlIABI4Cg5jaGFuZ2VfbWVzc2FnZRgKIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VNZXNzYWdlSAASOgoPY29uZmlybV9jaGFuZ2VzGAsgASgLMh8uc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1DaGFuZ2VzSAASKQoGdHlwaW5nGAwgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEjgKDndhdGNoX3ByZXNlbmNlGA8gASgLMh4uc3lub2QuZnJhbWVzLnYxLldhdGNoUHJlc2VuY2VIAEIHCgVmcmFtZSL5BgoLU2VydmVyRnJhbWUSKwoHd2VsY29tZRgBIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5XZWxjb21lSAASJQoEc2VudBgCIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5TZW50SAASKwoHZGVsaXZlchgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5EZWxpdmVySAASKQoGc3RhdHVzGAQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlN0YXR1c0gAEi8KCWNvbmZpcm1lZBgFIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5Db25maXJtZWRIABI0CgxoaXN0b3J5X3BhZ2UYBiABKAsyHC5zeW5vZC5mcmFtZXMudjEuSGlzdG9yeVBhZ2VIABIrCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IABIlCgRwb25nGAggASgLMhUuc3lub2QuZnJhbWVzLnYxLlBvbmdIABIqCgdnb19hd2F5GAkgASgLMhcuc3lub2QuZnJhbWVzLnYxLkdvQXdheUgAEi4KCWNhdWdodF91cBgKIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5DYXVnaHRVcEgAEisKB2NoYW5nZWQYFCABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlZEgAEisKB2NoYW5nZXMYFSABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlc0gAEj4KEWNoYW5nZXNfY29uZmlybWVkGBYgASgLMiEuc3lub2QuZnJhbWVzLnYxLkNoYW5nZXNDb25maXJtZWRIABIpCgZ0eXBpbmcYFyABKAsyFy5zeW5vZC5mcmFtZXMudjEuVHlwaW5nSAASLQoIcHJlc2VuY2UYGSABKAsyGS5zeW5vZC5mcmFtZXMudjEuUHJlc2VuY2VIABIpCgZyZXN1bWUYGiABKAsyFy5zeW5vZC5mcmFtZXMudjEuUmVzdW1lSAASJQoEbGVmdBgbIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5MZWZ0SAASJwoFbm9kZXMYHCABKAsyFi5zeW5vZC5mcmFtZXMudjEuTm9kZXNIABIvCgl0aHJvdHRsZWQYHSABKAsyGi5zeW5vZC5mcmFtZXMudjEuVGhyb3R0bGVkSABCBwoFZnJhbWUiVgoFSGVsbG8SDQoFdG9rZW4YASABKAkSDwoHdmVyc2lvbhgCIAEoDRITCgZyZXN1bWUYDyABKAlIAIgBARINCgVub2RlcxgQIAEoCEIJCgdfcmVzdW1lIokBCgdXZWxjb21lEhUKDWNvbm5lY3Rpb25faWQYASABKAkSDAoEdXNlchgCIAEoCRIOCgZkZXZpY2UYAyABKAYSDAoEbm9kZRgEIAEoBBINCgVhdF9tcxgFIAEoBBIOCgZyZXN1bWUYDyABKAkSDQoFcmVzZXQYECABKAgSDQoFbm9kZXMYESADKAkiGgoFTm9kZXMSEQoJYWRkcmVzc2VzGAEgAygJIiYKBlJlc3VtZRINCgV0b2tlbhgBIAEoCRINCgVyZXNldBgCIAEoCCIrCg1XYXRjaFByZXNlbmNlEgsKA3RhZxgBIAEoBBINCgV1c2VycxgCIAMoCSKBAQoIUHJlc2VuY2USLAoFdXNlcnMYASADKAsyHS5zeW5vZC5mcmFtZXMudjEuVXNlclByZXNlbmNlEgsKA3RhZxgCIAEoBBIuCgdwcm9ibGVtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBAUIKCghfcHJvYmxlbSJTCgxVc2VyUHJlc2VuY2USDAoEdXNlchgBIAEoCRIOCgZvbmxpbmUYAiABKAgSFAoMbGFzdF9zZWVuX21zGAMgASgEEg8KB3Byb2JsZW0YBCABKAkizwEKBFNlbmQSCwoDdGFnGAEgASgEEhIKCHJlY2VpdmVyGAIgASgJSAASDwoFZ3JvdXAYAyABKAlIABIWCgxjb252ZXJzYXRpb24YBCABKAxIABINCgVvcmRlchgFIAEoBBISCgptZXNzYWdlX2lkGAYgASgJEioKBGJvZHkYByABKAsyHC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZUJvZHkSGAoLcHJlZGVjZXNzb3IYCCABKARIAYgBAUIECgJ0b0IOCgxfcHJlZGVjZXNzb3IizwEKC01lc3NhZ2VCb2R5EgwKBHRleHQYASABKAkSGAoQY2xpZW50X3RpbWVzdGFtcBgCIAEoCRISCgphdHRhY2htZW50GAMgASgIEhcKD2F0dGFjaG1lbnRfdXJpcxgEIAMoCRIQCghyZXBseV90bxgKIAEoBBIOCgZ0aHJlYWQYCyABKAQSEAoIbWVudGlvbnMYDCADKAkSLAoGc2VhbGVkGBQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlNlYWxlZEgAiAEBQgkKB19zZWFsZWQiZgoGU2VhbGVkEg0KBWVwb2NoGAEgASgEEhEKB21lc3NhZ2UYAiABKAxIABIvCgloYW5kc2hha2UYAyABKAsyGi5zeW5vZC5mcmFtZXMudjEuSGFuZHNoYWtlSABCCQoHY29udGVudCJQCglIYW5kc2hha2USDgoGY29tbWl0GAEgASgMEg8KB3dlbGNvbWUYAiABKAwSEgoKZ3JvdXBfaW5mbxgDIAEoDBIOCgZjaGFuZ2UYBCABKAQinwEKBFNlbnQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBISCgptZXNzYWdlX2lkGAMgASgJEikKBnN0b3JlZBgEIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5TdG9yZWRIABIrCgdwcm9ibGVtGAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAEIICgZyZXN1bHQiWgoGU3RvcmVkEgsKA3NlcRgBIAEoBBINCgVhdF9tcxgCIAEoBBIRCglkdXBsaWNhdGUYAyABKAgSDQoFb3JkZXIYBCABKAQSEgoKY29udGlndW91cxgFIAEoCCJKCgdEZWxpdmVyEioKCG1lc3NhZ2VzGAEgAygLMhguc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2USEwoLY2F0Y2hpbmdfdXAYAiABKAgiCgoIQ2F1Z2h0VXAipQIKB01lc3NhZ2USFAoMY29udmVyc2F0aW9uGAEgASgMEgsKA3NlcRgCIAEoBBIOCgZzZW5kZXIYAyABKAkSDgoGZGV2aWNlGAQgASgGEhAKCHJlY2VpdmVyGAUgASgJEg0KBWdyb3VwGAYgASgJEg0KBW9yZGVyGAcgASgEEhIKCm1lc3NhZ2VfaWQYCCABKAkSDQoFYXRfbXMYCSABKAQSKgoEYm9keRgKIAEoCzIcLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlQm9keRINCgVjaGFpbhgLIAEoDBIxCgVzdGF0ZRgMIAEoCzIdLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlU3RhdGVIAIgBARIMCgRzYWx0GA8gASgMQggKBl9zdGF0ZSKCAQoMTWVzc2FnZVN0YXRlEhQKDGVkaXRlZF9hdF9tcxgBIAEoBBINCgVlZGl0cxgCIAEoDRIPCgdkZWxldGVkGAMgASgIEiwKCXJlYWN0aW9ucxgEIAMoCzIZLnN5bm9kLmZyYW1lcy52MS5SZWFjdGlvbhIOCgZkaWdlc3QYBSABKAwiNgoIUmVhY3Rpb24SDAoEdXNlchgBIAEoCRIMCgR0ZXh0GAIgASgJEg4KBmNoYW5nZRgDIAEoBCKjAQoNQ2hhbmdlTWVzc2FnZRILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEgsKA3NlcRgDIAEoBBIRCgljaGFuZ2VfaWQYBCABKAkSDgoEZWRpdBgFIAEoCUgAEigKBmRlbGV0ZRgGIAEoCzIWLnN5bm9kLmZyYW1lcy52MS5FbXB0eUgAEg8KBXJlYWN0GAcgASgJSABCBAoCb3AiBwoFRW1wdHkirQEKB0NoYW5nZWQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIRCgljaGFuZ2VfaWQYAyABKAkSDgoGbnVtYmVyGAQgASgEEg0KBWF0X21zGAUgASgEEhEKCWR1cGxpY2F0ZRgGIAEoCBIuCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBAUIKCghfcHJvYmxlbSIzCgdDaGFuZ2VzEigKB2NoYW5nZXMYASADKAsyFy5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlIoMBCgZDaGFuZ2USFAoMY29udmVyc2F0aW9uGAEgASgMEg4KBm51bWJlchgCIAEoBBIKCgJieRgDIAEoCRINCgVhdF9tcxgEIAEoBBINCgVhZnRlchgFIAEoBBIpCgRraW5kGAYgASgLMhsuc3lub2QuZnJhbWVzLnYxLkNoYW5nZUtpbmQizgIKCkNoYW5nZUtpbmQSKQoGZWRpdGVkGAEgASgLMhcuc3lub2QuZnJhbWVzLnYxLkVkaXRlZEgAEhEKB2RlbGV0ZWQYAiABKARIABIrCgdyZWFjdGVkGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLlJlYWN0ZWRIABIRCgdyZW5hbWVkGAQgASgJSAASLAoIcm9sZV9zZXQYBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUm9sZVNldEgAEicKBWFkZGVkGAYgASgLMhYuc3lub2QuZnJhbWVzLnYxLkFkZGVkSAASKwoHcmVtb3ZlZBgHIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5SZW1vdmVkSAASNgoNcmV0ZW50aW9uX3NldBgUIAEoCzIdLnN5bm9kLmZyYW1lcy52MS5SZXRlbnRpb25TZXRIAEIGCgRraW5kIjEKBkVkaXRlZBILCgNzZXEYASABKAQSEQoEdGV4dBgCIAEoCUgAiAEBQgcKBV90ZXh0IigKB1JlYWN0ZWQSCwoDc2VxGAEgASgEEhAKCHJlYWN0aW9uGAIgASgJIicKB1JvbGVTZXQSDgoGbWVtYmVyGAEgASgJEgwKBHJvbGUYAiABKA0iGAoFQWRkZWQSDwoHbWVtYmVycxgBIAMoCSIrCgdSZW1vdmVkEg4KBm1lbWJlchgBIAEoCRIQCghwcm9tb3RlZBgCIAEoCSIcCgRMZWZ0EhQKDGNvbnZlcnNhdGlvbhgBIAEoDCIfCgxSZXRlbnRpb25TZXQSDwoHc2Vjb25kcxgBIAEoBCJDCg5Db25maXJtQ2hhbmdlcxILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEg4KBmNoYW5nZRgDIAEoBCKBAQoQQ2hhbmdlc0NvbmZpcm1lZBILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEg4KBmNoYW5nZRgDIAEoBBIuCgdwcm9ibGVtGAQgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBAUIKCghfcHJvYmxlbSI4CgZUeXBpbmcSFAoMY29udmVyc2F0aW9uGAEgASgMEgwKBHVzZXIYAiABKAkSCgoCb24YAyABKAgiRwoHQ29uZmlybRILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEgsKA3NlcRgDIAEoBBIMCgRyZWFkGAQgASgIIosBCglDb25maXJtZWQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIRCglkZWxpdmVyZWQYAyABKAQSDAoEcmVhZBgEIAEoBBIuCgdwcm9ibGVtGAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBAUIKCghfcHJvYmxlbSI/CgZTdGF0dXMSFAoMY29udmVyc2F0aW9uGAEgASgMEhEKCWRlbGl2ZXJlZBgCIAEoBBIMCgRyZWFkGAMgASgEIssBCgtSZWFkSGlzdG9yeRILCgN0YWcYASABKAQSDgoEcGVlchgCIAEoCUgAEhYKDGNvbnZlcnNhdGlvbhgDIAEoDEgAEg0KBWFmdGVyGAQgASgEEg4KBmJlZm9yZRgFIAEoBBINCgVsaW1pdBgGIAEoDRIxCgtjb25zaXN0ZW5jeRgHIAEoDjIcLnN5bm9kLmZyYW1lcy52MS5Db25zaXN0ZW5jeRIQCghhdF9sZWFzdBgIIAEoBBIOCgZhcm91bmQYCiABKARCBAoCb2YiuwEKC0hpc3RvcnlQYWdlEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSKgoIbWVzc2FnZXMYAyADKAsyGC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZRIQCghsYXN0X3NlcRgEIAEoBBIuCgdwcm9ibGVtGAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBARIPCgdleHBpcmVkGBQgASgEQgoKCF9wcm9ibGVtInUKB1Byb2JsZW0SDAoEY29kZRgBIAEoCRIOCgZkZXRhaWwYAiABKAkSEQoJcmV0cnlhYmxlGAMgASgIEhYKDnJldHJ5X2FmdGVyX21zGAQgASgEEg8KB3Vua25vd24YBSABKAgSEAoIZXhwZWN0ZWQYBiABKAQiEwoEUGluZxILCgN0YWcYASABKAQiEwoEUG9uZxILCgN0YWcYASABKAQiGwoJVGhyb3R0bGVkEg4KBmZvcl9tcxgBIAEoBCI9CgZHb0F3YXkSEQoJYWRkcmVzc2VzGAEgAygJEhAKCGFmdGVyX21zGAIgASgEEg4KBnJlc3VtZRgPIAEoCSpcCgtDb25zaXN0ZW5jeRIcChhDT05TSVNURU5DWV9MSU5FQVJJWkFCTEUQABIYChRDT05TSVNURU5DWV9BVF9MRUFTVBABEhUKEUNPTlNJU1RFTkNZX0xPQ0FMEAJiBnByb3RvMw");
+  fileDesc("CgxmcmFtZXMucHJvdG8SD3N5bm9kLmZyYW1lcy52MSLLAwoLQ2xpZW50RnJhbWUSJwoFaGVsbG8YASABKAsyFi5zeW5vZC5mcmFtZXMudjEuSGVsbG9IABIlCgRzZW5kGAIgASgLMhUuc3lub2QuZnJhbWVzLnYxLlNlbmRIABIrCgdjb25maXJtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1IABIlCgRwaW5nGAQgASgLMhUuc3lub2QuZnJhbWVzLnYxLlBpbmdIABI0CgxyZWFkX2hpc3RvcnkYBSABKAsyHC5zeW5vZC5mcmFtZXMudjEuUmVhZEhpc3RvcnlIABI4Cg5jaGFuZ2VfbWVzc2FnZRgKIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VNZXNzYWdlSAASOgoPY29uZmlybV9jaGFuZ2VzGAsgASgLMh8uc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1DaGFuZ2VzSAASKQoGdHlwaW5nGAwgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEjgKDndhdGNoX3ByZXNlbmNlGA8gASgLMh4uc3lub2QuZnJhbWVzLnYxLldhdGNoUHJlc2VuY2VIAEIHCgVmcmFtZSL5BgoLU2VydmVyRnJhbWUSKwoHd2VsY29tZRgBIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5XZWxjb21lSAASJQoEc2VudBgCIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5TZW50SAASKwoHZGVsaXZlchgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5EZWxpdmVySAASKQoGc3RhdHVzGAQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlN0YXR1c0gAEi8KCWNvbmZpcm1lZBgFIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5Db25maXJtZWRIABI0CgxoaXN0b3J5X3BhZ2UYBiABKAsyHC5zeW5vZC5mcmFtZXMudjEuSGlzdG9yeVBhZ2VIABIrCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IABIlCgRwb25nGAggASgLMhUuc3lub2QuZnJhbWVzLnYxLlBvbmdIABIqCgdnb19hd2F5GAkgASgLMhcuc3lub2QuZnJhbWVzLnYxLkdvQXdheUgAEi4KCWNhdWdodF91cBgKIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5DYXVnaHRVcEgAEisKB2NoYW5nZWQYFCABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlZEgAEisKB2NoYW5nZXMYFSABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlc0gAEj4KEWNoYW5nZXNfY29uZmlybWVkGBYgASgLMiEuc3lub2QuZnJhbWVzLnYxLkNoYW5nZXNDb25maXJtZWRIABIpCgZ0eXBpbmcYFyABKAsyFy5zeW5vZC5mcmFtZXMudjEuVHlwaW5nSAASLQoIcHJlc2VuY2UYGSABKAsyGS5zeW5vZC5mcmFtZXMudjEuUHJlc2VuY2VIABIpCgZyZXN1bWUYGiABKAsyFy5zeW5vZC5mcmFtZXMudjEuUmVzdW1lSAASJQoEbGVmdBgbIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5MZWZ0SAASJwoFbm9kZXMYHCABKAsyFi5zeW5vZC5mcmFtZXMudjEuTm9kZXNIABIvCgl0aHJvdHRsZWQYHSABKAsyGi5zeW5vZC5mcmFtZXMudjEuVGhyb3R0bGVkSABCBwoFZnJhbWUiVgoFSGVsbG8SDQoFdG9rZW4YASABKAkSDwoHdmVyc2lvbhgCIAEoDRITCgZyZXN1bWUYDyABKAlIAIgBARINCgVub2RlcxgQIAEoCEIJCgdfcmVzdW1lIokBCgdXZWxjb21lEhUKDWNvbm5lY3Rpb25faWQYASABKAkSDAoEdXNlchgCIAEoCRIOCgZkZXZpY2UYAyABKAYSDAoEbm9kZRgEIAEoBBINCgVhdF9tcxgFIAEoBBIOCgZyZXN1bWUYDyABKAkSDQoFcmVzZXQYECABKAgSDQoFbm9kZXMYESADKAkiGgoFTm9kZXMSEQoJYWRkcmVzc2VzGAEgAygJIiYKBlJlc3VtZRINCgV0b2tlbhgBIAEoCRINCgVyZXNldBgCIAEoCCIrCg1XYXRjaFByZXNlbmNlEgsKA3RhZxgBIAEoBBINCgV1c2VycxgCIAMoCSKBAQoIUHJlc2VuY2USLAoFdXNlcnMYASADKAsyHS5zeW5vZC5mcmFtZXMudjEuVXNlclByZXNlbmNlEgsKA3RhZxgCIAEoBBIuCgdwcm9ibGVtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBAUIKCghfcHJvYmxlbSJTCgxVc2VyUHJlc2VuY2USDAoEdXNlchgBIAEoCRIOCgZvbmxpbmUYAiABKAgSFAoMbGFzdF9zZWVuX21zGAMgASgEEg8KB3Byb2JsZW0YBCABKAkizwEKBFNlbmQSCwoDdGFnGAEgASgEEhIKCHJlY2VpdmVyGAIgASgJSAASDwoFZ3JvdXAYAyABKAlIABIWCgxjb252ZXJzYXRpb24YBCABKAxIABINCgVvcmRlchgFIAEoBBISCgptZXNzYWdlX2lkGAYgASgJEioKBGJvZHkYByABKAsyHC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZUJvZHkSGAoLcHJlZGVjZXNzb3IYCCABKARIAYgBAUIECgJ0b0IOCgxfcHJlZGVjZXNzb3IigQIKC01lc3NhZ2VCb2R5EgwKBHRleHQYASABKAkSGAoQY2xpZW50X3RpbWVzdGFtcBgCIAEoCRISCgphdHRhY2htZW50GAMgASgIEhcKD2F0dGFjaG1lbnRfdXJpcxgEIAMoCRIwCgthdHRhY2htZW50cxgFIAMoCzIbLnN5bm9kLmZyYW1lcy52MS5BdHRhY2htZW50EhAKCHJlcGx5X3RvGAogASgEEg4KBnRocmVhZBgLIAEoBBIQCghtZW50aW9ucxgMIAMoCRIsCgZzZWFsZWQYFCABKAsyFy5zeW5vZC5mcmFtZXMudjEuU2VhbGVkSACIAQFCCQoHX3NlYWxlZCJLCgpBdHRhY2htZW50Eg0KBWFzc2V0GAEgASgMEgwKBG5hbWUYAiABKAkSEgoKbWVkaWFfdHlwZRgDIAEoCRIMCgRzaXplGAQgASgEImYKBlNlYWxlZBINCgVlcG9jaBgBIAEoBBIRCgdtZXNzYWdlGAIgASgMSAASLwoJaGFuZHNoYWtlGAMgASgLMhouc3lub2QuZnJhbWVzLnYxLkhhbmRzaGFrZUgAQgkKB2NvbnRlbnQiUAoJSGFuZHNoYWtlEg4KBmNvbW1pdBgBIAEoDBIPCgd3ZWxjb21lGAIgASgMEhIKCmdyb3VwX2luZm8YAyABKAwSDgoGY2hhbmdlGAQgASgEIp8BCgRTZW50EgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEgoKbWVzc2FnZV9pZBgDIAEoCRIpCgZzdG9yZWQYBCABKAsyFy5zeW5vZC5mcmFtZXMudjEuU3RvcmVkSAASKwoHcHJvYmxlbRgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSABCCAoGcmVzdWx0IloKBlN0b3JlZBILCgNzZXEYASABKAQSDQoFYXRfbXMYAiABKAQSEQoJZHVwbGljYXRlGAMgASgIEg0KBW9yZGVyGAQgASgEEhIKCmNvbnRpZ3VvdXMYBSABKAgiSgoHRGVsaXZlchIqCghtZXNzYWdlcxgBIAMoCzIYLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlEhMKC2NhdGNoaW5nX3VwGAIgASgIIgoKCENhdWdodFVwIqUCCgdNZXNzYWdlEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBILCgNzZXEYAiABKAQSDgoGc2VuZGVyGAMgASgJEg4KBmRldmljZRgEIAEoBhIQCghyZWNlaXZlchgFIAEoCRINCgVncm91cBgGIAEoCRINCgVvcmRlchgHIAEoBBISCgptZXNzYWdlX2lkGAggASgJEg0KBWF0X21zGAkgASgEEioKBGJvZHkYCiABKAsyHC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZUJvZHkSDQoFY2hhaW4YCyABKAwSMQoFc3RhdGUYDCABKAsyHS5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZVN0YXRlSACIAQESDAoEc2FsdBgPIAEoDEIICgZfc3RhdGUiggEKDE1lc3NhZ2VTdGF0ZRIUCgxlZGl0ZWRfYXRfbXMYASABKAQSDQoFZWRpdHMYAiABKA0SDwoHZGVsZXRlZBgDIAEoCBIsCglyZWFjdGlvbnMYBCADKAsyGS5zeW5vZC5mcmFtZXMudjEuUmVhY3Rpb24SDgoGZGlnZXN0GAUgASgMIjYKCFJlYWN0aW9uEgwKBHVzZXIYASABKAkSDAoEdGV4dBgCIAEoCRIOCgZjaGFuZ2UYAyABKAQiowEKDUNoYW5nZU1lc3NhZ2USCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBILCgNzZXEYAyABKAQSEQoJY2hhbmdlX2lkGAQgASgJEg4KBGVkaXQYBSABKAlIABIoCgZkZWxldGUYBiABKAsyFi5zeW5vZC5mcmFtZXMudjEuRW1wdHlIABIPCgVyZWFjdBgHIAEoCUgAQgQKAm9wIgcKBUVtcHR5Iq0BCgdDaGFuZ2VkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEQoJY2hhbmdlX2lkGAMgASgJEg4KBm51bWJlchgEIAEoBBINCgVhdF9tcxgFIAEoBBIRCglkdXBsaWNhdGUYBiABKAgSLgoHcHJvYmxlbRgHIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iMwoHQ2hhbmdlcxIoCgdjaGFuZ2VzGAEgAygLMhcuc3lub2QuZnJhbWVzLnYxLkNoYW5nZSKDAQoGQ2hhbmdlEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIOCgZudW1iZXIYAiABKAQSCgoCYnkYAyABKAkSDQoFYXRfbXMYBCABKAQSDQoFYWZ0ZXIYBSABKAQSKQoEa2luZBgGIAEoCzIbLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VLaW5kIs4CCgpDaGFuZ2VLaW5kEikKBmVkaXRlZBgBIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5FZGl0ZWRIABIRCgdkZWxldGVkGAIgASgESAASKwoHcmVhY3RlZBgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5SZWFjdGVkSAASEQoHcmVuYW1lZBgEIAEoCUgAEiwKCHJvbGVfc2V0GAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlJvbGVTZXRIABInCgVhZGRlZBgGIAEoCzIWLnN5bm9kLmZyYW1lcy52MS5BZGRlZEgAEisKB3JlbW92ZWQYByABKAsyGC5zeW5vZC5mcmFtZXMudjEuUmVtb3ZlZEgAEjYKDXJldGVudGlvbl9zZXQYFCABKAsyHS5zeW5vZC5mcmFtZXMudjEuUmV0ZW50aW9uU2V0SABCBgoEa2luZCIxCgZFZGl0ZWQSCwoDc2VxGAEgASgEEhEKBHRleHQYAiABKAlIAIgBAUIHCgVfdGV4dCIoCgdSZWFjdGVkEgsKA3NlcRgBIAEoBBIQCghyZWFjdGlvbhgCIAEoCSInCgdSb2xlU2V0Eg4KBm1lbWJlchgBIAEoCRIMCgRyb2xlGAIgASgNIhgKBUFkZGVkEg8KB21lbWJlcnMYASADKAkiKwoHUmVtb3ZlZBIOCgZtZW1iZXIYASABKAkSEAoIcHJvbW90ZWQYAiABKAkiHAoETGVmdBIUCgxjb252ZXJzYXRpb24YASABKAwiHwoMUmV0ZW50aW9uU2V0Eg8KB3NlY29uZHMYASABKAQiQwoOQ29uZmlybUNoYW5nZXMSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIOCgZjaGFuZ2UYAyABKAQigQEKEENoYW5nZXNDb25maXJtZWQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIOCgZjaGFuZ2UYAyABKAQSLgoHcHJvYmxlbRgEIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iOAoGVHlwaW5nEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIMCgR1c2VyGAIgASgJEgoKAm9uGAMgASgIIkcKB0NvbmZpcm0SCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBILCgNzZXEYAyABKAQSDAoEcmVhZBgEIAEoCCKLAQoJQ29uZmlybWVkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEQoJZGVsaXZlcmVkGAMgASgEEgwKBHJlYWQYBCABKAQSLgoHcHJvYmxlbRgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iPwoGU3RhdHVzEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIRCglkZWxpdmVyZWQYAiABKAQSDAoEcmVhZBgDIAEoBCLLAQoLUmVhZEhpc3RvcnkSCwoDdGFnGAEgASgEEg4KBHBlZXIYAiABKAlIABIWCgxjb252ZXJzYXRpb24YAyABKAxIABINCgVhZnRlchgEIAEoBBIOCgZiZWZvcmUYBSABKAQSDQoFbGltaXQYBiABKA0SMQoLY29uc2lzdGVuY3kYByABKA4yHC5zeW5vZC5mcmFtZXMudjEuQ29uc2lzdGVuY3kSEAoIYXRfbGVhc3QYCCABKAQSDgoGYXJvdW5kGAogASgEQgQKAm9mIrsBCgtIaXN0b3J5UGFnZRILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEioKCG1lc3NhZ2VzGAMgAygLMhguc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2USEAoIbGFzdF9zZXEYBCABKAQSLgoHcHJvYmxlbRgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQESDwoHZXhwaXJlZBgUIAEoBEIKCghfcHJvYmxlbSJ1CgdQcm9ibGVtEgwKBGNvZGUYASABKAkSDgoGZGV0YWlsGAIgASgJEhEKCXJldHJ5YWJsZRgDIAEoCBIWCg5yZXRyeV9hZnRlcl9tcxgEIAEoBBIPCgd1bmtub3duGAUgASgIEhAKCGV4cGVjdGVkGAYgASgEIhMKBFBpbmcSCwoDdGFnGAEgASgEIhMKBFBvbmcSCwoDdGFnGAEgASgEIhsKCVRocm90dGxlZBIOCgZmb3JfbXMYASABKAQiPQoGR29Bd2F5EhEKCWFkZHJlc3NlcxgBIAMoCRIQCghhZnRlcl9tcxgCIAEoBBIOCgZyZXN1bWUYDyABKAkqXAoLQ29uc2lzdGVuY3kSHAoYQ09OU0lTVEVOQ1lfTElORUFSSVpBQkxFEAASGAoUQ09OU0lTVEVOQ1lfQVRfTEVBU1QQARIVChFDT05TSVNURU5DWV9MT0NBTBACYgZwcm90bzM");
 
 /**
  * A frame from a client to a node.
@@ -574,6 +574,14 @@ export type MessageBody = Message$1<"synod.frames.v1.MessageBody"> & {
   attachmentUris: string[];
 
   /**
+   * Describes the assets among `attachment_uris`. Set by the server, which ignores a client's value.
+   * In an end-to-end encrypted message, the sender sets it inside the ciphertext.
+   *
+   * @generated from field: repeated synod.frames.v1.Attachment attachments = 5;
+   */
+  attachments: Attachment[];
+
+  /**
    * The seq of the message that this one replies to, in the same conversation; 0 for none.
    *
    * @generated from field: uint64 reply_to = 10;
@@ -609,6 +617,44 @@ export type MessageBody = Message$1<"synod.frames.v1.MessageBody"> & {
  */
 export const MessageBodySchema: GenMessage<MessageBody> = /*@__PURE__*/
   messageDesc(file_frames, 10);
+
+/**
+ * @generated from message synod.frames.v1.Attachment
+ */
+export type Attachment = Message$1<"synod.frames.v1.Attachment"> & {
+  /**
+   * The asset id: 16 bytes, which its URI has in hexadecimal.
+   *
+   * @generated from field: bytes asset = 1;
+   */
+  asset: Uint8Array;
+
+  /**
+   * Empty if the file has no name.
+   *
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * @generated from field: string media_type = 3;
+   */
+  mediaType: string;
+
+  /**
+   * In bytes.
+   *
+   * @generated from field: uint64 size = 4;
+   */
+  size: bigint;
+};
+
+/**
+ * Describes the message synod.frames.v1.Attachment.
+ * Use `create(AttachmentSchema)` to create a new message.
+ */
+export const AttachmentSchema: GenMessage<Attachment> = /*@__PURE__*/
+  messageDesc(file_frames, 11);
 
 /**
  * End-to-end encrypted content in MLS (RFC 9420), which only the members can read.
@@ -648,7 +694,7 @@ export type Sealed = Message$1<"synod.frames.v1.Sealed"> & {
  * Use `create(SealedSchema)` to create a new message.
  */
 export const SealedSchema: GenMessage<Sealed> = /*@__PURE__*/
-  messageDesc(file_frames, 11);
+  messageDesc(file_frames, 12);
 
 /**
  * A key change that advances the conversation from `epoch` to the next epoch.
@@ -694,7 +740,7 @@ export type Handshake = Message$1<"synod.frames.v1.Handshake"> & {
  * Use `create(HandshakeSchema)` to create a new message.
  */
 export const HandshakeSchema: GenMessage<Handshake> = /*@__PURE__*/
-  messageDesc(file_frames, 12);
+  messageDesc(file_frames, 13);
 
 /**
  * The response to Send.
@@ -740,7 +786,7 @@ export type Sent = Message$1<"synod.frames.v1.Sent"> & {
  * Use `create(SentSchema)` to create a new message.
  */
 export const SentSchema: GenMessage<Sent> = /*@__PURE__*/
-  messageDesc(file_frames, 13);
+  messageDesc(file_frames, 14);
 
 /**
  * The message is on the stable storage of a quorum, and its seq is final.
@@ -785,7 +831,7 @@ export type Stored = Message$1<"synod.frames.v1.Stored"> & {
  * Use `create(StoredSchema)` to create a new message.
  */
 export const StoredSchema: GenMessage<Stored> = /*@__PURE__*/
-  messageDesc(file_frames, 14);
+  messageDesc(file_frames, 15);
 
 /**
  * Messages for this device, in ascending order and without gaps within each conversation.
@@ -811,7 +857,7 @@ export type Deliver = Message$1<"synod.frames.v1.Deliver"> & {
  * Use `create(DeliverSchema)` to create a new message.
  */
 export const DeliverSchema: GenMessage<Deliver> = /*@__PURE__*/
-  messageDesc(file_frames, 15);
+  messageDesc(file_frames, 16);
 
 /**
  * All messages stored before this connection was opened have been delivered.
@@ -826,7 +872,7 @@ export type CaughtUp = Message$1<"synod.frames.v1.CaughtUp"> & {
  * Use `create(CaughtUpSchema)` to create a new message.
  */
 export const CaughtUpSchema: GenMessage<CaughtUp> = /*@__PURE__*/
-  messageDesc(file_frames, 16);
+  messageDesc(file_frames, 17);
 
 /**
  * A stored message.
@@ -914,7 +960,7 @@ export type Message = Message$1<"synod.frames.v1.Message"> & {
  * Use `create(MessageSchema)` to create a new message.
  */
 export const MessageSchema: GenMessage<Message> = /*@__PURE__*/
-  messageDesc(file_frames, 17);
+  messageDesc(file_frames, 18);
 
 /**
  * The edits, deletion and reactions of a message.
@@ -956,7 +1002,7 @@ export type MessageState = Message$1<"synod.frames.v1.MessageState"> & {
  * Use `create(MessageStateSchema)` to create a new message.
  */
 export const MessageStateSchema: GenMessage<MessageState> = /*@__PURE__*/
-  messageDesc(file_frames, 18);
+  messageDesc(file_frames, 19);
 
 /**
  * @generated from message synod.frames.v1.Reaction
@@ -983,7 +1029,7 @@ export type Reaction = Message$1<"synod.frames.v1.Reaction"> & {
  * Use `create(ReactionSchema)` to create a new message.
  */
 export const ReactionSchema: GenMessage<Reaction> = /*@__PURE__*/
-  messageDesc(file_frames, 19);
+  messageDesc(file_frames, 20);
 
 /**
  * Edits, deletes or reacts to a message. The node responds with exactly one Changed that has the
@@ -1031,7 +1077,7 @@ export type ChangeMessage = Message$1<"synod.frames.v1.ChangeMessage"> & {
     case: "delete";
   } | {
     /**
-     * At most 32 bytes. An empty string removes the reaction.
+     * At most 64 bytes. An empty string removes the reaction.
      *
      * @generated from field: string react = 7;
      */
@@ -1045,7 +1091,7 @@ export type ChangeMessage = Message$1<"synod.frames.v1.ChangeMessage"> & {
  * Use `create(ChangeMessageSchema)` to create a new message.
  */
 export const ChangeMessageSchema: GenMessage<ChangeMessage> = /*@__PURE__*/
-  messageDesc(file_frames, 20);
+  messageDesc(file_frames, 21);
 
 /**
  * @generated from message synod.frames.v1.Empty
@@ -1058,7 +1104,7 @@ export type Empty = Message$1<"synod.frames.v1.Empty"> & {
  * Use `create(EmptySchema)` to create a new message.
  */
 export const EmptySchema: GenMessage<Empty> = /*@__PURE__*/
-  messageDesc(file_frames, 21);
+  messageDesc(file_frames, 22);
 
 /**
  * The response to ChangeMessage.
@@ -1109,7 +1155,7 @@ export type Changed = Message$1<"synod.frames.v1.Changed"> & {
  * Use `create(ChangedSchema)` to create a new message.
  */
 export const ChangedSchema: GenMessage<Changed> = /*@__PURE__*/
-  messageDesc(file_frames, 22);
+  messageDesc(file_frames, 23);
 
 /**
  * Changes for this device, in ascending order within each conversation. A change is sent after the
@@ -1129,7 +1175,7 @@ export type Changes = Message$1<"synod.frames.v1.Changes"> & {
  * Use `create(ChangesSchema)` to create a new message.
  */
 export const ChangesSchema: GenMessage<Changes> = /*@__PURE__*/
-  messageDesc(file_frames, 23);
+  messageDesc(file_frames, 24);
 
 /**
  * A change to a message or to a conversation.
@@ -1177,7 +1223,7 @@ export type Change = Message$1<"synod.frames.v1.Change"> & {
  * Use `create(ChangeSchema)` to create a new message.
  */
 export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
-  messageDesc(file_frames, 24);
+  messageDesc(file_frames, 25);
 
 /**
  * @generated from message synod.frames.v1.ChangeKind
@@ -1246,7 +1292,7 @@ export type ChangeKind = Message$1<"synod.frames.v1.ChangeKind"> & {
  * Use `create(ChangeKindSchema)` to create a new message.
  */
 export const ChangeKindSchema: GenMessage<ChangeKind> = /*@__PURE__*/
-  messageDesc(file_frames, 25);
+  messageDesc(file_frames, 26);
 
 /**
  * `text` is absent if the message has since been deleted.
@@ -1270,7 +1316,7 @@ export type Edited = Message$1<"synod.frames.v1.Edited"> & {
  * Use `create(EditedSchema)` to create a new message.
  */
 export const EditedSchema: GenMessage<Edited> = /*@__PURE__*/
-  messageDesc(file_frames, 26);
+  messageDesc(file_frames, 27);
 
 /**
  * @generated from message synod.frames.v1.Reacted
@@ -1292,7 +1338,7 @@ export type Reacted = Message$1<"synod.frames.v1.Reacted"> & {
  * Use `create(ReactedSchema)` to create a new message.
  */
 export const ReactedSchema: GenMessage<Reacted> = /*@__PURE__*/
-  messageDesc(file_frames, 27);
+  messageDesc(file_frames, 28);
 
 /**
  * `role` is 1 for member, 2 for admin, 3 for owner.
@@ -1316,7 +1362,7 @@ export type RoleSet = Message$1<"synod.frames.v1.RoleSet"> & {
  * Use `create(RoleSetSchema)` to create a new message.
  */
 export const RoleSetSchema: GenMessage<RoleSet> = /*@__PURE__*/
-  messageDesc(file_frames, 28);
+  messageDesc(file_frames, 29);
 
 /**
  * @generated from message synod.frames.v1.Added
@@ -1333,7 +1379,7 @@ export type Added = Message$1<"synod.frames.v1.Added"> & {
  * Use `create(AddedSchema)` to create a new message.
  */
 export const AddedSchema: GenMessage<Added> = /*@__PURE__*/
-  messageDesc(file_frames, 29);
+  messageDesc(file_frames, 30);
 
 /**
  * @generated from message synod.frames.v1.Removed
@@ -1355,7 +1401,7 @@ export type Removed = Message$1<"synod.frames.v1.Removed"> & {
  * Use `create(RemovedSchema)` to create a new message.
  */
 export const RemovedSchema: GenMessage<Removed> = /*@__PURE__*/
-  messageDesc(file_frames, 30);
+  messageDesc(file_frames, 31);
 
 /**
  * The user left the conversation or was removed from it. The node sends nothing more for it.
@@ -1374,7 +1420,7 @@ export type Left = Message$1<"synod.frames.v1.Left"> & {
  * Use `create(LeftSchema)` to create a new message.
  */
 export const LeftSchema: GenMessage<Left> = /*@__PURE__*/
-  messageDesc(file_frames, 31);
+  messageDesc(file_frames, 32);
 
 /**
  * The new retention period; 0 means that messages never expire.
@@ -1393,7 +1439,7 @@ export type RetentionSet = Message$1<"synod.frames.v1.RetentionSet"> & {
  * Use `create(RetentionSetSchema)` to create a new message.
  */
 export const RetentionSetSchema: GenMessage<RetentionSet> = /*@__PURE__*/
-  messageDesc(file_frames, 32);
+  messageDesc(file_frames, 33);
 
 /**
  * Confirms that this device has all changes up to `change`. The node responds with exactly one
@@ -1423,7 +1469,7 @@ export type ConfirmChanges = Message$1<"synod.frames.v1.ConfirmChanges"> & {
  * Use `create(ConfirmChangesSchema)` to create a new message.
  */
 export const ConfirmChangesSchema: GenMessage<ConfirmChanges> = /*@__PURE__*/
-  messageDesc(file_frames, 33);
+  messageDesc(file_frames, 34);
 
 /**
  * @generated from message synod.frames.v1.ChangesConfirmed
@@ -1455,7 +1501,7 @@ export type ChangesConfirmed = Message$1<"synod.frames.v1.ChangesConfirmed"> & {
  * Use `create(ChangesConfirmedSchema)` to create a new message.
  */
 export const ChangesConfirmedSchema: GenMessage<ChangesConfirmed> = /*@__PURE__*/
-  messageDesc(file_frames, 34);
+  messageDesc(file_frames, 35);
 
 /**
  * A typing indicator. A client leaves `user` empty. It is never stored and expires after a few
@@ -1485,7 +1531,7 @@ export type Typing = Message$1<"synod.frames.v1.Typing"> & {
  * Use `create(TypingSchema)` to create a new message.
  */
 export const TypingSchema: GenMessage<Typing> = /*@__PURE__*/
-  messageDesc(file_frames, 35);
+  messageDesc(file_frames, 36);
 
 /**
  * Confirms that this device has all messages up to `seq`.
@@ -1521,7 +1567,7 @@ export type Confirm = Message$1<"synod.frames.v1.Confirm"> & {
  * Use `create(ConfirmSchema)` to create a new message.
  */
 export const ConfirmSchema: GenMessage<Confirm> = /*@__PURE__*/
-  messageDesc(file_frames, 36);
+  messageDesc(file_frames, 37);
 
 /**
  * The response to Confirm. With tag 0 it is not a response: the user has read up to `read` on
@@ -1561,7 +1607,7 @@ export type Confirmed = Message$1<"synod.frames.v1.Confirmed"> & {
  * Use `create(ConfirmedSchema)` to create a new message.
  */
 export const ConfirmedSchema: GenMessage<Confirmed> = /*@__PURE__*/
-  messageDesc(file_frames, 37);
+  messageDesc(file_frames, 38);
 
 /**
  * The delivery status of the messages that this user sent to a conversation.
@@ -1594,7 +1640,7 @@ export type Status = Message$1<"synod.frames.v1.Status"> & {
  * Use `create(StatusSchema)` to create a new message.
  */
 export const StatusSchema: GenMessage<Status> = /*@__PURE__*/
-  messageDesc(file_frames, 38);
+  messageDesc(file_frames, 39);
 
 /**
  * Requests a page of a conversation's messages. The node responds with HistoryPage.
@@ -1671,7 +1717,7 @@ export type ReadHistory = Message$1<"synod.frames.v1.ReadHistory"> & {
  * Use `create(ReadHistorySchema)` to create a new message.
  */
 export const ReadHistorySchema: GenMessage<ReadHistory> = /*@__PURE__*/
-  messageDesc(file_frames, 39);
+  messageDesc(file_frames, 40);
 
 /**
  * @generated from message synod.frames.v1.HistoryPage
@@ -1717,7 +1763,7 @@ export type HistoryPage = Message$1<"synod.frames.v1.HistoryPage"> & {
  * Use `create(HistoryPageSchema)` to create a new message.
  */
 export const HistoryPageSchema: GenMessage<HistoryPage> = /*@__PURE__*/
-  messageDesc(file_frames, 40);
+  messageDesc(file_frames, 41);
 
 /**
  * An error. `code` is stable and documented.
@@ -1767,7 +1813,7 @@ export type Problem = Message$1<"synod.frames.v1.Problem"> & {
  * Use `create(ProblemSchema)` to create a new message.
  */
 export const ProblemSchema: GenMessage<Problem> = /*@__PURE__*/
-  messageDesc(file_frames, 41);
+  messageDesc(file_frames, 42);
 
 /**
  * @generated from message synod.frames.v1.Ping
@@ -1784,7 +1830,7 @@ export type Ping = Message$1<"synod.frames.v1.Ping"> & {
  * Use `create(PingSchema)` to create a new message.
  */
 export const PingSchema: GenMessage<Ping> = /*@__PURE__*/
-  messageDesc(file_frames, 42);
+  messageDesc(file_frames, 43);
 
 /**
  * @generated from message synod.frames.v1.Pong
@@ -1801,7 +1847,7 @@ export type Pong = Message$1<"synod.frames.v1.Pong"> & {
  * Use `create(PongSchema)` to create a new message.
  */
 export const PongSchema: GenMessage<Pong> = /*@__PURE__*/
-  messageDesc(file_frames, 43);
+  messageDesc(file_frames, 44);
 
 /**
  * The user has exceeded their fair share, so the node stops reading from this connection for
@@ -1822,7 +1868,7 @@ export type Throttled = Message$1<"synod.frames.v1.Throttled"> & {
  * Use `create(ThrottledSchema)` to create a new message.
  */
 export const ThrottledSchema: GenMessage<Throttled> = /*@__PURE__*/
-  messageDesc(file_frames, 44);
+  messageDesc(file_frames, 45);
 
 /**
  * The node is shutting down or draining. The client should reconnect to one of these addresses.
@@ -1853,7 +1899,7 @@ export type GoAway = Message$1<"synod.frames.v1.GoAway"> & {
  * Use `create(GoAwaySchema)` to create a new message.
  */
 export const GoAwaySchema: GenMessage<GoAway> = /*@__PURE__*/
-  messageDesc(file_frames, 45);
+  messageDesc(file_frames, 46);
 
 /**
  * @generated from enum synod.frames.v1.Consistency

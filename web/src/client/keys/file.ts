@@ -22,5 +22,5 @@ export async function decryptFile(file: Blob, uri: string): Promise<Blob> {
   const raw = metadata.get('key')
   if (!raw) return file
   const key = await crypto.subtle.importKey('raw', fromHex(raw), 'AES-GCM', false, ['decrypt'])
-  return new Blob([await crypto.subtle.decrypt({ name: 'AES-GCM', iv: NONCE }, key, await file.arrayBuffer())], { type: metadata.get('type') ?? '' })
+  return new Blob([await crypto.subtle.decrypt({ name: 'AES-GCM', iv: NONCE }, key, await file.arrayBuffer())])
 }

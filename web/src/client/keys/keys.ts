@@ -176,7 +176,7 @@ export class Keys {
 
   #hideUnexpectedPlaintext(message: Message): Message {
     const isWrong = !message.deleted && !message.seal && this.#groups.get(message.conversation)?.isEncryptedAt(message.seq)
-    return isWrong ? { ...message, text: '', uris: [], seal: 'clear' } : message
+    return isWrong ? { ...message, text: '', uris: [], attachments: undefined, seal: 'clear' } : message
   }
 
   /** Applies membership changes, and strips the text from edits of encrypted messages. */
@@ -345,5 +345,5 @@ function isRosterIncomplete(request: KeyRequest, response: KeyResponse, group: M
 
 /** Returns an encrypted message without content. Its plaintext may already be stored. */
 function withoutContent({ sealed, ...message }: Message): Message {
-  return { ...message, text: '', uris: [], replyTo: 0, seal: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys' }
+  return { ...message, text: '', uris: [], attachments: undefined, replyTo: 0, seal: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys' }
 }
