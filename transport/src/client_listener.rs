@@ -105,11 +105,15 @@ pub struct Limits {
     /// Time allowed from the end of the handshake to the first request, or to the first stream of a
     /// QUIC connection.
     pub first_request_timeout: Duration,
-    /// How long reading a request body or writing a response may go without progress.
+    /// How long reading a request body may go without progress.
     pub body_stall_timeout: Duration,
-    /// A client that sends nothing for this long, despite keep-alive pings, is considered dead.
+    /// How long writing a response may go without progress. A slow receiver with a large buffer
+    /// opens its TCP window only at long intervals.
+    pub response_stall_timeout: Duration,
+    /// A client that sends nothing for this long, despite keep-alive pings, is silent; see
+    /// [`KEEPALIVE_TIMEOUT`].
     pub keepalive_timeout: Duration,
-    /// Time allowed for a client to read each 64 KiB, rounded up, that is sent to it.
+    /// How long a blocked write of frames may go without any sign that the client is reading.
     pub write_timeout: Duration,
     /// Grace period for open connections and requests after shutdown is requested.
     pub shutdown_timeout: Duration,
@@ -129,6 +133,7 @@ impl Default for Limits {
             idle_timeout: Duration::from_secs(15),
             first_request_timeout: Duration::from_secs(5),
             body_stall_timeout: Duration::from_secs(10),
+            response_stall_timeout: Duration::from_secs(60),
             keepalive_timeout: KEEPALIVE_TIMEOUT,
             write_timeout: WRITE_TIMEOUT,
             shutdown_timeout: Duration::from_secs(3),

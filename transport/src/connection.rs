@@ -11,11 +11,13 @@ pub(crate) mod quic;
 pub(crate) mod stop;
 pub(crate) mod websocket;
 
-use std::{collections::VecDeque, net::SocketAddr, time::Duration};
+use std::{
+    collections::VecDeque, convert::Infallible, future::poll_fn, net::SocketAddr, task::Poll,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use tokio::time::Instant;
 
 use self::stop::StopSignal;
 use crate::{Certainty, ConnectionPermit, Retry};
@@ -26,34 +28,31 @@ pub use memory::memory_connection;
 /// or a batch of deliveries must fit too.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// A peer that sends nothing for this long, despite keep-alive pings, is considered dead. Presence
-/// relies on this bound.
+/// A peer that sends nothing for this long, despite keep-alive pings, is silent. Presence relies on
+/// this bound.
+///
+/// Silence ends a QUIC connection, where every packet is acknowledged, and a client's connection to
+/// a node. A node waits six times as long for a WebSocket client, whose pings may be queued behind
+/// a large message.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client's request may still take effect after its connection was lost.
 ///
 /// It covers the keep-alive timeout, after which a partitioned node notices the loss, plus the time
-/// for the leader to decide or abandon a request forwarded by then. A node that was itself paused
-/// may exceed it.
+/// for the leader to decide or abandon a request forwarded by then. A WebSocket client discards
+/// its unsent data instead. A node that was itself paused, or a buffering proxy, may exceed it.
 pub const ATTEMPT_LIFETIME_MAX: Duration = Duration::from_secs(10);
-/// Time allowed for a peer to read each [`WRITE_BATCH_BYTES`], rounded up, that is sent to it. This
-/// amounts to 6.4 KB/s, the slowest supported mobile network.
-pub const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a blocked write may go without any sign that the peer is reading.
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum bytes per write. The rest waits in the caller's queue.
 pub const WRITE_BATCH_BYTES: usize = 64 << 10;
 /// Time allowed to deliver the last frames and the close reason.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the deadline for a peer to read `bytes`, starting now.
-pub(crate) fn write_deadline(bytes: usize, per_batch: Duration) -> Instant {
-    let batches = u32::try_from(bytes / WRITE_BATCH_BYTES + 1).unwrap_or(u32::MAX);
-    Instant::now() + per_batch.saturating_mul(batches)
-}
-
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConnectionTimeouts {
-    /// The peer is considered dead after sending nothing for this long.
+    /// The peer is silent after sending nothing for this long.
     pub(crate) keepalive: Duration,
-    /// Time allowed for the peer to read each write batch.
+    /// How long a blocked write may go without progress.
     pub(crate) write: Duration,
 }
 
@@ -145,7 +144,7 @@ pub enum TransportError {
     /// Nothing was received within the keep-alive timeout.
     #[error("the peer stopped responding")]
     KeepAliveTimeout,
-    /// The peer did not read its frames within the write timeout, or the unread frames exceed the
+    /// The peer read nothing within the write timeout, or the unread frames exceed the
     /// memory budget.
     #[error("the peer reads too slowly")]
     SlowReader,
@@ -351,6 +350,27 @@ impl FrameReader {
         }
     }
 
+    /// Drives keep-alives while the caller waits for [`FrameWriter::send`], which takes pongs as
+    /// progress. A bounded amount of frames, and any error, is kept for [`FrameReader::next`].
+    /// Cancel-safe.
+    pub async fn read_ahead(&mut self) -> Infallible {
+        poll_fn(|cx| {
+            if let ReaderKind::WebSocket(reader) = &mut self.kind {
+                reader.read_ahead(cx);
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Calls `listener` with true when the peer has been silent for [`KEEPALIVE_TIMEOUT`] but stays
+    /// connected, and with false when it is heard again. It must not use this connection.
+    pub fn on_silence(&mut self, listener: impl Fn(bool) + Send + 'static) {
+        if let ReaderKind::WebSocket(reader) = &self.kind {
+            reader.on_silence(Box::new(listener));
+        }
+    }
+
     /// Stops this reader from reporting shutdown. For callers that watch the stop signal
     /// themselves, this saves a check per frame.
     pub fn ignore_stop(&mut self) {
@@ -373,7 +393,7 @@ impl FrameWriter {
     /// Cancel-safe: frames already removed from the queue are sent by the next call.
     ///
     /// # Errors
-    /// [`TransportError::SlowReader`] if the peer does not read them within the write timeout, or
+    /// [`TransportError::SlowReader`] if the peer reads nothing within the write timeout, or
     /// the error that ended the connection. Every error is fatal to the connection.
     pub async fn send(&mut self, frames: &mut VecDeque<Bytes>) -> Result<(), TransportError> {
         match &mut self.kind {

@@ -88,8 +88,10 @@ impl Client {
         &self.inner.tls
     }
 
-    /// Sends one request and reads the whole response within the timeout. `path` starts with `/`
-    /// and may have a query. `json` is sent as `application/json`.
+    /// Sends one request and reads the whole response. The timeout applies to the response head,
+    /// and again to each part of the body.
+    ///
+    /// `path` starts with `/` and may have a query. `json` is sent as `application/json`.
     ///
     /// # Errors
     /// See [`DialError`]; `certainty()` says whether the request may have taken effect. HTTP error
@@ -115,12 +117,14 @@ impl Client {
                 (Err(error), Some(retry)) if !error.is_connect() => retry.send().await,
                 (sent, _) => sent,
             };
-            let response = sent.map_err(|error| dial_error(address, error))?;
-            read_response(response, BODY_BYTES_MAX).await.map_err(DialError::Interrupted)
+            sent.map_err(|error| dial_error(address, error))
         };
-        timeout(self.inner.timeout, Box::pin(exchange))
+        let response = timeout(self.inner.timeout, Box::pin(exchange))
             .await
-            .map_err(|_| DialError::Interrupted("request timed out".into()))?
+            .map_err(|_| DialError::Interrupted("request timed out".into()))??;
+        Box::pin(read_response(response, BODY_BYTES_MAX, self.inner.timeout))
+            .await
+            .map_err(DialError::Interrupted)
     }
 
     /// Like [`Client::request`], but streams both bodies so that a file is never fully in memory.
@@ -242,14 +246,23 @@ pub async fn plain_request(
         request = request.bearer_auth(token);
     }
     let response = request.body(json.to_owned()).send().await.map_err(failed)?;
-    read_response(response, PLAIN_BODY_BYTES_MAX).await.map_err(io::Error::other)
+    read_response(response, PLAIN_BODY_BYTES_MAX, REQUEST_TIMEOUT).await.map_err(io::Error::other)
 }
 
-async fn read_response(response: reqwest::Response, bytes_max: usize) -> Result<Response, String> {
+async fn read_response(
+    response: reqwest::Response,
+    bytes_max: usize,
+    stall_timeout: Duration,
+) -> Result<Response, String> {
     let (head, body) = hyper::Response::from(response).into_parts();
-    let body = Limited::new(body, bytes_max).collect().await;
-    let body = body.map_err(|error| root_cause(&*error).to_string())?.to_bytes();
-    Ok(Response { status: head.status.as_u16(), headers: head.headers, body })
+    let mut chunks = Limited::new(body, bytes_max).into_data_stream();
+    let mut body = Vec::new();
+    while let Some(chunk) =
+        timeout(stall_timeout, chunks.next()).await.map_err(|_| "request timed out")?
+    {
+        body.extend_from_slice(&chunk.map_err(|error| root_cause(&*error).to_string())?);
+    }
+    Ok(Response { status: head.status.as_u16(), headers: head.headers, body: body.into() })
 }
 
 /// Classifies an error. Only a failure to connect proves that the request was not sent.

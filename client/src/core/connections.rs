@@ -12,7 +12,8 @@ use chat::ConversationId;
 use super::action::Ticket;
 use super::limits::{
     CONNECT_TIMEOUT, DISCOVERED_NODES_MAX, FAILOVER_BACKOFF_MAX, FAILOVER_BACKOFF_MIN, PING_AFTER,
-    SILENCE_TIMEOUT, STALL_TIMEOUT, THROTTLE_MAX, WELCOME_TIMEOUT,
+    SILENCE_TIMEOUT, SLOW_LINK_GRACE_MAX, SLOW_LINK_GRACE_MIN, SLOW_LINK_WINDOW, STALL_TIMEOUT,
+    THROTTLE_MAX, WELCOME_TIMEOUT,
 };
 
 /// Identifies a connection. Never reused.
@@ -56,6 +57,8 @@ pub(super) struct Connection {
     /// One side does not read until this time, so silence and missing responses before it do not
     /// count against the node.
     grace_until: Duration,
+    /// The initial grace period, if this connection replaced a silent one.
+    slow_link_grace: Option<Duration>,
     /// Unanswered requests by tag, with their send time. Tags increase, so the first is the oldest.
     in_flight: BTreeMap<u64, (RequestKind, Duration)>,
 }
@@ -163,6 +166,7 @@ impl ConnectionSet {
             last_heard: now,
             pinged: false,
             grace_until: Duration::ZERO,
+            slow_link_grace: None,
             in_flight: BTreeMap::new(),
         });
         (id, node)
@@ -170,10 +174,13 @@ impl ConnectionSet {
 
     /// Makes a welcomed connection the active one. Returns the others, which must be closed.
     pub(super) fn promote(&mut self, now: Duration, id: ConnectionId) -> Vec<ConnectionId> {
+        let grace = self.active().and_then(|replaced| replaced.successor_grace(now));
         let others = self.keep_only(id);
         let conn = self.get(id).expect("the connection has just received a frame");
         conn.phase = ConnectionPhase::Established;
         conn.last_heard = now;
+        conn.slow_link_grace = grace;
+        conn.grace_until = conn.grace_until.max(now + grace.unwrap_or_default());
         conn.min_rtt = now.saturating_sub(conn.phase_started_at);
         self.active = Some(id);
         self.failures = 0;
@@ -406,6 +413,17 @@ impl Connection {
         self.mark_heard(now);
     }
 
+    /// Returns the grace period of the connection that replaces this one, if this one is silent.
+    fn successor_grace(&self, now: Duration) -> Option<Duration> {
+        let heard_for = self.last_heard.saturating_sub(self.phase_started_at);
+        self.is_silent(now).then(|| match self.slow_link_grace {
+            Some(grace) if heard_for < grace + SLOW_LINK_WINDOW => {
+                (grace * 4).clamp(SLOW_LINK_GRACE_MIN, SLOW_LINK_GRACE_MAX)
+            }
+            _ => Duration::ZERO,
+        })
+    }
+
     /// Restarts the silence timer.
     pub(super) fn mark_heard(&mut self, now: Duration) {
         self.last_heard = now;
@@ -475,5 +493,25 @@ impl Connection {
 
     fn stall_deadline(&self) -> Option<Duration> {
         self.oldest_request_at().map(|at| at + STALL_TIMEOUT + self.min_rtt * 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_silence_delays_failover_until_a_connection_has_worked_for_a_while() {
+        let mut set = ConnectionSet::new(vec![([127, 0, 0, 1], 1).into()]);
+        let mut now = Duration::ZERO;
+        for (works_secs, grace_secs) in [(0, 0), (0, 0), (0, 1), (0, 4), (0, 16), (99, 0), (0, 0)] {
+            let (id, _) = set.dial(now);
+            set.promote(now, id);
+            now += Duration::from_secs(works_secs);
+            let active = set.active().unwrap();
+            active.add_request(now, 1, RequestKind::CheckHistory(1));
+            now += Duration::from_secs(grace_secs) + SILENCE_TIMEOUT;
+            assert_eq!(active.silence_deadline(), now);
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Presence: whether a user is online, and when they were last seen.
 //!
 //! A user is online if any node has a live session for them. This node checks its own sessions and
-//! queries the other nodes. Connections detect a dead client within five seconds, so presence needs
-//! no timer of its own.
+//! queries the other nodes. Connections report a silent client within five seconds, so presence
+//! needs no timer of its own.
 //!
 //! `lastSeen` is persisted in the user's record. It is updated when a device's first connection to
 //! this node opens, when its last one closes, and every few minutes in between. A node that crashes

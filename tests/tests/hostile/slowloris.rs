@@ -14,8 +14,8 @@ use crate::malformed::{masked_frame, upgrade_websocket};
 use crate::node_process::NodeProcess;
 
 const CONNECTIONS_PER_ATTACK: usize = 16;
-/// The node's longest timeout is 10 s, so a connection that outlives this has none.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(40);
+/// The node's longest timeout here is 30 s, so a connection that outlives this has none.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Delay between two bytes.
 const DRIP_INTERVAL: Duration = Duration::from_millis(200);
 

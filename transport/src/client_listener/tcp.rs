@@ -50,8 +50,15 @@ const H2_STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const H2_CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// Send buffer per HTTP/2 stream.
 const H2_SEND_BYTES_MAX: usize = 64 << 10;
-/// Interval and timeout of HTTP/2 pings, which detect dead connections that carry no WebSocket.
+/// Interval of HTTP/2 pings, which detect dead connections that carry no WebSocket.
 const H2_PING_INTERVAL: Duration = Duration::from_secs(5);
+/// A ping is queued behind all that a proxy has buffered, and hyper takes nothing else as a sign of
+/// life. This allows for a browser's flow control window of 6 MiB at 64 kbit/s.
+const H2_PING_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Limit of unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). Without it, a blocked write sees no
+/// progress until a third of a send buffer of several megabytes has drained.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
 /// Delay after a failed accept, usually for lack of file descriptors, to let other connections
 /// close.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -188,6 +195,10 @@ async fn handshake_and_serve(
     acceptor: Acceptor,
     router: Router,
 ) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+        tracing::debug!(%error, "cannot limit the unsent bytes of a client connection");
+    }
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "client connection closed before the handshake");
         return;
@@ -235,7 +246,7 @@ async fn serve<S>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let builder = http_builder(&state);
-    let stall_timeout = state.limits.body_stall_timeout;
+    let stall_timeout = state.limits.response_stall_timeout;
     let service = hyper::service::service_fn({
         let (state, connection) = (Arc::clone(&state), Arc::clone(&connection));
         move |request| {
@@ -315,7 +326,7 @@ fn http_builder(state: &ListenerState) -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .enable_connect_protocol()
         .keep_alive_interval(H2_PING_INTERVAL)
-        .keep_alive_timeout(H2_PING_INTERVAL)
+        .keep_alive_timeout(H2_PING_TIMEOUT)
         .max_concurrent_streams(H2_STREAMS_MAX)
         .max_header_list_size(u32::try_from(HEADER_BYTES_MAX).expect("16 KiB"))
         .initial_stream_window_size(H2_STREAM_WINDOW_BYTES)

@@ -18,12 +18,12 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::session::{CloseSender, CloseWatcher, WebTransportSession};
 use super::{
     CLOSE_TIMEOUT, CloseReason, FRAME_BYTES_MAX, TransportError, WRITE_BATCH_BYTES,
-    stop::StopSignal, write_deadline,
+    stop::StopSignal,
 };
 use crate::memory_budget::MemoryReservation;
 
@@ -251,7 +251,6 @@ impl Writer {
         }
         let bytes = frames.iter().map(Bytes::len).sum();
         pack_frames(frames, &mut self.pending)?;
-        let mut deadline = None;
         while !self.pending.is_empty() {
             let pending = self.pending.make_contiguous();
             let written = {
@@ -263,9 +262,7 @@ impl Writer {
                         if !self.reservation.try_resize(bytes) {
                             return Err(TransportError::SlowReader);
                         }
-                        let deadline = *deadline
-                            .get_or_insert_with(|| write_deadline(bytes, self.write_timeout));
-                        timeout_at(deadline, writing)
+                        timeout(self.write_timeout, writing)
                             .await
                             .map_err(|_| TransportError::SlowReader)?
                     }

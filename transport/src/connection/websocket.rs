@@ -38,7 +38,7 @@ use self::{
 };
 use super::{
     CLOSE_TIMEOUT, CloseReason, ConnectionTimeouts, Encoding, FRAME_BYTES_MAX, TransportError,
-    WRITE_BATCH_BYTES, stop::StopSignal, write_deadline,
+    WRITE_BATCH_BYTES, stop::StopSignal,
 };
 use crate::memory_budget::MemoryReservation;
 
@@ -58,6 +58,12 @@ const READ_BYTES_MIN: usize = 256;
 const RETAINED_BUFFER_BYTES_MAX: usize = 8 << 10;
 /// Maximum incoming bytes discarded while closing.
 const DRAIN_BYTES_MAX: usize = 4 << 20;
+/// Reading ahead stops once this much memory is queued.
+const READ_AHEAD_BYTES_MAX: usize = 256 << 10;
+/// A write buffer of this size holds more than a batch and a message: the rest is unread pongs.
+const OUT_BYTES_MAX: usize = FRAME_BYTES_MAX + 2 * WRITE_BATCH_BYTES;
+
+type ReadResult = Result<Option<Bytes>, TransportError>;
 
 #[derive(Debug)]
 struct Socket {
@@ -71,6 +77,10 @@ struct Socket {
     inbound_grew: bool,
     /// The last read filled the buffer.
     inbound_full: bool,
+    /// The memory of the reader's queue, counted until it is empty again.
+    queued_bytes: usize,
+    /// When a blocked write began, the socket last accepted some of it, or a pong arrived.
+    write_progress_at: Instant,
     out: Vec<u8>,
     /// Bytes of `out` already written.
     out_written: usize,
@@ -90,6 +100,8 @@ struct Socket {
 pub(crate) struct Reader {
     socket: Arc<Mutex<Socket>>,
     timer: keepalive::Timer,
+    /// What was read ahead during a blocked write.
+    queued: VecDeque<ReadResult>,
     pub(super) stop: StopSignal,
 }
 
@@ -123,6 +135,8 @@ pub(crate) fn new_halves(
         inbound: BytesMut::from(buffered),
         inbound_grew: buffered.len() > IDLE_READ_BYTES,
         inbound_full: false,
+        queued_bytes: 0,
+        write_progress_at: now,
         out: Vec::new(),
         out_written: 0,
         keepalive: KeepAlive::new(role, timeouts.keepalive, now),
@@ -134,7 +148,7 @@ pub(crate) fn new_halves(
     }));
     let timer = keepalive::Timer::new(socket.lock().keepalive.next_check());
     (
-        Reader { socket: Arc::clone(&socket), timer, stop },
+        Reader { socket: Arc::clone(&socket), timer, queued: VecDeque::new(), stop },
         Writer {
             socket,
             write_timeout: timeouts.write,
@@ -156,13 +170,44 @@ impl Reader {
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, TransportError> {
-        poll_fn(|cx| self.poll_next(cx)).await
+        poll_fn(|cx| self.take_queued().map_or_else(|| self.poll_next(cx), Poll::Ready)).await
+    }
+
+    pub(crate) fn on_silence(&self, listener: Box<dyn Fn(bool) + Send>) {
+        self.socket.lock().keepalive.on_silence(listener);
+    }
+
+    /// Queues what has arrived, until the queue is full or the connection has ended.
+    pub(crate) fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        let has_room =
+            |socket: &Socket| !socket.ended && socket.queued_bytes < READ_AHEAD_BYTES_MAX;
+        while has_room(&self.socket.lock()) {
+            let Poll::Ready(mut result) = self.poll_next(cx) else { return };
+            let mut socket = self.socket.lock();
+            if let Ok(Some(frame)) = &mut result {
+                // A slice would keep its whole read buffer allocated.
+                *frame = Bytes::copy_from_slice(frame);
+                socket.queued_bytes += size_of::<ReadResult>() + frame.len();
+            } else {
+                socket.keepalive.set_silent(true);
+            }
+            self.queued.push_back(result);
+        }
+    }
+
+    fn take_queued(&mut self) -> Option<ReadResult> {
+        let result = self.queued.pop_front()?;
+        if self.queued.is_empty() {
+            self.queued = VecDeque::new();
+            self.socket.lock().queued_bytes = 0;
+        }
+        Some(result)
     }
 
     /// Returns a frame that has already arrived. Keep-alives and shutdown are left to
     /// [`Reader::next`].
     pub(crate) fn try_next(&mut self) -> Option<Result<Option<Bytes>, TransportError>> {
-        poll_fn(|cx| self.socket.lock().poll_next(cx)).now_or_never()
+        self.take_queued().or_else(|| poll_fn(|cx| self.socket.lock().poll_next(cx)).now_or_never())
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, TransportError>> {
@@ -205,11 +250,14 @@ impl Socket {
         loop {
             match self.decoder.decode(&mut self.inbound) {
                 Ok(Some(Event::Message(frame))) => return Poll::Ready(Ok(Some(frame))),
-                Ok(Some(Event::Pong)) => {}
+                Ok(Some(Event::Pong)) => self.write_progress_at = Instant::now(),
                 Ok(Some(Event::Ping(payload))) => {
-                    self.keepalive.record_ping()?;
+                    // A node pings in proportion to the data that it sends.
+                    if self.role == Role::Server {
+                        self.keepalive.record_ping()?;
+                    }
                     self.encoder.pong(&payload, &mut self.out);
-                    if self.out.len() > WRITE_BATCH_BYTES {
+                    if self.out.len() > OUT_BYTES_MAX {
                         return Poll::Ready(Err(TransportError::Flood("pings")));
                     }
                 }
@@ -236,7 +284,8 @@ impl Socket {
             self.inbound_grew |= additional > IDLE_READ_BYTES;
             self.inbound.reserve(additional);
         }
-        if !self.reservation.try_resize(self.inbound.capacity() + self.decoder.fragment_bytes()) {
+        let held = self.inbound.capacity() + self.decoder.fragment_bytes() + self.queued_bytes;
+        if !self.reservation.try_resize(held) {
             return Poll::Ready(Err(TransportError::MemoryBudgetExceeded));
         }
         match ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut self.inbound)) {
@@ -278,7 +327,9 @@ impl Socket {
     }
 
     fn check_keepalive(&mut self) -> Result<(), TransportError> {
-        if self.keepalive.check()? && !self.close_sent {
+        // A client's own pings are queued behind its upload, so it needs another sign of life.
+        let uploading = self.role == Role::Server && !self.decoder.is_between_messages();
+        if (self.keepalive.check()? || uploading) && !self.close_sent {
             self.encoder.ping(&mut self.out);
         }
         Ok(())
@@ -301,7 +352,12 @@ impl Socket {
                         "the socket accepted no bytes".into(),
                     )));
                 }
-                Ok(written) => self.out_written += written,
+                Ok(written) => {
+                    self.out_written += written;
+                    if self.writer_blocked {
+                        self.write_progress_at = Instant::now();
+                    }
+                }
                 Err(error) => return Poll::Ready(Err(TransportError::Lost(error.to_string()))),
             }
         }
@@ -327,7 +383,6 @@ impl Writer {
         frames: &mut VecDeque<Bytes>,
     ) -> Result<(), TransportError> {
         let bytes = frames.iter().map(Bytes::len).sum();
-        let mut deadline = None;
         while !frames.is_empty() {
             self.encode(frames)?;
             let mut guard = FlushGuard { socket: &self.socket };
@@ -340,11 +395,17 @@ impl Writer {
             if !self.reservation.try_resize(bytes) {
                 return Err(TransportError::SlowReader);
             }
-            let deadline =
-                *deadline.get_or_insert_with(|| write_deadline(bytes, self.write_timeout));
-            timeout_at(deadline, poll_fn(|cx| guard.poll_flush(cx)))
-                .await
-                .map_err(|_| TransportError::SlowReader)??;
+            self.socket.lock().write_progress_at = Instant::now();
+            loop {
+                let deadline = self.socket.lock().write_progress_at + self.write_timeout;
+                if deadline <= Instant::now() {
+                    return Err(TransportError::SlowReader);
+                }
+                if let Ok(flushed) = timeout_at(deadline, poll_fn(|cx| guard.poll_flush(cx))).await
+                {
+                    break flushed?;
+                }
+            }
         }
         self.reservation.try_resize(0);
         Ok(())

@@ -50,6 +50,10 @@ async fn dial(
     bearer: Option<&str>,
 ) -> Result<FramedConnection, DialError> {
     let stream = connect(tls, address).await?;
+    // The kernel must not deliver the requests of an abandoned connection when a partition heals.
+    socket2::SockRef::from(stream.get_ref().0)
+        .set_linger(Some(std::time::Duration::ZERO))
+        .map_err(|error| DialError::Unreachable { address, detail: error.to_string() })?;
     let unreachable =
         |error: hyper::Error| DialError::Unreachable { address, detail: error.to_string() };
     let (mut sender, connection) =

@@ -118,7 +118,9 @@ async fn text_connection_accepts_binary_frames_up_to_the_size_limit() {
     let mut socket = tungstenite_client(&server, "text").await;
     for text in ["{}".to_owned(), "x".repeat(1 << 20)] {
         socket.send(Message::binary(text.clone())).await.unwrap();
-        let echoed = wait_for("an echo", socket.next()).await.unwrap().unwrap();
+        let mut data =
+            socket.by_ref().map(Result::unwrap).filter(|next| std::future::ready(!next.is_ping()));
+        let echoed = wait_for("an echo", data.next()).await.unwrap();
         assert!(echoed == Message::text(text), "a text connection replies with text messages");
     }
 }
@@ -131,7 +133,9 @@ async fn tungstenite_client_interoperates_over_http2() {
     {
         let mut socket = tungstenite_client_h2(&server, encoding).await;
         socket.send(message.clone()).await.unwrap();
-        let echoed = wait_for("an echo", socket.next()).await.unwrap().unwrap();
+        let mut data =
+            socket.by_ref().map(Result::unwrap).filter(|next| std::future::ready(!next.is_ping()));
+        let echoed = wait_for("an echo", data.next()).await.unwrap();
         assert!(echoed == message);
         let info = server.next_opened().await;
         assert_eq!(info.kind, TransportKind::WebSocket);

@@ -101,8 +101,8 @@ async fn client_that_answers_pings_stays_connected() {
     let limits = Limits { keepalive_timeout: SHORT, ..Limits::default() };
     let mut server = start_with_limits(limits).await;
     let mut socket = tungstenite_client(&server, "text").await;
-    for _ in 0..6 {
-        // Six pings span more than twice the timeout. The library answers them while reading.
+    for _ in 0..30 {
+        // These pings span twice the time until a close. The library answers them while reading.
         let ping = wait_for("a ping", socket.next()).await.unwrap().unwrap();
         assert!(matches!(ping, Message::Ping(_)), "{ping:?}");
     }
@@ -230,7 +230,7 @@ async fn unread_response_is_dropped() {
         });
         async move { axum::body::Body::from_stream(endless) }
     });
-    let limits = Limits { body_stall_timeout: SHORT, ..Limits::default() };
+    let limits = Limits { response_stall_timeout: SHORT, ..Limits::default() };
     let server = start_with(limits, axum::Router::new().route("/endless", route)).await;
     let mut stream = raw_tls_stream(&server, &["http/1.1"]).await;
     stream.write_all(b"GET /endless HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();

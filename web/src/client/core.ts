@@ -87,8 +87,9 @@ const REQUEST_TIMEOUT_MS = 15_000
 const PING_TIMEOUT_MS = 2_500
 /**
  * Timeouts double after each timed-out connection, up to this factor: the network may just be slow.
+ * The largest history page takes 40 s at 64 kbit/s.
  */
-const TIMEOUT_FACTOR_MAX = 4
+const TIMEOUT_FACTOR_MAX = 16
 /** Silence before a ping is sent: with requests in flight, and without. */
 const BUSY_PING_INTERVAL_MS = 1_500
 const IDLE_PING_INTERVAL_MS = 8_000
@@ -272,7 +273,7 @@ export class Core {
   /**
    * Sends a ping, at most one per ping timeout. A node answers pings immediately, so silence means
    * that it is dead or that the pong is behind a large frame on a slow network. In that case the
-   * node needs further pings, or it considers this client dead.
+   * node needs further pings, or it considers this client offline.
    */
   #ping(now: number): void {
     if ([...this.#inFlight.values()].some((pending) => pending.kind === 'ping' && now - pending.at < PING_TIMEOUT_MS)) return

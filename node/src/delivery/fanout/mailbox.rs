@@ -35,6 +35,8 @@ pub(super) struct HintQueue {
     pub(super) session_id: u64,
     pub(super) user: UserId,
     pub(super) device: DeviceId,
+    /// Whether the client is connected but has stopped responding.
+    pub(super) silent: AtomicBool,
     config: MailboxConfig,
     /// Whether the session reports how many members have a message, not only whether all do.
     wants_counts: AtomicBool,
@@ -60,7 +62,19 @@ impl HintQueue {
     pub(super) fn new(session_id: u64, identity: &Identity, config: MailboxConfig) -> Self {
         let (user, device, wants_counts) =
             (identity.user.clone(), identity.device, AtomicBool::new(true));
-        Self { session_id, user, device, config, wants_counts, state: Mutex::default() }
+        Self {
+            session_id,
+            user,
+            device,
+            silent: AtomicBool::new(false),
+            config,
+            wants_counts,
+            state: Mutex::default(),
+        }
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.silent.load(Ordering::Relaxed)
     }
 
     pub(super) fn send(&self, hint: &Hint) {

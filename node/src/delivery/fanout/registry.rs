@@ -87,17 +87,18 @@ impl SessionRegistry {
         Mailbox { registry: self.clone(), queue }
     }
 
-    /// Returns whether the user has a session on this node.
+    /// Returns whether the user has a session on this node that is not silent.
     pub(crate) fn is_online(&self, user: &UserId) -> bool {
-        self.partition(user).read().contains_key(user)
+        let partition = self.partition(user).read();
+        partition.get(user).is_some_and(|queues| queues.iter().any(|queue| !queue.is_silent()))
     }
 
-    /// Returns whether this device has a session on this node.
+    /// Returns whether this device has a session on this node that is not silent.
     pub(crate) fn is_device_connected(&self, identity: &Identity) -> bool {
         let partition = self.partition(&identity.user).read();
-        partition
-            .get(&identity.user)
-            .is_some_and(|queues| queues.iter().any(|queue| queue.device == identity.device))
+        partition.get(&identity.user).is_some_and(|queues| {
+            queues.iter().any(|queue| queue.device == identity.device && !queue.is_silent())
+        })
     }
 
     /// Returns whether no session is connected. A session that registers later sees everything
@@ -178,6 +179,17 @@ pub(crate) struct Mailbox {
 }
 
 impl Mailbox {
+    /// Returns a function that sets whether the client is silent. A silent session receives hints
+    /// but does not count for presence.
+    pub(crate) fn silence_setter(&self) -> impl Fn(bool) + use<> {
+        let queue = Arc::clone(&self.queue);
+        move |is_silent| queue.silent.store(is_silent, Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        self.queue.is_silent()
+    }
+
     /// Waits for a hint or another signal, and moves up to `limit` hints into `buffer`.
     /// Cancel-safe.
     pub(crate) async fn receive(&self, buffer: &mut Vec<Hint>, limit: usize) {

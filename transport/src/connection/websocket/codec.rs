@@ -17,9 +17,12 @@ use crate::{
     connection::{CloseReason, FRAME_BYTES_MAX},
 };
 
-/// Maximum size of an outgoing WebSocket frame; larger messages are fragmented. Earlier releases
-/// reject larger frames.
-const SENT_FRAME_BYTES_MAX: usize = 256 << 10;
+/// Maximum size of an outgoing WebSocket frame; larger messages are fragmented. A ping can only be
+/// sent between frames. The longest plain text still fits in one.
+const SENT_FRAME_BYTES_MAX: usize = 80 << 10;
+/// A server sends at most this much data, or one frame, between two pings. The pongs show that the
+/// client is reading, however much the kernel and proxies have buffered.
+const PING_SPACING_BYTES: usize = 32 << 10;
 /// Maximum size of the first message from an unauthenticated client. Later messages are limited by
 /// [`FRAME_BYTES_MAX`].
 ///
@@ -230,11 +233,12 @@ pub(super) struct Encoder {
     role: Role,
     encoding: Encoding,
     masks: MaskPool,
+    bytes_since_ping: usize,
 }
 
 impl Encoder {
     pub(super) fn new(role: Role, encoding: Encoding) -> Self {
-        Self { role, encoding, masks: MaskPool::default() }
+        Self { role, encoding, masks: MaskPool::default(), bytes_since_ping: 0 }
     }
 
     /// Appends one message, fragmented if it exceeds [`SENT_FRAME_BYTES_MAX`].
@@ -246,14 +250,27 @@ impl Encoder {
         let mut rest = payload;
         while rest.len() > SENT_FRAME_BYTES_MAX {
             let (head, tail) = rest.split_at(SENT_FRAME_BYTES_MAX);
-            self.encode_frame(OpCode::Data(data), false, head, out);
+            self.encode_data(data, false, head, out);
             data = Data::Continue;
             rest = tail;
         }
-        self.encode_frame(OpCode::Data(data), true, rest, out);
+        self.encode_data(data, true, rest, out);
+    }
+
+    fn encode_data(&mut self, data: Data, is_final: bool, payload: &[u8], out: &mut Vec<u8>) {
+        if self.role == Role::Server {
+            if self.bytes_since_ping > 0
+                && self.bytes_since_ping + payload.len() > PING_SPACING_BYTES
+            {
+                self.ping(out);
+            }
+            self.bytes_since_ping += payload.len();
+        }
+        self.encode_frame(OpCode::Data(data), is_final, payload, out);
     }
 
     pub(super) fn ping(&mut self, out: &mut Vec<u8>) {
+        self.bytes_since_ping = 0;
         self.encode_frame(OpCode::Control(Control::Ping), true, &[], out);
     }
 
@@ -367,6 +384,10 @@ mod tests {
             let mut decoder = Decoder::new(opposite(role), encoding);
             let mut events = decode_all(&mut decoder, &out, chunk_size).unwrap().into_iter();
             for message in messages {
+                // A server pings between fragments.
+                for _ in message.chunks(SENT_FRAME_BYTES_MAX).skip(1).filter(|_| server) {
+                    prop_assert_eq!(events.next(), Some(Event::Ping(Bytes::new())));
+                }
                 prop_assert_eq!(events.next(), Some(Event::Message(message)));
                 prop_assert_eq!(events.next(), Some(Event::Ping(Bytes::new())));
             }

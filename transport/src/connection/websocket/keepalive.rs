@@ -1,10 +1,11 @@
 //! WebSocket keep-alive: when to ping an idle peer, when to time it out, and how many pings to
 //! accept.
 //!
-//! An active peer is never pinged. The server pings after two fifths of the timeout without input,
-//! repeats at that interval, and gives up after the full timeout. A client waits three fifths, so
-//! on an idle connection it pings only if the server is late. Times come from the tokio clock, and
-//! an idle connection wakes once per ping.
+//! The server pings after two fifths of the timeout without input and repeats at that interval.
+//! After the full timeout it reports the client as silent, and much later it gives up. A client
+//! pings after three fifths, so only if the server is late, and gives up after the timeout because
+//! it can use another node. Times come from the tokio clock, and an idle connection wakes once per
+//! ping.
 
 use std::{
     future::Future,
@@ -20,11 +21,26 @@ use crate::TransportError;
 
 /// Maximum pings accepted per interval. Browsers send none, and libraries one every few seconds.
 const PINGS_MAX: u32 = 64;
+/// How many further timeouts a server waits for a silent client: 30 s in all by default, in which
+/// the largest frame arrives at 22 kbit/s.
+const SERVER_GRACE_TIMEOUTS: u32 = 5;
+
+struct SilenceListener(Box<dyn Fn(bool) + Send>);
+
+impl std::fmt::Debug for SilenceListener {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SilenceListener")
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct KeepAlive {
     timeout: Duration,
     interval: Duration,
+    /// How long a silent peer stays connected.
+    grace: Duration,
+    is_silent: bool,
+    listener: Option<SilenceListener>,
     last_received: Instant,
     /// When the first ping since the last received data was sent.
     unanswered_ping_at: Option<Instant>,
@@ -36,14 +52,17 @@ pub(super) struct KeepAlive {
 impl KeepAlive {
     pub(super) fn new(role: Role, timeout: Duration, now: Instant) -> Self {
         // 2 s and 3 s with the default timeout of 5 s.
-        let interval = match role {
-            Role::Server => timeout * 2 / 5,
-            Role::Client => timeout * 3 / 5,
+        let (interval, grace) = match role {
+            Role::Server => (timeout * 2 / 5, timeout * SERVER_GRACE_TIMEOUTS),
+            Role::Client => (timeout * 3 / 5, Duration::ZERO),
         };
         let next_check = now + interval;
         Self {
             timeout,
             interval,
+            grace,
+            is_silent: false,
+            listener: None,
             last_received: now,
             unanswered_ping_at: None,
             next_check,
@@ -60,6 +79,21 @@ impl KeepAlive {
     pub(super) fn record_activity(&mut self) {
         self.last_received = Instant::now();
         self.unanswered_ping_at = None;
+        self.set_silent(false);
+    }
+
+    pub(super) fn on_silence(&mut self, listener: Box<dyn Fn(bool) + Send>) {
+        // If the peer is silent already, the next check reports it.
+        self.is_silent = false;
+        self.listener = Some(SilenceListener(listener));
+    }
+
+    pub(super) fn set_silent(&mut self, is_silent: bool) {
+        if std::mem::replace(&mut self.is_silent, is_silent) != is_silent
+            && let Some(SilenceListener(listener)) = &self.listener
+        {
+            listener(is_silent);
+        }
     }
 
     /// Counts a ping from the peer, and fails if there are too many.
@@ -86,8 +120,10 @@ impl KeepAlive {
             return Ok(false);
         }
         let unanswered_ping_at = *self.unanswered_ping_at.get_or_insert(now);
-        let deadline = (self.last_received + self.timeout)
+        let silent_at = (self.last_received + self.timeout)
             .max(unanswered_ping_at + (self.timeout - self.interval));
+        self.set_silent(now >= silent_at);
+        let deadline = if self.is_silent { silent_at + self.grace } else { silent_at };
         if now >= deadline {
             return Err(TransportError::KeepAliveTimeout);
         }
@@ -131,16 +167,23 @@ mod tests {
         ((Instant::now() - start).as_secs_f64().round(), keepalive.check())
     }
 
+    async fn assert_silent_then_closed(keepalive: &mut KeepAlive, start: Instant, silent_at: u32) {
+        assert!(!keepalive.is_silent);
+        for second in (silent_at..silent_at + 25).step_by(2) {
+            assert_eq!(next_check_result(keepalive, start).await, (second.into(), Ok(true)));
+            assert!(keepalive.is_silent);
+        }
+        let closed = ((silent_at + 25).into(), Err(TransportError::KeepAliveTimeout));
+        assert_eq!(next_check_result(keepalive, start).await, closed);
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn dead_peer_is_pinged_twice_and_times_out_after_five_seconds() {
+    async fn dead_client_is_silent_after_five_seconds_and_times_out_after_thirty() {
         let start = Instant::now();
         let mut keepalive = KeepAlive::new(Role::Server, TIMEOUT, start);
         assert_eq!(next_check_result(&mut keepalive, start).await, (2.0, Ok(true)));
         assert_eq!(next_check_result(&mut keepalive, start).await, (4.0, Ok(true)));
-        assert_eq!(
-            next_check_result(&mut keepalive, start).await,
-            (5.0, Err(TransportError::KeepAliveTimeout))
-        );
+        assert_silent_then_closed(&mut keepalive, start, 5).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -177,10 +220,7 @@ mod tests {
         assert_eq!(next_check_result(&mut keepalive, start).await, (4.0, Ok(false)));
         assert_eq!(next_check_result(&mut keepalive, start).await, (5.0, Ok(true)));
         assert_eq!(next_check_result(&mut keepalive, start).await, (7.0, Ok(true)));
-        assert_eq!(
-            next_check_result(&mut keepalive, start).await,
-            (8.0, Err(TransportError::KeepAliveTimeout))
-        );
+        assert_silent_then_closed(&mut keepalive, start, 8).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -191,10 +231,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(keepalive.check(), Ok(true));
         assert_eq!(next_check_result(&mut keepalive, start).await, (62.0, Ok(true)));
-        assert_eq!(
-            next_check_result(&mut keepalive, start).await,
-            (63.0, Err(TransportError::KeepAliveTimeout))
-        );
+        assert_silent_then_closed(&mut keepalive, start, 63).await;
     }
 
     #[tokio::test(start_paused = true)]
