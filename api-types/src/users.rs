@@ -45,4 +45,18 @@ pub struct Presence {
 pub struct UserSettings {
     /// If true, other users see messages that you have read only as delivered.
     pub hide_read: bool,
+    /// If true, no other user sees whether you are online or when you were last seen.
+    pub hide_presence: bool,
+}
+
+/// Changes the caller's settings. An omitted setting keeps its value; at least one is required.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UpdateSettingsRequest {
+    /// Whether to hide your read receipts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hide_read: Option<bool>,
+    /// Whether to hide your presence from everyone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hide_presence: Option<bool>,
 }

@@ -26,6 +26,8 @@ pub enum Command {
         members: BTreeSet<UserId>,
         /// How much history new members see.
         history: HistoryVisibility,
+        /// Whether the members other than the owner start as [passive](crate::Member::passive).
+        passive: bool,
     },
     /// Adds users to a group. Existing members are unaffected.
     AddMembers {
@@ -33,6 +35,8 @@ pub enum Command {
         by: UserId,
         /// The users to add.
         members: BTreeSet<UserId>,
+        /// Whether they start as [passive](crate::Member::passive).
+        passive: bool,
     },
     /// Removes a member from a group. A member leaves by removing themselves.
     RemoveMember {
@@ -40,6 +44,12 @@ pub enum Command {
         by: UserId,
         /// The member to remove.
         member: UserId,
+        /// Ranks the owner's successors by when they joined, even if no message lies between their
+        /// joins. Unset in commands from before feature level 8.
+        by_join_order: bool,
+        /// The user has already left. The removal is still recorded, so that earlier invitations no
+        /// longer admit them.
+        has_left: bool,
     },
     /// Sends a message.
     Send(SendMessage),
@@ -67,6 +77,14 @@ pub enum Command {
         by: UserId,
         /// The new period; `None` keeps messages forever.
         retention: Option<Retention>,
+        /// Whether earlier messages keep the period that they were sent with. Ignored in a group.
+        keep_earlier: bool,
+    },
+    /// Records that the shard's leader has deleted the first messages of a
+    /// [`RetentionSpan`](crate::RetentionSpan).
+    MarkExpired {
+        /// The last deleted seq.
+        up_to: Seq,
     },
     /// Erases messages whose retention period has elapsed. Proposed by the shard's leader, not by a
     /// user.
@@ -109,6 +127,12 @@ pub struct SendMessage {
     /// The other user of a direct conversation, needed because the first message creates the
     /// conversation.
     pub receiver: Option<UserId>,
+    /// Whether the receiver starts as [passive](crate::Member::passive), if this message creates the
+    /// conversation.
+    pub passive_receiver: bool,
+    /// Whether a reply or thread may refer to a message that has expired or predates the sender's
+    /// membership. Only its seq is stored, which reveals nothing.
+    pub hidden_targets: bool,
     /// The device's own message counter, starting at 1; `None` lets the state machine assign it.
     pub order: Option<Order>,
     /// If set, the message is stored only if this identifies the device's last message in the

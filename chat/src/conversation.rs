@@ -29,7 +29,7 @@ use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
 pub use encryption::EncryptionState;
 pub use progress::{ReceiptFloors, UserProgress};
-pub use retention::Retention;
+pub use retention::{Retention, RetentionSpan};
 
 /// The state of one conversation.
 ///
@@ -68,6 +68,9 @@ pub struct ConversationHead {
     pub last_change_at: Timestamp,
     /// The retention period; `None` keeps messages forever.
     pub retention: Option<Retention>,
+    /// The messages of a direct conversation that are yet to expire, oldest first. If there is no
+    /// span, `retention` applies to all messages.
+    pub retention_spans: Vec<RetentionSpan>,
     /// All messages up to this seq have expired.
     pub expired: Seq,
     /// The end-to-end encryption state; `None` while the conversation is unencrypted.
@@ -124,6 +127,9 @@ pub struct Member {
     pub joined_at: Seq,
     /// The change that added the member; 0 for initial members.
     pub joined_change: ChangeNumber,
+    /// Another user made them a member, and they have not written here since. Such a membership
+    /// does not reveal their presence.
+    pub passive: bool,
 }
 
 /// The send state of one device in one conversation, used to enforce sender order.
@@ -238,14 +244,14 @@ impl Conversation {
     }
 
     /// Returns the number of unread messages from other users, which is the same on all of the
-    /// user's devices. `own_after_read` is the number of the user's own messages after
+    /// user's devices. `skipped` is the number of own messages and those without content after
     /// [`UserProgress::read`].
-    pub fn unread(&self, user: &UserId, own_after_read: u64) -> u64 {
+    pub fn unread(&self, user: &UserId, skipped: u64) -> u64 {
         let Some(from) = self.visible_from(user) else {
             return 0;
         };
         let seen = self.user_progress(user).read.0.max(from.0 - 1);
-        (self.head.last_seq.0 - seen).saturating_sub(own_after_read)
+        (self.head.last_seq.0 - seen).saturating_sub(skipped)
     }
 
     /// Returns the user's furthest progress over all their devices.
@@ -348,17 +354,22 @@ pub fn apply(
 ) -> ApplyResult {
     let before = state.as_ref().map(|conversation| HeadBefore::from_head(&conversation.head));
     let applied = match command {
-        Command::CreateGroup { group, name, owner, members, history } => {
+        Command::CreateGroup { group, name, owner, members, history, passive } => {
             let (group, name, owner, members) = (&group, &name, &owner, &members);
-            let new = membership::NewGroup { group, name, owner, members, history };
+            let new = membership::NewGroup { group, name, owner, members, history, passive };
             membership::create_group(state, id, at, &new, prefetched)
         }
-        Command::AddMembers { by, members } => match state {
-            Some(conversation) => membership::add_members(conversation, id, at, &by, &members),
+        Command::AddMembers { by, members, passive } => match state {
+            Some(conversation) => {
+                membership::add_members(conversation, id, at, &by, (&members, passive))
+            }
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::RemoveMember { by, member } => match state {
-            Some(conversation) => membership::remove_member(conversation, id, at, &by, &member),
+        Command::RemoveMember { by, member, by_join_order, has_left } => match state {
+            Some(conversation) => {
+                let removal = membership::Removal { user: &member, by_join_order, has_left };
+                membership::remove_member(conversation, id, at, &by, removal)
+            }
             None => refused(Refusal::NoSuchConversation),
         },
         Command::RenameGroup { by, name } => match state {
@@ -369,8 +380,14 @@ pub fn apply(
             Some(conversation) => membership::set_role(conversation, id, at, &by, (&member, role)),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::SetRetention { by, retention } => match state {
-            Some(conversation) => retention::set(conversation, id, at, &by, retention),
+        Command::SetRetention { by, retention, keep_earlier } => match state {
+            Some(conversation) => {
+                retention::set(conversation, id, at, &by, retention, keep_earlier)
+            }
+            None => refused(Refusal::NoSuchConversation),
+        },
+        Command::MarkExpired { up_to } => match state {
+            Some(conversation) => retention::mark_expired(&mut conversation.head, up_to),
             None => refused(Refusal::NoSuchConversation),
         },
         Command::Expire { up_to } => match state {

@@ -58,6 +58,8 @@ pub struct User {
     pub last_seen: Timestamp,
     /// Whether read receipts are hidden from other users.
     pub hide_read: bool,
+    /// Whether presence is hidden from all other users.
+    pub hide_presence: bool,
     /// The display name; empty if none is set.
     pub display_name: String,
     /// When the password was last changed or a session without a refresh token last ended. Older
@@ -176,6 +178,11 @@ pub enum UserCommand {
         /// Whether to hide read receipts from other users.
         hide_read: bool,
     },
+    /// Hides the user's presence from all other users, or shows it to contacts again.
+    HidePresence {
+        /// Whether to hide it.
+        hidden: bool,
+    },
     /// Records user activity.
     MarkSeen {
         /// The time of the activity.
@@ -261,6 +268,8 @@ pub struct UserWriteSet {
 pub enum UserEvent {
     /// The account was created.
     Created,
+    /// The set of users who may see this user's presence changed.
+    VisibilityChanged,
     /// A device signed in.
     SessionOpened {
         /// The device.
@@ -349,6 +358,7 @@ fn create(
         created_at: at,
         last_seen: Timestamp(0),
         hide_read: false,
+        hide_presence: false,
         display_name: String::new(),
         signed_out_at: Timestamp(0),
         device_last_seen: BTreeMap::new(),
@@ -358,6 +368,15 @@ fn create(
     });
     let writes = UserWriteSet { account: true, ..UserWriteSet::default() };
     accepted(at, Some(UserEvent::Created), writes)
+}
+
+fn hide_presence(user: &mut User, at: Timestamp, hidden: bool) -> UserApplyResult {
+    if user.hide_presence == hidden {
+        return no_op(at);
+    }
+    user.hide_presence = hidden;
+    let writes = UserWriteSet { settings: true, ..UserWriteSet::default() };
+    accepted(at, Some(UserEvent::VisibilityChanged), writes)
 }
 
 fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> UserApplyResult {
@@ -402,6 +421,7 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             accepted(at, None, UserWriteSet { settings: true, ..UserWriteSet::default() })
         }
         UserCommand::Configure { .. } => no_op(at),
+        UserCommand::HidePresence { hidden } => hide_presence(user, at, *hidden),
         UserCommand::MarkSeen { at: seen, device } => mark_seen(user, at, *seen, *device),
         UserCommand::ChangePassword { old, new, keep } => {
             change_password(user, at, (old, new), *keep)

@@ -177,6 +177,8 @@ impl Harness {
                 message_id: MessageId::parse(&format!("m{id}")).expect("valid"),
                 body: Body { text: TEXTS[*text].to_owned(), ..Body::default() },
                 fence: Fence::default(),
+                passive_receiver: false,
+                hidden_targets: false,
             }),
             Step::Confirm { user: by, device, seq, read, hidden } => Command::Confirm {
                 user: user(*by),
@@ -197,13 +199,18 @@ impl Harness {
             Step::Add { by, members } => Command::AddMembers {
                 by: user(*by),
                 members: members.iter().map(|member| user(*member)).collect(),
+                passive: false,
             },
-            Step::Remove { by, member } => {
-                Command::RemoveMember { by: user(*by), member: user(*member) }
-            }
+            Step::Remove { by, member } => Command::RemoveMember {
+                by: user(*by),
+                member: user(*member),
+                by_join_order: false,
+                has_left: false,
+            },
             Step::SetRetention { by, seconds } => Command::SetRetention {
                 by: user(*by),
                 retention: (*seconds > 0).then_some(Retention(*seconds)),
+                keep_earlier: false,
             },
             Step::Expire { up_to, .. } => Command::Expire { up_to: Seq(*up_to) },
         }
@@ -370,8 +377,7 @@ proptest! {
             name: "Team".to_owned(),
             owner: user(0),
             members: [user(1), user(2)].into(),
-            history: if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin },
-        };
+            history: if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin }, passive: false };
         apply(&mut harness.machine, id, Timestamp(1000), create, &PrefetchedRows::default());
         for (at, step) in &steps {
             harness.step(*at, step, false);

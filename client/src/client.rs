@@ -354,6 +354,14 @@ impl Client {
         self.rest()?.remove_member(&self.credentials().access_token, group, member).await
     }
 
+    /// Hides this user's presence from everyone, or shows it to contacts again.
+    ///
+    /// # Errors
+    /// A [`RestError`]. Repeating the call is safe.
+    pub async fn hide_presence(&self, hidden: bool) -> Result<(), RestError> {
+        self.rest()?.hide_presence(&self.credentials().access_token, hidden).await
+    }
+
     /// Creates an invitation to a group: a token that can be shared, for example in a URL. Any user
     /// who passes it to [`Client::accept_invitation`] becomes a member.
     ///

@@ -17,6 +17,7 @@ use api_types::groups::{
     HistoryVisibility,
 };
 use api_types::scalars::{InvitationToken, Name};
+use api_types::users::UpdateSettingsRequest;
 use bytes::Bytes;
 use chat::{ConversationId, GroupId, UserId};
 use serde::Serialize;
@@ -193,6 +194,12 @@ impl RestClient {
         let path = format!("/v1/groups/{group}/members/{member}");
         // A user who has left is refused on a retry, which `request_json` reports as unknown.
         self.request_json(Method::DELETE, &path, Some(access), None).await.map(drop)
+    }
+
+    pub(crate) async fn hide_presence(&self, access: &str, hidden: bool) -> Result<(), RestError> {
+        let body = UpdateSettingsRequest { hide_read: None, hide_presence: Some(hidden) };
+        let request = post("/v1/users/me/settings", Some(access), body, true);
+        self.execute(RestRequest { method: Method::PUT, ..request }).await.map(drop)
     }
 
     pub(crate) async fn invite(

@@ -104,6 +104,7 @@ def errors():
 @test("presence follows the connection")
 def presence():
     may, ned = User("may", 0), User("ned", 1)
+    ned.http.post("/v1/groups", json={"members": [may.name]})  # lets may see ned
     seen = lambda: may.http.get(f"/v1/presence/{ned.name}").json()
     with may.connect() as sender:
         sender.send_items(text(ned.name, 1, "so we know each other"))

@@ -32,7 +32,7 @@ async fn valid_user_ids_can_register_and_be_addressed_url_encoded() {
         let escaped = percent_encode(id);
         let stored = chat.send_text_ok(id, "m1", "to you").await;
         assert_eq!(stored["receiverId"], id);
-        let presence = reader.request_ok("GET", &format!("/v1/presence/{escaped}"), None).await;
+        let presence = recipient.request_ok("GET", &format!("/v1/presence/{escaped}"), None).await;
         assert_eq!(presence["userId"], id);
         let page = reader.request_ok("GET", &format!("/messages/{escaped}"), None).await;
         assert_eq!(tests::payload_items(&page).len(), 1, "{page}");

@@ -184,10 +184,10 @@ async fn each_user_who_can_see_a_message_has_at_most_one_reaction() {
     assert_eq!(details["reactions"].as_array().map(Vec::len), Some(1), "{details}");
 
     let (status, problem) =
-        ben.request_err("PUT", &reaction_path, Some(&reaction_body(&"x".repeat(33)))).await;
+        ben.request_err("PUT", &reaction_path, Some(&reaction_body(&"x".repeat(65)))).await;
     assert_eq!(
         (status, &problem["code"], &problem["expected"]),
-        (413, &json!("too_large"), &json!(32))
+        (413, &json!("too_large"), &json!(64))
     );
     let (status, problem) =
         cara.request_err("PUT", &reaction_path, Some(&reaction_body("+1"))).await;
@@ -492,9 +492,12 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
     let anna = cluster.create_user(1, "hid-anna").await;
     let ben = cluster.create_user(2, "hid-ben").await;
     let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
-    let on = json!({ "hideRead": true });
+    let on = json!({ "hideRead": true, "hidePresence": false });
     let settings = "/v1/users/me/settings";
-    assert_eq!(ben.request_ok("GET", settings, None).await, json!({ "hideRead": false }));
+    assert_eq!(
+        ben.request_ok("GET", settings, None).await,
+        json!({ "hideRead": false, "hidePresence": false })
+    );
     assert_eq!(ben.request_ok("PUT", settings, Some(&on)).await, on);
     for node in 1..=3 {
         let via_node = ben.via(cluster.plain_address(node));
@@ -528,7 +531,7 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
     let details = anna.request_ok("GET", &message_path(&message), None).await;
     assert_eq!((&details["delivered"], &details["read"]), (&json!(true), &json!(false)));
 
-    let off = json!({ "hideRead": false });
+    let off = json!({ "hideRead": false, "hidePresence": false });
     ben.request_ok("PUT", settings, Some(&off)).await;
     for node in 1..=3 {
         let via_node = ben.via(cluster.plain_address(node));

@@ -395,7 +395,7 @@ async fn check_full_restart(engine: &'static str) {
         assert_eq!(status, 401, "an ended session stays ended");
         let list = ben.request_ok("GET", "/v1/conversations", None).await;
         assert_eq!(list["conversations"].as_array().map(Vec::len), Some(2), "{list}");
-        let presence = anna.request_ok("GET", "/v1/presence/ben", None).await;
+        let presence = ben.request_ok("GET", "/v1/presence/ben", None).await;
         assert!(
             presence["lastSeen"].is_string() && presence["online"] == json!(false),
             "{presence}"

@@ -95,8 +95,8 @@ async fn stopping_a_node_takes_only_its_own_users_offline() {
     let anna = ExternalClient::register(cluster.plain_address(1), "los-anna").await;
     let ben = ExternalClient::register(cluster.plain_address(2), "los-ben").await;
     let cara = ExternalClient::register(cluster.plain_address(3), "los-cara").await;
-    make_contacts(&anna, "los-ben").await;
-    make_contacts(&anna, "los-cara").await;
+    make_contacts(&ben, "los-anna").await;
+    make_contacts(&cara, "los-anna").await;
     let mut anna_chat = anna.open_chat().await;
     let (ben_chat, cara_chat) = (ben.open_chat().await, cara.open_chat().await);
     anna_chat.watch(&["los-ben", "los-cara"]).await;

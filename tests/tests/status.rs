@@ -387,11 +387,9 @@ async fn fetch_presence(client: &ExternalClient, user: &str) -> Value {
     client.request_ok("GET", &format!("/v1/presence/{user}"), None).await
 }
 
-/// Starts a conversation between two users, which lets them see each other's presence.
+/// Creates a group with `other`, which lets `other` see the presence of `client`.
 async fn make_contacts(client: &ExternalClient, other: &str) {
-    let mut chat = client.open_chat().await;
-    chat.send_text_ok(other, "acquaint", "now we know each other").await;
-    chat.close().await;
+    client.request_ok("POST", "/v1/groups", Some(&json!({ "members": [other] }))).await;
 }
 
 /// Polls until every node reports `online` as the presence of `user`.
@@ -430,7 +428,7 @@ async fn presence_tracks_connections_on_any_node_and_records_last_seen() {
     let ben = cluster.create_user(2, "pres-ben").await;
     let (status, error) = anna.request_err("GET", "/v1/presence/pres-ben", None).await;
     assert_eq!((status, &error["code"]), (403, &json!("not_allowed")), "ben is not a contact yet");
-    make_contacts(&anna, "pres-ben").await;
+    make_contacts(&ben, "pres-anna").await;
     let initial = fetch_presence(&anna, "pres-ben").await;
     assert_eq!((&initial["userId"], &initial["online"]), (&json!("pres-ben"), &json!(false)));
     assert!(initial["lastSeen"].is_null(), "never seen: {initial}");
@@ -461,8 +459,11 @@ async fn presence_is_visible_only_while_users_share_a_group() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "met-anna").await;
     let ben = cluster.create_user(2, "met-ben").await;
-    let group = json!({ "groupId": "met-crew", "members": ["met-ben"] });
+    let group = json!({ "groupId": "met-crew" });
     anna.request_ok("POST", "/v1/groups", Some(&group)).await;
+    let invitation =
+        anna.request_ok("POST", "/v1/groups/met-crew/invitations", Some(&json!({}))).await;
+    ben.request_ok("POST", "/v1/invitations", Some(&invitation)).await;
     for (client, user) in [(&anna, "met-ben"), (&ben, "met-anna")] {
         for node in 1..=3 {
             // A user's list of groups is updated shortly after the group itself.
@@ -499,8 +500,8 @@ async fn hung_client_goes_offline_in_six_seconds_but_idle_one_stays_online() {
     let anna = cluster.create_user(1, "hang-anna").await;
     let ben = cluster.create_user(2, "hang-ben").await;
     let quiet = cluster.create_user(3, "hang-quiet").await;
-    make_contacts(&anna, "hang-ben").await;
-    make_contacts(&anna, "hang-quiet").await;
+    make_contacts(&ben, "hang-anna").await;
+    make_contacts(&quiet, "hang-anna").await;
     let (mut hung_chat, mut quiet_chat) = (ben.open_chat().await, quiet.open_chat().await);
     with_timeout(wait_for_presence(&cluster, &anna, "hang-ben", true)).await;
     hung_chat.freeze();

@@ -144,6 +144,7 @@ async fn frozen_webtransport_client_goes_offline_within_six_seconds() {
     let ben = cluster.create_user(2, "web-ben").await;
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("web-ben", "m1", "now we know each other").await;
+    ben.request_ok("POST", "/v1/groups", Some(&json!({ "members": ["web-anna"] }))).await;
     let wait_for_presence = async |online: bool| {
         while anna.request_ok("GET", "/v1/presence/web-ben", None).await["online"] != json!(online)
         {

@@ -29,6 +29,15 @@ pub(super) struct NewGroup<'a> {
     pub(super) owner: &'a UserId,
     pub(super) members: &'a BTreeSet<UserId>,
     pub(super) history: HistoryVisibility,
+    pub(super) passive: bool,
+}
+
+/// The arguments of a removal.
+#[derive(Clone, Copy)]
+pub(super) struct Removal<'a> {
+    pub(super) user: &'a UserId,
+    pub(super) by_join_order: bool,
+    pub(super) has_left: bool,
 }
 
 pub(super) fn create_group(
@@ -47,7 +56,12 @@ pub(super) fn create_group(
     if new.name.len() > NAME_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
     }
-    let member = |role| Member { role, joined_at: Seq(0), joined_change: ChangeNumber(0) };
+    let member = |role| Member {
+        role,
+        joined_at: Seq(0),
+        joined_change: ChangeNumber(0),
+        passive: new.passive && role != Role::Owner,
+    };
     let members = new.members.iter().map(|user| (user.clone(), member(Role::Member)));
     let mut members: BTreeMap<_, _> = members.collect();
     members.insert(new.owner.clone(), member(Role::Owner));
@@ -67,6 +81,7 @@ pub(super) fn create_group(
         last_change: ChangeNumber(0),
         last_change_at: Timestamp(0),
         retention: None,
+        retention_spans: Vec::new(),
         expired: Seq(0),
         encryption: None,
     };
@@ -87,7 +102,7 @@ pub(super) fn add_members(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    members: &BTreeSet<UserId>,
+    (members, passive): (&BTreeSet<UserId>, bool),
 ) -> ApplyResult {
     let group = match authorize(conversation, by, Role::Admin) {
         Ok(group) => group,
@@ -105,7 +120,7 @@ pub(super) fn add_members(
     let change =
         append_change(conversation, id, at, by, ChangeKind::Added { members: new.clone() });
     let (joined_at, joined_change) = (conversation.head.last_seq, change.number);
-    let member = Member { role: Role::Member, joined_at, joined_change };
+    let member = Member { role: Role::Member, joined_at, joined_change, passive };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
     conversation.progress.members_changed(&conversation.members);
     let outbox = link_ops(id, &group, &new);
@@ -118,7 +133,7 @@ pub(super) fn remove_member(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    user: &UserId,
+    Removal { user, by_join_order, has_left }: Removal<'_>,
 ) -> ApplyResult {
     let required = match conversation.members.get(user) {
         _ if by == user => Role::Member,
@@ -128,11 +143,16 @@ pub(super) fn remove_member(
     if let Err(refusal) = authorize(conversation, by, required) {
         return refused(refusal);
     }
-    // Removing a non-member is a no-op.
     let Some(member) = conversation.members.remove(user) else {
+        if has_left {
+            let kind = ChangeKind::Removed { member: user.clone(), promoted: None };
+            let change = append_change(conversation, id, at, by, kind);
+            encryption::require_rekey(&mut conversation.head);
+            return group_changed(change, BTreeSet::new(), Vec::new());
+        }
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     };
-    let promoted = promote_successor(&mut conversation.members);
+    let promoted = promote_successor(&mut conversation.members, by_join_order);
     conversation.progress.members_changed(&conversation.members);
     let members = promoted.iter().chain([user]).cloned().collect();
     assert!(!conversation.is_member(user), "a removed user is not a member");
@@ -245,12 +265,16 @@ fn authorize(conversation: &Conversation, by: &UserId, required: Role) -> Result
 
 /// Promotes a member to owner if no owner is left, preferring the highest role, then the earliest
 /// to join, then the lowest id.
-fn promote_successor(members: &mut BTreeMap<UserId, Member>) -> Option<UserId> {
+fn promote_successor(
+    members: &mut BTreeMap<UserId, Member>,
+    by_join_order: bool,
+) -> Option<UserId> {
     if members.values().any(|member| member.role == Role::Owner) {
         return None;
     }
     let (user, member) = members.iter_mut().min_by_key(|(user, member)| {
-        (std::cmp::Reverse(member.role), member.joined_at, (*user).clone())
+        let joined = (member.joined_at, by_join_order.then_some(member.joined_change));
+        (std::cmp::Reverse(member.role), joined, (*user).clone())
     })?;
     member.role = Role::Owner;
     Some(user.clone())

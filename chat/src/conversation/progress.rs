@@ -232,8 +232,12 @@ mod tests {
 
     impl Group {
         fn new(size: usize) -> Self {
-            let member =
-                Member { role: Role::Member, joined_at: Seq(0), joined_change: ChangeNumber(0) };
+            let member = Member {
+                role: Role::Member,
+                joined_at: Seq(0),
+                joined_change: ChangeNumber(0),
+                passive: false,
+            };
             let members: BTreeMap<_, _> = (0..size).map(|n| (name(n), member)).collect();
             let lowest = LowestTwo::from_members(&members, |_, _| Seq(0));
             Self { members, positions: BTreeMap::new(), lowest, lookups: Cell::new(0) }

@@ -8,7 +8,8 @@
 //! 2. A non-member is refused, without learning whether a direct conversation exists.
 //! 3. A reused sender order is a conflict, and one that leaves a gap is refused as out of order.
 //! 4. A reused message id is a conflict.
-//! 5. A message that is too large, or refers to a message that the sender cannot see, is refused.
+//! 5. A message that is too large, or refers to a message that does not exist, is refused.
+//!    Without [`SendMessage::hidden_targets`], the sender must also be able to see that message.
 //! 6. An unencrypted conversation refuses encrypted messages. An encrypted one refuses plaintext
 //!    and stale epochs (see the `encryption` module).
 //! 7. A message that relies on an asset grant older than the conversation's fence is refused,
@@ -18,7 +19,7 @@
 //!
 //! Mentions of users who are not members at that point are dropped from the stored message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{
@@ -99,7 +100,10 @@ fn check_send(
     }
     check_size(&command.body).map_err(Outcome::Refused)?;
     for seq in referenced_seqs(&command.body) {
-        conversation.check_visible(&command.sender, seq).map_err(Outcome::Refused)?;
+        let exists = (Seq(1)..=conversation.head.last_seq).contains(&seq);
+        if !(command.hidden_targets && exists) {
+            conversation.check_visible(&command.sender, seq).map_err(Outcome::Refused)?;
+        }
     }
     encryption::check_body(conversation, &command.sender, &command.body)
         .map_err(Outcome::Refused)?;
@@ -195,6 +199,9 @@ fn send_first_direct(
         return refused(refusal);
     }
     let conversation = state.insert(new);
+    for (user, member) in &mut conversation.members {
+        member.passive = command.passive_receiver && *user != command.sender;
+    }
     let outbox = link_ops(id, &command.sender, receiver);
     let mut applied = accept(conversation, id, at, command, order);
     applied.writes.members = conversation.members.keys().cloned().collect();
@@ -204,7 +211,12 @@ fn send_first_direct(
 
 fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
     let (low, high) = if one <= other { (one, other) } else { (other, one) };
-    let member = Member { role: Role::Member, joined_at: Seq(0), joined_change: ChangeNumber(0) };
+    let member = Member {
+        role: Role::Member,
+        joined_at: Seq(0),
+        joined_change: ChangeNumber(0),
+        passive: false,
+    };
     let members: BTreeMap<_, _> = [(low.clone(), member), (high.clone(), member)].into();
     let head = ConversationHead {
         kind: ConversationKind::Direct { low: low.clone(), high: high.clone() },
@@ -215,6 +227,7 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
         last_change: ChangeNumber(0),
         last_change_at: Timestamp(0),
         retention: None,
+        retention_spans: Vec::new(),
         expired: Seq(0),
         encryption: None,
     };
@@ -286,6 +299,7 @@ fn accept(
     if message.body.handshake().is_some() {
         encryption::advance_epoch(&mut conversation.head);
     }
+    let members = activate_sender(conversation, &message);
     let last_message = Fingerprint::from_id(&message.message_id);
     match conversation.producers.get_mut(&message.device) {
         Some(producer) => {
@@ -317,9 +331,22 @@ fn accept(
             message: Some(message),
             dedup: Some(dedup),
             producer: Some(command.device),
+            members,
             ..WriteSet::default()
         },
         outbox: Vec::new(),
+    }
+}
+
+/// Ends the sender's passive state, and returns the members whose rows changed. A handshake does not
+/// count, because clients send those automatically.
+fn activate_sender(conversation: &mut Conversation, message: &Message) -> BTreeSet<UserId> {
+    match conversation.members.get_mut(&message.sender) {
+        Some(member) if member.passive && message.body.handshake().is_none() => {
+            member.passive = false;
+            [message.sender.clone()].into()
+        }
+        _ => BTreeSet::new(),
     }
 }
 

@@ -40,12 +40,13 @@ fn create(others: usize) -> Command {
         owner: user("alice"),
         members: users(others),
         history: HistoryVisibility::All,
+        passive: false,
     }
 }
 
 /// Alice adds the first `count` users; some may be members already.
 fn add(count: usize) -> Command {
-    Command::AddMembers { by: user("alice"), members: users(count) }
+    Command::AddMembers { by: user("alice"), members: users(count), passive: false }
 }
 
 /// Alice sends the group's first handshake.
@@ -61,6 +62,8 @@ fn encrypt() -> Command {
         message_id: MessageId::parse("m1").expect("valid"),
         body: Body { encrypted: Some(Arc::new(payload)), ..Body::default() },
         fence: Fence::default(),
+        passive_receiver: false,
+        hidden_targets: false,
     })
 }
 
@@ -125,4 +128,11 @@ fn conversation_limit_is_enforced_and_unlink_frees_capacity() {
     assert_eq!(run(&link(CONVERSATIONS_MAX)), refused);
     run(&UserCommand::Unlink { conversation: id(0), left: ChangeNumber(0) });
     assert!(matches!(run(&link(CONVERSATIONS_MAX)), Outcome::Accepted(_)));
+}
+
+#[test]
+fn every_standard_emoji_fits_in_a_reaction() {
+    let with_skin_tones = emojis::iter().filter_map(emojis::Emoji::skin_tones).flatten();
+    let longest = emojis::iter().chain(with_skin_tones).map(|emoji| emoji.as_str().len()).max();
+    assert!(matches!(longest, Some(35..=super::REACTION_BYTES_MAX)), "{longest:?}");
 }

@@ -106,10 +106,19 @@ fn encrypted_body(epoch: u64, content: MlsContent) -> Body {
 fn command(model: &Model, number: usize, step: &Step) -> Command {
     let (by, body) = match step {
         Step::Add { by, member } => {
-            return Command::AddMembers { by: user(*by), members: [user(*member)].into() };
+            return Command::AddMembers {
+                by: user(*by),
+                members: [user(*member)].into(),
+                passive: false,
+            };
         }
         Step::Remove { by, member } => {
-            return Command::RemoveMember { by: user(*by), member: user(*member) };
+            return Command::RemoveMember {
+                by: user(*by),
+                member: user(*member),
+                by_join_order: false,
+                has_left: false,
+            };
         }
         Step::SendPlain { by } => (by, Body { text: "plain".to_owned(), ..Body::default() }),
         Step::SendEncrypted { by, epoch_lag } => (
@@ -137,6 +146,8 @@ fn command(model: &Model, number: usize, step: &Step) -> Command {
         message_id: MessageId::parse(&format!("m{number}")).expect("valid"),
         body,
         fence: Fence::default(),
+        passive_receiver: false,
+        hidden_targets: false,
     })
 }
 
@@ -151,8 +162,7 @@ proptest! {
             name: "Team".to_owned(),
             owner: user(0),
             members: members.clone(),
-            history: HistoryVisibility::All,
-        };
+            history: HistoryVisibility::All, passive: false };
         let (mut state, prefetched) = (None, PrefetchedRows::default());
         apply(&mut state, id, Timestamp(1), create, &prefetched);
         let mut model =

@@ -160,6 +160,7 @@ pub(crate) fn overlay(overlay: Option<&Overlay>) -> Vec<String> {
 
 fn user_event(event: &UserEvent) -> String {
     match event {
+        UserEvent::VisibilityChanged => "  event: visibility changed".to_owned(),
         UserEvent::Created => "  event: created".to_owned(),
         UserEvent::SessionOpened { device } => format!("  event: session {} opened", device.0),
         UserEvent::SessionEnded { device } => format!("  event: session {} ended", device.0),

@@ -81,7 +81,7 @@ impl World {
                     "forever" => None,
                     seconds => Some(Retention(number(seconds))),
                 };
-                self.apply(id, Command::SetRetention { by: user, retention })
+                self.apply(id, Command::SetRetention { by: user, retention, keep_earlier: false })
             }
             "expires" => {
                 let up_to = Seq(number(&words.word()));
@@ -92,12 +92,23 @@ impl World {
             "creates" => self.run_create_group(user, &mut words),
             "adds" => {
                 let members = users(words.until("to"));
-                self.apply(group_id(&words.word()), Command::AddMembers { by: user, members })
+                self.apply(
+                    group_id(&words.word()),
+                    Command::AddMembers { by: user, members, passive: false },
+                )
             }
             "removes" => {
                 let member = self::user(&words.word());
                 words.expect("from");
-                self.apply(group_id(&words.word()), Command::RemoveMember { by: user, member })
+                self.apply(
+                    group_id(&words.word()),
+                    Command::RemoveMember {
+                        by: user,
+                        member,
+                        by_join_order: false,
+                        has_left: false,
+                    },
+                )
             }
             _ => self.user_command(&user, device, &verb, &mut words),
         };
@@ -138,6 +149,8 @@ impl World {
             message_id,
             body,
             fence,
+            passive_receiver: false,
+            hidden_targets: false,
         };
         self.apply(id, Command::Send(send))
     }
@@ -180,6 +193,8 @@ impl World {
             message_id,
             body,
             fence,
+            passive_receiver: false,
+            hidden_targets: false,
         };
         self.apply(id, Command::Send(send))
     }
@@ -203,7 +218,10 @@ impl World {
         };
         words.expect("as");
         let change_id = MessageId::parse(&words.word()).expect("a valid change id");
-        self.apply(id, Command::Change(ChangeMessage { by, device, change_id, seq, op }))
+        self.apply(
+            id,
+            Command::Change(ChangeMessage { by, device, change_id, seq, op, long_reactions: true }),
+        )
     }
 
     fn run_create_group(&mut self, owner: UserId, words: &mut Tokenizer) -> Vec<String> {
@@ -218,7 +236,10 @@ impl World {
         let history = if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin };
         let id = ConversationId::group(&group);
         let members = users(members);
-        self.apply(id, Command::CreateGroup { group, name, owner, members, history })
+        self.apply(
+            id,
+            Command::CreateGroup { group, name, owner, members, history, passive: false },
+        )
     }
 
     fn apply(&mut self, id: ConversationId, command: Command) -> Vec<String> {

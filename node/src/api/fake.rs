@@ -383,6 +383,7 @@ impl FakeCluster {
             body,
             fence,
             passive_receiver: false,
+            hidden_targets: false,
         };
         match self.apply(id, &chat::Command::Send(message)) {
             Outcome::Accepted(position) => position.seq,

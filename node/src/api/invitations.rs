@@ -148,7 +148,8 @@ pub(super) async fn accept(
     if !state.history.is_member(&caller.user, id)? {
         state.check_not_removed(&caller.user, id, invitation.change).await?;
         let members = BTreeSet::from([caller.user.clone()]);
-        let command = Command::AddMembers { by: invitation.by, members: members.clone() };
+        let command =
+            Command::AddMembers { by: invitation.by, members: members.clone(), passive: false };
         let proposed = state.propose_to_conversation(id, &command).await?;
         let is_member = |conversation: &Conversation| conversation.is_member(&caller.user);
         state.check_applied(id, &proposed, is_member).await.map_err(as_inviter_problem)?;
@@ -205,27 +206,55 @@ impl ApiState {
         id: ConversationId,
         since: ChangeNumber,
     ) -> Result<(), Problem> {
-        let (mut after, mut removed) = (since, false);
+        if self.removed_by(user, id, since).await?.is_some_and(|by| by != *user) {
+            let detail = "you were removed from the group after this invitation was created; ask for a new one";
+            return Err(Problem::new(ProblemCode::NotAllowed, detail));
+        }
+        Ok(())
+    }
+
+    /// Returns whether `user` left the group voluntarily and an invitation from before then may
+    /// still admit them. Always `false` unless `admin` may remove members.
+    pub(super) async fn has_left(
+        &self,
+        admin: &UserId,
+        user: &UserId,
+        id: ConversationId,
+    ) -> Result<bool, Problem> {
+        self.history.catch_up(id, Consistency::Linearizable).await?;
+        let Ok(head) = self.require_group_admin(admin, id) else { return Ok(false) };
+        if self.history.is_member(user, id)? {
+            return Ok(false);
+        }
+        let window = (CHANGE_BATCH_SIZE * CHANGE_BATCHES_MAX - 1) as u64;
+        let since = ChangeNumber(head.last_change.0.saturating_sub(window));
+        // If the log cannot be read to its end, recording the removal is the safe choice.
+        Ok(self.removed_by(user, id, since).await.map_or(true, |by| by.as_ref() == Some(user)))
+    }
+
+    /// Returns who last removed `user` after change `since`, unless the user was added again.
+    async fn removed_by(
+        &self,
+        user: &UserId,
+        id: ConversationId,
+        since: ChangeNumber,
+    ) -> Result<Option<UserId>, Problem> {
+        let (mut after, mut removed_by) = (since, None);
         for _ in 0..CHANGE_BATCHES_MAX {
             let changes = self.replica.changes(id, after, CHANGE_BATCH_SIZE);
             let changes = changes.map_err(|error| problems::from_store(&error))?;
             for change in &changes {
                 match &change.kind {
                     ChangeKind::Removed { member, .. } if member == user => {
-                        removed = change.by != *user
+                        removed_by = Some(change.by.clone());
                     }
-                    ChangeKind::Added { members } if members.contains(user) => removed = false,
+                    ChangeKind::Added { members } if members.contains(user) => removed_by = None,
                     _ => {}
                 }
             }
             match changes.last() {
                 Some(last) if changes.len() == CHANGE_BATCH_SIZE => after = last.number,
-                _ if removed => {
-                    let detail = "you were removed from the group after this invitation was created; \
-                         ask for a new one";
-                    return Err(Problem::new(ProblemCode::NotAllowed, detail));
-                }
-                _ => return Ok(()),
+                _ => return Ok(removed_by),
             }
             tokio::task::yield_now().await;
         }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use api_types::users::UserSettings;
+use api_types::users::{UpdateSettingsRequest, UserSettings};
 use axum::Json;
 use axum::extract::State;
 use chat::UserCommand;
 
 use super::ApiState;
 use super::caller::Caller;
-use super::extract::ApiJson;
+use super::extract::{ApiJson, invalid_field};
 use super::problems::{self, ApiError};
 use super::proposals::require_accepted;
 
@@ -27,9 +27,9 @@ pub(super) async fn show(
 ) -> Result<Json<UserSettings>, ApiError> {
     let slot = caller.user.slot();
     state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
-    let hide_read = state.replica.hides_read(&caller.user);
-    let hide_read = hide_read.map_err(|error| problems::from_store(&error))?;
-    Ok(Json(UserSettings { hide_read }))
+    let settings =
+        state.replica.settings(&caller.user).map_err(|error| problems::from_store(&error))?;
+    Ok(Json(UserSettings { hide_read: settings.hide_read, hide_presence: settings.hide_presence }))
 }
 
 /// Update your settings.
@@ -38,15 +38,32 @@ pub(super) async fn show(
     path = "/v1/users/me/settings",
     operation_id = "updateSettings",
     tag = "Users",
-    request_body = UserSettings,
+    request_body = UpdateSettingsRequest,
     responses((status = 200, description = "The new settings.", body = UserSettings)),
 )]
 pub(super) async fn set(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
-    ApiJson(request): ApiJson<UserSettings>,
+    ApiJson(request): ApiJson<UpdateSettingsRequest>,
 ) -> Result<Json<UserSettings>, ApiError> {
-    let command = UserCommand::Configure { hide_read: request.hide_read };
-    require_accepted(&state.propose_to_user(&caller.user, &command).await?.outcome)?;
-    Ok(Json(request))
+    if request.hide_read.is_none() && request.hide_presence.is_none() {
+        return Err(invalid_field("hideRead", "is required unless hidePresence is given").into());
+    }
+    let mut commands =
+        Vec::from_iter(request.hide_read.map(|hide_read| UserCommand::Configure { hide_read }));
+    match request.hide_presence {
+        Some(hidden) if state.has_membership_rules() => {
+            commands.push(UserCommand::HidePresence { hidden })
+        }
+        Some(true) => {
+            return Err(
+                invalid_field("hidePresence", "requires the cluster's upgrade to finish").into()
+            );
+        }
+        Some(false) | None => {}
+    }
+    for command in &commands {
+        require_accepted(&state.propose_to_user(&caller.user, command).await?.outcome)?;
+    }
+    show(State(state), Caller(caller)).await
 }

@@ -51,8 +51,12 @@ fn valid_tables() -> Arc<MemoryTables> {
     }
     put(&*tables, keys::head(id), row::encode_head(&head(chain)));
     for name in ["anna", "ben"] {
-        let member =
-            Member { role: Role::Member, joined_at: Seq(0), joined_change: ChangeNumber(0) };
+        let member = Member {
+            role: Role::Member,
+            joined_at: Seq(0),
+            joined_change: ChangeNumber(0),
+            passive: false,
+        };
         put(&*tables, keys::member(id, &user(name)), row::encode_member(&member));
         let account = Account {
             origin: chat::AccountOrigin::Password,
@@ -79,6 +83,7 @@ fn head(chain: Chain) -> ConversationHead {
         last_change: ChangeNumber(0),
         last_change_at: Timestamp(0),
         retention: None,
+        retention_spans: Vec::new(),
         expired: Seq(0),
         encryption: None,
     }
@@ -280,7 +285,12 @@ fn member_removed_during_backup_gets_the_list_entry_back() {
     };
     let head = ConversationHead { kind, last_seq: Seq(0), ..head(Chain::default()) };
     put(&*tables, keys::head(id), row::encode_head(&head));
-    let member = Member { role: Role::Member, joined_at: Seq(0), joined_change: ChangeNumber(0) };
+    let member = Member {
+        role: Role::Member,
+        joined_at: Seq(0),
+        joined_change: ChangeNumber(0),
+        passive: false,
+    };
     put(&*tables, keys::member(id, &user("ben")), row::encode_member(&member));
     let report = run_check(&*tables);
     assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));

@@ -150,6 +150,7 @@ impl Fanout {
                 self.registry.post(user, &Hint::MembershipChanged(*conversation));
             }
             UserEvent::Created
+            | UserEvent::VisibilityChanged
             | UserEvent::SessionOpened { .. }
             | UserEvent::PushAdded { .. }
             | UserEvent::PushRemoved { .. } => {}

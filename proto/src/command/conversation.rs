@@ -19,17 +19,22 @@ use crate::{DecodeError, change, convert, frames, wire};
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
     let wire = match command {
         Command::Send(send) => return encode_send(id, send),
-        Command::CreateGroup { group, name, owner, members, history } => {
-            Wire::CreateGroup(create_group_to_wire(group, name, owner, members, *history))
+        Command::CreateGroup { group, name, owner, members, history, passive } => {
+            Wire::CreateGroup(create_group_to_wire(group, name, owner, members, *history, *passive))
         }
-        Command::AddMembers { by, members } => Wire::AddMembers(log::AddMembers {
+        Command::AddMembers { by, members, passive } => Wire::AddMembers(log::AddMembers {
             by: by.as_str().to_owned(),
             members: users_to_wire(members),
+            passive: *passive,
         }),
-        Command::RemoveMember { by, member } => Wire::RemoveMember(log::RemoveMember {
-            by: by.as_str().to_owned(),
-            member: member.as_str().to_owned(),
-        }),
+        Command::RemoveMember { by, member, by_join_order, has_left } => {
+            Wire::RemoveMember(log::RemoveMember {
+                by: by.as_str().to_owned(),
+                member: member.as_str().to_owned(),
+                by_join_order: *by_join_order,
+                has_left: *has_left,
+            })
+        }
         Command::Change(change) => Wire::ChangeMessage(change_message_to_wire(change)),
         Command::RenameGroup { by, name } => {
             Wire::RenameGroup(log::RenameGroup { by: by.as_str().to_owned(), name: name.clone() })
@@ -39,10 +44,14 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
             member: member.as_str().to_owned(),
             role: change::role_to_wire(*role),
         }),
-        Command::SetRetention { by, retention } => Wire::SetRetention(log::SetRetention {
-            by: by.as_str().to_owned(),
-            seconds: change::retention_to_wire(*retention),
-        }),
+        Command::SetRetention { by, retention, keep_earlier } => {
+            Wire::SetRetention(log::SetRetention {
+                by: by.as_str().to_owned(),
+                seconds: change::retention_to_wire(*retention),
+                keep_earlier: *keep_earlier,
+            })
+        }
+        Command::MarkExpired { up_to } => Wire::MarkExpired(log::MarkExpired { up_to: up_to.0 }),
         Command::Expire { up_to } => Wire::Expire(log::Expire { up_to: up_to.0 }),
         Command::ConfirmChanges { user, device, change } => {
             Wire::ConfirmChanges(log::ConfirmChanges {
@@ -82,6 +91,8 @@ fn encode_send(id: ConversationId, send: &SendMessage) -> Bytes {
             if let Some(predecessor) = send.predecessor {
                 wire::uint64_always(out, 10, predecessor.0);
             }
+            wire::boolean(out, 13, send.hidden_targets);
+            wire::boolean(out, 14, send.passive_receiver);
             wire::bytes(out, 15, convert::salt_bytes(&send.body.salt));
         });
     });
@@ -95,6 +106,7 @@ fn change_message_to_wire(change: &ChangeMessage) -> log::ChangeMessage {
         device: change.device.0,
         change_id: change.change_id.as_str().to_owned(),
         seq: change.seq.0,
+        long_reactions: change.long_reactions,
         op: Some(match &change.op {
             MessageOp::Edit(text) => Wire::Edit(text.clone()),
             MessageOp::Delete => Wire::Delete(frames::Empty {}),
@@ -109,6 +121,7 @@ fn create_group_to_wire(
     owner: &UserId,
     members: &BTreeSet<UserId>,
     history: HistoryVisibility,
+    passive: bool,
 ) -> log::CreateGroup {
     log::CreateGroup {
         group: group.as_str().to_owned(),
@@ -116,6 +129,7 @@ fn create_group_to_wire(
         owner: owner.as_str().to_owned(),
         members: users_to_wire(members),
         history_all: history == HistoryVisibility::All,
+        passive,
     }
 }
 
@@ -139,14 +153,18 @@ pub(super) fn from_wire(
                 HistoryVisibility::SinceJoin
             },
             name: create.name,
+            passive: create.passive,
         },
         Wire::AddMembers(add) => Command::AddMembers {
             by: convert::user("add_members.by", &add.by)?,
             members: users_from_wire("add_members.members", &add.members)?,
+            passive: add.passive,
         },
         Wire::RemoveMember(remove) => Command::RemoveMember {
             by: convert::user("remove_member.by", &remove.by)?,
             member: convert::user("remove_member.member", &remove.member)?,
+            by_join_order: remove.by_join_order,
+            has_left: remove.has_left,
         },
         Wire::SendMessage(send) => Command::Send(send_from_wire(send)?),
         Wire::Confirm(confirm) => Command::Confirm {
@@ -169,7 +187,9 @@ pub(super) fn from_wire(
         Wire::SetRetention(set) => Command::SetRetention {
             by: convert::user("set_retention.by", &set.by)?,
             retention: change::retention_from_wire(set.seconds),
+            keep_earlier: set.keep_earlier,
         },
+        Wire::MarkExpired(mark) => Command::MarkExpired { up_to: Seq(mark.up_to) },
         Wire::Expire(expire) => Command::Expire { up_to: Seq(expire.up_to) },
         Wire::ConfirmChanges(confirm) => Command::ConfirmChanges {
             user: convert::user("confirm_changes.user", &confirm.user)?,
@@ -187,6 +207,7 @@ fn change_message_from_wire(change: log::ChangeMessage) -> Result<ChangeMessage,
         device: convert::device("change_message.device", change.device)?,
         change_id: convert::message_id("change_message.change_id", &change.change_id)?,
         seq: Seq(change.seq),
+        long_reactions: change.long_reactions,
         op: match change.op.ok_or_else(|| DecodeError::missing("change_message.op"))? {
             Wire::Edit(text) => MessageOp::Edit(text),
             Wire::Delete(_) => MessageOp::Delete,
@@ -209,6 +230,8 @@ fn send_from_wire(send: log::SendMessage) -> Result<SendMessage, DecodeError> {
         message_id: convert::message_id("send_message.message_id", &send.message_id)?,
         body: convert::salted_body("send_message.body", send.body, &send.salt)?,
         fence: Fence(send.fence),
+        passive_receiver: send.passive_receiver,
+        hidden_targets: send.hidden_targets,
     })
 }
 

@@ -63,6 +63,9 @@ fn to_wire(command: &UserCommand) -> Wire {
             let conversation = convert::conversation_bytes(*conversation);
             Wire::UnlinkConversation(log::UnlinkConversation { conversation, left: left.0 })
         }
+        UserCommand::HidePresence { hidden } => {
+            Wire::HidePresence(log::HidePresence { hidden: *hidden })
+        }
         UserCommand::Configure { hide_read } => {
             Wire::Configure(log::Configure { hide_read: *hide_read })
         }
@@ -99,8 +102,7 @@ fn to_wire(command: &UserCommand) -> Wire {
 
 /// Validates and converts a user command, and returns it with the user's id.
 pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserCommand), DecodeError> {
-    let user = convert::user("command.user", &command.user)?;
-    let command = match command.command.ok_or_else(|| DecodeError::missing("command.command"))? {
+    let decoded = match command.command.ok_or_else(|| DecodeError::missing("command.command"))? {
         Wire::Create(create) => UserCommand::Create {
             password_hash: create.password_hash,
             origin: convert::account_origin(create.issuer),
@@ -123,6 +125,7 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             conversation: convert::conversation("unlink.conversation", &unlink.conversation)?,
             left: ChangeNumber(unlink.left),
         },
+        Wire::HidePresence(hide) => UserCommand::HidePresence { hidden: hide.hidden },
         Wire::Configure(configure) => UserCommand::Configure { hide_read: configure.hide_read },
         Wire::MarkSeen(seen) => UserCommand::MarkSeen {
             at: Timestamp(seen.at_ms),
@@ -168,7 +171,7 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             PushCommand::DiscardDeadLetter { number },
         )?,
     };
-    Ok((user, command))
+    Ok((convert::user("command.user", &command.user)?, decoded))
 }
 
 fn open_session_from_wire(open: log::OpenSession) -> Result<UserCommand, DecodeError> {

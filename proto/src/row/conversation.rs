@@ -34,6 +34,15 @@ pub fn encode_head(head: &ConversationHead) -> Bytes {
     wire::uint64(&mut out, 11, head.last_change_at.0);
     wire::uint64(&mut out, 20, change::retention_to_wire(head.retention));
     wire::uint64(&mut out, 21, head.expired.0);
+    for span in &head.retention_spans {
+        wire::nested(&mut out, 22, |out| {
+            wire::uint64(out, 1, span.after.0);
+            if let Some(up_to) = span.up_to {
+                wire::uint64_always(out, 2, up_to.0);
+            }
+            wire::uint64(out, 3, span.retention.0);
+        });
+    }
     if let Some(encryption) = &head.encryption {
         wire::nested(&mut out, 30, |out| {
             wire::uint64(out, 1, encryption.epoch.0);
@@ -74,6 +83,15 @@ pub fn decode_head(bytes: &[u8]) -> Result<ConversationHead, DecodeError> {
         last_change: ChangeNumber(row.last_change),
         last_change_at: Timestamp(row.last_change_at_ms),
         retention: change::retention_from_wire(row.retention_seconds),
+        retention_spans: row
+            .retention_spans
+            .iter()
+            .map(|span| chat::RetentionSpan {
+                after: Seq(span.after),
+                up_to: span.up_to.map(Seq),
+                retention: Retention(span.seconds),
+            })
+            .collect(),
         expired: Seq(row.expired_up_to),
         encryption: row.encryption.map(|row| EncryptionState {
             epoch: Epoch(row.epoch),
@@ -139,6 +157,7 @@ pub fn encode_member(member: &Member) -> Bytes {
         role: change::role_to_wire(member.role),
         joined_at_seq: member.joined_at.0,
         joined_change: member.joined_change.0,
+        passive: member.passive,
     };
     row.encode_to_vec().into()
 }
@@ -153,6 +172,7 @@ pub fn decode_member(bytes: &[u8]) -> Result<Member, DecodeError> {
         role: change::role_from_wire("member.role", row.role)?,
         joined_at: Seq(row.joined_at_seq),
         joined_change: ChangeNumber(row.joined_change),
+        passive: row.passive,
     })
 }
 

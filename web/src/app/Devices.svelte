@@ -1,4 +1,4 @@
-<!-- Dialog that lists the user's sessions and signs them out. -->
+<!-- Dialog that lists the user's sessions and signs them out, and has the presence setting. -->
 <script lang="ts">
   import type { Device } from '../client'
   import type { Chat } from './chat.svelte'
@@ -7,11 +7,24 @@
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()
   let devices = $state.raw<Device[]>([])
+  let hidden = $state(false)
+  let ready = $state(false)
   let problem = $state('')
   const waiting = $derived(chat.waiting.length)
 
   async function load() {
-    problem = await chat.attempt(async () => { devices = await chat.client.rest.devices() })
+    problem = await chat.attempt(async () => {
+      devices = await chat.client.rest.devices()
+      hidden = (await chat.client.rest.settings()).hidePresence
+      ready = true
+    })
+  }
+  async function hide(value: boolean) {
+    hidden = value
+    ready = false
+    problem = await chat.attempt(() => chat.client.rest.hidePresence(value))
+    if (problem) hidden = !value
+    ready = true
   }
   async function end(device: Device) {
     problem = await chat.attempt(() => chat.client.rest.endSession(device.deviceId))
@@ -29,6 +42,7 @@
       </li>
     {/each}
   </ul>
+  <label><input type="checkbox" bind:checked={() => hidden, hide} disabled={!ready} /> Hide when I am online and when I was last seen</label>
   {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
   <p class="small soft">Signing out here removes all messages from this browser{waiting > 0 ? `, also ${waiting} that ${waiting === 1 ? 'was' : 'were'} not sent yet` : ''}. The server keeps its copies.</p>
   <p class="small soft">{chat.online ? `Connected by ${chat.transport === 'webtransport' ? 'WebTransport' : 'WebSocket'}.` : 'Not connected.'}</p>
@@ -38,4 +52,5 @@
 <style>
   ul { display: grid; gap: 0.7rem; margin-bottom: 1rem; }
   li { display: flex; align-items: center; justify-content: space-between; gap: 1rem; }
+  label { display: flex; align-items: center; gap: 0.6rem; margin-bottom: 1rem; }
 </style>

@@ -265,10 +265,13 @@ impl<'a> ChatApp<'a> {
             ClientEvent::Presence { user, online, last_seen, allowed } => {
                 let name = user.to_string();
                 if let Pane::Chat(chat_pane) = &mut self.ui.pane
-                    && allowed
                     && chat_pane.members.contains(&name)
                 {
-                    chat_pane.presence.insert(name, (online, last_seen));
+                    if allowed {
+                        chat_pane.presence.insert(name, (online, last_seen));
+                    } else {
+                        chat_pane.presence.remove(&name);
+                    }
                 }
             }
             ClientEvent::Connected { .. } => {

@@ -36,7 +36,10 @@ impl FakeCluster {
         let id = ConversationId::group(&group);
         let (owner, members) = (owner.user.clone(), [member.user.clone()].into());
         let (name, history) = (String::new(), HistoryVisibility::All);
-        self.apply(id, &Command::CreateGroup { group, name, owner, members, history });
+        self.apply(
+            id,
+            &Command::CreateGroup { group, name, owner, members, history, passive: false },
+        );
         id
     }
 
@@ -49,7 +52,10 @@ impl FakeCluster {
     pub(super) fn run_pending_removal(&self) {
         let Some((id, owner, member)) = self.pending_removal.lock().take() else { return };
         let by = || owner.user.clone();
-        self.apply(id, &Command::RemoveMember { by: by(), member });
+        self.apply(
+            id,
+            &Command::RemoveMember { by: by(), member, by_join_order: false, has_left: false },
+        );
         self.apply(id, &Command::RenameGroup { by: by(), name: "secret".to_owned() });
         self.send_in(id, &owner, None, "secret");
     }

@@ -193,7 +193,7 @@ impl Replica for FakeCluster {
         let state = self.state.lock();
         let all = state.conversations.iter();
         let with_retention = all.filter(|(id, conversation)| {
-            id.slot() == slot && conversation.head.retention.is_some()
+            id.slot() == slot && conversation.head.pending_retention().is_some()
         });
         Ok(with_retention.map(|(id, _)| *id).collect())
     }

@@ -8,18 +8,19 @@
 //! miss them, so moving between nodes does not show as a disconnect.
 //!
 //! Only contacts may be watched, as for single presence queries. This is checked when a list is
-//! set, and again when a user is removed from a conversation. Updates never delay messages: each
+//! set, and again when a membership or a setting changes. Updates never delay messages: each
 //! connection has a separate buffer that holds only the latest update per user.
 
 mod poller;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use chat::UserId;
+use chat::{Seq, UserEvent, UserId};
 use parking_lot::Mutex;
 use proto::ProblemCode;
 use tokio::sync::Notify;
@@ -38,9 +39,9 @@ pub(crate) const WATCHED_MAX: usize = 500;
 /// learn of a conversation before it is on their conversation list. After this long it is on the
 /// list, unless their shard has no leader.
 const CONTACT_GRACE_PERIOD: Duration = Duration::from_millis(400);
-/// Maximum number of removed users that await a contact check. Beyond it, all watch lists are
+/// Maximum number of changed users that await a contact check. Beyond it, all watch lists are
 /// checked again.
-const REMOVED_USERS_MAX: usize = 4096;
+const CHANGED_USERS_MAX: usize = 4096;
 
 /// An update about a watched user.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +61,8 @@ struct WatchList {
     /// Unverified users found to share no conversation with the watcher, and when that was first
     /// found.
     non_contact_since: BTreeMap<UserId, Instant>,
+    /// Users last reported as `not_allowed`. They are reported again once they become contacts.
+    refused: BTreeSet<UserId>,
     /// The check of `unverified` that continues in the next round.
     check: Option<ContactCheck>,
     /// Changes whenever the client replaces the list.
@@ -114,9 +117,9 @@ impl WatchState {
     }
 }
 
-/// Users removed from a group since the last round. If `all` is set, any user may have been.
+/// Users whose contacts changed since the last round. If `all` is set, that may be anyone.
 #[derive(Default)]
-struct RemovedUsers {
+struct ChangedUsers {
     users: BTreeSet<UserId>,
     all: bool,
 }
@@ -126,7 +129,10 @@ struct Inner {
     by_id: Mutex<BTreeMap<u64, Arc<WatchState>>>,
     count: AtomicUsize,
     next_number: AtomicU64,
-    removed: Mutex<RemovedUsers>,
+    /// Users who may have lost a contact or ceased to be one.
+    lost: Mutex<ChangedUsers>,
+    /// Users who may have gained a contact or become one.
+    gained: Mutex<ChangedUsers>,
     wake: Notify,
 }
 
@@ -158,20 +164,17 @@ impl WatchRegistry {
         self.0.count.load(Ordering::Relaxed) == 0
     }
 
-    /// Schedules a new contact check for `users`, who were removed from a conversation, or for
-    /// everyone if `all` is set.
-    fn record_removed(&self, users: &[UserId], all: bool) {
-        if self.is_empty() {
+    /// Schedules a new contact check by adding `users` to `pending`, or everyone if `all` is set.
+    fn schedule_check(&self, pending: &Mutex<ChangedUsers>, users: &[UserId], all: bool) {
+        if self.is_empty() || (users.is_empty() && !all) {
             return;
         }
-        let mut removed = self.0.removed.lock();
-        removed.users.extend(users.iter().cloned());
-        removed.all |= all || removed.users.len() > REMOVED_USERS_MAX;
-        if removed.all {
-            removed.users.clear();
+        let mut pending = pending.lock();
+        pending.users.extend(users.iter().cloned());
+        pending.all |= all || pending.users.len() > CHANGED_USERS_MAX;
+        if pending.all {
+            pending.users.clear();
         }
-        drop(removed);
-        self.0.wake.notify_one();
     }
 }
 
@@ -188,6 +191,7 @@ impl WatchHandle {
         assert!(users.len() <= WATCHED_MAX, "the codec enforces the watch list limit");
         let mut list = self.watch.list.lock();
         list.contacts.clear();
+        list.refused.clear();
         list.non_contact_since.clear();
         list.check = None;
         list.version += 1;
@@ -216,7 +220,7 @@ impl Drop for WatchHandle {
     }
 }
 
-/// Wraps an event listener and reports removed members to the [`WatchRegistry`].
+/// Wraps an event listener and reports changes of contacts to the [`WatchRegistry`].
 pub(crate) struct RemovalListener<P> {
     listener: P,
     registry: WatchRegistry,
@@ -230,18 +234,34 @@ impl<P: ShardListener> RemovalListener<P> {
 
 impl<P: ShardListener> ShardListener for RemovalListener<P> {
     fn on_events(&self, events: Vec<ShardEvent>) {
+        let Inner { lost, gained, .. } = &*self.registry.0;
+        let check = |pending, users| self.registry.schedule_check(pending, users, false);
         for event in &events {
-            if let ShardEvent::Members { removed, .. } = event
-                && !removed.is_empty()
-            {
-                self.registry.record_removed(removed, false);
+            match event {
+                ShardEvent::Members { added, removed, .. } => {
+                    check(lost, removed.as_slice());
+                    check(gained, added);
+                }
+                ShardEvent::User { user, event: UserEvent::VisibilityChanged } => {
+                    check(lost, slice::from_ref(user));
+                    check(gained, slice::from_ref(user));
+                }
+                ShardEvent::User { user, event: UserEvent::Linked { .. } } => {
+                    check(gained, slice::from_ref(user))
+                }
+                ShardEvent::Message { message, .. } if message.seq == Seq(1) => {
+                    check(gained, slice::from_ref(&message.sender))
+                }
+                _ => {}
             }
         }
         self.listener.on_events(events);
     }
 
     fn on_state_replaced(&self, slots: Range<u16>) {
-        self.registry.record_removed(&[], true);
+        for pending in [&self.registry.0.lost, &self.registry.0.gained] {
+            self.registry.schedule_check(pending, &[], true);
+        }
         self.listener.on_state_replaced(slots);
     }
 }

@@ -275,7 +275,10 @@ mod tests {
         let id = ConversationId::group(&group);
         let (owner, members) = (anna.user.clone(), [ben.user.clone()].into());
         let (name, history) = (String::new(), HistoryVisibility::All);
-        fake.apply(id, &Command::CreateGroup { group, name, owner, members, history });
+        fake.apply(
+            id,
+            &Command::CreateGroup { group, name, owner, members, history, passive: false },
+        );
         let read = |reader: &Identity, seq: u64| {
             let (user, device, seq) = (reader.user.clone(), reader.device, Seq(seq));
             fake.apply(id, &Command::Confirm { user, device, seq, read: true, hidden: false });
@@ -291,7 +294,7 @@ mod tests {
         let start = fake.recent.applied_indexes();
         let after_ben = read(&ben, 2);
         let (by, members) = (anna.user.clone(), [cara.user.clone()].into());
-        fake.apply(id, &Command::AddMembers { by, members });
+        fake.apply(id, &Command::AddMembers { by, members, passive: false });
         fake.send_in(id, &anna, None, "m4");
         let after_cara = read(&cara, 4);
         assert_eq!(newest_range(&start, &start), None);

@@ -25,13 +25,25 @@ async fn removed_member_gets_nothing_more_and_new_one_starts_at_join() {
             owner: alice.user.clone(),
             members: [bob.user.clone()].into(),
             history: HistoryVisibility::SinceJoin,
+            passive: false,
         },
     );
     fake.send_in(id, &alice, None, "one");
     assert_eq!(bob_conn.expect_texts(1).await, ["one"]);
     let by = alice.user.clone();
-    fake.apply(id, &Command::RemoveMember { by: by.clone(), member: bob.user.clone() });
-    fake.apply(id, &Command::AddMembers { by, members: [carol.user.clone()].into() });
+    fake.apply(
+        id,
+        &Command::RemoveMember {
+            by: by.clone(),
+            member: bob.user.clone(),
+            by_join_order: false,
+            has_left: false,
+        },
+    );
+    fake.apply(
+        id,
+        &Command::AddMembers { by, members: [carol.user.clone()].into(), passive: false },
+    );
     fake.send_in(id, &alice, None, "two");
     assert_eq!(carol_conn.expect_texts(1).await, ["two"]);
     assert_eq!(bob_conn.until_pong().await, [left_frame(id)], "the removed member is notified");
@@ -50,6 +62,7 @@ async fn rejoined_member_does_not_get_messages_sent_in_between() {
         owner,
         members: members.clone(),
         history,
+        passive: false,
     };
     fake.apply(id, &create);
     let (mut bob_conn, _) = connect_caught_up(&context, &bob).await;
@@ -58,9 +71,17 @@ async fn rejoined_member_does_not_get_messages_sent_in_between() {
     // The worst case: the hints for Bob's removal and return are both dropped.
     fake.drop_events.store(true, Ordering::Relaxed);
     let by = alice.user.clone();
-    fake.apply(id, &Command::RemoveMember { by: by.clone(), member: bob.user.clone() });
+    fake.apply(
+        id,
+        &Command::RemoveMember {
+            by: by.clone(),
+            member: bob.user.clone(),
+            by_join_order: false,
+            has_left: false,
+        },
+    );
     fake.send_in(id, &alice, None, "secret");
-    fake.apply(id, &Command::AddMembers { by, members });
+    fake.apply(id, &Command::AddMembers { by, members, passive: false });
     fake.drop_events.store(false, Ordering::Relaxed);
     fake.send_in(id, &alice, None, "after");
     assert_eq!(bob_conn.expect_texts(1).await, ["after"]);
@@ -75,14 +96,14 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
     let id = ConversationId::group(&group);
     let members = [bob.user.clone(), carol.user.clone()].into();
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history });
+    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
     fake.send_in(id, &alice, None, "one");
     let (user, device, seq) = (bob.user.clone(), bob.device, Seq(1));
     fake.apply(id, &Command::Confirm { user, device, seq, read: false, hidden: false });
     let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
     assert_eq!(alice_conn.until_pong().await, []);
     let (by, member) = (carol.user.clone(), carol.user.clone());
-    fake.apply(id, &Command::RemoveMember { by, member });
+    fake.apply(id, &Command::RemoveMember { by, member, by_join_order: false, has_left: false });
     let status = loop {
         match alice_conn.next_frame().await {
             ServerFrame::Status(status) => break status,
@@ -137,7 +158,7 @@ async fn binary_session_stays_idle_until_last_member_confirms() {
     let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
     let members = [bob.user.clone(), carol.user.clone()].into();
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history });
+    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
     let seq = fake.send_in(id, &alice, None, "one");
     assert_eq!(alice_conn.expect_texts(1).await, ["one"]);
     let confirm = |Identity { user, device }| {

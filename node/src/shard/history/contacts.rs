@@ -1,13 +1,17 @@
-//! Determines whether users are contacts, meaning that they share a conversation.
+//! Determines a user's contacts: those whose presence the user may see. A contact shares a
+//! conversation with the user, is not [passive](chat::Member::passive) in it, and does not hide
+//! their presence.
 //!
 //! The relation is not stored. It is derived from memberships, so it ends with the last shared one.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use chat::{ConversationId, LinkTarget, UserId};
-use futures::future::try_join;
+use futures::future::{try_join, try_join_all};
 use proto::Problem;
 use store::StoreError;
+use tokio::time::timeout;
 
 use super::Replica;
 use crate::runtime::pool::{AccountLocks, yield_periodically};
@@ -16,15 +20,19 @@ use crate::shard::router::Router;
 
 /// Up to this many candidates are looked up one by one in a group; with more, its members are read.
 const LOOKUPS_MAX: usize = 8;
+/// Timeout for catching up on a user's settings. After it, the local replica decides.
+const SETTINGS_TIMEOUT: Duration = Duration::from_millis(800);
+/// Maximum number of shared groups to catch up on before a passive member is refused.
+const CATCH_UP_GROUPS_MAX: usize = 16;
 
-/// Returns whether `user` and `other` are the same user or share a conversation.
+/// Returns whether `other` is `user` or a contact of `user`.
 ///
 /// Tries a linearizable read first. If that fails, a shared conversation on the local replica still
 /// counts. The user's conversation list, which may be long, is read once.
 ///
 /// # Errors
 /// If no shared conversation was found and the linearizable read failed, or on a storage error.
-pub(crate) async fn are_contacts(
+pub(crate) async fn is_contact(
     replica: &dyn Replica,
     router: &Router,
     scans: &AccountLocks,
@@ -33,7 +41,11 @@ pub(crate) async fn are_contacts(
 ) -> Result<bool, Problem> {
     let store_error = |error| problems::from_store(&error);
     let direct = ConversationId::direct(user, other);
-    if user == other || replica.member(direct, user).map_err(store_error)?.is_some() {
+    if user == other {
+        return Ok(true);
+    }
+    let _ = timeout(SETTINGS_TIMEOUT, router.linearize(other.slot())).await;
+    if is_visible_in(replica, direct, other).map_err(store_error)? {
         return Ok(true);
     }
     let linearized = try_join(router.linearize(direct.slot()), router.linearize(user.slot())).await;
@@ -42,10 +54,31 @@ pub(crate) async fn are_contacts(
     if !search.advance(replica, user, usize::MAX).await.map_err(store_error)?.is_empty() {
         return Ok(true);
     }
-    linearized.map(|_| false).map_err(|error| problems::from_route(&error))
+    linearized.map_err(|error| problems::from_route(&error))?;
+    // `other` may just have written in a shared group through another node.
+    let reads = search.passive_in.iter().map(|group| router.linearize(group.slot()));
+    try_join_all(reads).await.map_err(|error| problems::from_route(&error))?;
+    for group in search.passive_in {
+        if is_visible_in(replica, group, other).map_err(store_error)?
+            && replica.member(group, user).map_err(store_error)?.is_some()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
-/// A resumable search of the local replica for the candidates who share a conversation with one
+/// Returns whether the members of conversation `id` may see the presence of `user`.
+fn is_visible_in(
+    replica: &dyn Replica,
+    id: ConversationId,
+    user: &UserId,
+) -> Result<bool, StoreError> {
+    Ok(replica.member(id, user)?.is_some_and(|member| !member.passive)
+        && !replica.settings(user)?.hide_presence)
+}
+
+/// A resumable search of the local replica for the candidates who are contacts of one
 /// user. It visits each of that user's groups once, however many candidates there are.
 #[derive(Debug)]
 pub(crate) struct ContactSearch {
@@ -53,16 +86,18 @@ pub(crate) struct ContactSearch {
     candidates: BTreeSet<UserId>,
     /// The last group that was visited.
     cursor: Option<ConversationId>,
+    /// Some of the shared groups in which a candidate was not visible.
+    passive_in: BTreeSet<ConversationId>,
     is_complete: bool,
 }
 
 impl ContactSearch {
     /// Creates a search that has not read anything yet.
     pub(crate) fn new(candidates: BTreeSet<UserId>) -> Self {
-        Self { candidates, cursor: None, is_complete: false }
+        Self { candidates, cursor: None, passive_in: BTreeSet::new(), is_complete: false }
     }
 
-    /// Returns the candidates who share no conversation; `None` until the search is complete.
+    /// Returns the candidates who are not contacts; `None` until the search is complete.
     pub(crate) fn non_contacts(&self) -> Option<&BTreeSet<UserId>> {
         self.is_complete.then_some(&self.candidates)
     }
@@ -83,7 +118,7 @@ impl ContactSearch {
             for (count, other) in self.candidates.iter().enumerate() {
                 yield_periodically(count).await;
                 let direct = ConversationId::direct(user, other);
-                if other == user || replica.member(direct, user)?.is_some() {
+                if other == user || is_visible_in(replica, direct, other)? {
                     found.push(other.clone());
                 }
             }
@@ -120,7 +155,7 @@ impl ContactSearch {
         Ok(groups.map(|(id, _)| id).filter(|id| Some(*id) > self.cursor).collect())
     }
 
-    /// Moves the candidates who are in `group` to `found`. Returns the number of rows read.
+    /// Moves the candidates who are visible in `group` to `found`. Returns the number of rows read.
     fn visit(
         &mut self,
         replica: &dyn Replica,
@@ -141,7 +176,14 @@ impl ContactSearch {
         members.retain(|member| self.candidates.contains(member));
         // The list may still name a group that the user has left.
         if !members.is_empty() && replica.member(group, user)?.is_some() {
-            found.extend(members.into_iter().filter(|member| self.candidates.remove(member)));
+            for member in members {
+                if is_visible_in(replica, group, &member)? {
+                    self.candidates.remove(&member);
+                    found.push(member);
+                } else if self.passive_in.len() < CATCH_UP_GROUPS_MAX {
+                    self.passive_in.insert(group);
+                }
+            }
         }
         Ok(rows + 1)
     }

@@ -106,6 +106,7 @@ async fn non_members_and_removed_members_cannot_read() {
             owner: alice.user.clone(),
             members: [user("bob")].into(),
             history: HistoryVisibility::All,
+            passive: false,
         },
     );
     fake.send_in(id, &alice, None, "hello");
@@ -114,7 +115,12 @@ async fn non_members_and_removed_members_cannot_read() {
     let code = |result: Result<HistoryPage, Problem>| result.expect_err("not a member").code;
     assert_eq!(code(history.page(&user("carol"), &all).await), ProblemCode::NotAMember);
     assert_eq!(seqs(&history.page(&user("bob"), &all).await.expect("a member")), [1]);
-    let remove = chat::Command::RemoveMember { by: alice.user.clone(), member: user("bob") };
+    let remove = chat::Command::RemoveMember {
+        by: alice.user.clone(),
+        member: user("bob"),
+        by_join_order: false,
+        has_left: false,
+    };
     fake.apply(id, &remove);
     assert_eq!(code(history.page(&user("bob"), &all).await), ProblemCode::NotAMember);
 }
@@ -133,10 +139,15 @@ async fn new_member_sees_only_messages_since_joining() {
             owner: alice.user.clone(),
             members: Default::default(),
             history: HistoryVisibility::SinceJoin,
+            passive: false,
         },
     );
     fake.send_in(id, &alice, None, "before");
-    let add = chat::Command::AddMembers { by: alice.user.clone(), members: [user("bob")].into() };
+    let add = chat::Command::AddMembers {
+        by: alice.user.clone(),
+        members: [user("bob")].into(),
+        passive: false,
+    };
     fake.apply(id, &add);
     fake.send_in(id, &alice, None, "after");
     let page = history.page(&user("bob"), &query("team", PagePosition::After(None), 50)).await;
@@ -184,6 +195,7 @@ async fn page_byte_limit_counts_the_edited_text() {
             change_id: chat::MessageId::parse(&format!("c{seq}")).expect("valid"),
             seq: Seq(seq),
             op: chat::MessageOp::Edit(long.to_owned()),
+            long_reactions: true,
         };
         fake.apply(direct, &chat::Command::Change(change));
     }

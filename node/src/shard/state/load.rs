@@ -57,7 +57,7 @@ pub(super) fn conversation(
 /// Loads a user's complete state.
 pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, StoreError> {
     let rows = scan_all(tables, keys::user_range(id))?;
-    let (mut account, mut hide_read) = (None, false);
+    let (mut account, mut settings) = (None, row::Settings::default());
     let (mut devices, mut conversations) = (BTreeMap::new(), BTreeMap::new());
     let mut registrations = Vec::new();
     for (key, value) in rows {
@@ -69,7 +69,7 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
                 registrations.push((key, value));
             }
             Key::User(_) => account = Some(row::decode_account(&value).map_err(corrupt_row)?),
-            Key::Settings(_) => hide_read = row::decode_settings(&value).map_err(corrupt_row)?,
+            Key::Settings(_) => settings = row::decode_settings(&value).map_err(corrupt_row)?,
             Key::Device(_, device) => {
                 devices.insert(device, row::decode_device(&value).map_err(corrupt_row)?);
             }
@@ -89,7 +89,8 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
         password_hash: account.password_hash,
         created_at: account.created_at,
         last_seen: account.last_seen,
-        hide_read,
+        hide_read: settings.hide_read,
+        hide_presence: settings.hide_presence,
         display_name: account.display_name,
         signed_out_at: account.signed_out_at,
         device_last_seen: account.devices_last_seen,

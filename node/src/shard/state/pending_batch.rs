@@ -327,7 +327,7 @@ impl PendingBatch {
             put_or_delete(&mut batch, keys::cursor(*id, *device), cursor);
         }
         for id in &self.retention_changed {
-            let retained = conversation(id).head.retention.map(row::encode_retention);
+            let retained = conversation(id).head.pending_retention().map(row::encode_retention);
             put_or_delete(&mut batch, keys::retention(*id), retained);
         }
         self.write_change_rows(&mut batch);

@@ -208,6 +208,8 @@ fn message(from: &str, device: u64, id: &str, order: Option<u64>) -> SendMessage
         message_id: MessageId::parse(id).expect("valid"),
         body: Body { text: format!("text of {id}"), ..Body::default() },
         fence: Fence::default(),
+        passive_receiver: false,
+        hidden_targets: false,
     }
 }
 
@@ -221,6 +223,7 @@ fn create_group(group: &str, owner: &str, members: &[&str]) -> Command {
             owner: user(owner),
             members: members.iter().map(|name| user(name)).collect(),
             history: HistoryVisibility::SinceJoin,
+            passive: false,
         },
     }
 }
@@ -234,12 +237,18 @@ fn register(name: &str) -> Command {
 }
 
 fn remove_member(by: &str, member: &str) -> Command {
-    let command = chat::Command::RemoveMember { by: user(by), member: user(member) };
+    let command = chat::Command::RemoveMember {
+        by: user(by),
+        member: user(member),
+        by_join_order: false,
+        has_left: false,
+    };
     Command::Conversation { id: team(), command }
 }
 
 fn add_member(by: &str, member: &str) -> Command {
-    let command = chat::Command::AddMembers { by: user(by), members: [user(member)].into() };
+    let command =
+        chat::Command::AddMembers { by: user(by), members: [user(member)].into(), passive: false };
     Command::Conversation { id: team(), command }
 }
 
@@ -311,6 +320,7 @@ impl CommandGenerator {
                 1 | 2 => MessageOp::Edit(format!("edit {}", self.below(3))),
                 _ => MessageOp::React(["", "+1"][self.below(2) as usize].to_owned()),
             },
+            long_reactions: true,
         };
         Command::Conversation { id, command: chat::Command::Change(change) }
     }
@@ -321,7 +331,7 @@ impl CommandGenerator {
         let id = if self.below(2) == 0 { team() } else { direct(by, self.name()) };
         let retention = (self.below(4) > 0).then_some(chat::Retention(1));
         let command = match self.below(3) {
-            0 => chat::Command::SetRetention { by: user(by), retention },
+            0 => chat::Command::SetRetention { by: user(by), retention, keep_earlier: false },
             _ => chat::Command::Expire { up_to: Seq(1 + self.below(4)) },
         };
         Command::Conversation { id, command }

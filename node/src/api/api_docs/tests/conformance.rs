@@ -222,6 +222,7 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
         owner: user("alice"),
         members: [user("bob")].into(),
         history: chat::HistoryVisibility::All,
+        passive: false,
     };
     fake.apply(id, &create);
     fake.send_in(id, &alice, None, "two");

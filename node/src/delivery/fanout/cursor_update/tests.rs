@@ -31,7 +31,10 @@ impl TestGroup {
         let id = ConversationId::group(&group);
         let (owner, members) = (identity(0).user, (1..size).map(|n| identity(n).user).collect());
         let (name, history) = (String::new(), HistoryVisibility::All);
-        fake.apply(id, &Command::CreateGroup { group, name, owner, members, history });
+        fake.apply(
+            id,
+            &Command::CreateGroup { group, name, owner, members, history, passive: false },
+        );
         for number in 0..MESSAGE_COUNT {
             fake.send_in(id, &identity(0), None, &number.to_string());
         }
@@ -88,7 +91,7 @@ proptest! {
         for (member, seq, read) in steps {
             let [by, removed] = [0, member].map(|n| group.members[n].0.user.clone());
             let command = match seq {
-                0 => Command::RemoveMember { by, member: removed },
+                0 => Command::RemoveMember { by, member: removed, by_join_order: false, has_left: false },
                 _ => group.confirmation(member, seq, read),
             };
             let (before, mut notified, after) = (group.floors(), group.apply(&command), group.floors());

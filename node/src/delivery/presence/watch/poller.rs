@@ -112,21 +112,23 @@ impl PresencePoller {
     pub(super) async fn run_round(&self, state: &mut PollerState) -> Result<(), StoreError> {
         let watches = self.watches.snapshot();
         self.invalidate_contacts(&watches);
+        self.retry_refused(&watches);
         try_join_all(lists_to_check(&watches).into_iter().map(|watch| self.verify_contacts(watch)))
             .await?;
         let users = collect_watched_users(&watches);
         self.query_peers(state, &users).await;
         self.update_user_states(state, &users)?;
+        // A right may have ended while the peers were queried.
+        self.invalidate_contacts(&self.watches.snapshot());
         for watch in &watches {
             report_changes(watch, state);
         }
         Ok(())
     }
 
-    /// Marks contacts as unverified again if they or their watcher were removed from a
-    /// conversation.
+    /// Marks contacts as unverified again if they or their watcher may have lost a contact.
     fn invalidate_contacts(&self, watches: &[Arc<WatchState>]) {
-        let removed = std::mem::take(&mut *self.watches.0.removed.lock());
+        let removed = std::mem::take(&mut *self.watches.0.lost.lock());
         if !removed.all && removed.users.is_empty() {
             return;
         }
@@ -135,6 +137,25 @@ impl PresencePoller {
             let WatchList { contacts, unverified, .. } = &mut *watch.list.lock();
             unverified
                 .extend(contacts.extract_if(.., |user, _| all || removed.users.contains(user)));
+        }
+    }
+
+    /// Checks refused users again if they or their watcher may have gained a contact.
+    fn retry_refused(&self, watches: &[Arc<WatchState>]) {
+        let gained = std::mem::take(&mut *self.watches.0.gained.lock());
+        if !gained.all && gained.users.is_empty() {
+            return;
+        }
+        for watch in watches {
+            let all = gained.all || gained.users.contains(&watch.owner);
+            let is_affected = |user: &UserId| all || gained.users.contains(user);
+            let WatchList { refused, unverified, non_contact_since, check, .. } =
+                &mut *watch.list.lock();
+            unverified.extend(
+                refused.iter().filter(|user| is_affected(user)).map(|user| (user.clone(), None)),
+            );
+            // A check in progress may have missed the change, so its result must not be final.
+            non_contact_since.retain(|user, _| check.is_none() || !is_affected(user));
         }
     }
 
@@ -157,6 +178,7 @@ impl PresencePoller {
         for user in found {
             if let Some(reported) = list.unverified.remove(&user) {
                 list.non_contact_since.remove(&user);
+                list.refused.remove(&user);
                 list.contacts.insert(user, reported);
             }
         }
@@ -165,7 +187,7 @@ impl PresencePoller {
             return Ok(());
         };
         for user in non_contacts {
-            if list.reject_non_contact(user, &check) {
+            if list.reject_non_contact(user, &check) && list.refused.insert(user.clone()) {
                 watch.push_update(user, PresenceUpdate::Refused(ProblemCode::NotAllowed));
             }
         }

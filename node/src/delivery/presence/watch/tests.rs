@@ -166,11 +166,17 @@ async fn watch_is_refused_after_the_contact_is_removed() {
         owner: user("alice"),
         members: [user("carol")].into(),
         history: HistoryVisibility::All,
+        passive: false,
     };
     fixture.fake.apply(id, &create);
     fixture.set(&["bob", "carol"]);
     assert_eq!(fixture.run_round().await, [status("bob", false), status("carol", false)]);
-    let remove = chat::Command::RemoveMember { by: user("alice"), member: user("carol") };
+    let remove = chat::Command::RemoveMember {
+        by: user("alice"),
+        member: user("carol"),
+        by_join_order: false,
+        has_left: false,
+    };
     fixture.fake.apply(id, &remove);
     let removed = vec![user("carol")];
     let event = ShardEvent::Members { conversation: id, added: Vec::new(), removed };
@@ -223,11 +229,34 @@ async fn conversation_created_in_the_grace_period_makes_a_contact() {
     assert_eq!(fixture.run_round().await, [status("carol", false)]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn passive_member_is_refused_once_however_often_it_is_checked() {
+    let mut fixture = Fixture::new();
+    create_group(&fixture.fake, "team", "alice", BTreeSet::new());
+    let id = ConversationId::group(&GroupId::parse("team").expect("valid"));
+    let (by, members) = (user("alice"), [user("carol")].into());
+    fixture.fake.apply(id, &chat::Command::AddMembers { by, members, passive: true });
+    fixture.set(&["carol"]);
+    let watches = fixture.poller.watches.clone();
+    let mut updates = Vec::new();
+    for _ in 0..6 {
+        watches.schedule_check(&watches.0.gained, &[user("carol")], false);
+        updates.extend(fixture.run_round().await);
+    }
+    assert_eq!(updates, [refused("carol")]);
+    create_group(&fixture.fake, "own", "carol", [user("alice")].into());
+    watches.schedule_check(&watches.0.gained, &[user("carol")], false);
+    assert_eq!(fixture.run_round().await, [status("carol", false)]);
+}
+
 fn create_group(fake: &FakeCluster, name: &str, owner: &str, members: BTreeSet<UserId>) {
     let group = GroupId::parse(name).expect("valid");
     let id = ConversationId::group(&group);
     let (name, owner, history) = (String::new(), user(owner), HistoryVisibility::All);
-    fake.apply(id, &chat::Command::CreateGroup { group, name, owner, members, history });
+    fake.apply(
+        id,
+        &chat::Command::CreateGroup { group, name, owner, members, history, passive: false },
+    );
 }
 
 fn names(prefix: &str, count: usize) -> BTreeSet<UserId> {

@@ -216,7 +216,7 @@ async fn message_without_other_members_is_read_at_once() {
     let id = ConversationId::group(&group);
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
     let members = BTreeSet::new();
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history });
+    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
     let mut conn = JsonClient::connect(&context, &alice).await;
     let (mut note, mut solo) = (to_bob("n1"), to_bob("g1"));
     note["receiverId"] = json!("alice");
@@ -376,6 +376,7 @@ async fn catch_up_frames_of_edited_messages_fit_frame_limit() {
             device: alice.device,
             change_id: MessageId::parse(text).expect("valid"),
             op: MessageOp::Edit(longest.clone()),
+            long_reactions: true,
         };
         let outcome = fake.apply(direct(), &Command::Change(change));
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
@@ -453,7 +454,10 @@ async fn group_status_includes_delivered_count() {
     let id = ConversationId::group(&team);
     let members = [bob.user.clone(), carol.user.clone()].into();
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::SinceJoin);
-    fake.apply(id, &chat::Command::CreateGroup { group: team, name, owner, members, history });
+    fake.apply(
+        id,
+        &chat::Command::CreateGroup { group: team, name, owner, members, history, passive: false },
+    );
     let mut sender = JsonClient::connect(&context, &alice).await;
     let mut item = to_bob("g1");
     item["groupId"] = json!("team");
@@ -608,10 +612,28 @@ async fn no_status_for_own_messages_hidden_by_rejoining() {
     let group = GroupId::parse("team").expect("valid");
     let (id, members) = (ConversationId::group(&group), BTreeSet::from([alice.user.clone()]));
     let (name, owner, history) = (String::new(), bob.user.clone(), HistoryVisibility::SinceJoin);
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members: members.clone(), history });
+    fake.apply(
+        id,
+        &Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members: members.clone(),
+            history,
+            passive: false,
+        },
+    );
     fake.send_in(id, &alice, None, "before");
-    fake.apply(id, &Command::RemoveMember { by: bob.user.clone(), member: alice.user.clone() });
-    fake.apply(id, &Command::AddMembers { by: bob.user.clone(), members });
+    fake.apply(
+        id,
+        &Command::RemoveMember {
+            by: bob.user.clone(),
+            member: alice.user.clone(),
+            by_join_order: false,
+            has_left: false,
+        },
+    );
+    fake.apply(id, &Command::AddMembers { by: bob.user.clone(), members, passive: false });
     let seq = fake.send_in(id, &alice, None, "after");
     let (mut sender, ..) = JsonClient::resume(&context, &alice, "").await;
     let (user, device) = (bob.user.clone(), bob.device);
@@ -702,7 +724,7 @@ async fn status_advances_when_slowest_member_leaves() {
     let id = ConversationId::group(&group);
     let members = [&bob, &carol, &dave].map(|identity| identity.user.clone()).into();
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history });
+    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
     for text in ["m1", "m2", "m3"] {
         fake.send_in(id, &alice, None, text);
     }
@@ -712,7 +734,10 @@ async fn status_advances_when_slowest_member_leaves() {
     }
     let leaves = |identity: &Identity| {
         let (by, member) = (identity.user.clone(), identity.user.clone());
-        fake.apply(id, &Command::RemoveMember { by, member });
+        fake.apply(
+            id,
+            &Command::RemoveMember { by, member, by_join_order: false, has_left: false },
+        );
     };
     let summarize = |items: &[Value]| -> Vec<Value> {
         let summarize = |item: &Value| json!([item["sequence"], item["delivered"], item["read"]]);
