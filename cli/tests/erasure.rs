@@ -120,21 +120,24 @@ fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
     let config = Config::new(vec![address], std::fs::read(&cluster.ca).expect("the CA"));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build().expect("a runtime");
-    let (alice, conversation) = runtime.block_on(async {
+    let alice = runtime.block_on(async {
         let alice = TestUser::register(&config, plain, "alice").await;
         let bob = TestUser::register(&config, plain, "bob").await;
         a_deleted_code_and_its_file_are_out_of_reach(&alice, &bob).await;
         alice.client.send(Recipient::User(user("alice")), "stays").await.expect("sent");
+        assert_eq!(
+            alice.call("POST", "/v1/groups", r#"{"groupId":"team","members":["bob"]}"#).0,
+            201
+        );
         for _ in 0..LARGE_MESSAGES {
             alice
                 .client
-                .send(Recipient::User(user("bob")), "x".repeat(LARGE_BYTES))
+                .send(Recipient::Group("team".parse().expect("an id")), "x".repeat(LARGE_BYTES))
                 .await
                 .expect("sent");
         }
-        let conversation = bob.first_message("alice").await.conversation;
         bob.client.stop().await;
-        (alice, conversation)
+        alice
     });
     let (tables, half) = (data.join("tables"), LARGE_MESSAGES * LARGE_BYTES / 2);
     eventually("the messages are in the tables", || allocated_bytes(&tables) > half);
@@ -142,8 +145,7 @@ fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
     segments.retain(|file| file.extension().is_some_and(|extension| extension == "segment"));
     assert!(!segments.is_empty());
 
-    let retention = format!("/v1/conversations/{conversation}/retention");
-    assert_eq!(alice.call("PUT", &retention, r#"{"seconds":1}"#).0, 200);
+    assert_eq!(alice.call("PUT", "/v1/groups/team/retention", r#"{"seconds":1}"#).0, 200);
     eventually("the tables shrink", || allocated_bytes(&tables) < half);
     eventually("the journal's files are deleted", || {
         segments.iter().all(|file| !file.exists() && !file.with_extension("spare").exists())

@@ -4,11 +4,17 @@
 //! The leader proposes an expiry command, which is checked against the timestamp in the log.
 //! Expired messages are erased for all members, even if some devices never received them. The seq
 //! and the fields covered by the hash chain remain; the content does not.
+//!
+//! In a direct conversation neither user may erase the other's history, so a message keeps the
+//! period that it was sent with. Expired messages are then not a prefix of the history. The head
+//! lists [`RetentionSpan`]s, whose messages the leader removes with ordinary deletions.
 
 use std::sync::Arc;
 
 use super::changes::{self, append_change, erase};
-use super::{Conversation, ConversationKind, Role, head_info, outcome_only, refused};
+use super::{
+    Conversation, ConversationHead, ConversationKind, Role, head_info, outcome_only, refused,
+};
 use crate::change::{ChangeKind, ChangeWriteSet};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, ExpiryWriteSet, WriteSet};
@@ -34,6 +40,62 @@ impl Retention {
     }
 }
 
+/// Maximum number of spans, which keeps the head small.
+const SPANS_MAX: usize = 64;
+
+/// Consecutive messages that were sent with one retention period and are yet to expire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetentionSpan {
+    /// The seq before the first message.
+    pub after: Seq,
+    /// The last seq; `None` while the period is in force.
+    pub up_to: Option<Seq>,
+    /// The period.
+    pub retention: Retention,
+}
+
+impl RetentionSpan {
+    fn is_finished(&self) -> bool {
+        self.up_to == Some(self.after)
+    }
+}
+
+impl ConversationHead {
+    /// Returns the latest period under which messages may still expire, even if it was turned off.
+    pub fn pending_retention(&self) -> Option<Retention> {
+        self.retention.or(self.retention_spans.last().map(|span| span.retention))
+    }
+}
+
+/// Returns the spans after the period has changed to `retention`.
+fn next_spans(head: &ConversationHead, retention: Option<Retention>) -> Vec<RetentionSpan> {
+    let open = |after, retention| RetentionSpan { after, up_to: None, retention };
+    let mut spans = head.retention_spans.clone();
+    if spans.is_empty() {
+        spans.extend(head.retention.map(|period| open(head.expired, period)));
+    }
+    if let Some(last) = spans.last_mut() {
+        last.up_to.get_or_insert(head.last_seq);
+    }
+    spans.retain(|span| !span.is_finished());
+    spans.extend(retention.map(|period| open(head.last_seq, period)));
+    spans
+}
+
+/// Removes the messages up to `up_to` from the span that contains it. Idempotent.
+pub(super) fn mark_expired(head: &mut ConversationHead, up_to: Seq) -> ApplyResult {
+    let mut result = outcome_only(Outcome::Accepted(head_info(head)));
+    for span in &mut head.retention_spans {
+        if span.after < up_to && up_to <= span.up_to.unwrap_or(head.last_seq) {
+            span.after = up_to;
+            result.writes.head = true;
+            result.writes.retention = span.is_finished();
+        }
+    }
+    head.retention_spans.retain(|span| !span.is_finished());
+    result
+}
+
 /// Sets the retention period. Allowed for the owners of a group and for either user of a direct
 /// conversation.
 pub(super) fn set(
@@ -42,6 +104,7 @@ pub(super) fn set(
     at: Timestamp,
     by: &UserId,
     retention: Option<Retention>,
+    keep_earlier: bool,
 ) -> ApplyResult {
     if let Err(refusal) = conversation.check_member(by) {
         return refused(refusal);
@@ -57,6 +120,14 @@ pub(super) fn set(
     }
     if conversation.head.retention == retention {
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
+    }
+    let is_direct = matches!(conversation.head.kind, ConversationKind::Direct { .. });
+    if (keep_earlier && is_direct) || !conversation.head.retention_spans.is_empty() {
+        let spans = next_spans(&conversation.head, retention);
+        if spans.len() > SPANS_MAX {
+            return refused(Refusal::TooLarge { limit: SPANS_MAX as u64 });
+        }
+        conversation.head.retention_spans = spans;
     }
     conversation.head.retention = retention;
     let change = append_change(conversation, id, at, by, ChangeKind::RetentionSet { retention });
@@ -104,7 +175,9 @@ pub(super) fn expire(
     );
     let last = prefetched.expiring.last().expect("at least one message expires");
     let has_expired = |period: Retention| period.has_expired(last.message.at, at);
-    if !conversation.head.retention.is_some_and(has_expired) {
+    if !conversation.head.retention.is_some_and(has_expired)
+        || !conversation.head.retention_spans.is_empty()
+    {
         return refused(Refusal::NotAllowed);
     }
     conversation.head.expired = up_to;

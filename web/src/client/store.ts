@@ -8,7 +8,7 @@ import type { StoreRecord } from './core'
 import type { ConversationId, Peer } from './ids'
 import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys'
 import {
-  toStoredMessage, hasDiverged, newConversation, mergeCopies, renumber, resetConversation as asRewritten, withChange, withListed, withMessage, withRead,
+  toStoredMessage, hasDiverged, newConversation, isUnread, mergeCopies, renumber, resetConversation as asRewritten, withChange, withListed, withMessage, withRead,
   type Change, type Conversation, type Message, type OutgoingMessage, type OutgoingFile, type Upload, type MessageOp,
 } from './records'
 
@@ -300,7 +300,7 @@ async function putMessage(tx: WriteTransaction, message: Message): Promise<Messa
 async function applyRecord(tx: WriteTransaction, entry: StoreRecord, me: string, rewritten: Set<ConversationId>): Promise<void> {
   switch (entry.type) {
     case 'messages': return applyMessages(tx, entry, me, rewritten)
-    case 'changes': for (const change of entry.changes) await applyChange(tx, change); return
+    case 'changes': for (const change of entry.changes) await applyChange(tx, change, me); return
     case 'stored': return applyStored(tx, entry, me)
     case 'tried': return updateOutgoing(tx, entry.id, (old) => ({ ...old, tried: true }))
     case 'failed': return updateOutgoing(tx, entry.id, (old) => ({ ...old, failed: entry.problem }))
@@ -379,7 +379,7 @@ function peerOf(message: Message, me: string): Peer {
   return message.peer.kind === 'direct' && message.sender !== me ? { kind: 'direct', name: message.sender } : message.peer
 }
 
-async function applyChange(tx: WriteTransaction, change: Change): Promise<void> {
+async function applyChange(tx: WriteTransaction, change: Change, me: string): Promise<void> {
   const { conversation, what } = change
   const row = await tx.objectStore('conversations').get(conversation)
   if (row && change.number <= row.changes) return // Redelivered after a late confirmation.
@@ -389,6 +389,12 @@ async function applyChange(tx: WriteTransaction, change: Change): Promise<void> 
     if (now && now !== old) {
       await tx.objectStore('messages').put(now)
       await updateConversation(tx, conversation, (row) => (row.newest?.seq === now.seq ? { ...row, newest: now } : row))
+      if (row && now.deleted && isUnread(row, old, me)) {
+        // The cluster's list may already reflect the deletion, so stored messages are a lower bound.
+        const stored = await tx.objectStore('messages').getAll(IDBKeyRange.bound([conversation, row.read], [conversation, Infinity]))
+        const unread = Math.max(row.unread - 1, stored.filter((message) => isUnread(row, message, me)).length)
+        await updateConversation(tx, conversation, (row) => ({ ...row, unread }))
+      }
     }
   } else if (TIMELINE_CHANGE_KINDS.has(what.kind)) {
     await tx.objectStore('changes').put(change)

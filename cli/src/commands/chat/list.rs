@@ -112,7 +112,8 @@ pub(super) async fn from_local_store(
             client.stored_history(stored.conversation, None, UNREAD_SCAN_MAX).await?.messages;
         let is_unread = |message: &&Message| {
             let is_new = message.seq > stored.cursors.read.0 && message.sender != own_user.as_str();
-            is_new && transcript::display_text(message).is_some()
+            let is_deleted = message.state.as_ref().is_some_and(|state| state.deleted);
+            is_new && !is_deleted && transcript::display_text(message).is_some()
         };
         summaries.push(ConversationSummary {
             id,

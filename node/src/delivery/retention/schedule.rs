@@ -45,11 +45,6 @@ impl RetentionSchedule {
         }
     }
 
-    /// Stops tracking a conversation whose retention period was removed.
-    fn remove(&self, id: ConversationId) {
-        self.0.conversations.lock().remove(&id);
-    }
-
     /// Returns up to `limit` due conversations in slots that this node leads. It starts after
     /// `last` and wraps around, so that no conversation starves.
     pub(super) fn due(
@@ -115,12 +110,9 @@ impl<P: ShardListener> ShardListener for RetentionListener<P> {
     fn on_events(&self, events: Vec<ShardEvent>) {
         for event in &events {
             if let ShardEvent::Change { change, .. } = event
-                && let ChangeKind::RetentionSet { retention } = change.kind
+                && let ChangeKind::RetentionSet { .. } = change.kind
             {
-                match retention {
-                    Some(_) => self.schedule.schedule_now(change.conversation),
-                    None => self.schedule.remove(change.conversation),
-                }
+                self.schedule.schedule_now(change.conversation);
             }
         }
         self.listener.on_events(events);

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::limits::EXPIRE_MAX;
-use chat::{Command, ConversationId, Outcome, SLOTS, Seq, Timestamp};
+use chat::{
+    ChangeMessage, Command, ConversationId, DeviceId, MessageOp, Outcome, RetentionSpan, SLOTS,
+    Seq, Timestamp,
+};
 use store::StoreError;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +37,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const SCAN_SLOTS_PER_TICK: u16 = 512;
 /// Interval between table scans. Events keep the schedule current, so this is only a safety net.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(3600);
+/// The device under which the worker's deletions are deduplicated, so that a sender cannot block
+/// one by using its change id first.
+const EXPIRY_DEVICE: DeviceId = DeviceId(u64::MAX);
 
 const _: () = assert!(
     SLOTS.is_multiple_of(SCAN_SLOTS_PER_TICK),
@@ -103,9 +109,19 @@ impl RetentionWorker {
     async fn check_conversation(&self, id: ConversationId) -> Result<NextCheck, StoreError> {
         for _ in 0..COMMANDS_PER_CHECK_MAX {
             let Some(head) = self.replica.head(id)? else { return Ok(NextCheck::Never) };
-            let Some(retention) = head.retention else { return Ok(NextCheck::Never) };
+            let Some(retention) = head.pending_retention() else { return Ok(NextCheck::Never) };
             if !(self.is_leader)(id.slot()) {
                 return Ok(NextCheck::After(RETRY_DELAY));
+            }
+            if !head.retention_spans.is_empty() {
+                let mut due = Timestamp(u64::MAX);
+                for span in head.retention_spans {
+                    let Some(next) = self.expire_span(id, span, head.last_seq).await? else {
+                        return Ok(NextCheck::After(RETRY_DELAY));
+                    };
+                    due = due.min(next);
+                }
+                return Ok(next_check_at(self.clock.now(), due));
             }
             let now = self.clock.now();
             let has_passed = |at: Timestamp| retention.has_expired(at, now);
@@ -119,12 +135,52 @@ impl RetentionWorker {
             let messages = self.message_times(id, head.expired, limit)?;
             let due = messages.into_iter().take_while(|(_, at)| has_passed(*at)).last();
             let (up_to, _) = due.expect("the oldest message has expired");
-            if !self.expire(id, up_to).await {
+            if !self.propose(id, &Command::Expire { up_to }).await {
                 return Ok(NextCheck::After(RETRY_DELAY));
             }
             sleep(COMMAND_DELAY).await;
         }
         Ok(NextCheck::After(TICK_INTERVAL))
+    }
+
+    /// Deletes the first expired messages of `span` on behalf of their senders. Returns when to check
+    /// the span again, or `None` if a command failed. Messages after `last_seq` are left alone,
+    /// because the period may have changed since the head was read.
+    async fn expire_span(
+        &self,
+        id: ConversationId,
+        span: RetentionSpan,
+        last_seq: Seq,
+    ) -> Result<Option<Timestamp>, StoreError> {
+        let now = self.clock.now();
+        let range = MessageRange {
+            after: span.after,
+            before: Some(span.up_to.unwrap_or(last_seq).next()),
+            limit: COMMANDS_PER_CHECK_MAX,
+            direction: Direction::OldestFirst,
+        };
+        let mut messages = self.replica.messages(id, range)?;
+        let oldest = messages.first().map_or(now, |message| message.at);
+        messages.retain(|message| span.retention.has_expired(message.at, now));
+        let Some(up_to) = messages.last().map(|message| message.seq) else {
+            return Ok(Some(span.retention.expires_at(oldest)));
+        };
+        // Handshakes stay, because a device that was offline needs all of them.
+        messages.retain(chat::Message::has_content);
+        for message in messages {
+            let delete = Command::Change(ChangeMessage {
+                by: message.sender,
+                device: EXPIRY_DEVICE,
+                change_id: message.seq.0.to_string().parse().expect("a number is a valid id"),
+                seq: message.seq,
+                op: MessageOp::Delete,
+                long_reactions: false,
+            });
+            if !self.propose(id, &delete).await {
+                return Ok(None);
+            }
+        }
+        Ok(self.propose(id, &Command::MarkExpired { up_to }).await.then_some(now))
     }
 
     /// Returns the seq and timestamp of the first `limit` messages after `after`.
@@ -139,12 +195,11 @@ impl RetentionWorker {
         Ok(messages.into_iter().map(|message| (message.seq, message.at)).collect())
     }
 
-    /// Proposes to expire the messages up to `up_to`, and returns whether that was accepted. The
-    /// command is validated when it is applied, and is idempotent.
-    async fn expire(&self, id: ConversationId, up_to: Seq) -> bool {
-        let command = proto::encode_conversation_command(id, &Command::Expire { up_to });
+    /// Proposes an idempotent command, and returns whether it has taken effect.
+    async fn propose(&self, id: ConversationId, command: &Command) -> bool {
+        let command = proto::encode_conversation_command(id, command);
         match self.router.submit(id.slot(), command).await {
-            Ok(Outcome::Accepted(_)) => true,
+            Ok(Outcome::Accepted(_) | Outcome::Duplicate(_)) => true,
             Ok(outcome) => {
                 tracing::debug!(%id, ?outcome, "expire command was not accepted");
                 false

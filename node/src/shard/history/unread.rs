@@ -3,7 +3,8 @@
 //!
 //! Unread messages are those after the read cursor, except the user's own. Messages are not indexed
 //! by sender, so a user's own are counted directly when the range is short, and derived from each
-//! device's send counter when it is long.
+//! device's send counter when it is long. Deleted messages and handshakes do not count either, as
+//! far as they are among the newest [`SCAN_MAX`].
 
 use chat::{Conversation, ConversationId, Message, Seq, UserId};
 use store::StoreError;
@@ -26,8 +27,11 @@ pub(crate) fn unread_count(
 ) -> Result<u64, StoreError> {
     let Some(visible_from) = conversation.visible_from(user) else { return Ok(0) };
     let read_up_to = conversation.user_progress(user).read.max(Seq(visible_from.0 - 1));
-    let own = count_own_after(replica, id, conversation, (user, read_up_to))?;
-    Ok(conversation.unread(user, own))
+    // Later messages are not part of `conversation` as it was read.
+    let newest = newest_messages(replica, id, read_up_to, conversation.head.last_seq.next())?;
+    let own = count_own_after(replica, id, conversation, (user, read_up_to), &newest)?;
+    let empty = newest.iter().filter(|message| message.sender != *user && !message.has_content());
+    Ok(conversation.unread(user, own + empty.count() as u64))
 }
 
 /// Returns the seq up to which some device of `user` has received the conversation, or its last seq
@@ -48,14 +52,16 @@ pub(crate) fn delivered_up_to(
     let has_undelivered = match replica.messages(id, MessageRange::single(delivered.next()))?.pop()
     {
         Some(first) if first.sender == *user => {
-            count_own_after(replica, id, &conversation, (user, delivered))? < last.0 - delivered.0
+            let newest = newest_messages(replica, id, delivered, last.next())?;
+            count_own_after(replica, id, &conversation, (user, delivered), &newest)?
+                < last.0 - delivered.0
         }
         first => first.is_some(),
     };
     Ok(if has_undelivered { delivered } else { last })
 }
 
-/// Returns how many messages after `cursor` are the user's own.
+/// Returns how many messages after `cursor` are the user's own, given the `newest` of them.
 ///
 /// A short range is counted directly. For a long one, each device's counter at `cursor`, taken from
 /// its last message up to there, is subtracted from its current counter. A device with no message
@@ -66,10 +72,8 @@ fn count_own_after(
     id: ConversationId,
     conversation: &Conversation,
     (user, cursor): (&UserId, Seq),
+    newest: &[Message],
 ) -> Result<u64, StoreError> {
-    // Stop at the end of `conversation` as it was read, because later messages are not part of the
-    // total.
-    let newest = newest_messages(replica, id, cursor, conversation.head.last_seq.next())?;
     if newest.len() < SCAN_MAX {
         return Ok(newest.iter().filter(|message| message.sender == *user).count() as u64);
     }

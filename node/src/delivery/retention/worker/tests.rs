@@ -32,7 +32,7 @@ fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
 
 fn set_retention(fake: &FakeCluster, id: ConversationId, retention: Option<Retention>) {
     let by = user("bob");
-    let outcome = fake.apply(id, &Command::SetRetention { by, retention });
+    let outcome = fake.apply(id, &Command::SetRetention { by, retention, keep_earlier: false });
     assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
 }
 

@@ -26,7 +26,8 @@ fn send(text: &str) -> Command {
 
 fn change(id: &str, op: MessageOp) -> Command {
     let (by, change_id) = (user("alice"), MessageId::parse(id).expect("valid"));
-    let change = ChangeMessage { by, device: DeviceId(1), change_id, seq: Seq(1), op };
+    let change =
+        ChangeMessage { by, device: DeviceId(1), change_id, seq: Seq(1), op, long_reactions: true };
     in_chat(chat::Command::Change(change))
 }
 
@@ -58,7 +59,11 @@ fn deletion_and_expiry_erase_everything_that_could_confirm_a_guess() {
     {
         let mut shard = TestShard::new();
         let retention = Some(Retention(1));
-        let retain = in_chat(chat::Command::SetRetention { by: user("alice"), retention });
+        let retain = in_chat(chat::Command::SetRetention {
+            by: user("alice"),
+            retention,
+            keep_earlier: false,
+        });
         shard.run(&[send("314159"), edit("271828"), retain]);
         assert_eq!(remnants(&shard), [true; 5]);
         let conflicts = [Conflict::MessageIdUsed, Conflict::ChangeIdUsed].map(Outcome::Conflict);
