@@ -22,7 +22,7 @@ pub struct EditMessageRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SetReactionRequest {
-    /// At most 32 bytes. An empty string removes the reaction.
+    /// At most 64 bytes. An empty string removes the reaction.
     pub reaction: String,
     /// Idempotency key: requests with the same id are applied once.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -108,7 +108,7 @@ pub struct Change {
     pub message_text: Option<String>,
     /// For kind `reacted`; empty if the reaction was removed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(max_length = 32, nullable = false)]
+    #[schema(max_length = 64, nullable = false)]
     pub reaction: Option<String>,
     /// For kind `renamed`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -6,6 +6,7 @@
 mod change;
 mod deliver;
 mod request;
+mod request_ids;
 
 use bytes::Bytes;
 use chat::Body;
@@ -20,6 +21,7 @@ pub use deliver::{
 pub use frames::client_frame::Frame as ClientFrame;
 pub use frames::server_frame::Frame as ServerFrame;
 pub use request::{HistoryRequest, HistoryTarget, SendRequest, SendTarget};
+pub use request_ids::{ChangeIds, RequestIds, SendIds};
 
 /// The protocol version, sent in [`frames::Hello::version`].
 pub const VERSION: u32 = 1;

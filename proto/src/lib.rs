@@ -21,6 +21,7 @@ mod entry;
 mod error;
 pub mod frame;
 pub mod frames;
+pub mod json;
 pub mod keys;
 pub mod log;
 mod outcome;

@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cluster_config::FeatureLevel;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
@@ -12,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
-use crate::synod::{TEST_TIMEOUT, TestHome};
+use crate::synod::{TEST_TIMEOUT, TestHome, eventually};
 
 /// Starts `N` nodes with the shipped defaults, and returns a REST client for each.
 pub(crate) fn start_default_cluster<const N: usize>(
@@ -25,6 +26,9 @@ pub(crate) fn start_default_cluster<const N: usize>(
     let mut cluster = TestCluster::bootstrap(home, nodes.next().expect("N is not 0"), N);
     let join_token = cluster.join_token.clone();
     nodes.for_each(|node| cluster.join(node, &join_token));
+    eventually("all features are enabled", || {
+        (1..=N).all(|node| cluster.get_from(node, &["upgrade"])["level"] == FeatureLevel::MAX.0)
+    });
     (cluster, clients)
 }
 

@@ -59,7 +59,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
             let detail = format!("the request body must be at most {BODY_BYTES_MAX} bytes");
             Problem::new(ProblemCode::TooLarge, detail).with_expected(BODY_BYTES_MAX as u64)
         })?;
-        match serde_json::from_slice(&body) {
+        match proto::json::parse(&body) {
             // An empty body is equivalent to `{}`.
             _ if body.is_empty() => Ok(Self(Map::new())),
             Ok(Value::Object(fields)) => Ok(Self(fields)),

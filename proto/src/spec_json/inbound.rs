@@ -65,7 +65,7 @@ pub enum TypingTarget {
 /// the result.
 pub fn parse(text: &str) -> Result<InboundFrame, JsonError> {
     let syntax_error = |error| JsonError::new("", format!("the frame is not JSON: {error}"));
-    let value: Value = serde_json::from_str(text).map_err(syntax_error)?;
+    let value = crate::json::parse(text.as_bytes()).map_err(syntax_error)?;
     let Some(mut fields) = item::fields(value) else {
         return Err(JsonError::new("", "the frame must be a JSON object"));
     };

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chat::{Change, ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
 use proto::frame::{
-    ChangeRequest, ClientFrame, HistoryRequest, HistoryTarget, SendRequest, ServerFrame,
-    decode_client_frame, encode_changed_message, encode_deliver_frame, encode_message,
+    ChangeRequest, ClientFrame, HistoryRequest, HistoryTarget, RequestIds, SendRequest,
+    ServerFrame, decode_client_frame, encode_changed_message, encode_deliver_frame, encode_message,
     encode_server_frame,
 };
 use proto::{DecodeError, Destination, Problem, ProblemCode, frames};
@@ -62,8 +62,13 @@ impl BinaryCodec {
         frame: Bytes,
         requests: &mut Vec<ClientRequest>,
     ) -> Result<(), Problem> {
-        let frame = decode_client_frame(frame)
-            .map_err(|error| Problem::new(ProblemCode::BadFrame, error.to_string()))?;
+        let frame = match decode_client_frame(frame.clone()) {
+            Ok(frame) => frame,
+            Err(error) => {
+                requests.push(refuse_malformed_request(frame, &error)?);
+                return Ok(());
+            }
+        };
         requests.push(match frame {
             ClientFrame::Hello(hello) => {
                 self.wants_nodes |= hello.nodes;
@@ -186,15 +191,30 @@ fn decode_send(send: frames::Send) -> ClientRequest {
             referenced: std::collections::BTreeSet::new(),
             request,
         }),
-        Err(error) => {
-            let result = Err(invalid_request(&error));
-            ClientRequest::Invalid(Box::new(SessionOutput::SendResult {
-                tag,
-                conversation: None,
-                message_id,
-                result,
-            }))
-        }
+        Err(error) => refuse_send(tag, message_id, &error),
+    }
+}
+
+fn refuse_send(tag: u64, message_id: String, error: &DecodeError) -> ClientRequest {
+    let result = Err(invalid_request(error));
+    let response = SessionOutput::SendResult { tag, conversation: None, message_id, result };
+    ClientRequest::Invalid(Box::new(response))
+}
+
+fn refuse_change(tag: u64, change_id: String, error: &DecodeError) -> ClientRequest {
+    let result = Err(invalid_request(error));
+    let response = SessionOutput::ChangeResult { tag, conversation: None, change_id, result };
+    ClientRequest::Invalid(Box::new(response))
+}
+
+/// Refuses the request in a frame that does not decode. If the request cannot be identified, fails
+/// with `bad_frame`, which closes the connection.
+fn refuse_malformed_request(frame: Bytes, error: &DecodeError) -> Result<ClientRequest, Problem> {
+    let ids = RequestIds::from_frame(frame);
+    match (ids.send, ids.change) {
+        (Some(send), None) => Ok(refuse_send(send.tag, send.message_id, error)),
+        (None, Some(change)) => Ok(refuse_change(change.tag, change.change_id, error)),
+        _ => Err(Problem::new(ProblemCode::BadFrame, error.to_string())),
     }
 }
 
@@ -220,15 +240,7 @@ fn decode_change(change: frames::ChangeMessage) -> ClientRequest {
     let (tag, change_id) = (change.tag, change.change_id.clone());
     match ChangeRequest::try_from(change) {
         Ok(request) => ClientRequest::Change(request),
-        Err(error) => {
-            let result = Err(invalid_request(&error));
-            ClientRequest::Invalid(Box::new(SessionOutput::ChangeResult {
-                tag,
-                conversation: None,
-                change_id,
-                result,
-            }))
-        }
+        Err(error) => refuse_change(tag, change_id, &error),
     }
 }
 

@@ -37,7 +37,15 @@ impl Session {
         }
         let pending = PendingChange { tag, conversation, change_id: Some(change_id.clone()) };
         let (by, device) = (identity.user.clone(), identity.device);
-        let command = Command::Change(ChangeMessage { by, device, change_id, seq, op });
+        // The driver, which knows the feature level, sets `long_reactions`.
+        let command = Command::Change(ChangeMessage {
+            by,
+            device,
+            change_id,
+            seq,
+            op,
+            long_reactions: false,
+        });
         self.propose_change(pending, command);
     }
 

@@ -372,7 +372,7 @@ pub(super) struct ChangeRequest {
     #[schema(max_length = 65536, nullable = false)]
     message_text: Option<String>,
     /// For kind `react`; an empty string removes the reaction.
-    #[schema(max_length = 32, nullable = false)]
+    #[schema(max_length = 64, nullable = false)]
     reaction: Option<String>,
 }
 
