@@ -60,6 +60,9 @@ const RETAINED_BUFFER_BYTES_MAX: usize = 8 << 10;
 const DRAIN_BYTES_MAX: usize = 4 << 20;
 /// Reading ahead stops once this much memory is queued.
 const READ_AHEAD_BYTES_MAX: usize = 256 << 10;
+/// Progress extends one blocked write to at most this many write timeouts, because a client can
+/// send pongs without reading.
+const WRITE_TIMEOUTS_MAX: u32 = 20;
 /// A write buffer of this size holds more than a batch and a message: the rest is unread pongs.
 const OUT_BYTES_MAX: usize = FRAME_BYTES_MAX + 2 * WRITE_BATCH_BYTES;
 
@@ -396,8 +399,10 @@ impl Writer {
                 return Err(TransportError::SlowReader);
             }
             self.socket.lock().write_progress_at = Instant::now();
+            let latest = Instant::now() + self.write_timeout * WRITE_TIMEOUTS_MAX;
             loop {
-                let deadline = self.socket.lock().write_progress_at + self.write_timeout;
+                let deadline =
+                    latest.min(self.socket.lock().write_progress_at + self.write_timeout);
                 if deadline <= Instant::now() {
                     return Err(TransportError::SlowReader);
                 }

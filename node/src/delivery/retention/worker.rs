@@ -120,6 +120,10 @@ impl RetentionWorker {
                         return Ok(NextCheck::After(RETRY_DELAY));
                     };
                     due = due.min(next);
+                    // One batch of deletions per check, so that other conversations get their turn.
+                    if due <= self.clock.now() {
+                        break;
+                    }
                 }
                 return Ok(next_check_at(self.clock.now(), due));
             }
