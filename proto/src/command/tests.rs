@@ -298,7 +298,8 @@ fn decode_error_names_the_invalid_field() {
     let send = log::SendMessage { device: 0, ..send };
     let wire = log::conversation_command::Command::SendMessage(send);
     assert_eq!(error_field(conversation(wrap(wire))), "send_message.device");
-    let user = log::UserCommand { user: "a b".into(), command: None };
+    let wire = log::user_command::Command::RemovePush(log::RemovePush { push: 1 });
+    let user = log::UserCommand { user: "a b".into(), command: Some(wire) };
     assert_eq!(error_field(log::command::Command::User(user)), "command.user");
     let wire = log::user_command::Command::RemovePush(log::RemovePush { push: 0 });
     let user = log::UserCommand { user: "alice".into(), command: Some(wire) };
