@@ -146,7 +146,7 @@ async fn requests_for_an_expired_message_return_message_expired() {
     let (status, problem) = cara.request_err("GET", &message_path(&first), None).await;
     assert_eq!(
         (status, &problem["code"]),
-        (404, &json!("not_found")),
+        (403, &json!("not_a_member")),
         "a non-member does not learn that it expired"
     );
 }
