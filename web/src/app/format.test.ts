@@ -12,7 +12,7 @@ test.each([
   ['', 'https://example.org/', '\u202egpj.exe'],
   ['', 'Https://example.org/😀', '...'],
   ['', 'http://[::1]/?next=https://example.org', ''],
-])('a link is told from the text around it: %s%s', (before, link, after) => {
+])('link detection excludes the surrounding text: %s%s', (before, link, after) => {
   const parts = [{ text: before }, { text: link, href: link }, { text: after }]
   expect(splitLinks(before + link + after)).toEqual(parts.filter((part) => part.text))
 })
