@@ -21,8 +21,6 @@ fn send(order: u64) -> Command {
         message_id: MessageId::parse(&format!("m{order}")).expect("valid message id"),
         body: Body { text: "x".repeat(300), ..Body::default() },
         fence: Fence::default(),
-        passive_receiver: false,
-        hidden_targets: false,
     })
 }
 

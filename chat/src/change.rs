@@ -168,8 +168,6 @@ pub struct ChangeMessage {
     pub seq: Seq,
     /// The operation to perform.
     pub op: MessageOp,
-    /// Whether a reaction may exceed the original limit of 32 bytes. Set from feature level 8 on.
-    pub long_reactions: bool,
 }
 
 /// An operation on an existing message.

@@ -44,9 +44,6 @@ pub enum Command {
         by: UserId,
         /// The member to remove.
         member: UserId,
-        /// Ranks the owner's successors by when they joined, even if no message lies between their
-        /// joins. Unset in commands from before feature level 8.
-        by_join_order: bool,
         /// The user has already left. The removal is still recorded, so that earlier invitations no
         /// longer admit them.
         has_left: bool,
@@ -127,12 +124,6 @@ pub struct SendMessage {
     /// The other user of a direct conversation, needed because the first message creates the
     /// conversation.
     pub receiver: Option<UserId>,
-    /// Whether the receiver starts as [passive](crate::Member::passive), if this message creates the
-    /// conversation.
-    pub passive_receiver: bool,
-    /// Whether a reply or thread may refer to a message that has expired or predates the sender's
-    /// membership. Only its seq is stored, which reveals nothing.
-    pub hidden_targets: bool,
     /// The device's own message counter, starting at 1; `None` lets the state machine assign it.
     pub order: Option<Order>,
     /// If set, the message is stored only if this identifies the device's last message in the

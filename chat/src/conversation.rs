@@ -68,8 +68,8 @@ pub struct ConversationHead {
     pub last_change_at: Timestamp,
     /// The retention period; `None` keeps messages forever.
     pub retention: Option<Retention>,
-    /// The messages of a direct conversation that are yet to expire, oldest first. If there is no
-    /// span, `retention` applies to all messages.
+    /// The seq ranges of a direct conversation that are yet to expire, each with its period, oldest
+    /// first. A message outside them never expires. If empty, `retention` applies to all messages.
     pub retention_spans: Vec<RetentionSpan>,
     /// All messages up to this seq have expired.
     pub expired: Seq,
@@ -244,14 +244,14 @@ impl Conversation {
     }
 
     /// Returns the number of unread messages from other users, which is the same on all of the
-    /// user's devices. `skipped` is the number of own messages and those without content after
+    /// user's devices. `excluded` is the number of own messages and those without content after
     /// [`UserProgress::read`].
-    pub fn unread(&self, user: &UserId, skipped: u64) -> u64 {
+    pub fn unread(&self, user: &UserId, excluded: u64) -> u64 {
         let Some(from) = self.visible_from(user) else {
             return 0;
         };
         let seen = self.user_progress(user).read.0.max(from.0 - 1);
-        (self.head.last_seq.0 - seen).saturating_sub(skipped)
+        (self.head.last_seq.0 - seen).saturating_sub(excluded)
     }
 
     /// Returns the user's furthest progress over all their devices.
@@ -365,10 +365,9 @@ pub fn apply(
             }
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::RemoveMember { by, member, by_join_order, has_left } => match state {
+        Command::RemoveMember { by, member, has_left } => match state {
             Some(conversation) => {
-                let removal = membership::Removal { user: &member, by_join_order, has_left };
-                membership::remove_member(conversation, id, at, &by, removal)
+                membership::remove_member(conversation, id, at, &by, (&member, has_left))
             }
             None => refused(Refusal::NoSuchConversation),
         },

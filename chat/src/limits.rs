@@ -69,9 +69,6 @@ pub const EXPIRE_MAX: u64 = 128;
 /// Maximum size of a reaction. The longest standard emoji (Unicode TS 51) has 35 bytes.
 pub const REACTION_BYTES_MAX: usize = 64;
 
-/// Maximum size of a reaction in a command without [`crate::ChangeMessage::long_reactions`].
-pub const SHORT_REACTION_BYTES_MAX: usize = 32;
-
 /// Maximum number of users who react to one message. All reactions share one row, which is sent to
 /// every reader of the message.
 pub const REACTIONS_MAX: usize = 256;

@@ -1,4 +1,4 @@
-//! Name claims, which keep user and group ids that differ only in letter case apart.
+//! Name claims, which make user and group ids unique regardless of letter case.
 //!
 //! `Maria` and `maria` hash to different slots, so neither's shard can decide between them. The
 //! shard of the lowercase form does: it stores the one spelling that may be created.
@@ -41,15 +41,17 @@ impl From<&UserId> for GroupId {
 }
 
 /// Claims `name`, or renews its claim. Refuses with [`Refusal::NameTaken`] if another spelling
-/// holds it, unless that is `unused` and its lease has ended.
+/// holds it. The exception is `uncreated_holder`, a spelling for which the proposer found no user
+/// or group: its claim is replaced once its lease has ended.
 pub fn claim_name(
     claim: &mut Option<NameClaim>,
     at: Timestamp,
     name: &UserId,
-    unused: Option<&UserId>,
+    uncreated_holder: Option<&UserId>,
 ) -> Outcome {
     let is_abandoned = |held: &NameClaim| {
-        unused == Some(&held.name) && at.0.saturating_sub(held.at.0) >= NAME_CLAIM_LEASE_MS
+        uncreated_holder == Some(&held.name)
+            && at.0.saturating_sub(held.at.0) >= NAME_CLAIM_LEASE_MS
     };
     if claim.as_ref().is_some_and(|held| held.name != *name && !is_abandoned(held)) {
         return Outcome::Refused(Refusal::NameTaken);

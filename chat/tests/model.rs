@@ -177,8 +177,6 @@ impl Harness {
                 message_id: MessageId::parse(&format!("m{id}")).expect("valid"),
                 body: Body { text: TEXTS[*text].to_owned(), ..Body::default() },
                 fence: Fence::default(),
-                passive_receiver: false,
-                hidden_targets: false,
             }),
             Step::Confirm { user: by, device, seq, read, hidden } => Command::Confirm {
                 user: user(*by),
@@ -201,12 +199,9 @@ impl Harness {
                 members: members.iter().map(|member| user(*member)).collect(),
                 passive: false,
             },
-            Step::Remove { by, member } => Command::RemoveMember {
-                by: user(*by),
-                member: user(*member),
-                by_join_order: false,
-                has_left: false,
-            },
+            Step::Remove { by, member } => {
+                Command::RemoveMember { by: user(*by), member: user(*member), has_left: false }
+            }
             Step::SetRetention { by, seconds } => Command::SetRetention {
                 by: user(*by),
                 retention: (*seconds > 0).then_some(Retention(*seconds)),

@@ -14,12 +14,6 @@
 //! | 5 | revocation of asset grants: `RaiseFence`, `RevokeAsset`, the `fence` of grants and messages, and their rows |
 //! | 6 | versioned conversation list entries: `joined` and `left` of `LinkConversation` and `UnlinkConversation`, and their row |
 //! | 7 | discarding dead letters: `DiscardDeadLetter` |
-//! | 8 | membership rules: `passive` members, `by_join_order` and `has_left` of `RemoveMember`, and `HidePresence` |
-//! | 8 | names that are unique in any letter case: `ClaimName` and its row |
-//! | 8 | file names: `name` of `CreateAsset` and of its row, and `attachments` of `MessageBody` |
-//! | 8 | replies to messages that the sender cannot see: `hidden_targets` of `SendMessage` |
-//! | 8 | retention that keeps earlier direct messages: `keep_earlier` of `SetRetention`, `MarkExpired`, and the head's `retention_spans` |
-//! | 8 | reactions of up to 64 bytes: `long_reactions` of `ChangeMessage` |
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -56,22 +50,10 @@ impl FeatureLevel {
     pub const VERSIONED_LINKS: FeatureLevel = FeatureLevel(6);
     /// Dead letters can be discarded.
     pub const DISCARD_DEAD_LETTERS: FeatureLevel = FeatureLevel(7);
-    /// A reaction may have 64 bytes. An older node refuses more than 32.
-    pub const LONG_REACTIONS: FeatureLevel = FeatureLevel(8);
-    /// Assets have names, and messages describe their assets. An older node drops both.
-    pub const FILE_NAMES: FeatureLevel = FeatureLevel(8);
-    /// Names are claimed before they are created, so that they differ in more than letter case.
-    pub const NAME_CLAIMS: FeatureLevel = FeatureLevel(8);
-    /// Passive members, hidden presence, succession in join order, and removal of a user who left.
-    pub const MEMBERSHIP_RULES: FeatureLevel = FeatureLevel(8);
-    /// A reply may refer to a message that its sender cannot see. An older node refuses it.
-    pub const HIDDEN_TARGETS: FeatureLevel = FeatureLevel(8);
-    /// In a direct conversation, retention applies only to messages sent while it is on.
-    pub const RETENTION_SPANS: FeatureLevel = FeatureLevel(8);
     /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);
     /// The highest level that this build supports.
-    pub const MAX: FeatureLevel = FeatureLevel(8);
+    pub const MAX: FeatureLevel = FeatureLevel(7);
 
     pub(crate) fn first() -> FeatureLevel {
         FeatureLevel::FIRST

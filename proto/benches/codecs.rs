@@ -27,8 +27,6 @@ fn send_command() -> (ConversationId, Command) {
         message_id: MessageId::parse("m1").expect("valid message id"),
         body,
         fence: Fence::default(),
-        passive_receiver: false,
-        hidden_targets: false,
     };
     (id, Command::Send(send))
 }

@@ -38,8 +38,10 @@ pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client's request may still take effect after its connection was lost.
 ///
 /// It covers the keep-alive timeout, after which a partitioned node notices the loss, plus the time
-/// for the leader to decide or abandon a request forwarded by then. A WebSocket client discards
-/// its unsent data instead. A node that was itself paused, or a buffering proxy, may exceed it.
+/// for the leader to decide or abandon a request forwarded by then. A node keeps a silent
+/// WebSocket open for longer, so there the bound relies on the Rust client resetting the connection
+/// (`SO_LINGER` 0), which discards its unsent requests. A node that was itself paused, or a
+/// buffering proxy, may exceed it.
 pub const ATTEMPT_LIFETIME_MAX: Duration = Duration::from_secs(10);
 /// How long a blocked write may go without any sign that the peer is reading.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);

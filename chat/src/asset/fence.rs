@@ -47,8 +47,6 @@ mod tests {
             message_id,
             body,
             fence: Fence(grant_fence),
-            passive_receiver: false,
-            hidden_targets: false,
         });
         let prefetched =
             PrefetchedRows { prior_send, fence: Fence(2), ..PrefetchedRows::default() };

@@ -23,9 +23,7 @@ use crate::change::{
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::UserId;
-use crate::limits::{
-    EDITS_MAX, REACTION_BYTES_MAX, REACTIONS_MAX, SHORT_REACTION_BYTES_MAX, TEXT_BYTES_MAX,
-};
+use crate::limits::{EDITS_MAX, REACTION_BYTES_MAX, REACTIONS_MAX, TEXT_BYTES_MAX};
 use crate::message::{Body, Message};
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
@@ -144,8 +142,6 @@ fn check_op(
         return Err(Refusal::MessageDeleted);
     }
     let own = target.message.sender == command.by;
-    let reaction_limit =
-        if command.long_reactions { REACTION_BYTES_MAX } else { SHORT_REACTION_BYTES_MAX };
     match &command.op {
         MessageOp::Edit(_) if !own => Err(Refusal::NotAllowed),
         MessageOp::Edit(text) if text.len() > TEXT_BYTES_MAX => {
@@ -157,8 +153,8 @@ fn check_op(
         MessageOp::Edit(_) => Ok(()),
         MessageOp::Delete if own || may_delete(conversation, &command.by) => Ok(()),
         MessageOp::Delete => Err(Refusal::NotAllowed),
-        MessageOp::React(reaction) if reaction.len() > reaction_limit => {
-            Err(Refusal::TooLarge { limit: reaction_limit as u64 })
+        MessageOp::React(reaction) if reaction.len() > REACTION_BYTES_MAX => {
+            Err(Refusal::TooLarge { limit: REACTION_BYTES_MAX as u64 })
         }
         MessageOp::React(reaction) => {
             let is_new = !reaction.is_empty() && !overlay.reactions.contains_key(&command.by);

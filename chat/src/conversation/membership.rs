@@ -32,14 +32,6 @@ pub(super) struct NewGroup<'a> {
     pub(super) passive: bool,
 }
 
-/// The arguments of a removal.
-#[derive(Clone, Copy)]
-pub(super) struct Removal<'a> {
-    pub(super) user: &'a UserId,
-    pub(super) by_join_order: bool,
-    pub(super) has_left: bool,
-}
-
 pub(super) fn create_group(
     state: &mut Option<Conversation>,
     id: ConversationId,
@@ -133,7 +125,7 @@ pub(super) fn remove_member(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    Removal { user, by_join_order, has_left }: Removal<'_>,
+    (user, has_left): (&UserId, bool),
 ) -> ApplyResult {
     let required = match conversation.members.get(user) {
         _ if by == user => Role::Member,
@@ -152,7 +144,7 @@ pub(super) fn remove_member(
         }
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     };
-    let promoted = promote_successor(&mut conversation.members, by_join_order);
+    let promoted = promote_successor(&mut conversation.members);
     conversation.progress.members_changed(&conversation.members);
     let members = promoted.iter().chain([user]).cloned().collect();
     assert!(!conversation.is_member(user), "a removed user is not a member");
@@ -265,16 +257,12 @@ fn authorize(conversation: &Conversation, by: &UserId, required: Role) -> Result
 
 /// Promotes a member to owner if no owner is left, preferring the highest role, then the earliest
 /// to join, then the lowest id.
-fn promote_successor(
-    members: &mut BTreeMap<UserId, Member>,
-    by_join_order: bool,
-) -> Option<UserId> {
+fn promote_successor(members: &mut BTreeMap<UserId, Member>) -> Option<UserId> {
     if members.values().any(|member| member.role == Role::Owner) {
         return None;
     }
     let (user, member) = members.iter_mut().min_by_key(|(user, member)| {
-        let joined = (member.joined_at, by_join_order.then_some(member.joined_change));
-        (std::cmp::Reverse(member.role), joined, (*user).clone())
+        (std::cmp::Reverse(member.role), member.joined_change, (*user).clone())
     })?;
     member.role = Role::Owner;
     Some(user.clone())

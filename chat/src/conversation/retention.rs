@@ -46,9 +46,9 @@ const SPANS_MAX: usize = 64;
 /// Consecutive messages that were sent with one retention period and are yet to expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetentionSpan {
-    /// The seq before the first message.
+    /// The exclusive lower bound; it advances as messages are deleted.
     pub after: Seq,
-    /// The last seq; `None` while the period is in force.
+    /// The inclusive upper bound; `None` while the period is in force.
     pub up_to: Option<Seq>,
     /// The period.
     pub retention: Retention,

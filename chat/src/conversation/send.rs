@@ -9,7 +9,7 @@
 //! 3. A reused sender order is a conflict, and one that leaves a gap is refused as out of order.
 //! 4. A reused message id is a conflict.
 //! 5. A message that is too large, or refers to a message that does not exist, is refused.
-//!    Without [`SendMessage::hidden_targets`], the sender must also be able to see that message.
+//!    The sender need not be able to see it: only its seq is stored, which reveals nothing.
 //! 6. An unencrypted conversation refuses encrypted messages. An encrypted one refuses plaintext
 //!    and stale epochs (see the `encryption` module).
 //! 7. A message that relies on an asset grant older than the conversation's fence is refused,
@@ -99,11 +99,9 @@ fn check_send(
         return Err(Outcome::Conflict(Conflict::MessageIdUsed));
     }
     check_size(&command.body).map_err(Outcome::Refused)?;
-    for seq in referenced_seqs(&command.body) {
-        let exists = (Seq(1)..=conversation.head.last_seq).contains(&seq);
-        if !(command.hidden_targets && exists) {
-            conversation.check_visible(&command.sender, seq).map_err(Outcome::Refused)?;
-        }
+    let exists = |seq| (Seq(1)..=conversation.head.last_seq).contains(&seq);
+    if !referenced_seqs(&command.body).all(exists) {
+        return Err(Outcome::Refused(Refusal::NoSuchMessage));
     }
     encryption::check_body(conversation, &command.sender, &command.body)
         .map_err(Outcome::Refused)?;
@@ -200,7 +198,7 @@ fn send_first_direct(
     }
     let conversation = state.insert(new);
     for (user, member) in &mut conversation.members {
-        member.passive = command.passive_receiver && *user != command.sender;
+        member.passive = *user != command.sender;
     }
     let outbox = link_ops(id, &command.sender, receiver);
     let mut applied = accept(conversation, id, at, command, order);

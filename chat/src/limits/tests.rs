@@ -62,8 +62,6 @@ fn encrypt() -> Command {
         message_id: MessageId::parse("m1").expect("valid"),
         body: Body { encrypted: Some(Arc::new(payload)), ..Body::default() },
         fence: Fence::default(),
-        passive_receiver: false,
-        hidden_targets: false,
     })
 }
 

@@ -45,7 +45,6 @@ impl ChangeStep {
                 1 | 2 => MessageOp::Edit(text),
                 _ => MessageOp::React(text),
             },
-            long_reactions: true,
         }
     }
 }

@@ -113,12 +113,7 @@ fn command(model: &Model, number: usize, step: &Step) -> Command {
             };
         }
         Step::Remove { by, member } => {
-            return Command::RemoveMember {
-                by: user(*by),
-                member: user(*member),
-                by_join_order: false,
-                has_left: false,
-            };
+            return Command::RemoveMember { by: user(*by), member: user(*member), has_left: false };
         }
         Step::SendPlain { by } => (by, Body { text: "plain".to_owned(), ..Body::default() }),
         Step::SendEncrypted { by, epoch_lag } => (
@@ -146,8 +141,6 @@ fn command(model: &Model, number: usize, step: &Step) -> Command {
         message_id: MessageId::parse(&format!("m{number}")).expect("valid"),
         body,
         fence: Fence::default(),
-        passive_receiver: false,
-        hidden_targets: false,
     })
 }
 

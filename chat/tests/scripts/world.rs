@@ -102,12 +102,7 @@ impl World {
                 words.expect("from");
                 self.apply(
                     group_id(&words.word()),
-                    Command::RemoveMember {
-                        by: user,
-                        member,
-                        by_join_order: false,
-                        has_left: false,
-                    },
+                    Command::RemoveMember { by: user, member, has_left: false },
                 )
             }
             _ => self.user_command(&user, device, &verb, &mut words),
@@ -149,8 +144,6 @@ impl World {
             message_id,
             body,
             fence,
-            passive_receiver: false,
-            hidden_targets: false,
         };
         self.apply(id, Command::Send(send))
     }
@@ -193,8 +186,6 @@ impl World {
             message_id,
             body,
             fence,
-            passive_receiver: false,
-            hidden_targets: false,
         };
         self.apply(id, Command::Send(send))
     }
@@ -218,10 +209,7 @@ impl World {
         };
         words.expect("as");
         let change_id = MessageId::parse(&words.word()).expect("a valid change id");
-        self.apply(
-            id,
-            Command::Change(ChangeMessage { by, device, change_id, seq, op, long_reactions: true }),
-        )
+        self.apply(id, Command::Change(ChangeMessage { by, device, change_id, seq, op }))
     }
 
     fn run_create_group(&mut self, owner: UserId, words: &mut Tokenizer) -> Vec<String> {

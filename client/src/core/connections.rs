@@ -57,7 +57,8 @@ pub(super) struct Connection {
     /// One side does not read until this time, so silence and missing responses before it do not
     /// count against the node.
     grace_until: Duration,
-    /// The initial grace period, if this connection replaced a silent one.
+    /// The grace period that this connection started with; zero for the first replacement of a
+    /// silent connection, and `None` if it replaced none.
     slow_link_grace: Option<Duration>,
     /// Unanswered requests by tag, with their send time. Tags increase, so the first is the oldest.
     in_flight: BTreeMap<u64, (RequestKind, Duration)>,
@@ -413,7 +414,8 @@ impl Connection {
         self.mark_heard(now);
     }
 
-    /// Returns the grace period of the connection that replaces this one, if this one is silent.
+    /// Returns the grace period for this connection's replacement: `None` if this one is not
+    /// silent, zero after a first silence, and exponential backoff if replacements fall silent too.
     fn successor_grace(&self, now: Duration) -> Option<Duration> {
         let heard_for = self.last_heard.saturating_sub(self.phase_started_at);
         self.is_silent(now).then(|| match self.slow_link_grace {

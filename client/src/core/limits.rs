@@ -72,10 +72,10 @@ pub(super) const THROTTLE_MAX: Duration = Duration::from_secs(5);
 pub(super) const FAILOVER_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Upper bound of the time between such failovers.
 pub(super) const FAILOVER_BACKOFF_MAX: Duration = Duration::from_secs(16);
-/// If a replacement for a silent connection falls silent itself within this time after its grace
-/// period, the likely cause is a large frame on a slow link, which each failover starts again.
+/// A replacement connection that falls silent within this time after its grace period suggests a
+/// large frame on a slow link. Failing over again would restart that frame.
 pub(super) const SLOW_LINK_WINDOW: Duration = Duration::from_secs(5);
-/// The next connection is then left alone for this long, and each further one four times as long.
+/// First grace period on a suspected slow link; it quadruples with each further failover.
 /// The transport's keep-alive, which sees partial frames, still detects a dead node.
 pub(super) const SLOW_LINK_GRACE_MIN: Duration = Duration::from_secs(1);
 /// Upper bound of that grace period. It allows for a history page at 64 kbit/s.

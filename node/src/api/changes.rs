@@ -16,7 +16,6 @@ use chat::{
     CanonicalId, ChangeMessage, ChangeNumber, Command, ConversationId, MessageId, MessageOp,
     Outcome,
 };
-use cluster_config::FeatureLevel;
 use proto::spec_json;
 use proto::{Problem, ProblemCode};
 
@@ -246,7 +245,6 @@ impl ApiState {
             change_id: change_id.clone(),
             seq: message.seq,
             op,
-            long_reactions: (self.feature_level)() >= FeatureLevel::LONG_REACTIONS,
         });
         let proposed = self.propose_to_conversation(message.conversation, &command).await?;
         require_accepted(&proposed.outcome)?;

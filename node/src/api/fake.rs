@@ -194,7 +194,6 @@ pub(crate) fn session_context(
         router.clone(),
         replica.clone(),
         clock.clone(),
-        Arc::new(|| FeatureLevel::MAX),
     );
     let presence = Presence::new(
         session_registry.clone(),
@@ -382,8 +381,6 @@ impl FakeCluster {
             message_id,
             body,
             fence,
-            passive_receiver: false,
-            hidden_targets: false,
         };
         match self.apply(id, &chat::Command::Send(message)) {
             Outcome::Accepted(position) => position.seq,

@@ -16,7 +16,6 @@ use chat::{
     Command, Conversation, ConversationId, ConversationKind, GroupId, HistoryVisibility, Role,
     UserId,
 };
-use cluster_config::FeatureLevel;
 use futures::future::try_join_all;
 use proto::{Problem, ProblemCode};
 
@@ -72,7 +71,7 @@ pub(super) async fn create(
         owner: caller.user.clone(),
         members,
         history,
-        passive: state.has_membership_rules(),
+        passive: true,
     };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let by = &caller.user;
@@ -158,11 +157,7 @@ pub(super) async fn add(
         return Err(invalid_field("members", "must not be empty").into());
     }
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
-    let command = Command::AddMembers {
-        by: caller.user,
-        members: members.clone(),
-        passive: state.has_membership_rules(),
-    };
+    let command = Command::AddMembers { by: caller.user, members: members.clone(), passive: true };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let are_members =
         |conversation: &Conversation| members.iter().all(|member| conversation.is_member(member));
@@ -278,15 +273,8 @@ pub(super) async fn remove(
     let group = extract::parse_group_id("group", &group)?;
     let member = extract::parse_user_id("user", &member)?;
     let id = ConversationId::group(&group);
-    let has_left = state.has_membership_rules()
-        && member != caller.user
-        && state.has_left(&caller.user, &member, id).await?;
-    let command = Command::RemoveMember {
-        by: caller.user,
-        member: member.clone(),
-        by_join_order: state.has_membership_rules(),
-        has_left,
-    };
+    let has_left = member != caller.user && state.has_left(&caller.user, &member, id).await?;
+    let command = Command::RemoveMember { by: caller.user, member: member.clone(), has_left };
     let proposed = state.propose_to_conversation(id, &command).await?;
     state.check_applied(id, &proposed, |conversation| !conversation.is_member(&member)).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -305,11 +293,6 @@ pub(super) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
-    /// Returns whether commands may use the fields of [`FeatureLevel::MEMBERSHIP_RULES`].
-    pub(super) fn has_membership_rules(&self) -> bool {
-        (self.feature_level)() >= FeatureLevel::MEMBERSHIP_RULES
-    }
-
     /// Generates an unguessable group id.
     fn generate_group_id(&self) -> GroupId {
         let name = format!("g-{:016x}{:016x}", self.entropy.next_u64(), self.entropy.next_u64());

@@ -9,7 +9,6 @@ use axum::Json;
 use axum::extract::State;
 use chat::limits::RETENTION_SECONDS_MAX;
 use chat::{Command, ConversationId, Retention};
-use cluster_config::FeatureLevel;
 use proto::Problem;
 use proto::spec_json::DAY_SECONDS;
 
@@ -81,8 +80,8 @@ impl ApiState {
         request: SetRetentionRequest,
     ) -> Result<Json<RetentionSetting>, ApiError> {
         let retention = parse_retention(request)?;
-        let keep_earlier = (self.feature_level)() >= FeatureLevel::RETENTION_SPANS;
-        let command = Command::SetRetention { by: caller.user.clone(), retention, keep_earlier };
+        let command =
+            Command::SetRetention { by: caller.user.clone(), retention, keep_earlier: true };
         let proposed = self.propose_to_conversation(id, &command).await?;
         self.check_applied(id, &proposed, |conversation| conversation.head.retention == retention)
             .await?;

@@ -51,17 +51,7 @@ pub(super) async fn set(
     }
     let mut commands =
         Vec::from_iter(request.hide_read.map(|hide_read| UserCommand::Configure { hide_read }));
-    match request.hide_presence {
-        Some(hidden) if state.has_membership_rules() => {
-            commands.push(UserCommand::HidePresence { hidden })
-        }
-        Some(true) => {
-            return Err(
-                invalid_field("hidePresence", "requires the cluster's upgrade to finish").into()
-            );
-        }
-        Some(false) | None => {}
-    }
+    commands.extend(request.hide_presence.map(|hidden| UserCommand::HidePresence { hidden }));
     for command in &commands {
         require_accepted(&state.propose_to_user(&caller.user, command).await?.outcome)?;
     }

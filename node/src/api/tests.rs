@@ -509,7 +509,6 @@ async fn invitation_respects_member_limit_of_plain_and_encrypted_groups() {
         let leave = chat::Command::RemoveMember {
             by: alice.user.clone(),
             member: user("member-1"),
-            by_join_order: false,
             has_left: false,
         };
         fake.apply(id, &leave);

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use chat::{Asset, AssetCommand, AssetId, Attachment, ConversationId, Fence, Refusal, UserId};
-use cluster_config::FeatureLevel;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
 use proto::{Problem, ProblemCode};
 
@@ -22,7 +21,6 @@ pub(crate) struct GrantedAssets {
     /// The conversation's fence; every grant is at or above it. The message carries this fence and
     /// is refused once one of the grants may have been revoked.
     pub(crate) fence: Fence,
-    /// Empty below [`FeatureLevel::FILE_NAMES`].
     attachments: Vec<Attachment>,
 }
 
@@ -126,10 +124,8 @@ impl AssetService {
             if !is_granted(&asset, to, fence) {
                 self.propose_grant(user, *id, (to, fence)).await?;
             }
-            if (self.deps.level)() >= FeatureLevel::FILE_NAMES {
-                let Asset { name, media_type, size, .. } = asset;
-                attachments.push(Attachment { asset: *id, name, media_type, size });
-            }
+            let Asset { name, media_type, size, .. } = asset;
+            attachments.push(Attachment { asset: *id, name, media_type, size });
         }
         Ok(GrantedAssets { fence, attachments })
     }

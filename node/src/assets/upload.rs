@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use chat::{AssetCommand, AssetId, Digest, Outcome, StorageCommand, UserId};
-use cluster_config::FeatureLevel;
 use futures::stream::{Stream, StreamExt as _};
 use proto::{Problem, ProblemCode};
 use store::StoreError;
@@ -131,12 +130,11 @@ impl AssetService {
                 (holders, Some(pending))
             }
         };
-        let has_names = (self.deps.level)() >= FeatureLevel::FILE_NAMES;
         let create = AssetCommand::Create {
             owner: request.owner.clone(),
             size,
             sha256,
-            name: if has_names { request.name.clone() } else { String::new() },
+            name: request.name.clone(),
             media_type: media_type::resolve(&request.media_type, &head).to_owned(),
             holders,
         };

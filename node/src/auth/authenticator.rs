@@ -15,7 +15,6 @@ use super::issuers::{ExternalToken, Issuers};
 use super::problems::from_token;
 use super::tokens::{Identity, TokenService};
 use crate::runtime::clock::Clock;
-use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{self, Replica};
 use crate::shard::names::NameRegistry;
@@ -69,10 +68,8 @@ impl Authenticator {
         router: Router,
         replica: Arc<dyn Replica>,
         clock: Arc<dyn Clock>,
-        feature_level: FeatureLevelSource,
     ) -> Self {
-        let names =
-            NameRegistry { router: router.clone(), replica: replica.clone(), feature_level };
+        let names = NameRegistry { router: router.clone(), replica: replica.clone() };
         let lists = ConversationLists::new(router.clone(), replica.clone(), clock.clone());
         Self { tokens, issuers, router, replica, lists: Arc::new(lists), names, clock }
     }

@@ -259,14 +259,8 @@ impl RunningNode {
         let (session_registry, clock) =
             (self.node.session_registry.clone(), Arc::clone(&self.clock));
         let other_nodes: Arc<dyn RemotePresence> = Arc::new(self.node.clone());
-        let authenticator = Authenticator::new(
-            tokens,
-            issuers,
-            router.clone(),
-            replica.clone(),
-            clock.clone(),
-            feature_level_source(config_rx.clone()),
-        );
+        let authenticator =
+            Authenticator::new(tokens, issuers, router.clone(), replica.clone(), clock.clone());
         let presence = Presence::new(
             session_registry.clone(),
             Arc::clone(&other_nodes),

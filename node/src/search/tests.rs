@@ -48,7 +48,6 @@ impl Fixture {
             change_id: MessageId::parse(&format!("c{seq}{op:?}")).expect("valid"),
             seq: Seq(seq),
             op,
-            long_reactions: true,
         });
         self.apply(&command);
     }

@@ -120,8 +120,6 @@ mod tests {
             message_id: MessageId::parse("m").expect("valid"),
             body: Body { attachment_uris, ..Body::default() },
             fence: Fence::default(),
-            passive_receiver: false,
-            hidden_targets: false,
         };
         let conversation = ConversationId::direct(&user("alice"), &user(to));
         Proposal { conversation, command: Command::Send(message), new_direct_peer: None }

@@ -6,10 +6,8 @@
 use std::sync::Arc;
 
 use chat::{ConversationId, Outcome, UserId};
-use cluster_config::FeatureLevel;
 use proto::{Problem, ProblemCode};
 
-use super::config_watch::FeatureLevelSource;
 use super::history::{Replica, find_account};
 use super::problems::from_store;
 use super::proposals::propose;
@@ -19,7 +17,6 @@ use super::router::Router;
 pub(crate) struct NameRegistry {
     pub(crate) router: Router,
     pub(crate) replica: Arc<dyn Replica>,
-    pub(crate) feature_level: FeatureLevelSource,
 }
 
 impl NameRegistry {
@@ -34,12 +31,9 @@ impl NameRegistry {
             Problem::new(ProblemCode::NameTaken, detail)
         };
         let lowercase = name.to_lowercase();
-        // Generated group ids, and ids from before the feature level, have no claim.
+        // Generated group ids have no claim.
         if lowercase != *name && self.exists(&lowercase).await? {
             return Err(taken());
-        }
-        if (self.feature_level)() < FeatureLevel::NAME_CLAIMS {
-            return Ok(());
         }
         // The shard checks the holder again, so a stale read can at worst miss an abandoned claim.
         let claim = self.replica.name_claim(&lowercase).map_err(|error| from_store(&error))?;

@@ -27,14 +27,11 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
             members: users_to_wire(members),
             passive: *passive,
         }),
-        Command::RemoveMember { by, member, by_join_order, has_left } => {
-            Wire::RemoveMember(log::RemoveMember {
-                by: by.as_str().to_owned(),
-                member: member.as_str().to_owned(),
-                by_join_order: *by_join_order,
-                has_left: *has_left,
-            })
-        }
+        Command::RemoveMember { by, member, has_left } => Wire::RemoveMember(log::RemoveMember {
+            by: by.as_str().to_owned(),
+            member: member.as_str().to_owned(),
+            has_left: *has_left,
+        }),
         Command::Change(change) => Wire::ChangeMessage(change_message_to_wire(change)),
         Command::RenameGroup { by, name } => {
             Wire::RenameGroup(log::RenameGroup { by: by.as_str().to_owned(), name: name.clone() })
@@ -91,8 +88,6 @@ fn encode_send(id: ConversationId, send: &SendMessage) -> Bytes {
             if let Some(predecessor) = send.predecessor {
                 wire::uint64_always(out, 10, predecessor.0);
             }
-            wire::boolean(out, 13, send.hidden_targets);
-            wire::boolean(out, 14, send.passive_receiver);
             wire::bytes(out, 15, convert::salt_bytes(&send.body.salt));
         });
     });
@@ -106,7 +101,6 @@ fn change_message_to_wire(change: &ChangeMessage) -> log::ChangeMessage {
         device: change.device.0,
         change_id: change.change_id.as_str().to_owned(),
         seq: change.seq.0,
-        long_reactions: change.long_reactions,
         op: Some(match &change.op {
             MessageOp::Edit(text) => Wire::Edit(text.clone()),
             MessageOp::Delete => Wire::Delete(frames::Empty {}),
@@ -163,7 +157,6 @@ pub(super) fn from_wire(
         Wire::RemoveMember(remove) => Command::RemoveMember {
             by: convert::user("remove_member.by", &remove.by)?,
             member: convert::user("remove_member.member", &remove.member)?,
-            by_join_order: remove.by_join_order,
             has_left: remove.has_left,
         },
         Wire::SendMessage(send) => Command::Send(send_from_wire(send)?),
@@ -207,7 +200,6 @@ fn change_message_from_wire(change: log::ChangeMessage) -> Result<ChangeMessage,
         device: convert::device("change_message.device", change.device)?,
         change_id: convert::message_id("change_message.change_id", &change.change_id)?,
         seq: Seq(change.seq),
-        long_reactions: change.long_reactions,
         op: match change.op.ok_or_else(|| DecodeError::missing("change_message.op"))? {
             Wire::Edit(text) => MessageOp::Edit(text),
             Wire::Delete(_) => MessageOp::Delete,
@@ -230,8 +222,6 @@ fn send_from_wire(send: log::SendMessage) -> Result<SendMessage, DecodeError> {
         message_id: convert::message_id("send_message.message_id", &send.message_id)?,
         body: convert::salted_body("send_message.body", send.body, &send.salt)?,
         fence: Fence(send.fence),
-        passive_receiver: send.passive_receiver,
-        hidden_targets: send.hidden_targets,
     })
 }
 

@@ -42,8 +42,6 @@ fn chat_command() -> impl Strategy<Value = Chat> {
                         message_id,
                         body,
                         fence,
-                        passive_receiver: false,
-                        hidden_targets: false,
                     })
                 },
             );
@@ -58,7 +56,6 @@ fn chat_command() -> impl Strategy<Value = Chat> {
         (user(), user()).prop_map(|(by, member)| Chat::RemoveMember {
             by,
             member,
-            by_join_order: false,
             has_left: false
         }),
         (user(), device(), seq(), any::<bool>(), any::<bool>()).prop_map(
@@ -85,7 +82,6 @@ fn chat_command() -> impl Strategy<Value = Chat> {
                 change_id,
                 seq,
                 op,
-                long_reactions: true
             })
         ),
     ]
@@ -312,14 +308,7 @@ fn only_commands_that_add_data_need_disk_space() {
     let device = chat::DeviceId(1);
     let change = |op| {
         let change_id = chat::MessageId::parse("c").expect("valid change id");
-        let change = ChangeMessage {
-            by: user(),
-            device,
-            change_id,
-            seq: chat::Seq(1),
-            op,
-            long_reactions: true,
-        };
+        let change = ChangeMessage { by: user(), device, change_id, seq: chat::Seq(1), op };
         let id = ConversationId::from_bytes(&[0; 16]).expect("valid conversation id");
         Command::Conversation { id, command: Chat::Change(change) }
     };

@@ -192,6 +192,7 @@ impl Reader {
                 *frame = Bytes::copy_from_slice(frame);
                 socket.queued_bytes += size_of::<ReadResult>() + frame.len();
             } else {
+                // The caller sees the end only after its blocked write, so tell presence now.
                 socket.keepalive.set_silent(true);
             }
             self.queued.push_back(result);
@@ -330,7 +331,8 @@ impl Socket {
     }
 
     fn check_keepalive(&mut self) -> Result<(), TransportError> {
-        // A client's own pings are queued behind its upload, so it needs another sign of life.
+        // An uploading client's pings are queued behind its data, so it gets no pongs. Ping it, or
+        // it would take this node for dead.
         let uploading = self.role == Role::Server && !self.decoder.is_between_messages();
         if (self.keepalive.check()? || uploading) && !self.close_sent {
             self.encoder.ping(&mut self.out);
@@ -399,10 +401,10 @@ impl Writer {
                 return Err(TransportError::SlowReader);
             }
             self.socket.lock().write_progress_at = Instant::now();
-            let latest = Instant::now() + self.write_timeout * WRITE_TIMEOUTS_MAX;
+            let hard_deadline = Instant::now() + self.write_timeout * WRITE_TIMEOUTS_MAX;
             loop {
                 let deadline =
-                    latest.min(self.socket.lock().write_progress_at + self.write_timeout);
+                    hard_deadline.min(self.socket.lock().write_progress_at + self.write_timeout);
                 if deadline <= Instant::now() {
                     return Err(TransportError::SlowReader);
                 }

@@ -227,7 +227,7 @@ export class RestClient {
     const body = blob.slice(from, from + CHUNK_BYTES)
     return this.#withAuth((authorization) => {
       const headers = { ...TUS_HEADERS, ...extraHeaders, authorization, 'content-type': 'application/offset+octet-stream' }
-      // Only the response to the first chunk says where to resume.
+      // The POST cannot be resumed, because only its response has the upload's URL, so it gets time to finish.
       const timeoutMs = CHUNK_TIMEOUT_MS + (method === 'POST' ? Math.ceil(body.size / BYTES_PER_MS_MIN) : 0)
       return this.#fetch(path, { method, headers, body, signal: AbortSignal.timeout(timeoutMs) })
     })

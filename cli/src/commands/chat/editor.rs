@@ -32,6 +32,7 @@ impl LineEditor {
             Key::Backspace => {
                 let mut last = pop_grapheme(&mut self.before);
                 // A letter loses its marks one by one, as they were typed (UAX #29, section 3).
+                // U+FE0F turns a letter such as ℹ into an emoji, which is erased whole.
                 if last.starts_with(char::is_alphabetic) && !last.ends_with('\u{fe0f}') {
                     last.pop();
                     self.before.push_str(&last);

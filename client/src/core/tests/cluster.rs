@@ -27,8 +27,6 @@ impl FakeCluster {
             message_id: request.message_id,
             body: request.body,
             fence: Fence::default(),
-            passive_receiver: false,
-            hidden_targets: false,
         });
         let earlier = self.by_message_id.get(&send.message_id).copied();
         let known = PrefetchedRows { prior_send: earlier, ..PrefetchedRows::default() };

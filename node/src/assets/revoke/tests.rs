@@ -67,8 +67,6 @@ impl Fixture {
             message_id: MessageId::parse(name).expect("valid"),
             body: Body { attachment_uris: vec![format!("/asset/{asset}")], ..Body::default() },
             fence,
-            passive_receiver: false,
-            hidden_targets: false,
         })
     }
 
@@ -79,7 +77,6 @@ impl Fixture {
             change_id: MessageId::parse(&format!("c{seq}")).expect("valid"),
             seq: Seq(seq),
             op: MessageOp::Delete,
-            long_reactions: true,
         };
         let outcome = self.fake.apply(conversation(), &Command::Change(change));
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");

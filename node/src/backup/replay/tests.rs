@@ -45,8 +45,6 @@ fn send(id: &str) -> Command {
         message_id: MessageId::parse(id).expect("valid"),
         body: Body { text: id.to_owned(), ..Body::default() },
         fence: Fence::default(),
-        passive_receiver: false,
-        hidden_targets: false,
     };
     Command::Conversation { id: direct(), command: chat::Command::Send(message) }
 }

@@ -178,7 +178,6 @@ impl RetentionWorker {
                 change_id: message.seq.0.to_string().parse().expect("a number is a valid id"),
                 seq: message.seq,
                 op: MessageOp::Delete,
-                long_reactions: false,
             });
             if !self.propose(id, &delete).await {
                 return Ok(None);
@@ -205,7 +204,7 @@ impl RetentionWorker {
         match self.router.submit(id.slot(), command).await {
             Ok(Outcome::Accepted(_) | Outcome::Duplicate(_)) => true,
             Ok(outcome) => {
-                tracing::debug!(%id, ?outcome, "expire command was not accepted");
+                tracing::debug!(%id, ?outcome, "retention command was not accepted");
                 false
             }
             Err(error) => {

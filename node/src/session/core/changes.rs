@@ -37,15 +37,7 @@ impl Session {
         }
         let pending = PendingChange { tag, conversation, change_id: Some(change_id.clone()) };
         let (by, device) = (identity.user.clone(), identity.device);
-        // The driver, which knows the feature level, sets `long_reactions`.
-        let command = Command::Change(ChangeMessage {
-            by,
-            device,
-            change_id,
-            seq,
-            op,
-            long_reactions: false,
-        });
+        let command = Command::Change(ChangeMessage { by, device, change_id, seq, op });
         self.propose_change(pending, command);
     }
 

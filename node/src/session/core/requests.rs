@@ -83,8 +83,6 @@ impl Session {
             body: normalize_asset_uris(request.body),
             // Set by the driver once the attachments are granted.
             fence: Fence::default(),
-            passive_receiver: false,
-            hidden_targets: false,
         };
         Proposal { conversation, command: Command::Send(message), new_direct_peer }
     }

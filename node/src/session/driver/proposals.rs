@@ -12,7 +12,6 @@
 use std::sync::{Arc, LazyLock};
 
 use chat::{CanonicalId, Command, ConversationId, LinkTarget, MessageId, Outcome, Seq, UserId};
-use cluster_config::FeatureLevel;
 use metrics::{Counter, counter};
 use proto::{Problem, ProblemCode};
 
@@ -30,20 +29,6 @@ use crate::shard::router::{OutcomeFuture, RouteError};
 
 impl Driver {
     pub(super) async fn propose(&mut self, ticket: Ticket, mut proposal: Proposal) {
-        if let Command::Change(change) = &mut proposal.command {
-            change.long_reactions = (self.context.feature_level)() >= FeatureLevel::LONG_REACTIONS;
-        }
-        if let Command::Send(message) = &mut proposal.command
-            && message.receiver.is_some()
-        {
-            message.passive_receiver =
-                (self.context.feature_level)() >= FeatureLevel::MEMBERSHIP_RULES;
-        }
-        if let Command::Send(message) = &mut proposal.command
-            && message.body.reply_to.or(message.body.thread).is_some()
-        {
-            message.hidden_targets = (self.context.feature_level)() >= FeatureLevel::HIDDEN_TARGETS;
-        }
         if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
             // Uses this node's copy of the user's record. If that cannot be read, the receipt is
             // hidden.

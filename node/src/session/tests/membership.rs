@@ -33,12 +33,7 @@ async fn removed_member_gets_nothing_more_and_new_one_starts_at_join() {
     let by = alice.user.clone();
     fake.apply(
         id,
-        &Command::RemoveMember {
-            by: by.clone(),
-            member: bob.user.clone(),
-            by_join_order: false,
-            has_left: false,
-        },
+        &Command::RemoveMember { by: by.clone(), member: bob.user.clone(), has_left: false },
     );
     fake.apply(
         id,
@@ -73,12 +68,7 @@ async fn rejoined_member_does_not_get_messages_sent_in_between() {
     let by = alice.user.clone();
     fake.apply(
         id,
-        &Command::RemoveMember {
-            by: by.clone(),
-            member: bob.user.clone(),
-            by_join_order: false,
-            has_left: false,
-        },
+        &Command::RemoveMember { by: by.clone(), member: bob.user.clone(), has_left: false },
     );
     fake.send_in(id, &alice, None, "secret");
     fake.apply(id, &Command::AddMembers { by, members, passive: false });
@@ -103,7 +93,7 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
     let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
     assert_eq!(alice_conn.until_pong().await, []);
     let (by, member) = (carol.user.clone(), carol.user.clone());
-    fake.apply(id, &Command::RemoveMember { by, member, by_join_order: false, has_left: false });
+    fake.apply(id, &Command::RemoveMember { by, member, has_left: false });
     let status = loop {
         match alice_conn.next_frame().await {
             ServerFrame::Status(status) => break status,

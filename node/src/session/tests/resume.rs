@@ -101,7 +101,6 @@ fn apply_random_op(fake: &FakeCluster, rng: &SeededEntropy, bob: &Identity, step
                 change_id: MessageId::parse(&format!("c{step}")).expect("valid"),
                 seq,
                 op: MessageOp::React("+1".to_owned()),
-                long_reactions: true,
             };
             fake.apply(id, &Command::Change(change));
         }

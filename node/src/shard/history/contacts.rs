@@ -27,11 +27,11 @@ const CATCH_UP_GROUPS_MAX: usize = 16;
 
 /// Returns whether `other` is `user` or a contact of `user`.
 ///
-/// Tries a linearizable read first. If that fails, a shared conversation on the local replica still
-/// counts. The user's conversation list, which may be long, is read once.
+/// A contact found on the local replica counts even if catching up failed; `false` needs
+/// linearizable reads. The user's conversation list, which may be long, is read once.
 ///
 /// # Errors
-/// If no shared conversation was found and the linearizable read failed, or on a storage error.
+/// If `other` was not found to be a contact and a linearizable read failed, or on a storage error.
 pub(crate) async fn is_contact(
     replica: &dyn Replica,
     router: &Router,
@@ -56,9 +56,9 @@ pub(crate) async fn is_contact(
     }
     linearized.map_err(|error| problems::from_route(&error))?;
     // `other` may just have written in a shared group through another node.
-    let reads = search.passive_in.iter().map(|group| router.linearize(group.slot()));
+    let reads = search.groups_to_recheck.iter().map(|group| router.linearize(group.slot()));
     try_join_all(reads).await.map_err(|error| problems::from_route(&error))?;
-    for group in search.passive_in {
+    for group in search.groups_to_recheck {
         if is_visible_in(replica, group, other).map_err(store_error)?
             && replica.member(group, user).map_err(store_error)?.is_some()
         {
@@ -87,14 +87,14 @@ pub(crate) struct ContactSearch {
     /// The last group that was visited.
     cursor: Option<ConversationId>,
     /// Some of the shared groups in which a candidate was not visible.
-    passive_in: BTreeSet<ConversationId>,
+    groups_to_recheck: BTreeSet<ConversationId>,
     is_complete: bool,
 }
 
 impl ContactSearch {
     /// Creates a search that has not read anything yet.
     pub(crate) fn new(candidates: BTreeSet<UserId>) -> Self {
-        Self { candidates, cursor: None, passive_in: BTreeSet::new(), is_complete: false }
+        Self { candidates, cursor: None, groups_to_recheck: BTreeSet::new(), is_complete: false }
     }
 
     /// Returns the candidates who are not contacts; `None` until the search is complete.
@@ -180,8 +180,8 @@ impl ContactSearch {
                 if is_visible_in(replica, group, &member)? {
                     self.candidates.remove(&member);
                     found.push(member);
-                } else if self.passive_in.len() < CATCH_UP_GROUPS_MAX {
-                    self.passive_in.insert(group);
+                } else if self.groups_to_recheck.len() < CATCH_UP_GROUPS_MAX {
+                    self.groups_to_recheck.insert(group);
                 }
             }
         }

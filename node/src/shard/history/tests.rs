@@ -118,7 +118,6 @@ async fn non_members_and_removed_members_cannot_read() {
     let remove = chat::Command::RemoveMember {
         by: alice.user.clone(),
         member: user("bob"),
-        by_join_order: false,
         has_left: false,
     };
     fake.apply(id, &remove);
@@ -195,7 +194,6 @@ async fn page_byte_limit_counts_the_edited_text() {
             change_id: chat::MessageId::parse(&format!("c{seq}")).expect("valid"),
             seq: Seq(seq),
             op: chat::MessageOp::Edit(long.to_owned()),
-            long_reactions: true,
         };
         fake.apply(direct, &chat::Command::Change(change));
     }
@@ -224,6 +222,25 @@ async fn only_local_reads_succeed_without_a_quorum() {
     let future = history.page(&alice.user, &with(Consistency::AtLeast(Seq(4)))).await;
     let problem = future.expect_err("seq 4 never arrives");
     assert!(problem.code == ProblemCode::Unavailable && problem.retry_after.is_some());
+}
+
+#[tokio::test]
+async fn deleted_messages_far_from_the_end_do_not_count_as_unread() {
+    let (fake, _, alice) = direct_chat(1500);
+    let (bob, id) = (user("bob"), ConversationId::direct(&alice.user, &user("bob")));
+    for seq in [1, 500, 501, 1500] {
+        let change = chat::ChangeMessage {
+            by: alice.user.clone(),
+            device: alice.device,
+            change_id: chat::MessageId::parse(&format!("c{seq}")).expect("valid"),
+            seq: Seq(seq),
+            op: chat::MessageOp::Delete,
+        };
+        fake.apply(id, &chat::Command::Change(change));
+    }
+    let conversation = fake.conversation(id).expect("memory").expect("the conversation exists");
+    assert_eq!(unread_count(&*fake, id, &conversation, &bob).expect("memory"), 1496);
+    assert_eq!(unread_count(&*fake, id, &conversation, &alice.user).expect("memory"), 0);
 }
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 //!
 //! Unread messages are those after the read cursor, except the user's own. Messages are not indexed
 //! by sender, so a user's own are counted directly when the range is short, and derived from each
-//! device's send counter when it is long. Deleted messages and handshakes do not count either, as
-//! far as they are among the newest [`SCAN_MAX`].
+//! device's send counter when it is long. Deleted messages do not count either, nor do
+//! handshakes among the newest [`SCAN_MAX`] messages.
 
 use chat::{Conversation, ConversationId, Message, Seq, UserId};
 use store::StoreError;
@@ -13,6 +13,9 @@ use super::{Direction, MessageRange, Replica};
 
 /// Maximum number of messages scanned for the user's own, on each side of the cursor.
 const SCAN_MAX: usize = 1000;
+/// Number of older messages with edits, deletions or reactions after which the search for
+/// deletions stops, which bounds the cost of one count.
+const OVERLAYS_MAX: usize = 10_000;
 
 /// Returns how many messages from other users `user` has not read in `conversation`, or 0 for a
 /// non-member.
@@ -31,7 +34,37 @@ pub(crate) fn unread_count(
     let newest = newest_messages(replica, id, read_up_to, conversation.head.last_seq.next())?;
     let own = count_own_after(replica, id, conversation, (user, read_up_to), &newest)?;
     let empty = newest.iter().filter(|message| message.sender != *user && !message.has_content());
-    Ok(conversation.unread(user, own + empty.count() as u64))
+    let deleted_earlier = match newest.get(SCAN_MAX - 1) {
+        Some(oldest) if conversation.head.last_change.0 > 0 => {
+            count_deleted(replica, id, user, read_up_to, oldest.seq)?
+        }
+        _ => 0,
+    };
+    Ok(conversation.unread(user, own + empty.count() as u64 + deleted_earlier))
+}
+
+/// Counts the deleted messages of other users between `after` and `before`, both exclusive. Reads
+/// only overlays, which messages without changes do not have.
+fn count_deleted(
+    replica: &dyn Replica,
+    id: ConversationId,
+    user: &UserId,
+    after: Seq,
+    before: Seq,
+) -> Result<u64, StoreError> {
+    let (mut deleted, mut overlays_read) = (0, 0);
+    let mut to = before.0 - 1;
+    while to > after.0 && overlays_read < OVERLAYS_MAX {
+        let from = to.saturating_sub(OVERLAYS_MAX as u64).max(after.0) + 1;
+        let overlays = replica.overlays(id, Seq(from), Seq(to))?;
+        overlays_read += overlays.len();
+        for (seq, _) in overlays.iter().filter(|(_, overlay)| overlay.deleted.is_some()) {
+            let message = replica.messages(id, MessageRange::single(*seq))?.pop();
+            deleted += u64::from(message.is_some_and(|message| message.sender != *user));
+        }
+        to = from - 1;
+    }
+    Ok(deleted)
 }
 
 /// Returns the seq up to which some device of `user` has received the conversation, or its last seq

@@ -208,8 +208,6 @@ fn message(from: &str, device: u64, id: &str, order: Option<u64>) -> SendMessage
         message_id: MessageId::parse(id).expect("valid"),
         body: Body { text: format!("text of {id}"), ..Body::default() },
         fence: Fence::default(),
-        passive_receiver: false,
-        hidden_targets: false,
     }
 }
 
@@ -237,12 +235,8 @@ fn register(name: &str) -> Command {
 }
 
 fn remove_member(by: &str, member: &str) -> Command {
-    let command = chat::Command::RemoveMember {
-        by: user(by),
-        member: user(member),
-        by_join_order: false,
-        has_left: false,
-    };
+    let command =
+        chat::Command::RemoveMember { by: user(by), member: user(member), has_left: false };
     Command::Conversation { id: team(), command }
 }
 
@@ -320,7 +314,6 @@ impl CommandGenerator {
                 1 | 2 => MessageOp::Edit(format!("edit {}", self.below(3))),
                 _ => MessageOp::React(["", "+1"][self.below(2) as usize].to_owned()),
             },
-            long_reactions: true,
         };
         Command::Conversation { id, command: chat::Command::Change(change) }
     }

@@ -31,8 +31,6 @@ pub(super) fn samples() -> Vec<Sample> {
             message_id,
             body: body(),
             fence: Fence::default(),
-            passive_receiver: false,
-            hidden_targets: false,
         })
     };
     let create = chat::Command::CreateGroup {
@@ -73,7 +71,6 @@ pub(super) fn samples() -> Vec<Sample> {
             change_id,
             seq: Seq(300),
             op,
-            long_reactions: false,
         })
     };
     let with_references = {
@@ -89,8 +86,6 @@ pub(super) fn samples() -> Vec<Sample> {
             message_id,
             body,
             fence,
-            passive_receiver: false,
-            hidden_targets: false,
         };
         chat::Command::Send(send)
     };
@@ -125,7 +120,6 @@ pub(super) fn samples() -> Vec<Sample> {
             conversation(chat::Command::RemoveMember {
                 by: alice,
                 member: bob.clone(),
-                by_join_order: false,
                 has_left: false,
             }),
         ),
@@ -247,8 +241,6 @@ pub(super) fn samples() -> Vec<Sample> {
             message_id,
             body,
             fence,
-            passive_receiver: false,
-            hidden_targets: false,
         };
         (name, conversation(chat::Command::Send(send)))
     });

@@ -376,7 +376,6 @@ async fn catch_up_frames_of_edited_messages_fit_frame_limit() {
             device: alice.device,
             change_id: MessageId::parse(text).expect("valid"),
             op: MessageOp::Edit(longest.clone()),
-            long_reactions: true,
         };
         let outcome = fake.apply(direct(), &Command::Change(change));
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
@@ -629,7 +628,6 @@ async fn no_status_for_own_messages_hidden_by_rejoining() {
         &Command::RemoveMember {
             by: bob.user.clone(),
             member: alice.user.clone(),
-            by_join_order: false,
             has_left: false,
         },
     );
@@ -734,10 +732,7 @@ async fn status_advances_when_slowest_member_leaves() {
     }
     let leaves = |identity: &Identity| {
         let (by, member) = (identity.user.clone(), identity.user.clone());
-        fake.apply(
-            id,
-            &Command::RemoveMember { by, member, by_join_order: false, has_left: false },
-        );
+        fake.apply(id, &Command::RemoveMember { by, member, has_left: false });
     };
     let summarize = |items: &[Value]| -> Vec<Value> {
         let summarize = |item: &Value| json!([item["sequence"], item["delivered"], item["read"]]);

@@ -234,8 +234,6 @@ fn floors_after(count: u64) -> ReceiptFloors {
         message_id: MessageId::parse(&format!("a{order}")).expect("an id"),
         body: Body::default(),
         fence: chat::Fence::default(),
-        passive_receiver: false,
-        hidden_targets: false,
     };
     let read = Command::Confirm {
         user: user("bob"),

@@ -151,14 +151,7 @@ fn change_adds_no_cost_to_other_messages() {
     let change = |id: &str, op| {
         let (by, device, seq) = (user("alice"), DeviceId(1), Seq(1));
         let change_id = MessageId::parse(id).expect("valid");
-        in_team(chat::Command::Change(ChangeMessage {
-            by,
-            device,
-            change_id,
-            seq,
-            op,
-            long_reactions: true,
-        }))
+        in_team(chat::Command::Change(ChangeMessage { by, device, change_id, seq, op }))
     };
     shard.run(&[change("c1", MessageOp::Edit("one".to_owned()))]);
     let (gets, scans, written) = tables.take_counts();
@@ -183,7 +176,6 @@ fn message_sent_edited_and_deleted_in_one_batch_is_erased() {
             change_id: MessageId::parse(id).expect("valid"),
             seq: Seq(1),
             op: change,
-            long_reactions: true,
         }),
     };
     let outcomes = shard.run(&[
@@ -221,7 +213,6 @@ fn expiry_erases_text_and_edits_from_every_row() {
         change_id: MessageId::parse("c1").expect("valid"),
         seq: Seq(1),
         op: MessageOp::Edit("the secret, edited".to_owned()),
-        long_reactions: true,
     });
     let set_retention = chat::Command::SetRetention {
         by,

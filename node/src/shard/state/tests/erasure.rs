@@ -26,8 +26,7 @@ fn send(text: &str) -> Command {
 
 fn change(id: &str, op: MessageOp) -> Command {
     let (by, change_id) = (user("alice"), MessageId::parse(id).expect("valid"));
-    let change =
-        ChangeMessage { by, device: DeviceId(1), change_id, seq: Seq(1), op, long_reactions: true };
+    let change = ChangeMessage { by, device: DeviceId(1), change_id, seq: Seq(1), op };
     in_chat(chat::Command::Change(change))
 }
 
