@@ -1,12 +1,18 @@
-//! A slow download, on the real binary with default settings.
+//! Transfers at 64 kbit/s, on the real binary with default settings.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use chat::{Seq, UserId};
+use client::{Client, Config, Consistency, HistoryQuery, Inbox, Recipient, Transport};
+use futures::future::join_all;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use transport::{Encoding, FramedConnection};
 
@@ -19,47 +25,183 @@ const TEXT_BYTES: usize = 62_000;
 const MESSAGES: usize = 12;
 /// Reading this many at 64 kbit/s outlasts the timeouts of a connection.
 const SLOW_MESSAGES: usize = 5;
+/// A page of this many outlasts the Rust client's request timeout.
+const PAGE_MESSAGES: usize = 2;
+/// The queue of a slow UDP link holds about a second of full packets.
+const QUEUED_PACKETS_MAX: usize = 8;
 /// An empty, masked pong frame.
 const PONG: [u8; 6] = [0x8a, 0x80, 0, 0, 0, 0];
 
+/// The transfers run concurrently, each on a link of its own, because each takes about 40 s.
 #[test]
-fn slow_reader_goes_offline_but_keeps_its_connection() {
+fn slow_transfers_complete() {
     let home = TestHome::new();
     let (cluster, [api]) = start_default_cluster(&home);
     let address = cluster.nodes[0].client;
-    let config = client::Config::new(vec![address], std::fs::read(&cluster.ca).expect("PEM"));
+    let config = Config::new(vec![address], std::fs::read(&cluster.ca).expect("PEM"));
     let tls = config.tls().expect("PEM");
     let scenario = Box::pin(async {
-        for user in ["ann", "ben"] {
+        for user in ["ann", "ben", "cat", "dan", "eve", "fay", "gus", "hal"] {
             api.register(user, PASSWORD).await;
         }
-        let (ann, ben) = (api.session("ann", PASSWORD).await, api.session("ben", PASSWORD).await);
-        let text = "~".repeat(TEXT_BYTES);
+        let ann = api.session("ann", PASSWORD).await;
         let sender = transport::dial::websocket(&tls, address, Encoding::Text, Some(&ann)).await;
         let mut sender = sender.expect("the node accepts connections");
-        for id in 0..MESSAGES {
-            send_to_ben(&mut sender, &id.to_string(), &text).await;
-        }
-
-        let mut socket = connect(api, &ben).await;
-        let mut received = 0;
-        while received < MESSAGES {
-            received +=
-                read_frame(&mut socket, received < SLOW_MESSAGES).await.matches(&text).count();
-        }
-        for online in [false, true] {
-            while api.call("GET /v1/presence/ben", &ben, json!({})).await.1["online"] != online {
-                if online {
-                    socket.write_all(&PONG).await.expect("the connection is open");
-                }
-                sleep(Duration::from_millis(200)).await;
+        let page = PAGE_MESSAGES;
+        for (to, count) in [("ben", MESSAGES), ("cat", SLOW_MESSAGES), ("dan", page), ("eve", page)]
+        {
+            for number in 0..count {
+                send(&mut sender, to, &format!("{to}{number}")).await;
             }
         }
+        tokio::join!(
+            slow_reader_goes_offline_but_keeps_its_connection(api, "ben"),
+            websocket_over_http2_delivers(api, "cat"),
+            client_reads_history(&config, "dan", Transport::WebSocket),
+            client_reads_history(&config, "eve", Transport::Quic),
+            client_sends(&config, "fay", Transport::WebSocket),
+            client_sends(&config, "gus", Transport::Quic),
+            file_is_uploaded(api, &ann),
+        );
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result =
         runtime.expect("a runtime").block_on(async { timeout(TEST_TIMEOUT * 3, scenario).await });
-    result.expect("the message arrives, and its reader goes offline and returns");
+    result.expect("every transfer completes");
+}
+
+async fn slow_reader_goes_offline_but_keeps_its_connection(api: RestClient, user: &str) {
+    let token = api.session(user, PASSWORD).await;
+    let mut socket = connect(api, &token).await;
+    let mut received = 0;
+    while received < MESSAGES {
+        received +=
+            read_frame(&mut socket, received < SLOW_MESSAGES).await.matches(&text()).count();
+    }
+    let presence = format!("GET /v1/presence/{user}");
+    for online in [false, true] {
+        while api.call(&presence, &token, json!({})).await.1["online"] != online {
+            if online {
+                socket.write_all(&PONG).await.expect("the connection is open");
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+}
+
+async fn websocket_over_http2_delivers(api: RestClient, user: &str) {
+    let request = hyper::Request::connect("http://localhost/chat?encoding=text")
+        .extension(hyper::ext::Protocol::from_static("websocket"))
+        .header("sec-websocket-version", "13")
+        .header("authorization", format!("Bearer {}", api.session(user, PASSWORD).await))
+        .body(String::new());
+    let link = TcpStream::connect(slow_tcp_link(api.node).await).await.expect("the link listens");
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(link));
+    let (mut sender, connection) = handshake.await.expect("the node speaks HTTP/2");
+    tokio::spawn(connection);
+    let response = sender.send_request(request.expect("a request")).await.expect("a response");
+    let mut socket = TokioIo::new(hyper::upgrade::on(response).await.expect("a WebSocket"));
+    let mut received = 0;
+    while received < SLOW_MESSAGES {
+        received += read_frame(&mut socket, false).await.matches(&text()).count();
+    }
+}
+
+async fn client_reads_history(config: &Config, user: &str, transport: Transport) {
+    let (client, _inbox) = slow_client(config, user, transport).await;
+    let query = HistoryQuery {
+        conversation: Recipient::User(UserId::parse("ann").expect("a name")),
+        after: Seq(0),
+        before: None,
+        limit: 100,
+        consistency: Consistency::Linearizable,
+    };
+    let page = client.history(query).await.map(|page| page.messages.len());
+    assert_eq!(page, Ok(PAGE_MESSAGES), "{transport:?}");
+}
+
+async fn client_sends(config: &Config, user: &str, transport: Transport) {
+    let (client, _inbox) = slow_client(config, user, transport).await;
+    let to = || Recipient::User(UserId::parse("hal").expect("a name"));
+    for result in join_all((0..SLOW_MESSAGES).map(|_| client.send(to(), text()))).await {
+        assert!(result.is_ok(), "{transport:?}: {result:?}");
+    }
+}
+
+async fn file_is_uploaded(api: RestClient, token: &str) {
+    let api = RestClient { node: slow_tcp_link(api.node).await, ..api };
+    let (status, body) = api.call_raw("POST /asset", token, &text().repeat(SLOW_MESSAGES)).await;
+    assert_eq!(status, 201, "{body}");
+}
+
+fn text() -> String {
+    "~".repeat(TEXT_BYTES)
+}
+
+async fn slow_client(config: &Config, user: &str, transport: Transport) -> (Client, Inbox) {
+    let user = UserId::parse(user).expect("a name");
+    let credentials = Box::pin(client::login(config, &user, PASSWORD, "phone")).await;
+    let link = match transport {
+        Transport::Quic => slow_udp_link(config.nodes[0]).await,
+        _ => slow_tcp_link(config.nodes[0]).await,
+    };
+    let config = Config { nodes: vec![link], discover_nodes: false, transport, ..config.clone() };
+    Client::connect(config, credentials.expect("a session")).expect("a valid configuration")
+}
+
+/// Waits for as long as `bytes` take at 64 kbit/s.
+async fn transmit(bytes: usize) {
+    sleep(Duration::from_millis(bytes as u64 / 8)).await;
+}
+
+/// Starts a proxy for `node` that slows down each connection, and returns its address.
+async fn slow_tcp_link(node: SocketAddr) -> SocketAddr {
+    async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+        let mut packet = vec![0; 1_400];
+        while let Ok(length @ 1..) = from.read(&mut packet).await {
+            transmit(length).await;
+            if to.write_all(&packet[..length]).await.is_err() {
+                return;
+            }
+        }
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    tokio::spawn(async move {
+        while let Ok((near, _)) = listener.accept().await {
+            let far = TcpStream::connect(node).await.expect("the node listens");
+            let (near, far) = (near.into_split(), far.into_split());
+            tokio::spawn(copy(near.0, far.1));
+            tokio::spawn(copy(far.0, near.1));
+        }
+    });
+    address
+}
+
+/// Starts a slow relay between one client and `node`, and returns its address.
+async fn slow_udp_link(node: SocketAddr) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+    let address = socket.local_addr().expect("bound");
+    tokio::spawn(async move {
+        let (_, client) = socket.peek_from(&mut [0; 1]).await.expect("a packet");
+        let forward = async |mut queue: mpsc::Receiver<Vec<u8>>, to: SocketAddr| {
+            while let Some(packet) = queue.recv().await {
+                transmit(packet.len()).await;
+                socket.send_to(&packet, to).await.expect("the socket is open");
+            }
+        };
+        let (up, down) = (mpsc::channel(QUEUED_PACKETS_MAX), mpsc::channel(QUEUED_PACKETS_MAX));
+        let receive = async {
+            let mut packet = vec![0; 1_500];
+            while let Ok((length, from)) = socket.recv_from(&mut packet).await {
+                let queue = if from == client { &up.0 } else { &down.0 };
+                // A full queue drops the packet, as a router does.
+                let _ = queue.try_send(packet[..length].to_vec());
+            }
+        };
+        tokio::join!(receive, forward(up.1, node), forward(down.1, client));
+    });
+    address
 }
 
 async fn connect(api: RestClient, token: &str) -> TcpStream {
@@ -78,9 +220,9 @@ async fn connect(api: RestClient, token: &str) -> TcpStream {
 }
 
 /// Sends a message until it is stored.
-async fn send_to_ben(sender: &mut FramedConnection, id: &str, text: &str) {
+async fn send(sender: &mut FramedConnection, to: &str, id: &str) {
     let item =
-        json!({ "senderId": "ann", "receiverId": "ben", "messageId": id, "messageText": text });
+        json!({ "senderId": "ann", "receiverId": to, "messageId": id, "messageText": text() });
     loop {
         let frame = json!({ "payload": [item] }).to_string();
         sender.writer.send(&mut [frame.into()].into()).await.expect("it is open");
@@ -98,7 +240,7 @@ async fn send_to_ben(sender: &mut FramedConnection, id: &str, text: &str) {
 }
 
 /// Reads a frame, at 64 kbit/s if `is_slow`, and answers it if it is a ping.
-async fn read_frame(socket: &mut TcpStream, is_slow: bool) -> String {
+async fn read_frame(socket: &mut (impl AsyncRead + AsyncWrite + Unpin), is_slow: bool) -> String {
     let [opcode, length] = socket.read_u16().await.expect("a frame").to_be_bytes();
     assert!(matches!(opcode, 0x81 | 0x89) && length < 127, "frame {opcode:#x} of {length}");
     let length = match length {
@@ -108,7 +250,7 @@ async fn read_frame(socket: &mut TcpStream, is_slow: bool) -> String {
     let mut payload = vec![0; length.into()];
     for chunk in payload.chunks_mut(4_000) {
         if is_slow {
-            sleep(Duration::from_millis(chunk.len() as u64 / 8)).await;
+            transmit(chunk.len()).await;
         }
         socket.read_exact(chunk).await.expect("a payload");
     }

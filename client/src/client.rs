@@ -190,8 +190,8 @@ impl Client {
         self.send_message(OutgoingMessage::text(to, text)).await
     }
 
-    /// Sends a message and waits until the cluster has stored it, for at most
-    /// [`Config::send_timeout`].
+    /// Sends a message and waits until the cluster has stored it or [`Config::send_timeout`]
+    /// expires.
     ///
     /// # Errors
     /// A [`SendError`]. [`SendError::certainty`] tells whether the message may have been stored

@@ -47,9 +47,11 @@ pub struct Config {
     pub ca_pem: Vec<u8>,
     /// The transport protocol to connect with.
     pub transport: Transport,
-    /// How long to retry a send before it fails with a [`SendError`](crate::SendError).
+    /// How long to retry a send before it fails with a [`SendError`](crate::SendError). Progress
+    /// of a slow transfer restarts it.
     pub send_timeout: Duration,
-    /// How long to retry a confirmation, a history read or a REST request.
+    /// How long to retry a confirmation, a history read or a REST request. A history read or a REST
+    /// response that is making progress on a slow link may take longer.
     pub request_timeout: Duration,
     /// Whether to confirm a message or change as delivered when the application requests the next
     /// item from the [`Inbox`](crate::Inbox). If off, the application must confirm them itself. On

@@ -194,6 +194,7 @@ impl ClientTask {
             permit = reserve_permit(self.events.clone()), if delivering => self.deliver_events(permit),
             () = sleep_until(deadline.unwrap_or(self.started_at)), if deadline.is_some() => {
                 let now = self.now();
+                self.connections.take_progress().for_each(|id| self.core.on_progress(now, id));
                 self.core.tick(now);
             }
         }

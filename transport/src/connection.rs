@@ -365,6 +365,17 @@ impl FrameReader {
         .await
     }
 
+    /// Returns a counter that grows while a large frame is under way in either direction: at least
+    /// once per 16 KiB. It also grows for other traffic, such as whole frames and WebSocket pings.
+    #[must_use]
+    pub fn activity(&self) -> u64 {
+        match &self.kind {
+            ReaderKind::Quic(reader) => reader.activity(),
+            ReaderKind::WebSocket(reader) => reader.activity(),
+            ReaderKind::Memory(_) => 0,
+        }
+    }
+
     /// Calls `listener` with true when the peer has been silent for [`KEEPALIVE_TIMEOUT`] but stays
     /// connected, and with false when it is heard again. It must not use this connection.
     pub fn on_silence(&mut self, listener: impl Fn(bool) + Send + 'static) {

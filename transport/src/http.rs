@@ -34,6 +34,9 @@ pub const BODY_BYTES_MAX: usize = 16 << 20;
 const PLAIN_BODY_BYTES_MAX: usize = 8 << 20;
 /// Default timeout for a request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// 32 kbit/s. The kernel's buffers hide the progress of a request body, so it is given the time
+/// that it takes at this rate.
+const UPLOAD_BYTES_PER_MS_MIN: u64 = 4;
 /// Maximum idle connections per address.
 const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Idle connections are not reused after this time. It must be below the server's idle timeout: a
@@ -89,7 +92,7 @@ impl Client {
     }
 
     /// Sends one request and reads the whole response. The timeout applies to the response head,
-    /// and again to each part of the body.
+    /// and again to each part of the body. A large request gets extra time.
     ///
     /// `path` starts with `/` and may have a query. `json` is sent as `application/json`.
     ///
@@ -105,7 +108,9 @@ impl Client {
         json: Option<Bytes>,
     ) -> Result<Response, DialError> {
         let mut request = self.request_builder(method.clone(), address, path, bearer)?;
+        let mut head_timeout = self.inner.timeout;
         if let Some(json) = json {
+            head_timeout += Duration::from_millis(json.len() as u64 / UPLOAD_BYTES_PER_MS_MIN);
             request = request.header(CONTENT_TYPE, "application/json").body(json);
         }
         // The server may have just closed a pooled connection, so a safe method is retried once.
@@ -119,7 +124,7 @@ impl Client {
             };
             sent.map_err(|error| dial_error(address, error))
         };
-        let response = timeout(self.inner.timeout, Box::pin(exchange))
+        let response = timeout(head_timeout, Box::pin(exchange))
             .await
             .map_err(|_| DialError::Interrupted("request timed out".into()))??;
         Box::pin(read_response(response, BODY_BYTES_MAX, self.inner.timeout))

@@ -12,8 +12,8 @@ use chat::ConversationId;
 use super::action::Ticket;
 use super::limits::{
     CONNECT_TIMEOUT, DISCOVERED_NODES_MAX, FAILOVER_BACKOFF_MAX, FAILOVER_BACKOFF_MIN, PING_AFTER,
-    SILENCE_TIMEOUT, SLOW_LINK_GRACE_MAX, SLOW_LINK_GRACE_MIN, SLOW_LINK_WINDOW, STALL_TIMEOUT,
-    THROTTLE_MAX, WELCOME_TIMEOUT,
+    PROGRESS_TIMEOUT, SILENCE_TIMEOUT, SLOW_LINK_GRACE_MAX, SLOW_LINK_GRACE_MIN, SLOW_LINK_WINDOW,
+    STALL_TIMEOUT, THROTTLE_MAX, WELCOME_TIMEOUT,
 };
 
 /// Identifies a connection. Never reused.
@@ -60,6 +60,8 @@ pub(super) struct Connection {
     /// The grace period that this connection started with; zero for the first replacement of a
     /// silent connection, and `None` if it replaced none.
     slow_link_grace: Option<Duration>,
+    /// When a slow transfer last made progress. A prompt response clears it.
+    progress_at: Option<Duration>,
     /// Unanswered requests by tag, with their send time. Tags increase, so the first is the oldest.
     in_flight: BTreeMap<u64, (RequestKind, Duration)>,
 }
@@ -168,6 +170,7 @@ impl ConnectionSet {
             pinged: false,
             grace_until: Duration::ZERO,
             slow_link_grace: None,
+            progress_at: None,
             in_flight: BTreeMap::new(),
         });
         (id, node)
@@ -432,6 +435,21 @@ impl Connection {
         self.pinged = false;
     }
 
+    /// Records that data has moved, and returns whether that shows a slow transfer. A node answers
+    /// pings at once, so on any other connection a frame would have arrived by now.
+    pub(super) fn mark_progress(&mut self, now: Duration) -> bool {
+        let is_slow = !self.in_flight.is_empty() && now >= self.last_heard + SILENCE_TIMEOUT;
+        if is_slow {
+            self.progress_at = Some(now);
+        }
+        is_slow
+    }
+
+    /// Delays the start of a timeout during a slow transfer.
+    fn allow_for_progress(&self, since: Duration) -> Duration {
+        self.progress_at.map_or(since, |at| at.max(since) + PROGRESS_TIMEOUT)
+    }
+
     /// Discounts the silence so far, because the client itself has not been reading.
     pub(super) fn mark_backpressured(&mut self, now: Duration) {
         self.mark_heard(now);
@@ -459,7 +477,9 @@ impl Connection {
     /// Removes the request whose response has just arrived, and updates the round-trip estimate.
     pub(super) fn take_request(&mut self, tag: u64) -> Option<RequestKind> {
         let (kind, sent_at) = self.in_flight.remove(&tag)?;
-        self.min_rtt = self.min_rtt.min(self.last_heard.saturating_sub(sent_at));
+        let elapsed = self.last_heard.saturating_sub(sent_at);
+        self.min_rtt = self.min_rtt.min(elapsed);
+        self.progress_at.take_if(|_| elapsed < SILENCE_TIMEOUT + self.min_rtt * 2);
         Some(kind)
     }
 
@@ -481,7 +501,7 @@ impl Connection {
 
     fn silence_deadline(&self) -> Duration {
         let since = if self.phase == ConnectionPhase::Established {
-            self.quiet_since()
+            self.allow_for_progress(self.quiet_since())
         } else {
             self.phase_started_at
         };
@@ -494,13 +514,34 @@ impl Connection {
     }
 
     fn stall_deadline(&self) -> Option<Duration> {
-        self.oldest_request_at().map(|at| at + STALL_TIMEOUT + self.min_rtt * 2)
+        self.oldest_request_at()
+            .map(|at| self.allow_for_progress(at) + STALL_TIMEOUT + self.min_rtt * 2)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn progress_delays_failover_only_during_a_slow_transfer() {
+        let mut set = ConnectionSet::new(vec![([127, 0, 0, 1], 1).into()]);
+        let (id, _) = set.dial(Duration::ZERO);
+        set.promote(Duration::ZERO, id);
+        let active = set.active().unwrap();
+        active.add_request(Duration::ZERO, 1, RequestKind::Read(1));
+        assert!(!active.mark_progress(PING_AFTER));
+
+        let now = SILENCE_TIMEOUT;
+        assert!(active.mark_progress(now));
+        assert_eq!(active.silence_deadline(), now + PROGRESS_TIMEOUT + SILENCE_TIMEOUT);
+        assert!(active.wants_ping(now), "a pong would show that nothing is being transferred");
+
+        active.add_request(now, 2, RequestKind::Read(2));
+        active.mark_heard(now);
+        active.take_request(2);
+        assert_eq!(active.silence_deadline(), now + SILENCE_TIMEOUT);
+    }
 
     #[test]
     fn repeated_silence_delays_failover_until_a_connection_has_worked_for_a_while() {

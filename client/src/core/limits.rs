@@ -80,6 +80,9 @@ pub(super) const SLOW_LINK_WINDOW: Duration = Duration::from_secs(5);
 pub(super) const SLOW_LINK_GRACE_MIN: Duration = Duration::from_secs(1);
 /// Upper bound of that grace period. It allows for a history page at 64 kbit/s.
 pub(super) const SLOW_LINK_GRACE_MAX: Duration = Duration::from_secs(64);
+/// Added to [`SILENCE_TIMEOUT`] and [`STALL_TIMEOUT`] during a slow transfer. Its progress shows
+/// once per TLS record or QUIC window update, which is every two seconds at 64 kbit/s.
+pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for establishing the transport, and again for the node's response to `Hello`.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -252,6 +252,14 @@ impl Outbox {
         None
     }
 
+    /// Moves the deadline of every send that has one to `until`.
+    pub(super) fn postpone_deadlines(&mut self, until: Duration) {
+        for (_, ticket) in std::mem::take(&mut self.deadlines) {
+            self.tickets.get_mut(&ticket).expect("a deadline has a ticket").1 = Some(until);
+            self.deadlines.insert((until, ticket));
+        }
+    }
+
     pub(super) fn timeout(&self) -> Option<Duration> {
         let retry = self.retries.first().map(|(at, _)| *at);
         let deadline = self.deadlines.first().map(|(at, _)| *at);

@@ -84,6 +84,10 @@ impl HistoryReads {
         }
     }
 
+    pub(super) fn postpone_deadlines(&mut self, until: Duration) {
+        self.pending.values_mut().for_each(|read| read.deadline = until);
+    }
+
     pub(super) fn timeout(&self) -> Option<Duration> {
         let times = self.pending.values().map(|read| match read.state {
             ReadState::Backoff(until) => until.min(read.deadline),

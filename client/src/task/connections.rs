@@ -27,6 +27,8 @@ struct OpenConnection {
     queue: VecDeque<Bytes>,
     /// Whether the transport has yet to accept some queued data.
     needs_flush: bool,
+    /// The reader's activity counter at the last frame or the last check for progress.
+    activity: u64,
 }
 
 impl ConnectionPool {
@@ -34,6 +36,7 @@ impl ConnectionPool {
         let FramedConnection { reader, writer, .. } = connection;
         self.connections.push(OpenConnection {
             id,
+            activity: reader.activity(),
             reader,
             writer,
             queue: VecDeque::new(),
@@ -46,6 +49,14 @@ impl ConnectionPool {
             conn.queue.push_back(frame);
             conn.needs_flush = true;
         }
+    }
+
+    /// Returns the connections that have moved data since their last frame and since the last call.
+    pub(super) fn take_progress(&mut self) -> impl Iterator<Item = ConnectionId> {
+        self.connections.iter_mut().filter_map(|conn| {
+            let before = std::mem::replace(&mut conn.activity, conn.reader.activity());
+            (conn.activity != before).then_some(conn.id)
+        })
     }
 
     /// Drops a connection that has ended, which releases its transport resources.
@@ -86,6 +97,7 @@ impl OpenConnection {
         loop {
             tokio::select! {
                 read = self.reader.next(), if reading => {
+                    self.activity = self.reader.activity();
                     let event = match read {
                         Ok(Some(frame)) => ConnectionEvent::Frame(frame),
                         Ok(None) => ConnectionEvent::Closed(None),

@@ -109,6 +109,13 @@ impl Reader {
         self.reservation = reservation;
     }
 
+    /// Counts received data, and the window updates that the peer sends as it reads. It would send
+    /// acknowledgements even if it had stopped reading.
+    pub(crate) fn activity(&self) -> u64 {
+        let received = self.connection.stats().frame_rx;
+        received.stream + received.max_stream_data
+    }
+
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, TransportError> {
         if self.close_deadline.is_some() {
             return self.wait_for_close_reason().await;

@@ -80,6 +80,8 @@ struct Socket {
     inbound_grew: bool,
     /// The last read filled the buffer.
     inbound_full: bool,
+    /// The number of reads that returned data.
+    reads: u64,
     /// The memory of the reader's queue, counted until it is empty again.
     queued_bytes: usize,
     /// When a blocked write began, the socket last accepted some of it, or a pong arrived.
@@ -138,6 +140,7 @@ pub(crate) fn new_halves(
         inbound: BytesMut::from(buffered),
         inbound_grew: buffered.len() > IDLE_READ_BYTES,
         inbound_full: false,
+        reads: 0,
         queued_bytes: 0,
         write_progress_at: now,
         out: Vec::new(),
@@ -174,6 +177,11 @@ impl Reader {
 
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, TransportError> {
         poll_fn(|cx| self.take_queued().map_or_else(|| self.poll_next(cx), Poll::Ready)).await
+    }
+
+    /// Counts reads. That covers uploads too, because a node pings while it receives a message.
+    pub(crate) fn activity(&self) -> u64 {
+        self.socket.lock().reads
     }
 
     pub(crate) fn on_silence(&self, listener: Box<dyn Fn(bool) + Send>) {
@@ -303,6 +311,7 @@ impl Socket {
             }
             Ok(_) => {
                 self.inbound_full = self.inbound.len() == self.inbound.capacity();
+                self.reads += 1;
                 self.keepalive.record_activity();
                 Poll::Ready(Ok(()))
             }
