@@ -60,9 +60,9 @@ impl Fixture {
     fn new() -> Self {
         let (fake, _) = fake_node();
         let alice = fake.create_user("alice", 1);
-        fake.create_user("bob", 2);
+        let bob = fake.create_user("bob", 2);
         fake.create_user("carol", 3);
-        fake.send_direct(&alice, "bob", "hello");
+        fake.send_direct(&bob, "alice", "hello");
         let peer = Arc::new(FakePeer::default());
         let watches = WatchRegistry::default();
         let handle = watches.register(&alice.user);
@@ -220,8 +220,8 @@ async fn conversation_created_in_the_grace_period_makes_a_contact() {
     let mut fixture = Fixture::new();
     fixture.set(&["carol"]);
     assert_eq!(fixture.run_round().await, []);
-    let alice = Identity { user: user("alice"), device: DeviceId(1) };
-    fixture.fake.send_direct(&alice, "carol", "hello");
+    let carol = Identity { user: user("carol"), device: DeviceId(3) };
+    fixture.fake.send_direct(&carol, "alice", "hello");
     assert_eq!(fixture.run_round().await, [status("carol", false)]);
 }
 
