@@ -4,6 +4,7 @@
 //! declared with `#[serde(tag = "schema")]`, so it is written but ignored when reading.
 
 mod admission;
+mod api_keys;
 mod backups;
 mod certificates;
 mod diagnostics;
@@ -17,6 +18,7 @@ mod upgrade;
 use serde::{Deserialize, Deserializer};
 
 pub use admission::*;
+pub use api_keys::*;
 pub use backups::*;
 pub use certificates::*;
 pub use diagnostics::*;

@@ -6,7 +6,9 @@
 use std::ops::Deref;
 
 use serde::de::IntoDeserializer as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 /// Lets each type be read as a `str` and be built from the listed types, using their `Display`.
@@ -40,6 +42,7 @@ string_conversions! {
     DateTime: [],
     Base64: [],
     CertificateHash: [],
+    Custom: [&chat::CustomData],
 }
 
 /// A user or group id: up to 64 letters, digits and `._=+/-`, but not `.` or `..`.
@@ -91,6 +94,31 @@ pub struct Base64(pub String);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(pattern = "^[A-Za-z0-9+/]{43}=$")]
 pub struct CertificateHash(pub String);
+
+/// The application's own data: any JSON object of up to 8 KiB, returned unchanged.
+// Holds JSON text, which `chat::CustomData::parse` validates. Serialize it straight to text: a
+// `serde_json::Value` sorts keys and rounds large numbers.
+#[derive(Debug, Clone, PartialEq, Eq, ToSchema)]
+#[schema(value_type = Object)]
+pub struct Custom(pub String);
+
+impl Serialize for Custom {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let json: &RawValue = serde_json::from_str(&self.0).map_err(serde::ser::Error::custom)?;
+        json.serialize(serializer)
+    }
+}
+
+/// A string is taken to be JSON text. That is how the node passes on the original text of a
+/// request's top-level `custom` field.
+impl<'de> Deserialize<'de> for Custom {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(match Value::deserialize(deserializer)? {
+            Value::String(text) => Self(text),
+            value => Self(value.to_string()),
+        })
+    }
+}
 
 /// An RFC 3339 timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

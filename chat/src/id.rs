@@ -5,6 +5,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use sha2::{Digest as _, Sha256};
+
 use crate::hex;
 use crate::limits::{ID_BYTES_MAX, MESSAGE_ID_BYTES_MAX};
 
@@ -126,6 +128,17 @@ fn check_length(text: &str, limit: usize) -> Result<(), IdError> {
 /// Identifies one device of one user. Written as 16 lowercase hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeviceId(pub u64);
+
+impl DeviceId {
+    /// Returns the permanent device from which the application's backend acts as `user`. It has no
+    /// session and does not count towards the device limit.
+    pub fn backend(user: &UserId) -> Self {
+        let hash =
+            Sha256::new().chain_update(b"synod/backend-device/1").chain_update(user.as_str());
+        let id = hash.finalize().iter().take(8).fold(0, |id, byte| (id << 8) | u64::from(*byte));
+        Self(id.max(1))
+    }
+}
 
 impl fmt::Display for DeviceId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -29,6 +29,7 @@ mod chain;
 mod change;
 mod command;
 mod conversation;
+mod custom;
 mod event;
 mod fingerprint;
 mod hex;
@@ -57,6 +58,7 @@ pub use conversation::{
     Conversation, ConversationHead, ConversationKind, Cursor, EncryptionState, HistoryVisibility,
     Member, Producer, ReceiptFloors, Retention, RetentionSpan, Role, UserProgress, apply,
 };
+pub use custom::{CustomData, CustomDataError};
 pub use event::{
     ApplyResult, Event, ExpiryWriteSet, LinkTarget, MemberDeparture, OutboxOp, WriteSet,
 };
@@ -70,6 +72,6 @@ pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
 pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use user::{
-    AccountOrigin, AddressDigest, ConversationListEntry, Device, PushWriteSet, User,
+    AccountOrigin, AccountState, AddressDigest, ConversationListEntry, Device, PushWriteSet, User,
     UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user,
 };

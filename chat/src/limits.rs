@@ -5,6 +5,13 @@
 /// with a few hundred messages fits in one append.
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 
+/// Maximum size of the custom data of a message, user or group, as JSON text.
+pub const CUSTOM_BYTES_MAX: usize = 8 * 1024;
+
+/// Maximum nesting of custom data. It is embedded in responses, and common JSON parsers refuse
+/// documents that are deeper than 64 levels.
+pub const CUSTOM_DEPTH_MAX: usize = 48;
+
 /// Maximum size of a handshake. The largest one adds 255 devices to a group of one. The commit,
 /// welcome and ratchet tree were measured to grow by about 290, 340 and 265 bytes per device, plus
 /// a name in each.

@@ -38,6 +38,18 @@ impl AccountOrigin {
     }
 }
 
+/// Whether an account may be used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AccountState {
+    /// The account is in normal use.
+    #[default]
+    Active,
+    /// No credential opens the account until the suspension is lifted.
+    Suspended,
+    /// The account is gone for good. Its record remains, so that the id is never used again.
+    Deleted,
+}
+
 /// A digest of the network address that a sign-in came from. Only compared for equality.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AddressDigest(pub u64);
@@ -47,6 +59,8 @@ pub struct AddressDigest(pub u64);
 pub struct User {
     /// How the account was created.
     pub origin: AccountOrigin,
+    /// Whether the account may be used.
+    pub state: AccountState,
     /// The addresses of the latest password sign-ins, oldest first; at most
     /// [`KNOWN_ADDRESSES_MAX`](crate::limits::KNOWN_ADDRESSES_MAX).
     pub known_addresses: Vec<AddressDigest>,
@@ -353,6 +367,7 @@ fn create(
     }
     *state = Some(User {
         origin: origin.clone(),
+        state: AccountState::Active,
         known_addresses: Vec::new(),
         password_hash: password_hash.to_owned(),
         created_at: at,

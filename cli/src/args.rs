@@ -6,6 +6,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 mod admin;
+mod api_key;
 mod backup;
 mod bench;
 mod cert;
@@ -23,6 +24,7 @@ pub(crate) use admin::{
     AdminArgs, AuditCommand, ClusterArgs, InitArgs, JoinTokenArgs, OperationsArgs, OperatorCommand,
     SettingsCommand, ShowNodeArgs,
 };
+pub(crate) use api_key::ApiKeyCommand;
 pub(crate) use backup::{
     BackupCommand, BackupFetchArgs, BackupLsArgs, BackupNowArgs, BackupSelector, BackupVerifyArgs,
     RestoreArgs,
@@ -125,6 +127,9 @@ pub(crate) enum ClusterGroup {
     /// Manage the operators who may administer the cluster
     #[command(subcommand)]
     Operator(OperatorCommand),
+    /// Manage the API keys of your application's backend
+    #[command(subcommand)]
+    ApiKey(ApiKeyCommand),
     /// List or rotate certificates, the CA and token signing keys
     #[command(subcommand)]
     Cert(CertCommand),

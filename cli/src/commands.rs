@@ -1,5 +1,6 @@
 //! The implementation of each command. Their arguments are declared in `args`.
 
+pub(crate) mod api_key;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod bench;

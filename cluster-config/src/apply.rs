@@ -18,7 +18,7 @@ use crate::config::{
 };
 use crate::{
     AcmeState, AuditRecord, ClusterConfig, Command, ConfigApplyResult, Event, GroupId, Node,
-    NodeId, NodeState, Outcome, Refusal, Settings, TokenKey, place_shards,
+    NodeId, NodeState, Outcome, Refusal, Settings, TokenKey, api_key, place_shards,
 };
 
 /// Maximum length of a `host:port` address: a DNS name of 253 bytes plus a port.
@@ -100,6 +100,7 @@ fn bootstrap(command: &Command) -> Result<ClusterConfig, Refusal> {
         keys: vec![token_key.clone()],
         push_key: None,
         admission: admission.clone(),
+        api_keys: Vec::new(),
         acme: AcmeState::default(),
         audit: Vec::new(),
     };
@@ -171,6 +172,9 @@ fn apply_to_config(
             admission::redeem_claim(config, at_ms, *secret, name, *token)
         }
         Command::RemoveOperator { name } => admission::remove_operator(config, name),
+        Command::AddApiKey(key) => api_key::add(config, key),
+        Command::RevokeApiKey { name } => api_key::revoke(config, name),
+        Command::Audit { what } => Ok(Some(Event::Audited(what.clone()))),
         Command::MoveShard { group, to, if_epoch } => {
             membership::move_shard(config, *group, to, *if_epoch)
         }
@@ -264,7 +268,7 @@ pub(crate) fn append_audit_record(
     if config.audit.len() >= AUDIT_RECORDS_MAX {
         config.audit.drain(..=config.audit.len() - AUDIT_RECORDS_MAX);
     }
-    let actor = actor.chars().take(NAME_BYTES_MAX / 4).collect();
+    let actor = actor.chars().take(NAME_BYTES_MAX).collect();
     config.audit.push(AuditRecord { epoch: config.epoch, at_ms, actor, what: description });
 }
 
@@ -300,6 +304,12 @@ fn describe(event: &Event, config: &ClusterConfig) -> String {
         Event::ClaimAdded => "operator claim created".to_owned(),
         Event::OperatorAdded(name) => format!("operator {name} added"),
         Event::OperatorRemoved(name) => format!("operator {name} removed"),
+        Event::ApiKeyAdded { name, scopes } => {
+            let scopes: Vec<_> = scopes.iter().map(|scope| scope.as_str()).collect();
+            format!("API key {name} created with scopes {}", scopes.join(", "))
+        }
+        Event::ApiKeyRevoked(name) => format!("API key {name} revoked"),
+        Event::Audited(what) => what.clone(),
         Event::LeaderPreferred { group, node } => {
             format!("{}: preferred leader is node {node}", group_label(*group))
         }

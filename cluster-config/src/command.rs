@@ -1,15 +1,15 @@
 //! Commands of the metadata group, with their outcomes and events. The `proto` crate encodes them
 //! for the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AcmeAccount, AcmeEvent, Addresses, AdmissionState, CaKeyPair, CertificateStatus, ClusterId,
-    FeatureLevel, Fingerprint, GroupId, JoinToken, NodeId, NodeState, OperatorClaim,
-    PublicCertificate, PushKey, Refusal, Setting, TokenKey,
+    AcmeAccount, AcmeEvent, Addresses, AdmissionState, ApiKey, ApiScope, CaKeyPair,
+    CertificateStatus, ClusterId, FeatureLevel, Fingerprint, GroupId, JoinToken, NodeId, NodeState,
+    OperatorClaim, PublicCertificate, PushKey, Refusal, Setting, TokenKey,
 };
 
 /// Describes a node at bootstrap or when it asks to join.
@@ -112,6 +112,18 @@ pub enum Command {
     RemoveOperator {
         /// The operator's name.
         name: String,
+    },
+    /// Adds an API key.
+    AddApiKey(ApiKey),
+    /// Removes an API key.
+    RevokeApiKey {
+        /// The key's name.
+        name: String,
+    },
+    /// Records an act outside the cluster config in the audit log.
+    Audit {
+        /// A one-line description without secrets.
+        what: String,
     },
     /// Starts moving a group, which may be the metadata group, to other voters, or redirects a move
     /// in progress. With the same voters in a different order, it only sets the preferred leader.
@@ -289,6 +301,17 @@ pub enum Event {
     OperatorAdded(String),
     /// An operator was removed.
     OperatorRemoved(String),
+    /// An API key was added.
+    ApiKeyAdded {
+        /// The key's name.
+        name: String,
+        /// What the key may do.
+        scopes: BTreeSet<ApiScope>,
+    },
+    /// The API key with this name was removed.
+    ApiKeyRevoked(String),
+    /// An act outside the cluster config was recorded.
+    Audited(String),
     /// The order of a group's voters changed, which sets its preferred leader.
     LeaderPreferred {
         /// The affected group.

@@ -10,8 +10,8 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AcmeState, AdmissionState, ClusterId, Fingerprint, GroupId, Node, NodeId, PushKey, RaisedLevel,
-    SLOTS, Settings, Slot, TokenKey,
+    AcmeState, AdmissionState, ApiKey, ClusterId, Fingerprint, GroupId, Node, NodeId, PushKey,
+    RaisedLevel, SLOTS, Settings, Slot, TokenKey,
 };
 
 /// Maximum number of nodes. Planning is quadratic in this number, and the whole config is
@@ -155,6 +155,9 @@ pub struct ClusterConfig {
     /// The CA, join tokens, claims and operators.
     #[serde(rename = "door", default, skip_serializing_if = "AdmissionState::is_empty")]
     pub admission: AdmissionState,
+    /// The API keys, in order of creation; at most [`API_KEYS_MAX`](crate::API_KEYS_MAX).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub api_keys: Vec<ApiKey>,
     /// The ACME state for the cluster's public DNS names.
     #[serde(rename = "public", default, skip_serializing_if = "AcmeState::is_empty")]
     pub acme: AcmeState,

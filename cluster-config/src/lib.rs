@@ -9,6 +9,7 @@
 
 mod acme;
 mod admission;
+mod api_key;
 mod apply;
 mod backup_key;
 mod command;
@@ -30,6 +31,7 @@ pub use admission::{
     AdmissionState, CaKeyPair, Fingerprint, FingerprintError, JOIN_TOKEN_USES_MAX, JoinToken,
     Operator, OperatorClaim,
 };
+pub use api_key::{API_KEYS_MAX, ApiKey, ApiScope, ApiScopeError};
 pub use apply::apply;
 pub use backup_key::BackupKey;
 pub use command::{Command, ConfigApplyResult, Event, NodeSpec, Outcome};

@@ -77,6 +77,15 @@ pub enum Refusal {
     /// The operator does not exist.
     #[error("operator {0} does not exist: list the operators with `synod operator ls`")]
     NoSuchOperator(String),
+    /// The API key does not exist.
+    #[error("API key {0} does not exist: list the keys with `synod api-key ls`")]
+    NoSuchApiKey(String),
+    /// Another API key has this name or secret.
+    #[error("API key {0} already exists: choose another name, or revoke that key first")]
+    ApiKeyExists(String),
+    /// The cluster has the maximum number of API keys.
+    #[error("the cluster already has {} API keys: revoke one first", crate::API_KEYS_MAX)]
+    TooManyApiKeys,
     /// The group does not exist.
     #[error("shard {0} does not exist: list the shards with `synod shard ls`")]
     NoSuchGroup(GroupId),

@@ -50,6 +50,7 @@ use self::problems::ApiError;
 use self::route::Route;
 use self::web_transport::WebTransportInfo;
 use crate::assets::AssetService;
+use crate::auth::api_keys::ApiKeys;
 use crate::auth::authenticator::Authenticator;
 use crate::auth::passwords::PasswordService;
 use crate::auth::rate_limits::{RateLimits, RequestClass};
@@ -66,6 +67,7 @@ use crate::search::Search;
 use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{HistoryReader, Replica};
+use crate::shard::meta::MetaGroup;
 use crate::shard::router;
 
 /// Returns the replicated cluster settings as currently known to this node.
@@ -85,6 +87,9 @@ pub(crate) struct ApiState {
     pub(crate) lists: Arc<ConversationLists>,
     pub(crate) assets: AssetService,
     pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) api_keys: ApiKeys,
+    /// Reads and changes the cluster config.
+    pub(crate) meta: Arc<dyn MetaGroup>,
     pub(crate) tokens: TokenService,
     pub(crate) passwords: PasswordService,
     /// Rate limits and fair shares.

@@ -1,5 +1,7 @@
-//! Authentication and rate limiting of clients: access tokens, external issuers and passwords.
+//! Authentication and rate limiting of clients: access tokens, external issuers, API keys and
+//! passwords.
 
+pub(crate) mod api_keys;
 pub(crate) mod authenticator;
 pub(crate) mod issuers;
 pub(crate) mod passwords;

@@ -187,8 +187,7 @@ impl EmbeddedNode {
                 Ok(joined) => joined,
                 Err(error) => return error,
             };
-            let client_side =
-                self.running.build_frontend(router, meta.watch_config(), Issuers::default(), None);
+            let client_side = self.running.build_frontend(router, &meta, Issuers::default(), None);
             let (api_state, sessions) = match client_side {
                 Ok(client_side) => client_side,
                 Err(error) => return error,

@@ -1,6 +1,9 @@
 //! Parses the JSON that clients send, in text frames and in request bodies.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 /// The length of a `\uXXXX` escape.
 const ESCAPE_BYTES: usize = 6;
@@ -14,9 +17,21 @@ const ESCAPE_BYTES: usize = 6;
 /// # Errors
 /// If `bytes` is not valid JSON in UTF-8.
 pub fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let bytes = strip_byte_order_mark(bytes);
     serde_json::from_slice(bytes)
         .or_else(|_| serde_json::from_slice(&replace_unpaired_surrogates(bytes)))
+}
+
+/// Returns the text of the field `name` of a JSON object that [`parse`] accepts. Unlike a [`Value`],
+/// it keeps the order of keys and the spelling of numbers.
+pub fn raw_field(object: &[u8], name: &str) -> Option<String> {
+    let object = replace_unpaired_surrogates(strip_byte_order_mark(object));
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(&object).ok()?;
+    fields.get(name).map(|value| value.get().to_owned())
+}
+
+fn strip_byte_order_mark(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
 /// Keeps every byte at its offset, so that the position in a later syntax error is right.

@@ -70,3 +70,15 @@ impl Problem {
         })
     }
 }
+
+impl From<chat::CustomDataError> for Problem {
+    fn from(error: chat::CustomDataError) -> Problem {
+        let detail = format!("custom {error}");
+        let problem = match error {
+            chat::CustomDataError::TooLarge => Problem::new(ProblemCode::TooLarge, detail)
+                .with_expected(chat::limits::CUSTOM_BYTES_MAX as u64),
+            _ => Problem::new(ProblemCode::InvalidRequest, detail),
+        };
+        problem.with_field("custom")
+    }
+}

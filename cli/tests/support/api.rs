@@ -32,6 +32,19 @@ pub(crate) fn start_default_cluster<const N: usize>(
     (cluster, clients)
 }
 
+/// Creates an API key with `scopes`, or with all scopes if there are none. Pass it as the token of
+/// a call under `/v1/admin`, or to [`as_user`].
+pub(crate) fn create_api_key(cluster: &TestCluster<'_>, name: &str, scopes: &[&str]) -> String {
+    let mut args = vec!["api-key", "create", name];
+    args.extend(scopes.iter().flat_map(|scope| ["--scope", scope]));
+    cluster.run_ok(&args)["key"].as_str().expect("a key").to_owned()
+}
+
+/// Returns a token for [`RestClient::call`] that also sends the header `Synod-User: <user>`.
+pub(crate) fn as_user(key: &str, user: &str) -> String {
+    format!("{key}\r\nsynod-user: {user}")
+}
+
 /// The REST API of one node, called from `127.0.0.<host>`.
 #[derive(Clone, Copy)]
 pub(crate) struct RestClient {

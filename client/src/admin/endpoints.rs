@@ -1,14 +1,15 @@
 //! One typed method for each endpoint of the admin API.
 
 use api_types::cluster::{
-    AppliedPlan, ApplyPlanRequest, AuditLog, BackupStarted, CaRotationResponse, CertificateList,
-    ChangeSettingsRequest, ChangeShardRequest, ChangedSettings, ClaimRequest, ClaimResponse,
-    ClaimSecret, ClusterNodeList, ClusterNodeResponse, ClusterOverview, ClusterSettings,
-    CreateJoinTokenRequest, DeadLetterList, DryRunRequest, JoinTokenResponse, NodeBackups,
-    NodeReadiness, NodeStateChange, NodeStatus, NodeTrace, RaiseLevelRequest, RaisedLevel,
-    RebalancePlan, RenewCertificatesRequest, RequestedRenewals, ReserveRelease, RotateCaRequest,
-    RotateTokenKeyRequest, SetNodeStateRequest, ShardExplanation, ShardList, ShardResponse,
-    ShardSplit, SplitShardRequest, TokenKeyList, UpgradeStatus,
+    ApiKeyList, AppliedPlan, ApplyPlanRequest, AuditLog, BackupStarted, CaRotationResponse,
+    CertificateList, ChangeSettingsRequest, ChangeShardRequest, ChangedSettings, ClaimRequest,
+    ClaimResponse, ClaimSecret, ClusterNodeList, ClusterNodeResponse, ClusterOverview,
+    ClusterSettings, CreateApiKeyRequest, CreateJoinTokenRequest, CreatedApiKey, DeadLetterList,
+    DryRunRequest, JoinTokenResponse, NodeBackups, NodeReadiness, NodeStateChange, NodeStatus,
+    NodeTrace, RaiseLevelRequest, RaisedLevel, RebalancePlan, RenewCertificatesRequest,
+    RequestedRenewals, ReserveRelease, RotateCaRequest, RotateTokenKeyRequest, SetNodeStateRequest,
+    ShardExplanation, ShardList, ShardResponse, ShardSplit, SplitShardRequest, TokenKeyList,
+    UpgradeStatus,
 };
 use serde_json::Map;
 
@@ -48,6 +49,24 @@ impl AdminClient {
         request: &CreateJoinTokenRequest,
     ) -> Result<JoinTokenResponse, RestError> {
         self.post(&["join-tokens"], request).await
+    }
+
+    /// Creates an API key. Only this response contains its secret.
+    pub async fn create_api_key(
+        &self,
+        request: &CreateApiKeyRequest,
+    ) -> Result<CreatedApiKey, RestError> {
+        self.post(&["api-keys"], request).await
+    }
+
+    /// Lists the API keys.
+    pub async fn api_keys(&self) -> Result<ApiKeyList, RestError> {
+        self.get(&["api-keys"]).await
+    }
+
+    /// Revokes an API key. Every node refuses it within 5 s.
+    pub async fn revoke_api_key(&self, name: &str) -> Result<(), RestError> {
+        self.delete(&["api-keys", name], false).await
     }
 
     /// Lists all nodes.

@@ -11,6 +11,7 @@
 //! node's log output instead.
 
 mod admission;
+mod api_keys;
 mod backups;
 mod certificates;
 mod dead_letters;
@@ -93,6 +94,9 @@ fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminState>>)> 
         ("POST", "/v1/cluster/join-tokens", post(admission::create_join_token)),
         ("POST", "/v1/cluster/claims", post(admission::create_claim)),
         ("DELETE", "/v1/cluster/operators/{name}", delete(admission::remove_operator)),
+        ("GET", "/v1/cluster/api-keys", get(api_keys::list)),
+        ("POST", "/v1/cluster/api-keys", post(api_keys::create)),
+        ("DELETE", "/v1/cluster/api-keys/{name}", delete(api_keys::revoke)),
         ("GET", "/v1/cluster", get(overview::cluster)),
         ("GET", "/v1/cluster/status", get(overview::status)),
         ("GET", "/v1/cluster/ready", get(overview::ready)),

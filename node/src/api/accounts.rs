@@ -9,7 +9,7 @@ use api_types::accounts::{
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use chat::{AccountOrigin, DeviceId, Outcome, Refusal, UserCommand, UserId};
+use chat::{AccountOrigin, AccountState, DeviceId, Outcome, Refusal, UserCommand, UserId};
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
@@ -85,7 +85,7 @@ pub(super) async fn register(
     security(()),
     request_body = LoginRequest,
     responses((status = 201, description = "The new session.", body = SessionTokens)),
-    extensions(("x-problem-codes" = json!(["wrong_credentials"]))),
+    extensions(("x-problem-codes" = json!(["wrong_credentials", "suspended"]))),
 )]
 pub(super) async fn login(
     State(state): State<Arc<ApiState>>,
@@ -108,6 +108,7 @@ pub(super) async fn login(
         account.as_ref().is_some_and(|account| account.known_addresses.contains(&digest));
     let origin =
         if is_known_address { AttemptOrigin::KnownAddress } else { AttemptOrigin::UnknownAddress };
+    let account_state = account.as_ref().map(|account| account.state);
     let stored_hash = account.map(|account| account.password_hash);
     state
         .limits
@@ -115,8 +116,11 @@ pub(super) async fn login(
         .map_err(Problem::from)?;
     let verified = state.passwords.verify(address, password, stored_hash.clone()).await;
     state.limits.finish_password_attempt(Instant::now(), &user, address, origin, verified.ok());
-    if !verified.map_err(Problem::from)? {
+    if !verified.map_err(Problem::from)? || account_state == Some(AccountState::Deleted) {
         return Err(wrong_credentials().into());
+    }
+    if account_state == Some(AccountState::Suspended) {
+        return Err(Problem::from_code(ProblemCode::Suspended).into());
     }
     let identity = Identity { user, device: state.generate_device_id() };
     let refresh = RefreshToken::generate(&*state.entropy, identity.clone());
@@ -147,7 +151,7 @@ pub(super) async fn login(
     responses(
         (status = 200, description = "The session with its new tokens.", body = SessionTokens),
     ),
-    extensions(("x-problem-codes" = json!(["stale_refresh"]))),
+    extensions(("x-problem-codes" = json!(["stale_refresh", "suspended"]))),
 )]
 pub(super) async fn refresh(
     State(state): State<Arc<ApiState>>,
@@ -173,6 +177,10 @@ pub(super) async fn refresh(
         if stored != old.digest() && stored != new.digest() {
             return Err(stale().into());
         }
+    }
+    match state.authenticator.check_session_active(&old.identity).await {
+        Err(problem) if problem.code == ProblemCode::SessionEnded => return Err(stale().into()),
+        checked => checked?,
     }
     let command = UserCommand::RefreshSession { device, old: old.digest(), new: new.digest() };
     match state.propose_to_user(&user, &command).await?.outcome {

@@ -1,5 +1,5 @@
-//! Axum extractors that identify the client: the authenticated user and device, and the source IP
-//! address.
+//! Axum extractors that identify the client: the authenticated user and device, the application's
+//! backend, and the source IP address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,17 +7,26 @@ use std::sync::Arc;
 use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::request::Parts as RequestParts;
 use axum::http::{Extensions, HeaderMap, header};
+use cluster_config::{ApiScope, Command};
 use proto::{Problem, ProblemCode};
 use transport::ConnectionPermit;
 use transport::client_listener::address_bucket;
 
 use super::ApiState;
-use super::problems::ApiError;
+use super::extract::{invalid_field, parse_user_id};
+use super::problems::{self, ApiError};
 use super::throttle::RequestThrottle;
+use crate::auth::api_keys::is_api_key;
 use crate::auth::tokens::Identity;
 
-/// The user and device behind a valid bearer token whose session still exists. Extracting it also
-/// applies their rate limits.
+/// The request header that names the user as whom an API key acts.
+pub(super) const USER_HEADER: &str = "Synod-User";
+/// Longest description in an audit record, in characters. Longer ones end in an ellipsis.
+const AUDIT_CHARS_MAX: usize = 1024;
+
+/// The user and device behind a valid bearer token whose session still exists, or the backend
+/// device of the user whom an API key names in `Synod-User`. The account is active. Extracting it
+/// also applies the caller's rate limits.
 pub(crate) struct Caller(pub(super) Identity);
 
 impl FromRequestParts<Arc<ApiState>> for Caller {
@@ -29,7 +38,18 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
     ) -> Result<Self, ApiError> {
         let token = bearer_token(&request.headers)
             .ok_or_else(|| Problem::from_code(ProblemCode::Unauthenticated))?;
+        if is_api_key(token) {
+            let scope = request.extensions.get().copied().unwrap_or(ApiScope::Messages);
+            authenticate_key(request, state, token, scope).await?;
+            let identity = Identity::backend(named_user(&request.headers)?);
+            state.authenticator.check_session_active(&identity).await?;
+            return Ok(Self(identity));
+        }
         let verified = state.authenticator.verify_token(token).await?;
+        if request.headers.contains_key(USER_HEADER) {
+            let detail = format!("only an API key may send the header {USER_HEADER}");
+            return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
+        }
         state.authenticator.ensure_session(&verified).await?;
         let identity = verified.identity().clone();
         mark_connection_authenticated(&request.extensions, identity.user.as_str());
@@ -37,6 +57,85 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
             throttle.charge_caller(state, &identity).await?;
         }
         Ok(Self(identity))
+    }
+}
+
+fn named_user(headers: &HeaderMap) -> Result<chat::UserId, Problem> {
+    let mut values = headers.get_all(USER_HEADER).iter();
+    match (values.next(), values.next()) {
+        (Some(user), None) => parse_user_id(USER_HEADER, &String::from_utf8_lossy(user.as_bytes())),
+        (Some(_), Some(_)) => Err(invalid_field(USER_HEADER, "must be sent only once")),
+        (None, _) => {
+            let reason = "is required with an API key: set this header to the user to act as";
+            Err(invalid_field(USER_HEADER, reason))
+        }
+    }
+}
+
+/// The caller of a route under `/v1/admin`: an API key with the route's scope, or an operator.
+pub(crate) struct Backend {
+    /// The name for the audit log: `key:NAME`, or the operator's name.
+    pub(crate) actor: String,
+}
+
+impl FromRequestParts<Arc<ApiState>> for Backend {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(
+        request: &mut RequestParts,
+        state: &Arc<ApiState>,
+    ) -> Result<Self, ApiError> {
+        let refuse = |code| {
+            Problem::new(code, "an API key is required; create one with `synod api-key create`")
+        };
+        let token =
+            bearer_token(&request.headers).ok_or_else(|| refuse(ProblemCode::Unauthenticated))?;
+        if is_api_key(token) {
+            let Some(scope) = request.extensions.get::<ApiScope>().copied() else {
+                return Err(Problem::new(ProblemCode::Internal, "the route has no scope").into());
+            };
+            return Ok(Self { actor: authenticate_key(request, state, token, scope).await? });
+        }
+        if state.authenticator.verify_token(token).await.is_ok() {
+            return Err(refuse(ProblemCode::NotAllowed).into());
+        }
+        let operator = state.api_keys.operator(token).await?;
+        let actor = operator.ok_or_else(|| refuse(ProblemCode::Unauthenticated))?;
+        mark_connection_authenticated(&request.extensions, &format!("operator {actor}"));
+        Ok(Self { actor })
+    }
+}
+
+/// Verifies an API key, and returns its name for the audit log.
+async fn authenticate_key(
+    request: &RequestParts,
+    state: &ApiState,
+    token: &str,
+    scope: ApiScope,
+) -> Result<String, Problem> {
+    let key = state.api_keys.verify(token, scope).await?;
+    // No user id contains a space.
+    mark_connection_authenticated(&request.extensions, &format!("key {}", key.name));
+    Ok(format!("key:{}", key.name))
+}
+
+impl ApiState {
+    /// Records an administrative act in the audit log. `what` is one line without secrets. Call it
+    /// after validating the request and before acting, so that no act lacks a record.
+    ///
+    /// # Errors
+    /// If the metadata group did not confirm the record. The caller must not act then.
+    pub(crate) async fn audit(
+        &self,
+        backend: &Backend,
+        what: impl Into<String>,
+    ) -> Result<(), Problem> {
+        let mut what = what.into().replace(char::is_control, " ");
+        if let Some((end, _)) = what.char_indices().nth(AUDIT_CHARS_MAX) {
+            what.replace_range(end.., "…");
+        }
+        let recorded = self.meta.propose(&backend.actor, &Command::Audit { what }).await;
+        recorded.map(drop).map_err(|error| problems::from_route(&error))
     }
 }
 

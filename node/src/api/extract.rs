@@ -62,7 +62,13 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
         match proto::json::parse(&body) {
             // An empty body is equivalent to `{}`.
             _ if body.is_empty() => Ok(Self(Map::new())),
-            Ok(Value::Object(fields)) => Ok(Self(fields)),
+            Ok(Value::Object(mut fields)) => {
+                // Keep the original text; see `api_types::scalars::Custom`.
+                if let Some(custom) = fields.get_mut("custom").filter(|custom| !custom.is_null()) {
+                    *custom = proto::json::raw_field(&body, "custom").unwrap_or_default().into();
+                }
+                Ok(Self(fields))
+            }
             Ok(_) => {
                 let detail = "the request body must be a JSON object";
                 Err(Problem::new(ProblemCode::InvalidRequest, detail).into())

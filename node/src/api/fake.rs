@@ -7,6 +7,7 @@
 mod assets;
 mod events;
 mod fixtures;
+mod meta;
 mod replica;
 mod routing;
 
@@ -21,7 +22,7 @@ use chat::{
     NameClaim, OutboxOp, Outcome, Overlay, PrefetchedRows, SendDedupRecord, Seq, StorageUsage,
     Timestamp, User, UserCommand, UserId,
 };
-use cluster_config::{FeatureLevel, Settings};
+use cluster_config::{ClusterConfig, FeatureLevel, Settings};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use store::{BlobStore, MemoryDisk, SingleBlobDir};
@@ -35,6 +36,7 @@ use super::ApiState;
 use super::web_transport::WebTransportInfo;
 use crate::assets::objects::ObjectStoreClient;
 use crate::assets::{AssetService, LocalBlobs};
+use crate::auth::api_keys::ApiKeys;
 use crate::auth::authenticator::Authenticator;
 use crate::auth::issuers::Issuers;
 use crate::auth::passwords::PasswordService;
@@ -93,6 +95,8 @@ pub(crate) struct FakeCluster {
     pub(crate) clock: Arc<ManualClock>,
     /// The replicated cluster settings.
     pub(crate) settings: Mutex<Settings>,
+    /// The state of the metadata group, apart from the settings.
+    config: Mutex<Option<ClusterConfig>>,
     /// Conversation, remover and member of a pending removal; see
     /// [`FakeCluster::remove_during_read`].
     pending_removal: Mutex<Option<(ConversationId, Identity, UserId)>>,
@@ -157,6 +161,7 @@ fn fake_cluster(session_registry: SessionRegistry) -> Arc<FakeCluster> {
         conversations_read: AtomicU64::new(0),
         clock: Arc::new(ManualClock::at(1_700_000_000_000)),
         settings: Mutex::default(),
+        config: Mutex::new(meta::bootstrapped()),
         pending_removal: Mutex::default(),
         fanout: Fanout::new(session_registry),
         recent: RecentChanges::default(),
@@ -235,6 +240,8 @@ pub(crate) fn api_state(
     let context = session_context(fake, session_registry, fake.clone());
     let cluster = Arc::clone(fake);
     Arc::new(ApiState {
+        api_keys: ApiKeys::new(fake.clone()),
+        meta: fake.clone(),
         node: context.node,
         background: context.background,
         router: context.router,

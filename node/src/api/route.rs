@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::routing::MethodRouter;
+use cluster_config::ApiScope;
 use utoipa::openapi::path::Paths;
 use utoipa::openapi::{RefOr, Schema};
 use utoipa_axum::router::UtoipaMethodRouter;
@@ -17,6 +19,9 @@ pub(super) struct Route {
     pub(super) path: String,
     /// The rate limit that requests are charged to.
     pub(super) class: RequestClass,
+    /// The scope that an API key needs. Every route under `/v1/admin` has one; on the others,
+    /// `None` means `messages`.
+    pub(super) scope: Option<ApiScope>,
     pub(super) handler: MethodRouter<Arc<ApiState>>,
     /// The description of this one operation.
     pub(super) description: Paths,
@@ -40,7 +45,17 @@ impl Route {
         ];
         let found = methods.into_iter().find(|(_, operation, _)| operation.is_some());
         let (method, _, class) = found.expect("a handler has a method");
-        Self { method, path: path.clone(), class, handler, description, schemas }
+        Self { method, path: path.clone(), class, scope: None, handler, description, schemas }
+    }
+
+    /// Sets the scope that an API key needs.
+    pub(super) fn with_scope(self, scope: ApiScope) -> Self {
+        Self { scope: Some(scope), handler: self.handler.route_layer(Extension(scope)), ..self }
+    }
+
+    /// Returns whether the route is for the application's backend and operators, not for users.
+    pub(super) fn is_admin(&self) -> bool {
+        self.path.starts_with("/v1/admin/")
     }
 
     /// Sets the rate limit class, regardless of the HTTP method.

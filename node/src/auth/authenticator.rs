@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::{AccountOrigin, Outcome, Refusal, Timestamp, UserCommand};
+use chat::{AccountOrigin, AccountState, Outcome, Refusal, Timestamp, UserCommand};
 use proto::{Problem, ProblemCode};
 
 use super::issuers::{ExternalToken, Issuers};
@@ -81,9 +81,14 @@ impl Authenticator {
     /// If the token is invalid or expired, or the key to verify it is not available yet.
     pub(crate) async fn verify_token(&self, token: &str) -> Result<VerifiedToken, Problem> {
         let now = self.clock.now();
-        match self.issuers.verify_or_fetch(now, token).await {
+        let verified = match self.issuers.verify_or_fetch(now, token).await {
             Some(external) => external.map(VerifiedToken::External).map_err(from_token),
             None => self.tokens.verify(now, token).map(VerifiedToken::Session).map_err(from_token),
+        }?;
+        // Only an API key may act as the backend device, whatever device a token names.
+        match verified.identity().is_backend() {
+            true => Err(Problem::from_code(ProblemCode::Unauthenticated)),
+            false => Ok(verified),
         }
     }
 
@@ -121,18 +126,12 @@ impl Authenticator {
         }
     }
 
-    /// Checks that the device still has a session.
+    /// Checks that the account is active and the device still has a session.
     ///
     /// # Errors
-    /// [`ProblemCode::SessionEnded`] if it does not, or another problem if that cannot be
-    /// determined now.
+    /// As for [`history::check_session`].
     pub(crate) async fn check_session_active(&self, identity: &Identity) -> Result<(), Problem> {
-        match history::session_exists(&*self.replica, &self.router, &identity.user, identity.device)
-            .await?
-        {
-            true => Ok(()),
-            false => Err(Problem::from_code(ProblemCode::SessionEnded)),
-        }
+        history::check_session(&*self.replica, &self.router, &identity.user, identity.device).await
     }
 
     /// Opens the session for an external token, creating the account if needed.
@@ -148,6 +147,9 @@ impl Authenticator {
         // The shard checks this too; refusing here keeps such requests out of the log.
         if account.as_ref().is_some_and(|account| !account.origin.is_issuer(issuer)) {
             return Err(other_origin());
+        }
+        if account.as_ref().is_some_and(|account| account.state == AccountState::Deleted) {
+            return Err(Problem::from_code(ProblemCode::SessionEnded));
         }
         if account.is_none() {
             // An issuer's ids are case-sensitive. The claim only keeps people from registering

@@ -51,6 +51,18 @@ pub(crate) struct Identity {
     pub(crate) device: DeviceId,
 }
 
+impl Identity {
+    /// Returns the identity under which the application's backend acts as `user`.
+    pub(crate) fn backend(user: UserId) -> Self {
+        Self { device: DeviceId::backend(&user), user }
+    }
+
+    /// Returns whether this is the application's backend, acting as the user with an API key.
+    pub(crate) fn is_backend(&self) -> bool {
+        self.device == DeviceId::backend(&self.user)
+    }
+}
+
 /// One of the cluster's signing keys, as stored in the cluster config.
 #[derive(Clone)]
 pub(crate) struct SigningSeed {

@@ -60,6 +60,7 @@ fn valid_tables() -> Arc<MemoryTables> {
         put(&*tables, keys::member(id, &user(name)), row::encode_member(&member));
         let account = Account {
             origin: chat::AccountOrigin::Password,
+            state: chat::AccountState::Active,
             known_addresses: Vec::new(),
             password_hash: "hash".into(),
             created_at: Timestamp(1),

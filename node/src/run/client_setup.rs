@@ -21,6 +21,7 @@ use crate::api::web_transport::WebTransportInfo;
 use crate::api::{self, ApiState, SettingsSource};
 use crate::assets::objects::ObjectStoreClient;
 use crate::assets::{self, AssetService, IsAnyNodeLeaving, IsLeader, Placement};
+use crate::auth::api_keys::ApiKeys;
 use crate::auth::authenticator::Authenticator;
 use crate::auth::issuers::{Issuers, KeyFetcher, NoKeyFetcher};
 use crate::auth::passwords::PasswordService;
@@ -54,11 +55,11 @@ impl RunningNode {
         operations_state: OperationsState,
     ) -> Result<(), Error> {
         let (config_rx, stop) = (meta.watch_config(), self.stop.clone());
-        let vapid_task = push::ensure_vapid_key(self.node.raft.clone(), config_rx.clone(), stop);
+        let vapid_task = push::ensure_vapid_key(self.node.raft.clone(), config_rx, stop);
         self.tasks.spawn_finite("VAPID key", vapid_task);
         let issuers = self.load_issuers().await?;
         let objects = self.open_object_store().await?;
-        let (api_state, sessions) = self.build_frontend(router, config_rx, issuers, objects)?;
+        let (api_state, sessions) = self.build_frontend(router, &meta, issuers, objects)?;
         let tls = &self.config.tls;
         let identity = ServerIdentity::from_pem(
             &read_file(&tls.client_certificate).await?,
@@ -206,10 +207,11 @@ impl RunningNode {
     pub(crate) fn build_frontend(
         &mut self,
         router: Router,
-        config_rx: ClusterConfigWatch,
+        meta: &MetaClient,
         issuers: Issuers,
         objects: Option<ObjectStoreClient>,
     ) -> Result<(Arc<ApiState>, Sessions), Error> {
+        let config_rx = meta.watch_config();
         let browsers =
             BrowserIdentity::generate(self.clock.now().0).map_err(IdentityError::from)?;
         let keys = self.watch_token_keys(config_rx.clone());
@@ -218,7 +220,7 @@ impl RunningNode {
         let tokens = TokenService::new(Arc::new(ClusterTokenKeys(keys)));
         let context =
             Arc::new(self.session_context(router, replica, assets, (tokens, issuers), &config_rx));
-        let api_state = Arc::new(self.api_state(&context, browsers, &config_rx));
+        let api_state = Arc::new(self.api_state(&context, browsers, meta));
         if let Some(reloader) = &self.node.reloader {
             let limits = Arc::downgrade(&context.limits);
             reloader.on_limits_change(move |rates| {
@@ -298,9 +300,12 @@ impl RunningNode {
         &self,
         context: &SessionContext,
         browsers: BrowserIdentity,
-        config_rx: &ClusterConfigWatch,
+        meta: &MetaClient,
     ) -> ApiState {
+        let config_rx = meta.watch_config();
         ApiState {
+            api_keys: ApiKeys::new(Arc::new(meta.clone())),
+            meta: Arc::new(meta.clone()),
             node: context.node,
             background: context.background.clone(),
             router: context.router.clone(),

@@ -365,7 +365,9 @@ pub(super) async fn session_has_ended(context: &SessionContext, identity: &Ident
     loop {
         match context.authenticator.check_session_active(identity).await {
             Ok(()) => return false,
-            Err(problem) if problem.code == ProblemCode::SessionEnded => return true,
+            Err(Problem { code: ProblemCode::SessionEnded | ProblemCode::Suspended, .. }) => {
+                return true;
+            }
             Err(_) => sleep(RETRY_INTERVAL).await,
         }
     }

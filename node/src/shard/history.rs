@@ -31,7 +31,7 @@ pub(crate) use replica::{
 };
 
 pub(crate) use delivery_status::DeliveryStatuses;
-pub(crate) use lookup::{find_account, session_exists};
+pub(crate) use lookup::{SESSION_STALENESS_MAX, catch_up, check_session, find_account};
 pub(crate) use seq_ranges::SeqRanges;
 pub(crate) use unread::{delivered_up_to, unread_count};
 

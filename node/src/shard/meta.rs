@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_config::{ClusterConfig, Command, Outcome};
+use futures::future::BoxFuture;
 use raft::{GroupId, NodeId, Raft};
 use tokio::time::Instant;
 
@@ -19,6 +20,38 @@ use crate::shard::router::{CommandOrder, GroupClient, ROUTE_TIMEOUT, RouteError}
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry hint returned while the metadata group is not running on this node yet.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// What the client API needs from the metadata group: [`MetaClient`] in production, a fake in
+/// tests. The methods are those of [`MetaClient`].
+pub(crate) trait MetaGroup: Send + Sync + 'static {
+    fn config(&self) -> Arc<ClusterConfig>;
+
+    fn propose<'a>(
+        &'a self,
+        actor: &'a str,
+        command: &'a Command,
+    ) -> BoxFuture<'a, Result<Outcome, RouteError>>;
+
+    fn linearize(&self) -> BoxFuture<'_, Result<(), RouteError>>;
+}
+
+impl MetaGroup for MetaClient {
+    fn config(&self) -> Arc<ClusterConfig> {
+        Self::config(self)
+    }
+
+    fn propose<'a>(
+        &'a self,
+        actor: &'a str,
+        command: &'a Command,
+    ) -> BoxFuture<'a, Result<Outcome, RouteError>> {
+        Box::pin(Self::propose(self, actor, command))
+    }
+
+    fn linearize(&self) -> BoxFuture<'_, Result<(), RouteError>> {
+        Box::pin(Self::linearize(self))
+    }
+}
 
 /// A client for the metadata group. Cheap to clone.
 #[derive(Clone)]

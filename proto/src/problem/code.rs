@@ -62,6 +62,18 @@ codes! {
     InviterNotAllowed = "inviter_not_allowed", 403, false, "The inviter is no longer allowed to invite";
     /// The message refers to an asset that its sender may not read.
     AssetNotAccessible = "asset_not_accessible", 403, false, "The asset is not accessible";
+    /// The account is suspended.
+    Suspended = "suspended", 403, false, "The account is suspended";
+    /// The API key does not have the scope that the route requires.
+    InsufficientScope = "insufficient_scope", 403, false, "The API key lacks the required scope";
+    /// The other user has blocked the caller.
+    Blocked = "blocked", 403, false, "Blocked by this user";
+    /// The user is banned from the group.
+    Banned = "banned", 403, false, "Banned from this group";
+    /// The user left the group, and other users cannot add them again.
+    LeftGroup = "left_group", 403, false, "The user has left this group";
+    /// A policy of the cluster does not permit the action.
+    PolicyDenied = "policy_denied", 403, false, "The cluster's policy does not allow this";
     /// There is no such conversation or group.
     NoSuchConversation = "no_such_conversation", 404, false, "No such conversation";
     /// There is no such user.
@@ -113,6 +125,10 @@ codes! {
     MessageExpired = "message_expired", 410, false, "The message has expired";
     /// The invitation has expired and a new one is needed.
     InvitationExpired = "invitation_expired", 410, false, "The invitation has expired";
+    /// The events after the cursor are no longer kept.
+    CursorExpired = "cursor_expired", 410, false, "The cursor has expired";
+    /// The account was deleted.
+    UserDeleted = "user_deleted", 410, false, "The user was deleted";
     /// The protocol version is not supported.
     UnsupportedVersion = "unsupported_version", 412, false, "The protocol version is not supported";
     /// A part of the request exceeds its size limit, which is `expected`.
@@ -147,6 +163,8 @@ codes! {
     /// The node is not configured for this kind of push target, or is not allowed to connect to
     /// this target.
     TargetNotAllowed = "target_not_allowed", 422, false, "The push target is not allowed";
+    /// The application's before-send hook rejected the message.
+    MessageRejected = "message_rejected", 422, false, "The message was rejected";
     /// An upload chunk does not match its checksum and was discarded.
     ChecksumMismatch = "checksum_mismatch", 460, false, "The checksum does not match";
     /// The page limit is outside the range 1 to 100.

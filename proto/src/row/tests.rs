@@ -151,7 +151,7 @@ proptest! {
         let known_addresses = addresses.into_iter().map(chat::AddressDigest).collect();
         let account = Account {
             origin, known_addresses, password_hash, created_at, last_seen, display_name,
-            signed_out_at, devices_last_seen: seen,
+            signed_out_at, devices_last_seen: seen, state: chat::AccountState::Suspended,
         };
         prop_assert_eq!(decode_account(&encode_account(&account)), Ok(account));
         prop_assert_eq!(decode_device(&encode_device(&device)), Ok(device));

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chat::{
-    AccountOrigin, AddressDigest, ChangeNumber, ConversationListEntry, Device, DeviceId, NameClaim,
-    Seq, Timestamp, User,
+    AccountOrigin, AccountState, AddressDigest, ChangeNumber, ConversationListEntry, Device,
+    DeviceId, NameClaim, Seq, Timestamp, User,
 };
 use prost::Message as _;
 
@@ -18,6 +18,8 @@ use crate::{DecodeError, convert, rows};
 pub struct Account {
     /// How the account was created.
     pub origin: AccountOrigin,
+    /// Whether the account may be used.
+    pub state: AccountState,
     /// Digests of the addresses of the latest password sign-ins, oldest first.
     pub known_addresses: Vec<AddressDigest>,
     /// The password hash, in a string format that includes its parameters.
@@ -38,6 +40,7 @@ impl From<&User> for Account {
     fn from(user: &User) -> Account {
         Account {
             origin: user.origin.clone(),
+            state: user.state,
             known_addresses: user.known_addresses.clone(),
             password_hash: user.password_hash.clone(),
             created_at: user.created_at,
@@ -51,7 +54,13 @@ impl From<&User> for Account {
 
 /// Encodes an account.
 pub fn encode_account(account: &Account) -> Bytes {
+    let state = match account.state {
+        AccountState::Active => rows::AccountState::Active,
+        AccountState::Suspended => rows::AccountState::Suspended,
+        AccountState::Deleted => rows::AccountState::Deleted,
+    };
     let row = rows::User {
+        state: state.into(),
         issuer: convert::issuer_field(&account.origin),
         known_addresses: account.known_addresses.iter().map(|address| address.0).collect(),
         password_hash: account.password_hash.clone(),
@@ -74,7 +83,14 @@ pub fn encode_account(account: &Account) -> Bytes {
 /// [`DecodeError`] naming the invalid field.
 pub fn decode_account(bytes: &[u8]) -> Result<Account, DecodeError> {
     let row = rows::User::decode(bytes).map_err(DecodeError::for_field("user"))?;
+    let state = rows::AccountState::try_from(row.state);
+    let state = match state.map_err(DecodeError::for_field("user.state"))? {
+        rows::AccountState::Active => AccountState::Active,
+        rows::AccountState::Suspended => AccountState::Suspended,
+        rows::AccountState::Deleted => AccountState::Deleted,
+    };
     Ok(Account {
+        state,
         origin: convert::account_origin(row.issuer),
         known_addresses: row.known_addresses.into_iter().map(AddressDigest).collect(),
         password_hash: row.password_hash,

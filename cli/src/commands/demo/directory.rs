@@ -122,6 +122,10 @@ impl DemoDir {
         (!self.temporary).then(|| self.path.join(format!("{user}.session.json")))
     }
 
+    pub(crate) fn api_key_file(&self) -> PathBuf {
+        self.path.join("api-key")
+    }
+
     pub(crate) fn operator_token_file(&self) -> PathBuf {
         self.path.join("operator.token")
     }

@@ -6,8 +6,9 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use api_types::cluster::CreateApiKeyRequest;
 use chat::UserId;
-use client::{Client, Credentials};
+use client::{AdminClient, Client, Credentials};
 use futures::future::{join_all, try_join, try_join_all};
 use parking_lot::Mutex;
 use tokio::{
@@ -238,6 +239,21 @@ impl DemoRun<'_> {
         }
     }
 
+    /// Writes an API key with all scopes to the demo's directory, unless an earlier run did.
+    async fn write_api_key(&self, context: &Context) -> Result<(), Failure> {
+        let (name, file) = ("demo", self.dir.api_key_file());
+        let token = self.dir.state.operator.clone();
+        let admin = AdminClient::new(&context.client_config()?, Some(token))?;
+        if admin.api_keys().await?.keys.iter().any(|key| key.name == name) {
+            if file.exists() {
+                return Ok(());
+            }
+            admin.revoke_api_key(name).await?;
+        }
+        let request = CreateApiKeyRequest { name: name.to_owned(), scopes: None };
+        context::write_secret(&file, &admin.create_api_key(&request).await?.key)
+    }
+
     /// Announces that the cluster is ready, and prints how to connect to it.
     async fn print_instructions(&self, humans: &[Credentials]) {
         let chat_commands = self.write_contexts(humans).await;
@@ -250,6 +266,7 @@ impl DemoRun<'_> {
             instructions.extend(users.iter().map(user));
             instructions.extend(chat_commands);
             instructions.push(format!("CA file {}", ca.display()));
+            instructions.push(format!("API key file {}", self.dir.api_key_file().display()));
             instructions.extend(users.first().map(|(name, password)| {
                 format!(
                     "curl --cacert {} https://{}/v1/sessions -H 'content-type: application/json' \
@@ -282,6 +299,9 @@ impl DemoRun<'_> {
             demo: Some(std::process::id()),
         };
         self.become_operator(&context).await;
+        if let Err(failure) = self.write_api_key(&context).await {
+            self.log(format_args!("cannot create the demo's API key: {failure}"));
+        }
         let (mut lines, program) = (Vec::new(), program_path());
         for ((name, session), other) in CONTEXTS.iter().zip(humans).zip(humans.iter().rev()) {
             let (user, other) = (&session.user, &other.user);

@@ -2,11 +2,12 @@
 //! attributes.
 
 use utoipa::OpenApi as _;
+use utoipa::openapi::security::SecurityRequirement;
 use utoipa::openapi::{ContentBuilder, OpenApi, Ref, ResponseBuilder};
 
 use super::{
-    admission, backups, certificates, dead_letters, disks, message_trace, overview, placement,
-    split, token_keys, upgrade,
+    admission, api_keys, backups, certificates, dead_letters, disks, message_trace, overview,
+    placement, split, token_keys, upgrade,
 };
 
 #[derive(utoipa::OpenApi)]
@@ -17,6 +18,9 @@ use super::{
         admission::create_join_token,
         admission::create_claim,
         admission::remove_operator,
+        api_keys::list,
+        api_keys::create,
+        api_keys::revoke,
         backups::list,
         backups::start,
         certificates::list,
@@ -67,6 +71,8 @@ pub(crate) fn openapi() -> OpenApi {
     for path in document.paths.paths.values_mut() {
         let operations = [&mut path.get, &mut path.post, &mut path.patch, &mut path.delete];
         for operation in operations.into_iter().flatten() {
+            let operator = SecurityRequirement::new("operator", Vec::<String>::new());
+            operation.security.get_or_insert(vec![operator]);
             operation.tags = Some(vec!["Cluster".to_owned()]);
             operation.responses.responses.insert("default".to_owned(), error.clone().into());
         }

@@ -50,16 +50,19 @@ pub(super) fn partial_failure(ApiError(mut problem): ApiError, done: usize) -> A
 pub(super) fn refusal_problem(refusal: &Refusal) -> Problem {
     use Refusal as R;
     let code = match refusal {
-        R::NoSuchNode(_) | R::NoSuchKey(_) | R::NoSuchOperator(_) | R::NoSuchGroup(_) => {
-            ProblemCode::NotFound
-        }
+        R::NoSuchNode(_)
+        | R::NoSuchKey(_)
+        | R::NoSuchOperator(_)
+        | R::NoSuchApiKey(_)
+        | R::NoSuchGroup(_) => ProblemCode::NotFound,
         R::NoSuchJoinToken | R::NoSuchClaim => ProblemCode::NotAllowed,
         R::OutOfBounds { .. } | R::EvenVoters => ProblemCode::InvalidRequest,
-        R::NameTaken(_) => ProblemCode::NameTaken,
+        R::NameTaken(_) | R::ApiKeyExists(_) => ProblemCode::NameTaken,
         R::NotBootstrapped
         | R::AlreadyBootstrapped
         | R::KeyExists(_)
         | R::LastKey
+        | R::TooManyApiKeys
         | R::InvalidTransition { .. }
         | R::NoCaKey
         | R::IdentityMismatch(_)

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_config::ApiScope;
 use proto::{Problem, ProblemCode};
 use serde_json::{Value, json};
 use utoipa::OpenApi as _;
@@ -10,6 +11,7 @@ use utoipa::openapi::OpenApi;
 
 use super::{bound_integers, code_names};
 use crate::api::ROUTES;
+use crate::api::caller::USER_HEADER;
 use crate::api::route::Route;
 
 /// The extension in which a handler lists its own problem codes. In the document it also has the
@@ -31,7 +33,8 @@ const RATE_LIMIT_HEADERS: [(&str, &str); 2] = [
 
 const INTRODUCTION: &str = r#"REST API of Synod, a messenger backend replicated with Raft.
 Any node can serve any request. Unless an operation is public, it requires an access token in
-`Authorization: Bearer`.
+`Authorization: Bearer`. An application's backend sends an API key there instead: alone under
+`/v1/admin`, and elsewhere with the header `Synod-User`, which names the user to act as.
 
 ## Getting started
 
@@ -124,8 +127,19 @@ fn introduction() -> String {
 }
 
 fn add_common_components(components: &mut Value) {
-    components["securitySchemes"] =
-        json!({ "bearer": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT" } });
+    let bearer =
+        |description| json!({ "type": "http", "scheme": "bearer", "description": description });
+    components["securitySchemes"] = json!({
+        "bearer": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT" },
+        "apiKey": bearer("A key from `synod api-key create`, with the listed scope."),
+        "operator": bearer("An operator's token."),
+        "actAs": {
+            "type": "apiKey",
+            "in": "header",
+            "name": USER_HEADER,
+            "description": "The id of the user as whom an API key acts.",
+        },
+    });
     for (name, description) in RATE_LIMIT_HEADERS {
         components["headers"][name] =
             json!({ "description": description, "schema": { "type": "string" } });
@@ -160,6 +174,12 @@ fn complete_operation(route: &Route, operation: &mut Value, document: &Value) {
     // `security(())` yields one empty requirement, but most tools expect none.
     if operation["security"] == json!([{}]) {
         operation["security"] = json!([]);
+    } else {
+        let scopes = [route.scope.unwrap_or(ApiScope::Messages)];
+        operation["security"] = match route.is_admin() {
+            true => json!([{ "apiKey": scopes }, { "operator": [] }]),
+            false => json!([{ "bearer": [] }, { "apiKey": scopes, "actAs": [] }]),
+        };
     }
     if let Some(body) = operation.get_mut("requestBody") {
         let mut media_types = body["content"].as_object().into_iter().flat_map(|it| it.values());
@@ -201,16 +221,20 @@ fn accepts_empty_body(schema: &Value) -> bool {
 /// production.
 fn problem_codes(route: &Route, operation: &Value) -> Vec<ProblemCode> {
     use ProblemCode::{
-        BeyondEnd, Internal, InvalidRequest, NotFound, Overloaded, RateLimited, SessionEnded,
-        TooLarge, Unauthenticated, Unavailable, UnknownOutcome,
+        BeyondEnd, InsufficientScope, Internal, InvalidRequest, NoSuchUser, NotAllowed, NotFound,
+        Overloaded, RateLimited, SessionEnded, Suspended, TooLarge, Unauthenticated, Unavailable,
+        UnknownOutcome, UserDeleted,
     };
     let mut codes = vec![Internal, Overloaded, RateLimited, Unavailable];
     for name in operation[PROBLEM_CODES].as_array().into_iter().flatten() {
         let code = ProblemCode::ALL.iter().find(|code| name == code.as_str());
         codes.push(*code.unwrap_or_else(|| panic!("{}: unknown problem code {name}", route.path)));
     }
-    if operation["security"].is_null() {
-        codes.extend([Unauthenticated, SessionEnded]);
+    if operation["security"] != json!([]) {
+        codes.extend([Unauthenticated, NotAllowed, InsufficientScope]);
+        if !route.is_admin() {
+            codes.extend([SessionEnded, Suspended, InvalidRequest, NoSuchUser, UserDeleted]);
+        }
     }
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
         codes.push(InvalidRequest);

@@ -85,6 +85,7 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
     };
     Ok(Some(User {
         origin: account.origin,
+        state: account.state,
         known_addresses: account.known_addresses,
         password_hash: account.password_hash,
         created_at: account.created_at,

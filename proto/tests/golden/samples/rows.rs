@@ -53,6 +53,7 @@ pub(super) fn samples() -> Vec<Sample> {
     };
     let account = row::Account {
         origin: chat::AccountOrigin::Password,
+        state: chat::AccountState::Active,
         known_addresses: Vec::new(),
         password_hash: "$argon2id$".into(),
         created_at: Timestamp(1_600_000_000_000),

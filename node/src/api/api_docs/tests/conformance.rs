@@ -252,7 +252,10 @@ async fn every_endpoint_responds_as_documented() {
     for (seed, route) in (1..).zip(ROUTES.iter()) {
         let operation = document.pointer(&operation_pointer(route)).expect("documented");
         let endpoint = Endpoint { route, operation, document };
-        let (_fake, state, token, known_ids) = populated_node();
+        let (fake, state, mut token, known_ids) = populated_node();
+        if route.is_admin() {
+            token = fake.create_api_key("backend", &cluster_config::ApiScope::ALL);
+        }
         let rng = SeededRng(SeededEntropy::new(seed));
         let generator = Generator { rng, document, known_ids: &known_ids };
         let routes = router(state);

@@ -1,0 +1,103 @@
+//! [`CustomData`], the application's own fields on a message, a user or a group.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::limits::{CUSTOM_BYTES_MAX, CUSTOM_DEPTH_MAX};
+
+/// The text of a valid JSON object, on one line. Key order and the spelling of numbers and strings
+/// are as the application wrote them. Cheap to clone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CustomData(Arc<str>);
+
+/// The reason why a text is not valid [`CustomData`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CustomDataError {
+    /// The text is not JSON, or is another kind of value.
+    NotAnObject,
+    /// Longer than [`CUSTOM_BYTES_MAX`].
+    TooLarge,
+    /// Nested deeper than [`CUSTOM_DEPTH_MAX`].
+    TooDeep,
+}
+
+impl fmt::Display for CustomDataError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotAnObject => out.write_str("must be a JSON object"),
+            Self::TooLarge => write!(out, "must be at most {CUSTOM_BYTES_MAX} bytes of JSON"),
+            Self::TooDeep => write!(out, "must be nested at most {CUSTOM_DEPTH_MAX} levels deep"),
+        }
+    }
+}
+
+impl std::error::Error for CustomDataError {}
+
+impl CustomData {
+    /// Validates `text` and removes the whitespace between its tokens, which does not count towards
+    /// the size limit.
+    ///
+    /// # Errors
+    /// If `text` is not a JSON object within the limits.
+    pub fn parse(text: &str) -> Result<Self, CustomDataError> {
+        let mut compact = String::with_capacity(text.len().min(CUSTOM_BYTES_MAX));
+        let (mut in_string, mut escaped, mut depth) = (false, false, 0_usize);
+        for character in text.chars() {
+            match character {
+                _ if escaped => escaped = false,
+                '"' => in_string = !in_string,
+                _ if in_string => escaped = character == '\\',
+                ' ' | '\t' | '\n' | '\r' => continue,
+                '{' | '[' if depth == CUSTOM_DEPTH_MAX => return Err(CustomDataError::TooDeep),
+                '{' | '[' => depth += 1,
+                '}' | ']' => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+            compact.push(character);
+            if compact.len() > CUSTOM_BYTES_MAX {
+                return Err(CustomDataError::TooLarge);
+            }
+        }
+        match serde_json::from_str(text) {
+            Ok(serde_json::Value::Object(_)) => Ok(Self(compact.into())),
+            _ => Err(CustomDataError::NotAnObject),
+        }
+    }
+
+    /// Returns the JSON text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for CustomData {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whitespace_between_tokens_changes() {
+        let text = " {\"z\": 1.0,\n\t\"a\": [123456789012345678901234567890, \" \\\" [ \\\\\" ] }";
+        let expected = r#"{"z":1.0,"a":[123456789012345678901234567890," \" [ \\"]}"#;
+        assert_eq!(CustomData::parse(text).expect("valid").as_str(), expected);
+    }
+
+    #[test]
+    fn anything_but_an_object_within_the_limits_is_refused() {
+        for text in ["", "[]", "null", "\"{}\"", "{", "{}}", r#"{"a":1 2}"#, r#"{},"system":true"#]
+        {
+            assert_eq!(CustomData::parse(text), Err(CustomDataError::NotAnObject), "{text}");
+        }
+        let sized = |bytes: usize| format!(r#"{{"a":"{}"}}"#, "x".repeat(bytes - 8));
+        assert!(CustomData::parse(&sized(CUSTOM_BYTES_MAX)).is_ok());
+        assert_eq!(CustomData::parse(&sized(CUSTOM_BYTES_MAX + 1)), Err(CustomDataError::TooLarge));
+        let nested = |depth: usize| format!("{}1{}", r#"{"a":"#.repeat(depth), "}".repeat(depth));
+        assert!(CustomData::parse(&nested(CUSTOM_DEPTH_MAX)).is_ok());
+        assert_eq!(CustomData::parse(&nested(CUSTOM_DEPTH_MAX + 1)), Err(CustomDataError::TooDeep));
+    }
+}

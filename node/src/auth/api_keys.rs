@@ -1,0 +1,101 @@
+//! Verifies API keys and operator tokens against their hashes in the cluster config.
+//!
+//! As with sessions, the local copy of the config is trusted only for a few seconds after a read
+//! barrier, so a partitioned node also stops accepting a revoked key. An unknown token is looked up
+//! again after a barrier, so a new key works at once on every node. Concurrent barriers share one
+//! ReadIndex round, which bounds the work that unknown tokens cause.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use cluster_config::{ApiKey, ApiScope, ClusterConfig, Fingerprint};
+use parking_lot::Mutex;
+use proto::{Problem, ProblemCode};
+use ring::digest::{SHA256, digest};
+use tokio::time::Instant;
+
+use crate::runtime::clock::Entropy;
+use crate::shard::history::{self, SESSION_STALENESS_MAX};
+use crate::shard::meta::MetaGroup;
+use crate::shard::problems;
+
+/// The start of every API key. It tells keys from other tokens, also for secret scanners.
+const PREFIX: &str = "synod_sk_";
+
+/// Generates an API key with 256 random bits.
+pub(crate) fn generate(entropy: &dyn Entropy) -> String {
+    let mut secret = [0; 32];
+    entropy.fill(&mut secret);
+    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(secret))
+}
+
+/// Returns whether `token` has the form of an API key.
+pub(crate) fn is_api_key(token: &str) -> bool {
+    token.starts_with(PREFIX)
+}
+
+/// Returns the hash under which `token` is stored. Only hashes are compared, so that timing reveals
+/// nothing about a token.
+pub(crate) fn fingerprint(token: &str) -> Fingerprint {
+    let hash = digest(&SHA256, token.as_bytes());
+    Fingerprint(hash.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+}
+
+/// Looks up API keys and operator tokens.
+pub(crate) struct ApiKeys {
+    meta: Arc<dyn MetaGroup>,
+    /// The start time of the latest confirmed read barrier.
+    last_barrier: Mutex<Option<Instant>>,
+}
+
+impl ApiKeys {
+    pub(crate) fn new(meta: Arc<dyn MetaGroup>) -> Self {
+        Self { meta, last_barrier: Mutex::new(None) }
+    }
+
+    /// Returns the API key `token`.
+    ///
+    /// # Errors
+    /// `unauthenticated` if there is no such key, `insufficient_scope` if it lacks `scope`, or
+    /// `unavailable` if this node cannot confirm that its config is recent.
+    pub(crate) async fn verify(&self, token: &str, scope: ApiScope) -> Result<ApiKey, Problem> {
+        let secret = fingerprint(token);
+        let key = self.find(|config| config.api_key(secret).cloned()).await?.ok_or_else(|| {
+            let detail =
+                "the API key is unknown or revoked; create one with `synod api-key create`";
+            Problem::new(ProblemCode::Unauthenticated, detail)
+        })?;
+        if !key.scopes.contains(&scope) {
+            let detail = format!("this route requires an API key with the scope `{scope}`");
+            return Err(Problem::new(ProblemCode::InsufficientScope, detail));
+        }
+        Ok(key)
+    }
+
+    /// Returns the name of the operator with this token, if any.
+    ///
+    /// # Errors
+    /// `unavailable` if this node cannot confirm that its config is recent.
+    pub(crate) async fn operator(&self, token: &str) -> Result<Option<String>, Problem> {
+        let token = fingerprint(token);
+        self.find(|config| Some(config.admission.operator(token)?.name.clone())).await
+    }
+
+    async fn find<T>(
+        &self,
+        select: impl Fn(&ClusterConfig) -> Option<T>,
+    ) -> Result<Option<T>, Problem> {
+        let is_fresh =
+            self.last_barrier.lock().is_some_and(|at| at.elapsed() <= SESSION_STALENESS_MAX);
+        if is_fresh && let Some(found) = select(&self.meta.config()) {
+            return Ok(Some(found));
+        }
+        let started_at = Instant::now();
+        let caught_up = history::catch_up(|| self.meta.linearize()).await;
+        caught_up.map_err(|error| problems::from_route(&error))?;
+        let mut last_barrier = self.last_barrier.lock();
+        *last_barrier = Some(started_at).max(*last_barrier);
+        Ok(select(&self.meta.config()))
+    }
+}
