@@ -8,6 +8,7 @@ pub mod changes;
 pub mod cluster;
 pub mod conversations;
 pub mod encryption;
+pub mod erasure;
 pub mod groups;
 pub mod messages;
 pub mod problem;

@@ -107,10 +107,13 @@ impl ChangeKind {
         matches!(self, Self::Edited { .. } | Self::Deleted { .. })
     }
 
-    /// Drops the text of an edit. Called when the edited message is deleted or expires.
+    /// Drops the text of an edit when its message is deleted or expires, and that of a reaction when
+    /// its author is erased.
     pub fn erase(&mut self) {
-        if let Self::Edited { text, .. } = self {
-            *text = None;
+        match self {
+            Self::Edited { text, .. } => *text = None,
+            Self::Reacted { reaction, .. } => reaction.clear(),
+            _ => {}
         }
     }
 }

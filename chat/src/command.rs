@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::chain::Digest;
 use crate::change::{ChangeDedupRecord, ChangeMessage, MessageWithOverlay};
-use crate::conversation::{HistoryVisibility, Retention, Role};
+use crate::conversation::{CleanupCommand, HistoryVisibility, Retention, Role};
 use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, MessageId, UserId};
 use crate::message::Body;
@@ -52,6 +52,8 @@ pub enum Command {
     Send(SendMessage),
     /// Edits, deletes or reacts to a message.
     Change(ChangeMessage),
+    /// Deletes content or rows on the cluster's own authority.
+    Cleanup(CleanupCommand),
     /// Renames a group.
     RenameGroup {
         /// The requesting user, who must be an owner or admin.

@@ -5,11 +5,11 @@
 //! of it. An accepted message is returned in the [`WriteSet`](crate::WriteSet), and whatever a
 //! later command needs to know about it is passed in through [`PrefetchedRows`].
 //!
-//! Only memberships are ever deleted. A removed member's producers stay, because sends are
-//! deduplicated without a time limit. Their cursors stay too, so that a member who rejoins keeps
-//! their progress.
+//! A removed member's producers and cursors stay, so that a member who rejoins keeps their order and
+//! progress. Once a device's session has ended, its rows are folded into [`EndedDevices`].
 
 mod changes;
+mod cleanup;
 mod confirm;
 mod encryption;
 mod membership;
@@ -27,6 +27,7 @@ use crate::id::{DeviceId, GroupId, UserId};
 use crate::number::{ChangeNumber, Order, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
+pub use cleanup::{CleanupCommand, EndedDevices};
 pub use encryption::EncryptionState;
 pub use progress::{ReceiptFloors, UserProgress};
 pub use retention::{Retention, RetentionSpan};
@@ -45,6 +46,8 @@ pub struct Conversation {
     pub producers: BTreeMap<DeviceId, Producer>,
     /// The delivery and read progress of each device.
     pub cursors: BTreeMap<DeviceId, Cursor>,
+    /// What remains of each user's ended devices.
+    pub ended_devices: BTreeMap<UserId, EndedDevices>,
     /// Derived from members and cursors.
     progress: progress::Progress,
 }
@@ -176,9 +179,10 @@ impl Conversation {
         members: BTreeMap<UserId, Member>,
         producers: BTreeMap<DeviceId, Producer>,
         cursors: BTreeMap<DeviceId, Cursor>,
+        ended_devices: BTreeMap<UserId, EndedDevices>,
     ) -> Self {
-        let progress = progress::Progress::compute(&members, &cursors);
-        let conversation = Self { head, members, producers, cursors, progress };
+        let progress = progress::Progress::compute(&members, &cursors, &ended_devices);
+        let conversation = Self { head, members, producers, cursors, ended_devices, progress };
         conversation.assert_invariants();
         conversation
     }
@@ -302,7 +306,9 @@ impl Conversation {
     /// path.
     pub fn assert_invariants(&self) {
         self.assert_rows();
-        assert_eq!(self.progress, progress::Progress::compute(&self.members, &self.cursors));
+        let derived =
+            progress::Progress::compute(&self.members, &self.cursors, &self.ended_devices);
+        assert_eq!(self.progress, derived);
     }
 
     fn assert_rows(&self) {
@@ -333,8 +339,8 @@ impl Conversation {
             assert!(cursor.delivered <= last_seq && cursor.changes <= last_change);
         }
         let sent = self.producers.values().map(|producer| producer.last_order.0).sum::<u64>();
-        assert_eq!(sent, last_seq.0, "every message has one producer and one order");
-        assert_eq!(self.progress, progress::Progress::compute(&self.members, &self.cursors));
+        let ended = self.ended_devices.values().map(|ended| ended.sent).sum::<u64>();
+        assert_eq!(sent + ended, last_seq.0, "every message has one producer and one order");
     }
 }
 
@@ -391,6 +397,10 @@ pub fn apply(
         },
         Command::Expire { up_to } => match state {
             Some(conversation) => retention::expire(conversation, at, up_to, prefetched),
+            None => refused(Refusal::NoSuchConversation),
+        },
+        Command::Cleanup(command) => match state {
+            Some(conversation) => cleanup::apply(conversation, id, at, command, prefetched),
             None => refused(Refusal::NoSuchConversation),
         },
         Command::Send(message) => send::send(state, id, at, message, prefetched),

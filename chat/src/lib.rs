@@ -55,8 +55,9 @@ pub use change::{
 };
 pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
-    Conversation, ConversationHead, ConversationKind, Cursor, EncryptionState, HistoryVisibility,
-    Member, Producer, ReceiptFloors, Retention, RetentionSpan, Role, UserProgress, apply,
+    CleanupCommand, Conversation, ConversationHead, ConversationKind, Cursor, EncryptionState,
+    EndedDevices, HistoryVisibility, Member, Producer, ReceiptFloors, Retention, RetentionSpan,
+    Role, UserProgress, apply,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{
@@ -72,6 +73,6 @@ pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
 pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use user::{
-    AccountOrigin, AccountState, AddressDigest, ConversationListEntry, Device, PushWriteSet, User,
-    UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user,
+    AccountOrigin, AccountState, AddressDigest, Cleanup, ConversationListEntry, Device,
+    PushWriteSet, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user,
 };

@@ -135,6 +135,10 @@ pub const CHARGE_BYTES_MIN: u64 = 4096;
 /// limits are derived from this and [`HANDSHAKE_BYTES_MAX`].
 pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
 
+/// Most ended devices that a user's [`Cleanup`](crate::Cleanup) lists. The rows of further ones are
+/// removed too, but without waiting for their commands in flight.
+pub const ENDED_DEVICES_MAX: usize = 64;
+
 const _: () = assert!(
     TEXT_BYTES_MAX
         + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX

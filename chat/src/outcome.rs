@@ -132,6 +132,8 @@ refusals! {
     NoSuchRegistration = "no_such_registration",
     /// The user does not exist.
     NoSuchUser = "no_such_user",
+    /// The user, or the other user of the direct conversation, was deleted.
+    UserDeleted = "user_deleted",
     /// The user has no such device.
     NoSuchDevice = "no_such_device",
     /// The refresh token was exchanged for a newer one.

@@ -2,6 +2,7 @@
 //! its push registrations. Credentials never arrive in plaintext: a password arrives as its slow
 //! hash and a refresh token as its digest.
 
+mod cleanup;
 mod push;
 mod session;
 
@@ -16,6 +17,7 @@ use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::push::{PushCommand, PushId, PushRegistration};
 use crate::slot::ConversationId;
 
+pub use cleanup::Cleanup;
 pub use push::PushWriteSet;
 use session::{
     NO_REFRESH_TOKEN, end_session, open_session, record_address, refresh_session, set_key_package,
@@ -89,6 +91,8 @@ pub struct User {
     pub conversations: BTreeMap<ConversationId, ConversationListEntry>,
     /// The user's push registrations.
     pub pushes: BTreeMap<PushId, PushRegistration>,
+    /// The work that ended sessions or the account's deletion have left.
+    pub cleanup: Cleanup,
 }
 
 /// One device and its session.
@@ -241,6 +245,18 @@ pub enum UserCommand {
         /// [`KEY_PACKAGE_BYTES_MAX`](crate::limits::KEY_PACKAGE_BYTES_MAX) bytes.
         key_package: Vec<u8>,
     },
+    /// Deletes the account for good, and ends its sessions.
+    Delete {
+        /// Whether to erase the user's messages too. It can be requested later, but not withdrawn.
+        erase: bool,
+    },
+    /// Records a complete pass of the cleanup worker.
+    FinishCleanup {
+        /// [`Cleanup::requested`] at the start of the pass.
+        requested: u64,
+        /// The pass covered the devices that ended up to this time.
+        ended_up_to: Timestamp,
+    },
     /// Applies a command to one of the user's push registrations.
     Push {
         /// The registration's id, which must be unused for a new registration.
@@ -273,6 +289,8 @@ pub struct UserWriteSet {
     pub devices: BTreeSet<DeviceId>,
     /// The conversation whose list entry changed.
     pub link: Option<ConversationId>,
+    /// Whether [`User::cleanup`] changed, which is stored in the account row.
+    pub cleanup: bool,
     /// The changed rows of push registrations.
     pub push: PushWriteSet,
 }
@@ -299,6 +317,13 @@ pub enum UserEvent {
         /// The devices whose sessions ended as a result.
         ended: BTreeSet<DeviceId>,
     },
+    /// The account was deleted.
+    Deleted {
+        /// The devices whose sessions ended as a result.
+        ended: BTreeSet<DeviceId>,
+    },
+    /// [`User::cleanup`] changed and has pending work. Published by the caller of [`apply_user`].
+    CleanupPending,
     /// A conversation was added to the list.
     Linked {
         /// The added conversation.
@@ -340,7 +365,14 @@ pub fn apply_user(
             create(state, at, password_hash, origin, taken)
         }
         (None, _) => refused(Refusal::NoSuchUser),
-        (Some(user), command) => apply_to_existing(user, at, command),
+        (Some(user), command) if user.state == AccountState::Deleted => {
+            cleanup::apply_to_deleted(user, at, command)
+        }
+        (Some(user), command) => {
+            let mut applied = apply_to_existing(user, at, command);
+            cleanup::record_ended(user, at, &mut applied.writes);
+            applied
+        }
     };
     let accepted = matches!(applied.outcome, Outcome::Accepted(_));
     assert!(!existed || state.is_some(), "an account is never deleted");
@@ -380,6 +412,7 @@ fn create(
         devices: BTreeMap::new(),
         conversations: BTreeMap::new(),
         pushes: BTreeMap::new(),
+        cleanup: Cleanup::default(),
     });
     let writes = UserWriteSet { account: true, ..UserWriteSet::default() };
     accepted(at, Some(UserEvent::Created), writes)
@@ -461,6 +494,10 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         }
         UserCommand::SetKeyPackage { device, key_package } => {
             set_key_package(user, at, *device, key_package)
+        }
+        UserCommand::Delete { erase } => cleanup::delete(user, at, *erase),
+        UserCommand::FinishCleanup { requested, ended_up_to } => {
+            cleanup::finish(user, at, *requested, *ended_up_to)
         }
         UserCommand::Push { push, command } => push::apply_push(user, at, *push, command),
     }

@@ -163,7 +163,28 @@ impl Harness {
             conversation.assert_invariants();
             self.compare_floors(conversation);
             self.assert_floors_monotonic(before.as_ref(), conversation);
+            self.compare_without_devices(conversation);
         }
+    }
+
+    /// Checks that removing devices, one at a time, changes nothing that users see.
+    fn compare_without_devices(&self, conversation: &Conversation) {
+        let observe = |state: &Conversation| {
+            let users = (0..USERS.len()).map(user);
+            let own =
+                |user| (state.user_progress(&user), state.unread(&user, 0), state.sent_by(&user));
+            (state.floors(), users.map(own).collect::<Vec<_>>())
+        };
+        let mut state = Some(conversation.clone());
+        let removals = (0..USERS.len()).flat_map(|name| conversation.device_removals(&user(name)));
+        for (_, removal) in removals {
+            let command = Command::Cleanup(removal);
+            apply(&mut state, self.id, Timestamp(0), command, &PrefetchedRows::default());
+            let state = state.as_ref().expect("it exists");
+            state.assert_invariants();
+            assert_eq!(observe(state), observe(conversation));
+        }
+        assert!(state.is_some_and(|state| state.cursors.is_empty() && state.producers.is_empty()));
     }
 
     fn command(&self, step: &Step, direct: bool) -> Command {

@@ -14,6 +14,7 @@
 //! | `auth` | tokens, external issuers, passwords, rate limits | |
 //! | `control` | identity, bootstrap, membership, replica comparison, recovery | |
 //! | `assets` | uploaded files and object stores | |
+//! | `cleanup` | erasure of deleted users, removal of ended devices | `assets` |
 //! | `search` | the full-text index | |
 //! | `delivery` | fan-out, presence, typing, push, retention | `auth` |
 //! | `backup` | backup, log archive and restore | `control`, `assets` |
@@ -29,6 +30,7 @@ mod api;
 mod assets;
 mod auth;
 pub mod backup;
+mod cleanup;
 mod control;
 mod delivery;
 mod embedded;

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use crate::admin::monitor::RoundTrips;
 use crate::admin::operations::{AdminBackend, ServingState};
 use crate::backup::BackupService;
+use crate::cleanup::CleanupSchedule;
 use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::control::membership;
@@ -67,6 +68,8 @@ pub(crate) struct NodeHandle {
     pub(crate) recent_changes: RecentChanges,
     /// The presence watch lists of this node's connections.
     pub(crate) watches: WatchRegistry,
+    /// Users who may have pending cleanup.
+    pub(crate) cleanup_schedule: CleanupSchedule,
     /// Conversations that have a retention period.
     pub(crate) retention_schedule: RetentionSchedule,
     /// The backup service. Set once the node has joined.
@@ -103,6 +106,7 @@ impl NodeHandle {
             has_acme_names: !config.acme.names.is_empty(),
             serving_state: Arc::default(),
             push_hints: PushHints::default(),
+            cleanup_schedule: CleanupSchedule::default(),
             retention_schedule: RetentionSchedule::default(),
             watches: WatchRegistry::default(),
             recent_changes: RecentChanges::default(),

@@ -30,6 +30,7 @@ use crate::admin::monitor::Monitor;
 use crate::admin::operations::{self, MetricsHandle, OperationsState};
 use crate::assets::{LocalBlobs, WeakAssetService};
 use crate::backup::{self, BackupService};
+use crate::cleanup::CleanupListener;
 use crate::control::boot;
 use crate::control::compaction::{CompactIndex, Compactor};
 use crate::control::digest;
@@ -474,6 +475,8 @@ impl RunningNode {
     /// Builds the chain of listeners that receives the events of all shards.
     fn build_event_listeners(&self) -> Arc<dyn ShardListener> {
         let fanout = Fanout::new(self.node.session_registry.clone());
+        let schedule = self.node.cleanup_schedule.clone();
+        let fanout = CleanupListener { listener: fanout, schedule };
         let fanout = RetentionListener::new(fanout, self.node.retention_schedule.clone());
         let fanout = RemovalListener::new(fanout, self.node.watches.clone());
         let fanout = PushHintListener::new(fanout, self.node.push_hints.clone());

@@ -116,6 +116,7 @@ impl Command {
                 | chat::Command::RenameGroup { .. }
                 | chat::Command::SetRole { .. }
                 | chat::Command::SetRetention { .. }
+                | chat::Command::Cleanup(_)
                 | chat::Command::MarkExpired { .. }
                 | chat::Command::Expire { .. }
                 | chat::Command::ConfirmChanges { .. }

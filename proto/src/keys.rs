@@ -9,6 +9,7 @@
 //! [slot u16] 0x10 [conversation 14] 0x01 [user]                    member
 //! [slot u16] 0x10 [conversation 14] 0x02 [device u64]              producer state
 //! [slot u16] 0x10 [conversation 14] 0x03 [device u64]              cursor
+//! [slot u16] 0x10 [conversation 14] 0x07 [user]                    ended devices
 //! [slot u16] 0x20 [conversation 14] [seq u64]                      message
 //! [slot u16] 0x30 [conversation 14] [message id] 0x00 [device]     message id index
 //! [slot u16] 0x38 [conversation 14] [asset 16] [seq u64]           attachment index
@@ -31,6 +32,8 @@
 //! [slot u16] 0x90 [conversation 14]                                MLS group info
 //! [slot u16] 0xa0 [conversation 14]                                asset grant fence
 //! [slot u16] 0xa8 [lowercase name] 0x00                            name claim
+//! [slot u16] 0xd0 [user] 0x00 [conversation 16]                    former conversation
+//! [slot u16] 0xd1 [user] 0x00                                      pending cleanup index
 //! 0xFFFF     0x01 [group u32]                                      applied state of a Raft group
 //! 0xFFFF     0x02 [group u32] [number u64]                         outbox item of a Raft group
 //! 0xFFFF     0x03 [group u32] [key]                                staged snapshot row
@@ -49,6 +52,7 @@ mod asset;
 mod attachment;
 mod change;
 mod change_ref;
+mod cleanup;
 mod cluster_config;
 mod cursor;
 mod device;
@@ -83,6 +87,10 @@ pub use asset::{asset, asset_range, decode_asset};
 pub use attachment::{attachment, attachment_range, decode_attachment};
 pub use change::{change, change_range, decode_change};
 pub use change_ref::{change_ref, decode_change_ref};
+pub use cleanup::{
+    decode_ended_devices, decode_former_link, decode_pending_cleanup, ended_devices, former_link,
+    former_link_range, pending_cleanup, pending_cleanup_range,
+};
 pub use cluster_config::cluster_config;
 pub use cursor::{cursor, cursor_range, decode_cursor};
 pub use device::{decode_device, device, device_range};

@@ -22,9 +22,9 @@ pub use change::{
     encode_overlay,
 };
 pub use conversation::{
-    GroupInfo, decode_cursor, decode_group_info, decode_head, decode_member, decode_producer,
-    decode_retention, encode_cursor, encode_group_info, encode_head, encode_member,
-    encode_producer, encode_retention,
+    GroupInfo, decode_cursor, decode_ended_devices, decode_group_info, decode_head, decode_member,
+    decode_producer, decode_retention, encode_cursor, encode_ended_devices, encode_group_info,
+    encode_head, encode_member, encode_producer, encode_retention,
 };
 pub use group::{
     decode_applied, decode_outbox_item, encode_applied, encode_outbox_item, owned_slots,

@@ -79,21 +79,27 @@ pub(super) fn apply_op(
         Ok(target) => target,
         Err(refusal) => return refused(refusal),
     };
-    if let (Some(number), MessageOp::Delete) = (target.overlay.deleted, &command.op) {
-        let (seq, at) = (command.seq, conversation.head.last_at);
-        return outcome_only(Outcome::Duplicate(CommitInfo {
-            seq,
-            at,
-            change: number,
-            ..CommitInfo::default()
-        }));
+    if command.op == MessageOp::Delete
+        && let Some(duplicate) = earlier_deletion(conversation, target)
+    {
+        return duplicate;
     }
     match check_op(conversation, command, target)
         .and_then(|()| check_encrypted_op(conversation, command, target))
     {
-        Ok(()) => accept(conversation, id, at, command, target, digest),
+        Ok(()) => accept(conversation, id, at, (&command.by, &command.op), target, Some(digest)),
         Err(refusal) => refused(refusal),
     }
+}
+
+/// The result of deleting `target` again, or `None` if it is not deleted.
+pub(super) fn earlier_deletion(
+    conversation: &Conversation,
+    target: &MessageWithOverlay,
+) -> Option<ApplyResult> {
+    let (seq, at, change) =
+        (target.message.seq, conversation.head.last_at, target.overlay.deleted?);
+    Some(outcome_only(Outcome::Duplicate(CommitInfo { seq, at, change, ..CommitInfo::default() })))
 }
 
 /// The digest of an edit's text. `None` for other changes, and once the message's salt is erased.
@@ -141,6 +147,9 @@ fn check_op(
     if overlay.deleted.is_some() {
         return Err(Refusal::MessageDeleted);
     }
+    if command.op != MessageOp::Delete && conversation.is_closed_for(&command.by) {
+        return Err(Refusal::UserDeleted);
+    }
     let own = target.message.sender == command.by;
     match &command.op {
         MessageOp::Edit(_) if !own => Err(Refusal::NotAllowed),
@@ -187,34 +196,38 @@ fn may_delete(conversation: &Conversation, by: &UserId) -> bool {
     matches!(conversation.head.kind, ConversationKind::Group { .. }) && role >= Some(Role::Admin)
 }
 
-/// Records a change that has passed all checks.
-fn accept(
+/// Records a change that has passed all checks. Without a `digest` it gets no deduplication record.
+pub(super) fn accept(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    command: &ChangeMessage,
+    (by, op): (&UserId, &MessageOp),
     target: &MessageWithOverlay,
-    digest: Digest,
+    digest: Option<Digest>,
 ) -> ApplyResult {
-    let seq = command.seq;
-    let kind = match &command.op {
+    let seq = target.message.seq;
+    let kind = match op {
         MessageOp::Edit(text) => ChangeKind::Edited { seq, text: Some(text.clone()) },
         MessageOp::Delete => ChangeKind::Deleted { seq },
         MessageOp::React(reaction) => ChangeKind::Reacted { seq, reaction: reaction.clone() },
     };
-    let change = append_change(conversation, id, at, &command.by, kind);
+    let change = append_change(conversation, id, at, by, kind);
     let mut overlay = target.overlay.clone();
-    let erased_edits = match &command.op {
+    let erased_edits = match op {
         MessageOp::Delete => overlay.edits.clone(),
         MessageOp::Edit(_) | MessageOp::React(_) => Vec::new(),
     };
     update_overlay(&mut overlay, &change);
-    let text = text_digest(&command.op, &target.message);
-    let dedup =
-        ChangeDedupRecord { number: change.number, at: change.at, digest, text_digest: text };
+    let text = text_digest(op, &target.message);
+    let dedup = digest.map(|digest| ChangeDedupRecord {
+        number: change.number,
+        at: change.at,
+        digest,
+        text_digest: text,
+    });
     let writes = ChangeWriteSet {
         change: Arc::clone(&change),
-        dedup: Some(dedup),
+        dedup,
         erased_message: overlay.deleted.map(|_| Arc::new(erase(&target.message))),
         overlay: Some(overlay),
         erased_edits,

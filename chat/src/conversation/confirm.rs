@@ -33,9 +33,11 @@ impl ReadMode {
     }
 }
 
-/// Returns the device's cursor, or a new one. Returns `None` if the device belongs to another user.
+/// Returns the device's cursor, or a new one. Returns `None` if the device belongs to another user,
+/// or to a deleted one.
 fn device_cursor(conversation: &Conversation, user: &UserId, device: DeviceId) -> Option<Cursor> {
     match conversation.cursors.get(&device) {
+        _ if conversation.is_closed_for(user) => None,
         Some(cursor) if cursor.user != *user => None,
         Some(cursor) => Some(cursor.clone()),
         None => Some(Cursor::new(user.clone())),

@@ -80,7 +80,8 @@ pub(super) fn create_group(
     let member_ids: BTreeSet<_> = members.keys().cloned().collect();
     let outbox = link_ops(id, new.group, &member_ids);
     let outcome = Outcome::Accepted(head_info(&head));
-    *state = Some(Conversation::from_parts(head, members, BTreeMap::new(), BTreeMap::new()));
+    let (producers, cursors, ended_devices) = Default::default();
+    *state = Some(Conversation::from_parts(head, members, producers, cursors, ended_devices));
     ApplyResult {
         outcome,
         event: Some(Event::GroupCreated),

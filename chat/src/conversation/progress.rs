@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::{Cursor, Member};
+use super::{Cursor, EndedDevices, Member};
 use crate::id::{DeviceId, UserId};
 use crate::number::Seq;
 
@@ -28,7 +28,7 @@ pub struct UserProgress {
 }
 
 impl UserProgress {
-    fn include(&mut self, cursor: &Cursor) {
+    pub(super) fn include(&mut self, cursor: &Cursor) {
         self.delivered = self.delivered.max(cursor.delivered);
         self.read = self.read.max(cursor.read);
         self.public_read = self.public_read.max(cursor.public_read);
@@ -136,7 +136,7 @@ impl LowestTwo {
 /// Progress derived from members and cursors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// The progress of every user who has a cursor, including former members.
+    /// The progress of every user who has or had a cursor, including former members.
     users: BTreeMap<UserId, UserProgress>,
     delivered: LowestTwo,
     read: LowestTwo,
@@ -147,8 +147,10 @@ impl Progress {
     pub(super) fn compute(
         members: &BTreeMap<UserId, Member>,
         cursors: &BTreeMap<DeviceId, Cursor>,
+        ended_devices: &BTreeMap<UserId, EndedDevices>,
     ) -> Self {
-        let mut progress = Self::default();
+        let users = ended_devices.iter().map(|(user, ended)| (user.clone(), ended.progress));
+        let mut progress = Self { users: users.collect(), ..Self::default() };
         for cursor in cursors.values() {
             progress.users.entry(cursor.user.clone()).or_default().include(cursor);
         }

@@ -6,6 +6,7 @@
 //! 1. A retry gets its original seq, even if the sender has since been removed. A refusal would
 //!    wrongly promise that nothing was written.
 //! 2. A non-member is refused, without learning whether a direct conversation exists.
+//!    A direct conversation with a deleted user refuses both sides.
 //! 3. A reused sender order is a conflict, and one that leaves a gap is refused as out of order.
 //! 4. A reused message id is a conflict.
 //! 5. A message that is too large, or refers to a message that does not exist, is refused.
@@ -86,6 +87,11 @@ fn check_send(
         && command.receiver.as_ref() != conversation.peer_of(&command.sender)
     {
         return Err(Outcome::Refused(Refusal::NotTheReceiver));
+    }
+    if let Some(peer) = conversation.peer_of(&command.sender)
+        && (conversation.is_closed_for(peer) || conversation.is_closed_for(&command.sender))
+    {
+        return Err(Outcome::Refused(Refusal::UserDeleted));
     }
     let (last, last_message) = match conversation.producers.get(&command.device) {
         Some(producer) if producer.user != command.sender => {
@@ -234,6 +240,7 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
         members,
         producers: BTreeMap::new(),
         cursors: BTreeMap::new(),
+        ended_devices: BTreeMap::new(),
         progress: Default::default(),
     };
     conversation.progress.members_changed(&conversation.members);

@@ -82,6 +82,12 @@ pub(super) fn remove_for_devices(user: &mut User, devices: &BTreeSet<DeviceId>) 
     remove(user, &ids)
 }
 
+/// Removes all registrations.
+pub(super) fn remove_all(user: &mut User) -> PushWriteSet {
+    let ids: Vec<PushId> = user.pushes.keys().copied().collect();
+    remove(user, &ids)
+}
+
 /// Drops the last-notified seqs of a conversation that was removed from the list.
 pub(super) fn unlink(user: &mut User, conversation: ConversationId) -> PushWriteSet {
     let mut writes = PushWriteSet::default();

@@ -35,6 +35,13 @@ pub(crate) fn applied_user(applied: &UserApplyResult) -> Vec<String> {
     lines
 }
 
+pub(crate) fn cleanup(cleanup: &chat::Cleanup) -> String {
+    let ended: Vec<u64> = cleanup.ended.keys().map(|device| device.0).collect();
+    let (finished, requested) = (cleanup.finished, cleanup.requested);
+    let erase = if cleanup.erase { ", erase" } else { "" };
+    format!("  cleanup: devices {ended:?}, finished {finished} of {requested}{erase}")
+}
+
 pub(crate) fn conversation(state: &Conversation) -> Vec<String> {
     let mut lines = vec![format!("last seq {}, time {}", state.head.last_seq, state.head.last_at)];
     if let Some(keys) = state.head.encryption {
@@ -168,6 +175,8 @@ fn user_event(event: &UserEvent) -> String {
             let ended: Vec<String> = ended.iter().map(|device| device.0.to_string()).collect();
             format!("  event: password changed, sessions {} ended", ended.join(", "))
         }
+        UserEvent::Deleted { ended } => format!("  event: deleted, {} sessions ended", ended.len()),
+        UserEvent::CleanupPending => "  event: cleanup pending".to_owned(),
         UserEvent::Linked { to, .. } => format!("  event: linked to {}", link_target(to)),
         UserEvent::Unlinked { .. } => "  event: unlinked".to_owned(),
         UserEvent::PushAdded { push } => format!("  event: push registration {} added", push.0),
@@ -189,6 +198,8 @@ fn rows(writes: &WriteSet) -> Option<String> {
     rows.extend(writes.members.iter().map(|user| format!("member {user}")));
     rows.extend(writes.producer.map(|device| format!("producer {}", device.0)));
     rows.extend(writes.cursor.map(|device| format!("cursor {}", device.0)));
+    rows.extend(writes.ended_devices.as_ref().map(|user| format!("ended devices of {user}")));
+    rows.extend(writes.erased_reaction.map(|number| format!("change {number} erased")));
     (!rows.is_empty()).then(|| format!("  rows: {}", rows.join(", ")))
 }
 

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chat::{
-    ApplyResult, Body, ChangeDedupRecord, ChangeMessage, ChangeNumber, Command, Conversation,
-    ConversationId, DeviceId, Digest, EncryptedPayload, Epoch, Fence, GroupId, Handshake,
-    HistoryVisibility, LinkTarget, Message, MessageId, MessageOp, MessageWithOverlay, MlsContent,
-    Order, Overlay, PrefetchedRows, PushCommand, PushId, Retention, Role, SendDedupRecord,
-    SendMessage, Seq, Timestamp, User, UserCommand, UserId, apply, apply_user,
+    ApplyResult, Body, ChangeDedupRecord, ChangeMessage, ChangeNumber, CleanupCommand, Command,
+    Conversation, ConversationId, DeviceId, Digest, EncryptedPayload, Epoch, Fence, GroupId,
+    Handshake, HistoryVisibility, LinkTarget, Message, MessageId, MessageOp, MessageWithOverlay,
+    MlsContent, Order, Overlay, PrefetchedRows, PushCommand, PushId, Retention, Role,
+    SendDedupRecord, SendMessage, Seq, Timestamp, User, UserCommand, UserId, apply, apply_user,
 };
 
 use crate::show;
@@ -88,6 +88,9 @@ impl World {
                 words.expect("of");
                 let id = self.resolve(&user, &words.word());
                 self.apply(id, Command::Expire { up_to })
+            }
+            "is-moderated" | "erases-reaction" | "is-closed-in" | "is-removed-from" => {
+                self.run_cleanup(user, device, &verb, &mut words)
             }
             "creates" => self.run_create_group(user, &mut words),
             "adds" => {
@@ -212,6 +215,34 @@ impl World {
         self.apply(id, Command::Change(ChangeMessage { by, device, change_id, seq, op }))
     }
 
+    /// Runs `alice is-moderated team 1`, `alice erases-reaction team 1 change 2`,
+    /// `alice is-closed-in bob` or `alice/1 is-removed-from team [stale]`. A stale removal was
+    /// proposed before the device sent anything.
+    fn run_cleanup(
+        &mut self,
+        user: UserId,
+        device: DeviceId,
+        verb: &str,
+        words: &mut Tokenizer,
+    ) -> Vec<String> {
+        let id = self.resolve(&user, &words.word());
+        let command = match verb {
+            "is-moderated" => CleanupCommand::DeleteMessage { seq: Seq(number(&words.word())) },
+            "erases-reaction" => {
+                let seq = Seq(number(&words.word()));
+                CleanupCommand::EraseReaction { user, seq, change: change_after("change", words) }
+            }
+            "is-closed-in" => CleanupCommand::CloseDirect { user },
+            _ => {
+                let (state, is_stale) = (&self.conversations[&id], words.skip_if("stale"));
+                let cursor = state.cursors.get(&device).cloned();
+                let producer = state.producers.get(&device).filter(|_| !is_stale).cloned();
+                CleanupCommand::RemoveDevice { user, device, cursor, producer }
+            }
+        };
+        self.apply(id, Command::Cleanup(command))
+    }
+
     fn run_create_group(&mut self, owner: UserId, words: &mut Tokenizer) -> Vec<String> {
         let group = GroupId::parse(&words.word()).expect("a valid group id");
         let name = words.word();
@@ -265,6 +296,11 @@ impl World {
                 let overlay = self.overlays.get(&key).cloned().unwrap_or_default();
                 let message = self.messages.get(&key).cloned();
                 prefetched.target = message.map(|message| MessageWithOverlay { message, overlay });
+            }
+            Command::Cleanup(command) => {
+                let seq = command.target().unwrap_or_default();
+                prefetched.target =
+                    self.messages_in_range(id, Seq(seq.0.saturating_sub(1)), seq).pop();
             }
             Command::Expire { up_to } => {
                 let from = self.conversations.get(&id).map_or(Seq(0), |state| state.head.expired);
@@ -343,6 +379,11 @@ impl World {
                 old: digest(&words.word()),
                 new: digest(&words.word()),
             },
+            "is-deleted" => UserCommand::Delete { erase: words.word() == "erase" },
+            "finishes-cleanup" => UserCommand::FinishCleanup {
+                requested: number(&words.word()),
+                ended_up_to: Timestamp(number(&words.word())),
+            },
             "signs-out" => UserCommand::EndSession { device },
             "publishes-key-package" => {
                 UserCommand::SetKeyPackage { device, key_package: words.word().into_bytes() }
@@ -401,8 +442,11 @@ impl World {
             has_writes,
             "the write set is empty exactly if nothing changed"
         );
+        let mut lines = show::applied_user(&applied);
+        let changed = state.as_ref().filter(|_| applied.writes.cleanup);
+        lines.extend(changed.map(|user| show::cleanup(&user.cleanup)));
         self.users.extend(state.map(|state| (id.clone(), state)));
-        show::applied_user(&applied)
+        lines
     }
 
     /// Formats a conversation, given as a group id or as `alice,bob`, or a message's overlay, given

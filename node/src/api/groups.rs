@@ -319,6 +319,10 @@ impl ApiState {
         let account = history::find_account(&*self.replica, &self.router, user).await?;
         let detail = || format!("user {user} does not exist");
         let missing = || Problem::new(ProblemCode::NoSuchUser, detail()).with_field("members");
-        account.map(|_| ()).ok_or_else(missing)
+        if account.ok_or_else(missing)?.state == chat::AccountState::Deleted {
+            let detail = format!("user {user} was deleted");
+            return Err(Problem::new(ProblemCode::UserDeleted, detail).with_field("members"));
+        }
+        Ok(())
     }
 }

@@ -8,8 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chat::{Asset, AssetCommand, AssetId, Digest, Holder, Outcome, Timestamp};
+use chat::{
+    Asset, AssetCommand, AssetId, Digest, Fence, Holder, Outcome, Refusal, Timestamp, UserId,
+};
 use futures::stream::StreamExt as _;
+use proto::Problem;
 use ring::digest::{Context, SHA256};
 use store::StoreError;
 use store::blobs::Blob;
@@ -18,7 +21,8 @@ use tokio::time::{Instant, sleep};
 use super::writer::UploadWriter;
 use super::{AssetService, CHUNK_BYTES};
 use crate::runtime::clock::Entropy;
-use crate::shard::proposals::propose;
+use crate::shard::problems;
+use crate::shard::proposals::{propose, require_accepted};
 
 /// Slots visited between two pauses: a few milliseconds of reads.
 pub(super) const SLOTS_PER_STEP: u16 = 64;
@@ -37,6 +41,8 @@ const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
 /// Maximum number of tracked orphans (blobs without a record). Further ones are found in later
 /// rounds.
 const ORPHANS_MAX: usize = 65_536;
+/// Uploads of a deleted user that are deleted at once.
+const CONCURRENT_DELETIONS: usize = 32;
 /// Record lookups between two pauses: about a millisecond of reads, more on a cold disk.
 const FILES_PER_BATCH: usize = 256;
 /// Pause between batches of files. With ten million files it adds a few minutes to a round.
@@ -184,6 +190,49 @@ impl AssetService {
                 let _ = self.release_quota(&user, id).await;
             }
         }
+    }
+
+    /// Returns the ids of the assets that are charged to `owner`, according to the local replica.
+    pub(crate) fn uploads_of(&self, owner: &UserId) -> Result<Vec<AssetId>, Problem> {
+        let charges = self.deps.replica.asset_charges_in_slot(owner.slot());
+        let charges = charges.map_err(|error| problems::from_store(&error))?;
+        Ok(charges.into_iter().filter(|(user, ..)| user == owner).map(|(_, id, _)| id).collect())
+    }
+
+    /// Deletes the uploads of a deleted user: all of them, or only those that were never sent.
+    pub(crate) async fn delete_uploads(
+        &self,
+        owner: &UserId,
+        sent_too: bool,
+    ) -> Result<(), Problem> {
+        for ids in self.uploads_of(owner)?.chunks(CONCURRENT_DELETIONS) {
+            let mut deletions = Vec::new();
+            for id in ids {
+                deletions.push(self.delete_upload(*id, sent_too));
+            }
+            futures::future::try_join_all(deletions).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_upload(&self, id: AssetId, sent_too: bool) -> Result<(), Problem> {
+        self.linearize(id.slot()).await?;
+        let asset = self.deps.replica.asset(id).map_err(|error| problems::from_store(&error))?;
+        let Some(asset) = asset.filter(|asset| sent_too || asset.grants.is_empty()) else {
+            return Ok(());
+        };
+        let submit = |command: AssetCommand| {
+            propose(&self.deps.router, id.slot(), proto::encode_asset_command(id, &command))
+        };
+        for conversation in asset.grants.into_keys() {
+            submit(AssetCommand::Revoke { conversation, below: Fence(u64::MAX) }).await?;
+        }
+        match submit(AssetCommand::Delete { created_before: Timestamp(u64::MAX) }).await?.outcome {
+            Outcome::Refused(Refusal::NoSuchAsset) => {}
+            outcome => require_accepted(&outcome)?,
+        }
+        self.discard(id, &asset.owner).await;
+        Ok(())
     }
 
     /// Returns `true` only if a linearizable read confirms that the asset has no record.

@@ -139,6 +139,7 @@ impl StateChecker<'_> {
             Key::Head(_)
             | Key::Producer(..)
             | Key::Cursor(..)
+            | Key::EndedDevices(..)
             | Key::Message(..)
             | Key::MessageRef(..)
             | Key::Attachment(..)
@@ -188,6 +189,10 @@ impl StateChecker<'_> {
             Key::Cursor(id, _) => {
                 let cursor = row::decode_cursor(value)?;
                 self.require_seq_exists(id, cursor.delivered, "a cursor");
+            }
+            Key::EndedDevices(id, _) => {
+                let delivered = row::decode_ended_devices(value)?.progress.delivered;
+                self.require_seq_exists(id, delivered, "an ended device");
             }
             Key::MessageRef(id, ..) => {
                 let message_seq = row::decode_message_ref(value)?.seq;
@@ -239,6 +244,8 @@ impl StateChecker<'_> {
             Key::NameClaim(_) => drop(row::decode_name_claim(value)?),
             Key::StorageUsage(_) => drop(row::decode_storage_usage(value)?),
             Key::StorageCharge(..) => drop(row::decode_storage_charge(value)?),
+            // These rows have no value.
+            Key::FormerLink(..) | Key::PendingCleanup(_) => {}
             Key::PushUser(_) => drop(row::decode_push_user(value)?),
             Key::PushRegistration(user, _) => {
                 row::decode_push_registration(value)?;

@@ -59,6 +59,7 @@ fn valid_tables() -> Arc<MemoryTables> {
         };
         put(&*tables, keys::member(id, &user(name)), row::encode_member(&member));
         let account = Account {
+            cleanup: chat::Cleanup::default(),
             origin: chat::AccountOrigin::Password,
             state: chat::AccountState::Active,
             known_addresses: Vec::new(),

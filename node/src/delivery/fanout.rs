@@ -142,7 +142,7 @@ impl Fanout {
     fn publish_user_event(&self, user: &UserId, event: &UserEvent) {
         match event {
             UserEvent::SessionEnded { device } => self.registry.end_device_sessions(user, *device),
-            UserEvent::PasswordChanged { ended } => {
+            UserEvent::PasswordChanged { ended } | UserEvent::Deleted { ended } => {
                 ended.iter().for_each(|device| self.registry.end_device_sessions(user, *device));
             }
             UserEvent::Unlinked { .. } if planted::bug(planted::Bug::FanoutToRemovedMember) => {}
@@ -151,6 +151,7 @@ impl Fanout {
             }
             UserEvent::Created
             | UserEvent::VisibilityChanged
+            | UserEvent::CleanupPending
             | UserEvent::SessionOpened { .. }
             | UserEvent::PushAdded { .. }
             | UserEvent::PushRemoved { .. } => {}

@@ -27,6 +27,7 @@ use crate::auth::issuers::{Issuers, KeyFetcher, NoKeyFetcher};
 use crate::auth::passwords::PasswordService;
 use crate::auth::rate_limits::RateLimits;
 use crate::auth::tokens::{self, KeySet, SigningSeed, TokenKeySource, TokenService};
+use crate::cleanup::CleanupWorker;
 use crate::control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, TlsEndpoints};
 use crate::control::membership::{self, DRAIN_PERIOD};
 use crate::delivery::presence::{Presence, PresencePoller, RemotePresence};
@@ -235,6 +236,7 @@ impl RunningNode {
         }
         let is_leader = self.slot_leader_check(config_rx.clone());
         self.start_pusher(&api_state, Arc::clone(&is_leader));
+        self.start_cleanup(&api_state, Arc::clone(&is_leader));
         self.start_retention(&context, is_leader);
         self.start_presence(&context);
         let (drain_period, stop) = (Arc::clone(&self.drain_period), self.stop.clone());
@@ -415,6 +417,19 @@ impl RunningNode {
             clock: Arc::clone(&self.clock),
         };
         self.spawn_background("watches", poller.run(self.stop.clone()));
+    }
+
+    /// Starts cleaning up after deleted users and ended devices in the shards that this node leads.
+    fn start_cleanup(&mut self, api_state: &ApiState, is_leader: push::IsSlotLeader) {
+        let worker = CleanupWorker {
+            schedule: self.node.cleanup_schedule.clone(),
+            is_leader,
+            replica: Arc::clone(&api_state.replica),
+            router: api_state.router.clone(),
+            assets: api_state.assets.clone(),
+            clock: Arc::clone(&self.clock),
+        };
+        self.spawn_background("cleanup", worker.run(self.stop.clone()));
     }
 
     /// Starts erasing expired messages in the shards that this node leads.

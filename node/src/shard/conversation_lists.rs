@@ -149,7 +149,7 @@ impl ConversationLists {
     /// conversation is new, the receiver must exist and both lists must have capacity.
     ///
     /// # Errors
-    /// `no_such_user`, `too_many_conversations`, or an error that prevented the check.
+    /// `no_such_user`, `user_deleted`, `too_many_conversations`, or an error that prevented the check.
     pub(crate) async fn check_direct_conversation(
         &self,
         id: ConversationId,
@@ -161,7 +161,15 @@ impl ConversationLists {
             return Ok(());
         }
         let account = history::find_account(&*self.replica, &self.router, receiver).await?;
-        account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?;
+        let account = account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?;
+        if account.state == chat::AccountState::Deleted {
+            // The conversation may exist after all, and only it can recognise a retry.
+            self.history.catch_up(id, Consistency::Linearizable).await?;
+            return match self.history.is_member(sender, id)? {
+                true => Ok(()),
+                false => Err(Problem::from_code(ProblemCode::UserDeleted)),
+            };
+        }
         self.check_list_capacity(id, (sender, AddReason::OwnAction)).await?;
         if receiver != sender {
             self.check_list_capacity(id, (receiver, AddReason::DirectMessage)).await?;

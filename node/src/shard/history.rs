@@ -11,6 +11,7 @@ mod lookup;
 mod replica;
 mod seq_ranges;
 mod unread;
+mod user_content;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub(crate) use delivery_status::DeliveryStatuses;
 pub(crate) use lookup::{SESSION_STALENESS_MAX, catch_up, check_session, find_account};
 pub(crate) use seq_ranges::SeqRanges;
 pub(crate) use unread::{delivered_up_to, unread_count};
+pub(crate) use user_content::{SentMessages, conversations_ever_joined, current_conversation};
 
 use crate::shard::problems;
 use crate::shard::router::Router;

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use chat::{
-    ChangeMessage, ChangeNumber, Command, ConversationId, Fence, Fingerprint, GroupId,
-    HistoryVisibility, MessageOp, SendMessage, Seq, UserId,
+    ChangeMessage, ChangeNumber, CleanupCommand, Command, ConversationId, Fence, Fingerprint,
+    GroupId, HistoryVisibility, MessageOp, SendMessage, Seq, UserId,
 };
 use prost::Message as _;
 
 use crate::log::{self, conversation_command::Command as Wire};
-use crate::{DecodeError, change, convert, frames, wire};
+use crate::{DecodeError, change, convert, frames, row, wire};
 
 /// Encodes a command for the conversation `id`.
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
@@ -48,6 +48,7 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
                 keep_earlier: *keep_earlier,
             })
         }
+        Command::Cleanup(command) => cleanup_to_wire(command),
         Command::MarkExpired { up_to } => Wire::MarkExpired(log::MarkExpired { up_to: up_to.0 }),
         Command::Expire { up_to } => Wire::Expire(log::Expire { up_to: up_to.0 }),
         Command::ConfirmChanges { user, device, change } => {
@@ -106,6 +107,29 @@ fn change_message_to_wire(change: &ChangeMessage) -> log::ChangeMessage {
             MessageOp::Delete => Wire::Delete(frames::Empty {}),
             MessageOp::React(reaction) => Wire::React(reaction.clone()),
         }),
+    }
+}
+
+fn cleanup_to_wire(command: &CleanupCommand) -> Wire {
+    match command {
+        CleanupCommand::DeleteMessage { seq } => {
+            Wire::DeleteMessage(log::DeleteMessage { seq: seq.0 })
+        }
+        CleanupCommand::EraseReaction { user, seq, change } => {
+            let (user, seq, change) = (user.to_string(), seq.0, change.0);
+            Wire::EraseReaction(log::EraseReaction { user, seq, change })
+        }
+        CleanupCommand::CloseDirect { user } => {
+            Wire::CloseDirect(log::CloseDirect { user: user.to_string() })
+        }
+        CleanupCommand::RemoveDevice { user, device, cursor, producer } => {
+            Wire::RemoveDevice(log::RemoveDevice {
+                user: user.to_string(),
+                device: device.0,
+                cursor: cursor.as_ref().map(row::encode_cursor),
+                producer: producer.as_ref().map(row::encode_producer),
+            })
+        }
     }
 }
 
@@ -182,6 +206,23 @@ pub(super) fn from_wire(
             retention: change::retention_from_wire(set.seconds),
             keep_earlier: set.keep_earlier,
         },
+        Wire::DeleteMessage(delete) => {
+            Command::Cleanup(CleanupCommand::DeleteMessage { seq: Seq(delete.seq) })
+        }
+        Wire::EraseReaction(erase) => Command::Cleanup(CleanupCommand::EraseReaction {
+            user: convert::user("erase_reaction.user", &erase.user)?,
+            seq: Seq(erase.seq),
+            change: ChangeNumber(erase.change),
+        }),
+        Wire::CloseDirect(close) => Command::Cleanup(CleanupCommand::CloseDirect {
+            user: convert::user("close_direct.user", &close.user)?,
+        }),
+        Wire::RemoveDevice(remove) => Command::Cleanup(CleanupCommand::RemoveDevice {
+            user: convert::user("remove_device.user", &remove.user)?,
+            device: convert::device("remove_device.device", remove.device)?,
+            cursor: remove.cursor.as_deref().map(row::decode_cursor).transpose()?,
+            producer: remove.producer.as_deref().map(row::decode_producer).transpose()?,
+        }),
         Wire::MarkExpired(mark) => Command::MarkExpired { up_to: Seq(mark.up_to) },
         Wire::Expire(expire) => Command::Expire { up_to: Seq(expire.up_to) },
         Wire::ConfirmChanges(confirm) => Command::ConfirmChanges {

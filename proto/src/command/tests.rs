@@ -73,6 +73,7 @@ fn chat_command() -> impl Strategy<Value = Chat> {
             retention,
             keep_earlier: false
         }),
+        cleanup_command().prop_map(Chat::Cleanup),
         seq().prop_map(|up_to| Chat::MarkExpired { up_to }),
         seq().prop_map(|up_to| Chat::Expire { up_to }),
         (user(), device(), message_id(), seq(), message_op()).prop_map(
@@ -84,6 +85,24 @@ fn chat_command() -> impl Strategy<Value = Chat> {
                 op,
             })
         ),
+    ]
+}
+
+fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
+    use chat::CleanupCommand as Cleanup;
+    let removal = |(user, device, seq, has_rows): (UserId, _, chat::Seq, [bool; 2])| {
+        let cursor = chat::Cursor { delivered: seq, ..chat::Cursor::new(user.clone()) };
+        let (last_order, last_message) = (Order(seq.0), chat::Fingerprint(seq.0));
+        let producer = chat::Producer { user: user.clone(), last_order, last_message };
+        let (cursor, producer) = (has_rows[0].then_some(cursor), has_rows[1].then_some(producer));
+        Cleanup::RemoveDevice { user, device, cursor, producer }
+    };
+    prop_oneof![
+        seq().prop_map(|seq| Cleanup::DeleteMessage { seq }),
+        (user(), seq(), any::<u64>().prop_map(ChangeNumber))
+            .prop_map(|(user, seq, change)| Cleanup::EraseReaction { user, seq, change }),
+        user().prop_map(|user| Cleanup::CloseDirect { user }),
+        (user(), device(), seq(), any::<[bool; 2]>()).prop_map(removal),
     ]
 }
 
@@ -133,6 +152,10 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
         (conversation(), seq()).prop_map(|(conversation, left)| UserCommand::Unlink {
             conversation,
             left: ChangeNumber(left.0)
+        }),
+        any::<bool>().prop_map(|erase| UserCommand::Delete { erase }),
+        (any::<u64>(), timestamp()).prop_map(|(requested, ended_up_to)| {
+            UserCommand::FinishCleanup { requested, ended_up_to }
         }),
         any::<bool>().prop_map(|hidden| UserCommand::HidePresence { hidden }),
         any::<bool>().prop_map(|hide_read| UserCommand::Configure { hide_read }),

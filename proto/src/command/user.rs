@@ -96,6 +96,11 @@ fn to_wire(command: &UserCommand) -> Wire {
             let key_package = Bytes::copy_from_slice(key_package);
             Wire::SetKeyPackage(log::SetKeyPackage { device: device.0, key_package })
         }
+        UserCommand::Delete { erase } => Wire::DeleteUser(log::DeleteUser { erase: *erase }),
+        UserCommand::FinishCleanup { requested, ended_up_to } => {
+            let (requested, ended_up_to_ms) = (*requested, ended_up_to.0);
+            Wire::FinishCleanup(log::FinishCleanup { requested, ended_up_to_ms })
+        }
         UserCommand::Push { push, command } => push::to_wire(*push, command),
     }
 }
@@ -147,6 +152,11 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
         Wire::SetKeyPackage(set) => UserCommand::SetKeyPackage {
             device: convert::device("set_key_package.device", set.device)?,
             key_package: set.key_package.into(),
+        },
+        Wire::DeleteUser(delete) => UserCommand::Delete { erase: delete.erase },
+        Wire::FinishCleanup(finish) => UserCommand::FinishCleanup {
+            requested: finish.requested,
+            ended_up_to: Timestamp(finish.ended_up_to_ms),
         },
         Wire::AddPush(add) => push::add_from_wire(add)?,
         Wire::RemovePush(remove) => {

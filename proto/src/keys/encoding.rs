@@ -29,6 +29,12 @@ pub(super) const ASSETS: u8 = 0x60;
 /// The index of users who have push registrations.
 pub(super) const PUSH_USER: u8 = 0x70;
 
+/// The conversations that users were in and that are not on their lists.
+pub(super) const FORMER_LINK: u8 = 0xd0;
+
+/// The index of users with pending cleanup.
+pub(super) const PENDING_CLEANUP: u8 = 0xd1;
+
 /// The index of conversations that have a retention period.
 pub(super) const RETENTION: u8 = 0x80;
 
@@ -54,6 +60,7 @@ pub(super) const HEAD: u8 = 0x00;
 pub(super) const MEMBER: u8 = 0x01;
 pub(super) const PRODUCER: u8 = 0x02;
 pub(super) const CURSOR: u8 = 0x03;
+pub(super) const ENDED_DEVICES: u8 = 0x07;
 
 /// Subkinds of [`CHANGES`].
 pub(super) const CHANGE: u8 = 0x00;

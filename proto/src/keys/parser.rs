@@ -5,10 +5,10 @@ use cluster_config::GroupId;
 
 use super::encoding::{
     ACCOUNT, APPLIED, ASSET, ASSETS, ATTACHMENT, CHANGE, CHANGE_REF, CHANGES, CHARGE,
-    CLUSTER_CONFIG, CURSOR, DEAD_LETTER, DEVICE, FENCE, GROUP_INFO, HEAD, INSTALLING, KeyReader,
-    LINK, MEMBER, MESSAGE, MESSAGE_REF, NAME_CLAIM, OUTBOX, OVERLAY, PRODUCER, PUSH_MARK,
-    PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER, RESERVED, RETENTION, SCRUB, SETTINGS, STAGING,
-    STATE, STORAGE, USAGE, USER,
+    CLUSTER_CONFIG, CURSOR, DEAD_LETTER, DEVICE, ENDED_DEVICES, FENCE, FORMER_LINK, GROUP_INFO,
+    HEAD, INSTALLING, KeyReader, LINK, MEMBER, MESSAGE, MESSAGE_REF, NAME_CLAIM, OUTBOX, OVERLAY,
+    PENDING_CLEANUP, PRODUCER, PUSH_MARK, PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER,
+    RESERVED, RETENTION, SCRUB, SETTINGS, STAGING, STATE, STORAGE, USAGE, USER,
 };
 use crate::DecodeError;
 
@@ -23,6 +23,12 @@ pub enum Key {
     Producer(ConversationId, DeviceId),
     /// A device's cursor.
     Cursor(ConversationId, DeviceId),
+    /// What remains of a user's ended devices in a conversation.
+    EndedDevices(ConversationId, UserId),
+    /// A conversation that a user was in.
+    FormerLink(UserId, ConversationId),
+    /// An entry of the index of users with pending cleanup.
+    PendingCleanup(UserId),
     /// A message.
     Message(ConversationId, Seq),
     /// An entry of the message id index.
@@ -112,6 +118,10 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         (_, CHANGES) => parse_changes(key),
         (_, ASSETS) => parse_assets(key),
         (_, PUSH_USER) => super::decode_push_user(key).map(Key::PushUser),
+        (_, FORMER_LINK) => {
+            super::decode_former_link(key).map(|(user, id)| Key::FormerLink(user, id))
+        }
+        (_, PENDING_CLEANUP) => super::decode_pending_cleanup(key).map(Key::PendingCleanup),
         (_, RETENTION) => super::decode_retention(key).map(Key::Retention),
         (_, GROUP_INFO) => super::decode_group_info(key).map(Key::GroupInfo),
         (_, FENCE) => super::decode_fence(key).map(Key::Fence),
@@ -126,6 +136,9 @@ fn parse_state(key: &[u8]) -> Result<Key, DecodeError> {
     match reader.array()? {
         [HEAD] => super::decode_head(key).map(Key::Head),
         [MEMBER] => super::decode_member(key).map(|(id, user)| Key::Member(id, user)),
+        [ENDED_DEVICES] => {
+            super::decode_ended_devices(key).map(|(id, user)| Key::EndedDevices(id, user))
+        }
         [PRODUCER] => super::decode_producer(key).map(|(id, device)| Key::Producer(id, device)),
         [CURSOR] => super::decode_cursor(key).map(|(id, device)| Key::Cursor(id, device)),
         _ => Err(reader.error("unknown kind")),

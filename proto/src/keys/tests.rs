@@ -26,6 +26,9 @@ fn sample_keys(
         (Key::Member(id, user_id.clone()), member(id, &user_id)),
         (Key::Producer(id, device), producer(id, device)),
         (Key::Cursor(id, device), cursor(id, device)),
+        (Key::EndedDevices(id, user_id.clone()), ended_devices(id, &user_id)),
+        (Key::FormerLink(user_id.clone(), id), former_link(&user_id, id)),
+        (Key::PendingCleanup(user_id.clone()), pending_cleanup(&user_id)),
         (Key::Message(id, seq), message(id, seq)),
         (Key::MessageRef(id, message_id.clone(), device), message_ref(id, &message_id, device)),
         (Key::Attachment(id, asset_id, seq), attachment(id, asset_id, seq)),
@@ -137,6 +140,7 @@ proptest! {
             let is_state_key = matches!(
                 key,
                 Key::Head(_) | Key::Member(..) | Key::Producer(..) | Key::Cursor(..)
+                    | Key::EndedDevices(..)
             );
             prop_assert_eq!(within(&state, &bytes), is_state_key, "{:?}", key);
             prop_assert_eq!(within(&member_range(id), &bytes), matches!(key, Key::Member(..)));

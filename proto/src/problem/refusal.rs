@@ -34,6 +34,7 @@ impl From<&Refusal> for ProblemCode {
             Refusal::TooManyRegistrations { .. } => ProblemCode::TooManyRegistrations,
             Refusal::NoSuchRegistration => ProblemCode::NoSuchRegistration,
             Refusal::NoSuchUser => ProblemCode::NoSuchUser,
+            Refusal::UserDeleted => ProblemCode::UserDeleted,
             Refusal::NoSuchDevice => ProblemCode::NoSuchDevice,
             Refusal::StaleRefresh => ProblemCode::StaleRefresh,
             Refusal::NoSuchAsset => ProblemCode::NotFound,
@@ -98,6 +99,7 @@ impl From<&Refusal> for Problem {
             | Refusal::RekeyDue
             | Refusal::NoSuchRegistration
             | Refusal::NoSuchUser
+            | Refusal::UserDeleted
             | Refusal::NoSuchDevice
             | Refusal::StaleRefresh => code.title().to_owned(),
         };

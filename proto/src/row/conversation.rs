@@ -4,8 +4,9 @@
 
 use bytes::Bytes;
 use chat::{
-    ChangeNumber, ConversationHead, ConversationKind, Cursor, EncryptionState, Epoch, Fingerprint,
-    HistoryVisibility, Member, Message, Order, Producer, Retention, Seq, Timestamp,
+    ChangeNumber, ConversationHead, ConversationKind, Cursor, EncryptionState, EndedDevices, Epoch,
+    Fingerprint, HistoryVisibility, Member, Message, Order, Producer, Retention, Seq, Timestamp,
+    UserProgress,
 };
 use prost::Message as _;
 
@@ -227,5 +228,33 @@ pub fn decode_cursor(bytes: &[u8]) -> Result<Cursor, DecodeError> {
         read: Seq(row.read),
         public_read: Seq(row.public_read.unwrap_or(row.read)),
         changes: ChangeNumber(row.changes),
+    })
+}
+
+/// Encodes what remains of a user's ended devices.
+pub fn encode_ended_devices(ended: &EndedDevices) -> Bytes {
+    let row = rows::EndedDevices {
+        delivered: ended.progress.delivered.0,
+        read: ended.progress.read.0,
+        public_read: ended.progress.public_read.0,
+        sent: ended.sent,
+        sent_up_to: ended.sent_up_to.0,
+        user_deleted: ended.user_deleted,
+    };
+    row.encode_to_vec().into()
+}
+
+/// Decodes what remains of a user's ended devices.
+///
+/// # Errors
+/// [`DecodeError`] if the row is malformed.
+pub fn decode_ended_devices(bytes: &[u8]) -> Result<EndedDevices, DecodeError> {
+    let row = rows::EndedDevices::decode(bytes).map_err(DecodeError::for_field("ended_devices"))?;
+    let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
+    Ok(EndedDevices {
+        progress: UserProgress { delivered, read, public_read },
+        sent: row.sent,
+        sent_up_to: Seq(row.sent_up_to),
+        user_deleted: row.user_deleted,
     })
 }

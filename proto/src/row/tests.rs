@@ -150,6 +150,7 @@ proptest! {
         let (signed_out_at, origin) = (last_seen, crate::convert::account_origin(issuer));
         let known_addresses = addresses.into_iter().map(chat::AddressDigest).collect();
         let account = Account {
+cleanup: chat::Cleanup::default(),
             origin, known_addresses, password_hash, created_at, last_seen, display_name,
             signed_out_at, devices_last_seen: seen, state: chat::AccountState::Suspended,
         };

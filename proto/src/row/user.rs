@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chat::{
-    AccountOrigin, AccountState, AddressDigest, ChangeNumber, ConversationListEntry, Device,
-    DeviceId, NameClaim, Seq, Timestamp, User,
+    AccountOrigin, AccountState, AddressDigest, ChangeNumber, Cleanup, ConversationListEntry,
+    Device, DeviceId, NameClaim, Seq, Timestamp, User,
 };
 use prost::Message as _;
 
@@ -34,6 +34,8 @@ pub struct Account {
     pub signed_out_at: Timestamp,
     /// The last recorded activity of each device that had any.
     pub devices_last_seen: BTreeMap<DeviceId, Timestamp>,
+    /// The work that ended sessions or the account's deletion have left.
+    pub cleanup: Cleanup,
 }
 
 impl From<&User> for Account {
@@ -48,6 +50,7 @@ impl From<&User> for Account {
             display_name: user.display_name.clone(),
             signed_out_at: user.signed_out_at,
             devices_last_seen: user.device_last_seen.clone(),
+            cleanup: user.cleanup.clone(),
         }
     }
 }
@@ -68,11 +71,13 @@ pub fn encode_account(account: &Account) -> Bytes {
         last_seen_ms: account.last_seen.0,
         display_name: account.display_name.clone(),
         signed_out_at_ms: account.signed_out_at.0,
-        devices_last_seen: account
-            .devices_last_seen
-            .iter()
-            .map(|(device, at)| rows::DeviceLastSeen { device: device.0, at_ms: at.0 })
-            .collect(),
+        devices_last_seen: device_times_to_wire(&account.devices_last_seen),
+        cleanup: (account.cleanup != Cleanup::default()).then(|| rows::Cleanup {
+            ended: device_times_to_wire(&account.cleanup.ended),
+            requested: account.cleanup.requested,
+            finished: account.cleanup.finished,
+            erase: account.cleanup.erase,
+        }),
     };
     row.encode_to_vec().into()
 }
@@ -98,12 +103,31 @@ pub fn decode_account(bytes: &[u8]) -> Result<Account, DecodeError> {
         last_seen: Timestamp(row.last_seen_ms),
         display_name: row.display_name,
         signed_out_at: Timestamp(row.signed_out_at_ms),
-        devices_last_seen: row
-            .devices_last_seen
-            .iter()
-            .map(|seen| Ok((convert::device("user.seen", seen.device)?, Timestamp(seen.at_ms))))
-            .collect::<Result<_, DecodeError>>()?,
+        devices_last_seen: device_times_from_wire("user.seen", &row.devices_last_seen)?,
+        cleanup: cleanup_from_wire(&row.cleanup.unwrap_or_default())?,
     })
+}
+
+fn cleanup_from_wire(row: &rows::Cleanup) -> Result<Cleanup, DecodeError> {
+    let ended = device_times_from_wire("user.cleanup.ended", &row.ended)?;
+    Ok(Cleanup { ended, requested: row.requested, finished: row.finished, erase: row.erase })
+}
+
+fn device_times_to_wire(times: &BTreeMap<DeviceId, Timestamp>) -> Vec<rows::DeviceLastSeen> {
+    times
+        .iter()
+        .map(|(device, at)| rows::DeviceLastSeen { device: device.0, at_ms: at.0 })
+        .collect()
+}
+
+fn device_times_from_wire(
+    field: &'static str,
+    times: &[rows::DeviceLastSeen],
+) -> Result<BTreeMap<DeviceId, Timestamp>, DecodeError> {
+    times
+        .iter()
+        .map(|row| Ok((convert::device(field, row.device)?, Timestamp(row.at_ms))))
+        .collect()
 }
 
 /// A user's settings.

@@ -133,6 +133,25 @@ impl Replica for FakeCluster {
         Ok(links.unwrap_or_default().into_iter().collect())
     }
 
+    fn conversations_ever_joined(
+        &self,
+        user: &UserId,
+        after: Option<ConversationId>,
+        limit: usize,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let state = self.state.lock();
+        let joined = state.conversations.iter().filter(|(id, conversation)| {
+            Some(**id) > after && (conversation.is_member(user) || conversation.sent_by(user) > 0)
+        });
+        Ok(joined.map(|(id, _)| *id).take(limit).collect())
+    }
+
+    fn pending_cleanups(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
+        let state = self.state.lock();
+        let users = state.by_slot.get(&slot).into_iter().flatten();
+        Ok(users.filter(|id| state.users[*id].cleanup.is_pending()).cloned().collect())
+    }
+
     fn asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError> {
         Ok(self.state.lock().assets.get(&id).cloned())
     }

@@ -108,6 +108,15 @@ pub(crate) trait Replica: Send + Sync + 'static {
         &self,
         user: &UserId,
     ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError>;
+    /// Returns the first `limit` conversations after `after` that a user is or was in, ascending.
+    fn conversations_ever_joined(
+        &self,
+        user: &UserId,
+        after: Option<ConversationId>,
+        limit: usize,
+    ) -> Result<Vec<ConversationId>, StoreError>;
+    /// Returns the users in a slot who have pending cleanup.
+    fn pending_cleanups(&self, slot: u16) -> Result<Vec<UserId>, StoreError>;
     /// Returns an asset's record.
     fn asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError>;
     /// Returns the conversation's fence: its messages may not rely on an asset grant older than
@@ -253,6 +262,19 @@ impl Replica for ShardReader {
 
     fn device(&self, user: &UserId, device: DeviceId) -> Result<Option<Device>, StoreError> {
         Self::device(self, user, device)
+    }
+
+    fn conversations_ever_joined(
+        &self,
+        user: &UserId,
+        after: Option<ConversationId>,
+        limit: usize,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        Self::conversations_ever_joined(self, user, after, limit)
+    }
+
+    fn pending_cleanups(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
+        Self::pending_cleanups(self, slot)
     }
 
     fn asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError> {

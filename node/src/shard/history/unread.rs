@@ -16,6 +16,8 @@ const SCAN_MAX: usize = 1000;
 /// Number of older messages with edits, deletions or reactions after which the search for
 /// deletions stops, which bounds the cost of one count.
 const OVERLAYS_MAX: usize = 10_000;
+/// Maximum number of messages scanned for those of the user's ended devices, which have no counters.
+const ENDED_SCAN_MAX: u64 = 10_000;
 
 /// Returns how many messages from other users `user` has not read in `conversation`, or 0 for a
 /// non-member.
@@ -110,16 +112,39 @@ fn count_own_after(
     if newest.len() < SCAN_MAX {
         return Ok(newest.iter().filter(|message| message.sender == *user).count() as u64);
     }
+    let ended_up_to = conversation.ended_devices.get(user).map_or(Seq(0), |ended| ended.sent_up_to);
+    if cursor.0 < SCAN_MAX as u64 {
+        return Ok(conversation.sent_by(user) - count_own(replica, id, user, Seq(0), cursor)?);
+    }
+    // The counters only cover what was sent after the last device was removed.
+    let scan_end = ended_up_to.min(Seq(cursor.0 + ENDED_SCAN_MAX));
+    let counted = count_own(replica, id, user, cursor, scan_end)?;
+    let cursor = cursor.max(ended_up_to);
     let before = self::newest_messages(replica, id, Seq(0), cursor.next())?;
     let own = conversation.producers.iter().filter(|(_, producer)| producer.user == *user);
     let sent = own.map(|(device, producer)| {
-        match before.iter().find(|message| message.device == *device) {
-            Some(last) => producer.last_order.0 - last.order.0,
-            None if before.len() < SCAN_MAX => producer.last_order.0,
-            None => newest.iter().filter(|message| message.device == *device).count() as u64,
-        }
+        let is_later = |message: &&Message| message.device == *device && message.seq > cursor;
+        let last = before.iter().find(|message| message.device == *device);
+        // A device id that returned after its removal has started a new counter.
+        let by_counter = last.map_or(0, |last| producer.last_order.0.saturating_sub(last.order.0));
+        by_counter.max(newest.iter().filter(is_later).count() as u64)
     });
-    Ok(sent.sum())
+    Ok(counted + sent.sum::<u64>())
+}
+
+/// Counts the messages of `user` after `after`, up to and including `up_to`, by reading them.
+fn count_own(
+    replica: &dyn Replica,
+    id: ConversationId,
+    user: &UserId,
+    after: Seq,
+    up_to: Seq,
+) -> Result<u64, StoreError> {
+    (after.0..up_to.0).step_by(SCAN_MAX).try_fold(0, |count, from| {
+        let end = Seq(from + SCAN_MAX as u64).min(up_to).next();
+        let page = newest_messages(replica, id, Seq(from), end)?;
+        Ok(count + page.iter().filter(|message| message.sender == *user).count() as u64)
+    })
 }
 
 /// Returns the newest [`SCAN_MAX`] messages between `after` and `before`, both exclusive.

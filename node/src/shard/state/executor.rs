@@ -38,7 +38,10 @@ pub(super) struct CachedUser {
 impl CacheWeight for CachedConversation {
     fn row_count(&self) -> usize {
         let rows = |conversation: &Conversation| {
-            conversation.members.len() + conversation.producers.len() + conversation.cursors.len()
+            conversation.members.len()
+                + conversation.producers.len()
+                + conversation.cursors.len()
+                + conversation.ended_devices.len()
         };
         1 + self.state.as_ref().map_or(0, rows)
     }
@@ -183,6 +186,7 @@ impl CommandExecutor {
         let PrefetchResult { mut prefetched, dedup_key } = match &command {
             Command::Send(message) => prefetch::for_send(tables, pending, id, cached, message)?,
             Command::Change(change) => prefetch::for_change(tables, pending, id, change)?,
+            Command::Cleanup(command) => prefetch::for_cleanup(tables, pending, id, command)?,
             Command::Expire { up_to } => {
                 prefetch::for_expiry(tables, pending, id, cached.state.as_ref(), *up_to)?
             }
@@ -204,6 +208,10 @@ impl CommandExecutor {
             if let (Some(_), Some(original)) = (&recorded.erased_message, &prefetched.target) {
                 pending.erase_content(original);
             }
+        }
+        if let Some(number) = applied.writes.erased_reaction {
+            prefetch::erase_edits(tables, pending, id, &[number])?;
+            pending.erased_bytes += 1;
         }
         if let Some(expired) = &applied.writes.expired {
             prefetch::erase_edits(tables, pending, id, &expired.erased_edits)?;
@@ -240,6 +248,9 @@ impl CommandExecutor {
         let cached = load_user(&mut self.users, &*self.tables, &id)?;
         let applied = chat::apply_user(&mut cached.state, at, command, name_taken);
         pending.record_user(&id, &applied.writes);
+        if let Some(user) = &cached.state {
+            record_cleanup((&id, user), command, &applied, pending);
+        }
         pending.events.extend(applied.event.map(|event| ShardEvent::User { user: id, event }));
         Ok(applied.outcome)
     }
@@ -287,6 +298,31 @@ impl CommandExecutor {
         let group = ChatGroup::from(user);
         let id = ConversationId::group(&group);
         Ok(load_conversation(&mut self.conversations, &*self.tables, id)?.state.is_some())
+    }
+}
+
+/// Writes the rows with which the cleanup worker finds a user and their former conversations.
+fn record_cleanup(
+    (id, user): (&UserId, &User),
+    command: &UserCommand,
+    applied: &chat::UserApplyResult,
+    pending: &mut PendingBatch,
+) {
+    // A link that was refused counts too: the user is a member all the same.
+    if let UserCommand::Link { conversation, .. } | UserCommand::Unlink { conversation, .. } =
+        command
+        && !user.conversations.contains_key(conversation)
+    {
+        pending.put_former_link(id, *conversation);
+    }
+    if applied.writes.cleanup {
+        pending.set_cleanup_pending(id, user.cleanup.is_pending());
+        let event = ShardEvent::User { user: id.clone(), event: chat::UserEvent::CleanupPending };
+        pending.events.extend(user.cleanup.is_pending().then_some(event));
+    }
+    if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
+        // The profile must leave the disk like the text of a deleted message.
+        pending.erased_bytes += 1;
     }
 }
 

@@ -281,9 +281,11 @@ enum AtomicUnit {
 impl AtomicUnit {
     fn from_key(key: &Key) -> Option<Self> {
         match key {
-            Key::Head(id) | Key::Member(id, _) | Key::Producer(id, _) | Key::Cursor(id, _) => {
-                Some(Self::Conversation(*id))
-            }
+            Key::Head(id)
+            | Key::Member(id, _)
+            | Key::Producer(id, _)
+            | Key::Cursor(id, _)
+            | Key::EndedDevices(id, _) => Some(Self::Conversation(*id)),
             Key::User(user) | Key::Device(user, _) | Key::Link(user, _) => {
                 Some(Self::User(user.clone()))
             }

@@ -30,6 +30,7 @@ pub(super) fn conversation(
     let mut head = None;
     let (mut members, mut producers, mut cursors) =
         (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut ended = BTreeMap::new();
     for (key, value) in rows {
         match keys::parse(&key).map_err(corrupt_row)? {
             Key::Head(_) => head = Some(row::decode_head(&value).map_err(corrupt_row)?),
@@ -39,6 +40,9 @@ pub(super) fn conversation(
             Key::Producer(_, device) => {
                 producers.insert(device, row::decode_producer(&value).map_err(corrupt_row)?);
             }
+            Key::EndedDevices(_, user) => {
+                ended.insert(user, row::decode_ended_devices(&value).map_err(corrupt_row)?);
+            }
             Key::Cursor(_, device) => {
                 cursors.insert(device, row::decode_cursor(&value).map_err(corrupt_row)?);
             }
@@ -46,7 +50,7 @@ pub(super) fn conversation(
         }
     }
     match head {
-        Some(head) => Ok(Some(Conversation::from_parts(head, members, producers, cursors))),
+        Some(head) => Ok(Some(Conversation::from_parts(head, members, producers, cursors, ended))),
         None if members.is_empty() && producers.is_empty() && cursors.is_empty() => Ok(None),
         None => {
             Err(corrupt_row(DecodeError::new("head", format!("missing for conversation {id}"))))
@@ -95,6 +99,7 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
         display_name: account.display_name,
         signed_out_at: account.signed_out_at,
         device_last_seen: account.devices_last_seen,
+        cleanup: account.cleanup,
         devices,
         conversations,
         pushes: self::push_registrations(&registrations)?,

@@ -51,6 +51,7 @@ pub(super) struct PendingBatch {
     members: BTreeSet<(ConversationId, UserId)>,
     producers: BTreeSet<(ConversationId, DeviceId)>,
     cursors: BTreeSet<(ConversationId, DeviceId)>,
+    ended_devices: BTreeSet<(ConversationId, UserId)>,
     accounts: BTreeSet<UserId>,
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
@@ -151,6 +152,7 @@ impl PendingBatch {
         self.members.extend(changed.members.iter().map(|user| (id, user.clone())));
         self.producers.extend(changed.producer.map(|device| (id, device)));
         self.cursors.extend(changed.cursor.map(|device| (id, device)));
+        self.ended_devices.extend(changed.ended_devices.clone().map(|user| (id, user)));
         *self.conversations.entry(id).or_default() |= changed.head;
     }
 
@@ -241,6 +243,16 @@ impl PendingBatch {
         self.users.insert(id.clone());
     }
 
+    /// Records that `user` was in a conversation that is not on their list.
+    pub(super) fn put_former_link(&mut self, user: &UserId, conversation: ConversationId) {
+        self.encoded.put(keys::former_link(user, conversation), Bytes::new());
+    }
+
+    /// Adds `user` to the index of pending cleanups, or removes them from it.
+    pub(super) fn set_cleanup_pending(&mut self, user: &UserId, is_pending: bool) {
+        put_or_delete(&mut self.encoded, keys::pending_cleanup(user), is_pending.then(Bytes::new));
+    }
+
     /// Appends items to the outbox of `group`.
     pub(super) fn enqueue_outbox(
         &mut self,
@@ -325,6 +337,10 @@ impl PendingBatch {
         for (id, device) in &self.cursors {
             let cursor = conversation(id).cursors.get(device).map(row::encode_cursor);
             put_or_delete(&mut batch, keys::cursor(*id, *device), cursor);
+        }
+        for (id, user) in &self.ended_devices {
+            let ended = conversation(id).ended_devices.get(user).map(row::encode_ended_devices);
+            put_or_delete(&mut batch, keys::ended_devices(*id, user), ended);
         }
         for id in &self.retention_changed {
             let retained = conversation(id).head.pending_retention().map(row::encode_retention);

@@ -70,7 +70,11 @@ pub(super) fn for_send(
     let mut prefetched = PrefetchedRows::default();
     // A device that has never sent to this conversation has used no message id in it.
     let state = cached.state.as_ref();
-    let has_sent = state.is_some_and(|state| state.producers.contains_key(&message.device));
+    let has_sent = state.is_some_and(|state| {
+        // The device may be among the ended ones, whose message ids stay used.
+        state.producers.contains_key(&message.device)
+            || state.ended_devices.contains_key(&message.sender)
+    });
     if has_sent && cached.max_dedup_key.0.is_none() {
         cached.max_dedup_key.0 = Some(load_max_dedup_key(tables, pending, id)?);
     }
@@ -107,15 +111,33 @@ pub(super) fn for_change(
         None => read_row(tables, &key, row::decode_change_ref)?,
     };
     let record = record.filter(|_| !planted::bug(planted::Bug::ChangeRepeated));
-    let target = match read_message(tables, pending, id, change.seq)? {
-        Some(message) => {
-            let overlay = read_overlay(tables, pending, id, change.seq)?;
-            Some(MessageWithOverlay { message, overlay })
-        }
-        None => None,
-    };
+    let target = read_target(tables, pending, id, change.seq)?;
     let prefetched = PrefetchedRows { prior_change: record, target, ..PrefetchedRows::default() };
     Ok(PrefetchResult { prefetched, dedup_key: Some(key) })
+}
+
+/// Prefetches the message that a cleanup command concerns, if any.
+pub(super) fn for_cleanup(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+    command: &chat::CleanupCommand,
+) -> Result<PrefetchResult, FatalError> {
+    let mut result = PrefetchResult::default();
+    if let Some(seq) = command.target() {
+        result.prefetched.target = read_target(tables, pending, id, seq)?;
+    }
+    Ok(result)
+}
+
+fn read_target(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+    seq: Seq,
+) -> Result<Option<MessageWithOverlay>, FatalError> {
+    let Some(message) = read_message(tables, pending, id, seq)? else { return Ok(None) };
+    Ok(Some(MessageWithOverlay { message, overlay: read_overlay(tables, pending, id, seq)? }))
 }
 
 /// Prefetches the messages that are to expire, with their overlays. Reads nothing if the command

@@ -222,6 +222,34 @@ impl ShardReader {
             .collect()
     }
 
+    /// Returns the first `limit` conversations after `after` that a user is or was in, ascending.
+    pub(crate) fn conversations_ever_joined(
+        &self,
+        user: &UserId,
+        after: Option<ConversationId>,
+        limit: usize,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let scan = |range: Range<bytes::Bytes>,
+                    key: fn(&UserId, ConversationId) -> bytes::Bytes| {
+            let start = after.map_or(range.start, |after| keys::prefix_end(&key(user, after)));
+            self.tables.scan(KeyRange::new(start, range.end), Direction::Ascending, limit)
+        };
+        // The list is read first, so that an entry that leaves it meanwhile is found as a former one.
+        let listed = scan(keys::link_range(user), keys::link)?;
+        let former = scan(keys::former_link_range(user), keys::former_link)?;
+        let listed = listed.iter().map(|(key, _)| keys::decode_link(key));
+        let found = listed.chain(former.iter().map(|(key, _)| keys::decode_former_link(key)));
+        let found = found.map(|key| key.map(|(_, id)| id).map_err(corrupt_row));
+        let found = found.collect::<Result<std::collections::BTreeSet<_>, _>>()?;
+        Ok(found.into_iter().take(limit).collect())
+    }
+
+    /// Returns the users in a slot who have pending cleanup.
+    pub(crate) fn pending_cleanups(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::pending_cleanup_range(slot))?;
+        rows.iter().map(|(key, _)| keys::decode_pending_cleanup(key).map_err(corrupt_row)).collect()
+    }
+
     pub(crate) fn asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError> {
         self.read_row(&keys::asset(id), row::decode_asset)
     }

@@ -52,6 +52,7 @@ pub(super) fn samples() -> Vec<Sample> {
         digest: Some(body().digest()),
     };
     let account = row::Account {
+        cleanup: chat::Cleanup::default(),
         origin: chat::AccountOrigin::Password,
         state: chat::AccountState::Active,
         known_addresses: Vec::new(),

@@ -240,6 +240,11 @@ const BACKGROUND: &[Metric] = &[
     )
     .with_labels(&[("repaired", "`yes`, `no`")]),
     counter("synod_assets_expired_total", "Assets deleted because no message refers to them."),
+    counter(
+        "synod_cleanup_passes_total",
+        "Passes that clean up after a deleted user or ended devices.",
+    )
+    .with_labels(&[("result", "`complete`, `failed`")]),
     counter("synod_object_store_failures_total", "Failed transfers to or from the object store.")
         .with_labels(&[("kind", "`put`, `read`")]),
     counter("synod_pushes_total", "Push notification attempts.")

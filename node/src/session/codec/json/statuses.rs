@@ -136,6 +136,6 @@ impl JsonCodec {
 /// Returns the first seq that the user may see, or `None` if the user is no longer a member or
 /// never sent a message.
 fn first_visible_own(conversation: &Conversation, update: &StatusUpdate) -> Option<Seq> {
-    let has_sent = conversation.producers.values().any(|producer| producer.user == update.user);
+    let has_sent = conversation.sent_by(&update.user) > 0;
     conversation.visible_from(&update.user).filter(|_| has_sent)
 }

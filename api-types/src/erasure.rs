@@ -1,0 +1,68 @@
+//! Deleting users and messages, and exporting a user's data.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::scalars::{CanonicalId, ConversationId};
+
+/// What happens to the messages of a deleted user.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MessagePolicy {
+    /// Their messages, reactions and sent files stay.
+    #[default]
+    Keep,
+    /// Their messages, reactions and files are deleted for everyone.
+    Erase,
+}
+
+/// The query of a user's deletion.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct DeleteUserQuery {
+    /// What happens to the user's messages; `keep` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[param(inline)]
+    pub messages: Option<MessagePolicy>,
+}
+
+/// Deletes the caller's account.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeleteAccountRequest {
+    /// Required if the account has a password, except with an API key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
+    /// The same as the query parameter, with which it must agree.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub messages: Option<MessagePolicy>,
+}
+
+/// The progress of a user's deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Deletion {
+    /// What happens to the user's messages.
+    pub messages: MessagePolicy,
+    /// Whether the work in all of the user's conversations and uploads is complete.
+    pub finished: bool,
+}
+
+impl From<&chat::Cleanup> for Deletion {
+    fn from(cleanup: &chat::Cleanup) -> Self {
+        let messages = if cleanup.erase { MessagePolicy::Erase } else { MessagePolicy::Keep };
+        Self { messages, finished: !cleanup.is_pending() }
+    }
+}
+
+/// A message that a moderator has deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DeletedMessage {
+    /// The message.
+    pub canonical_id: CanonicalId,
+    /// Its conversation.
+    pub conversation_id: ConversationId,
+    /// Its sequence.
+    pub sequence: u64,
+    /// The number of the change that deleted it.
+    pub change: u64,
+}

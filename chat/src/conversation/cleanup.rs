@@ -1,0 +1,225 @@
+//! Applies the commands that the cluster issues on its own authority: a moderator's deletion, the
+//! erasure of a deleted user's content, and the removal of ended devices (decision 0064).
+//!
+//! None of them needs a membership or a role, and each is idempotent.
+
+use super::progress::{Progress, UserProgress};
+use super::{
+    Conversation, ConversationKind, Cursor, Producer, changes, head_info, outcome_only, refused,
+};
+use crate::change::{MessageOp, MessageWithOverlay};
+use crate::command::PrefetchedRows;
+use crate::event::{ApplyResult, WriteSet};
+use crate::id::{DeviceId, UserId};
+use crate::number::{ChangeNumber, Seq, Timestamp};
+use crate::outcome::{Outcome, Refusal};
+use crate::slot::ConversationId;
+
+/// A command that no member issues. Its proposer has checked the authority for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CleanupCommand {
+    /// Deletes a message. The change names the message's sender as its author.
+    DeleteMessage {
+        /// The message to delete.
+        seq: Seq,
+    },
+    /// Removes a user's reaction from a message, and blanks a change in which they reacted to it.
+    EraseReaction {
+        /// The user who reacted.
+        user: UserId,
+        /// The message reacted to.
+        seq: Seq,
+        /// The change to blank.
+        change: ChangeNumber,
+    },
+    /// Closes a direct conversation for good, because one of its users was deleted.
+    CloseDirect {
+        /// The deleted user.
+        user: UserId,
+    },
+    /// Folds the rows of a device without a session into its user's [`EndedDevices`].
+    ///
+    /// Refused ([`Refusal::NotAllowed`]) if the rows differ from those given, so that a delayed
+    /// command cannot remove what a later session with the same device id has written.
+    RemoveDevice {
+        /// The device's user.
+        user: UserId,
+        /// The device to remove.
+        device: DeviceId,
+        /// Its cursor as the proposer read it.
+        cursor: Option<Cursor>,
+        /// Its producer as the proposer read it.
+        producer: Option<Producer>,
+    },
+}
+
+impl CleanupCommand {
+    /// Returns the message to prefetch as [`PrefetchedRows::target`], if any.
+    pub fn target(&self) -> Option<Seq> {
+        match self {
+            Self::DeleteMessage { seq } | Self::EraseReaction { seq, .. } => Some(*seq),
+            Self::CloseDirect { .. } | Self::RemoveDevice { .. } => None,
+        }
+    }
+}
+
+/// What a conversation keeps of all the ended devices of one user. It outlives the membership.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EndedDevices {
+    /// The furthest positions of their cursors.
+    pub progress: UserProgress,
+    /// The number of messages that they sent.
+    pub sent: u64,
+    /// None of those messages has a higher seq.
+    pub sent_up_to: Seq,
+    /// The user was deleted, which closes the conversation. Only set in a direct conversation.
+    pub user_deleted: bool,
+}
+
+impl Conversation {
+    /// Returns the number of messages that `user` has ever sent here, from any device.
+    pub fn sent_by(&self, user: &UserId) -> u64 {
+        let own = self.producers.values().filter(|producer| producer.user == *user);
+        let ended = self.ended_devices.get(user).map_or(0, |ended| ended.sent);
+        ended + own.map(|producer| producer.last_order.0).sum::<u64>()
+    }
+
+    /// Returns whether this is a direct conversation that was closed because `user` was deleted.
+    pub fn is_closed_for(&self, user: &UserId) -> bool {
+        self.ended_devices.get(user).is_some_and(|ended| ended.user_deleted)
+    }
+
+    /// Returns the command that removes each device of `user` that has a cursor or a producer.
+    pub fn device_removals(&self, user: &UserId) -> Vec<(DeviceId, CleanupCommand)> {
+        let devices = self.cursors.keys().chain(self.producers.keys()).copied();
+        let removal = |device| match self.device_rows(user, device) {
+            (None, None) => None,
+            (cursor, producer) => {
+                let (user, cursor, producer) = (user.clone(), cursor.cloned(), producer.cloned());
+                Some((device, CleanupCommand::RemoveDevice { user, device, cursor, producer }))
+            }
+        };
+        devices.collect::<std::collections::BTreeSet<_>>().into_iter().filter_map(removal).collect()
+    }
+
+    fn device_rows(&self, user: &UserId, device: DeviceId) -> (Option<&Cursor>, Option<&Producer>) {
+        let cursor = self.cursors.get(&device).filter(|cursor| cursor.user == *user);
+        (cursor, self.producers.get(&device).filter(|producer| producer.user == *user))
+    }
+}
+
+pub(super) fn apply(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    command: CleanupCommand,
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    match (command, &prefetched.target) {
+        (CleanupCommand::DeleteMessage { .. } | CleanupCommand::EraseReaction { .. }, None) => {
+            refused(Refusal::NoSuchMessage)
+        }
+        (CleanupCommand::DeleteMessage { .. }, Some(target)) => {
+            delete_message(conversation, id, at, target)
+        }
+        (CleanupCommand::EraseReaction { change, .. }, Some(_))
+            if change == ChangeNumber(0) || change > conversation.head.last_change =>
+        {
+            refused(Refusal::BeyondEnd { last: Seq(conversation.head.last_change.0) })
+        }
+        (CleanupCommand::EraseReaction { user, seq, change }, Some(target)) => {
+            // An expiry earlier in the batch may have dropped the overlay.
+            let is_current =
+                seq > conversation.head.expired && target.overlay.reactions.contains_key(&user);
+            let removal = MessageOp::React(String::new());
+            let mut applied = match is_current {
+                true => changes::accept(conversation, id, at, (&user, &removal), target, None),
+                false => no_op(conversation),
+            };
+            applied.writes.erased_reaction = Some(change);
+            applied
+        }
+        (CleanupCommand::CloseDirect { user }, _) => close_direct(conversation, user),
+        (CleanupCommand::RemoveDevice { user, device, cursor, producer }, _) => {
+            match conversation.device_rows(&user, device) {
+                (None, None) => no_op(conversation),
+                rows if rows != (cursor.as_ref(), producer.as_ref()) => {
+                    refused(Refusal::NotAllowed)
+                }
+                _ => remove_device(conversation, user, device, (cursor, producer)),
+            }
+        }
+    }
+}
+
+fn delete_message(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    target: &MessageWithOverlay,
+) -> ApplyResult {
+    let message = &target.message;
+    if message.seq <= conversation.head.expired {
+        return refused(Refusal::MessageExpired);
+    }
+    if let Some(duplicate) = changes::earlier_deletion(conversation, target) {
+        return duplicate;
+    }
+    // Devices that were offline need every handshake to catch up.
+    if message.body.handshake().is_some() {
+        return refused(Refusal::NotAllowed);
+    }
+    changes::accept(conversation, id, at, (&message.sender, &MessageOp::Delete), target, None)
+}
+
+fn close_direct(conversation: &mut Conversation, user: UserId) -> ApplyResult {
+    let is_direct = matches!(conversation.head.kind, ConversationKind::Direct { .. });
+    if !is_direct || !conversation.is_member(&user) {
+        return refused(Refusal::NotAllowed);
+    }
+    if conversation.is_closed_for(&user) {
+        return no_op(conversation);
+    }
+    conversation.ended_devices.entry(user.clone()).or_default().user_deleted = true;
+    ended_devices_changed(conversation, user, WriteSet::default())
+}
+
+fn remove_device(
+    conversation: &mut Conversation,
+    user: UserId,
+    device: DeviceId,
+    (cursor, producer): (Option<Cursor>, Option<Producer>),
+) -> ApplyResult {
+    let before = (conversation.user_progress(&user), conversation.floors());
+    let mut writes = WriteSet::default();
+    let ended = conversation.ended_devices.entry(user.clone()).or_default();
+    if let Some(cursor) = cursor {
+        ended.progress.include(&cursor);
+        conversation.cursors.remove(&device);
+        writes.cursor = Some(device);
+    }
+    if let Some(producer) = producer {
+        ended.sent += producer.last_order.0;
+        ended.sent_up_to = conversation.head.last_seq;
+        conversation.producers.remove(&device);
+        writes.producer = Some(device);
+    }
+    let applied = ended_devices_changed(conversation, user.clone(), writes);
+    let after = (conversation.user_progress(&user), conversation.floors());
+    assert_eq!(before, after, "removing a device changes no receipt");
+    applied
+}
+
+fn ended_devices_changed(
+    conversation: &mut Conversation,
+    user: UserId,
+    writes: WriteSet,
+) -> ApplyResult {
+    let Conversation { members, cursors, ended_devices, .. } = &*conversation;
+    conversation.progress = Progress::compute(members, cursors, ended_devices);
+    ApplyResult { writes: WriteSet { ended_devices: Some(user), ..writes }, ..no_op(conversation) }
+}
+
+fn no_op(conversation: &Conversation) -> ApplyResult {
+    outcome_only(Outcome::Accepted(head_info(&conversation.head)))
+}

@@ -1,0 +1,108 @@
+//! Deletes an account, and tracks the work that a deletion or the end of a session leaves in other
+//! shards (decision 0064).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    AccountState, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, accepted, no_op,
+    push, refused,
+};
+use crate::id::DeviceId;
+use crate::limits::ENDED_DEVICES_MAX;
+use crate::number::Timestamp;
+use crate::outcome::Refusal;
+
+/// The work that remains to be done in a user's conversations and uploads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cleanup {
+    /// The devices whose sessions have ended and whose rows may remain, with the time of the end.
+    pub ended: BTreeMap<DeviceId, Timestamp>,
+    /// How often a pass over the conversations of the deleted user was requested.
+    pub requested: u64,
+    /// The value of `requested` at the start of the last complete pass.
+    pub finished: u64,
+    /// Whether the deleted user's messages, reactions and sent files are erased too.
+    pub erase: bool,
+}
+
+impl Cleanup {
+    /// Returns whether any work remains.
+    pub fn is_pending(&self) -> bool {
+        self.finished < self.requested || !self.ended.is_empty()
+    }
+}
+
+/// Records the devices whose rows a command removed, however it ended their sessions.
+pub(super) fn record_ended(user: &mut User, at: Timestamp, writes: &mut UserWriteSet) {
+    if user.state == AccountState::Deleted {
+        return;
+    }
+    let ended = &mut user.cleanup.ended;
+    for device in writes.devices.iter().filter(|device| !user.devices.contains_key(device)) {
+        ended.insert(*device, at);
+        if ended.len() > ENDED_DEVICES_MAX
+            && let Some((&oldest, _)) = ended.iter().min_by_key(|(_, at)| **at)
+        {
+            ended.remove(&oldest);
+        }
+        (writes.account, writes.cleanup) = (true, true);
+    }
+}
+
+/// Empties the account. Its row stays, so that the id is never given out again.
+pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyResult {
+    let ended: BTreeSet<DeviceId> = std::mem::take(&mut user.devices).into_keys().collect();
+    let push = push::remove_all(user);
+    user.state = AccountState::Deleted;
+    user.cleanup = Cleanup { requested: 1, erase, ..Cleanup::default() };
+    user.password_hash.clear();
+    user.display_name.clear();
+    user.known_addresses.clear();
+    user.device_last_seen.clear();
+    (user.last_seen, user.hide_read, user.hide_presence) = (Timestamp(0), false, false);
+    let writes = UserWriteSet { settings: true, devices: ended.clone(), push, ..cleanup_changed() };
+    accepted(at, Some(UserEvent::Deleted { ended }), writes)
+}
+
+/// Applies a command to a deleted account.
+pub(super) fn apply_to_deleted(
+    user: &mut User,
+    at: Timestamp,
+    command: &UserCommand,
+) -> UserApplyResult {
+    match command {
+        UserCommand::Delete { erase } if user.cleanup.erase || !erase => return no_op(at),
+        UserCommand::Delete { .. } => user.cleanup.erase = true,
+        // A conversation admitted the user while they were being deleted.
+        UserCommand::Link { .. } => {}
+        UserCommand::Unlink { conversation, left } => {
+            return super::unlink(user, at, *conversation, *left);
+        }
+        UserCommand::FinishCleanup { requested, ended_up_to } => {
+            return finish(user, at, *requested, *ended_up_to);
+        }
+        UserCommand::EndSession { .. } | UserCommand::RefreshSession { .. } => {
+            return refused(Refusal::NoSuchDevice);
+        }
+        _ => return refused(Refusal::UserDeleted),
+    }
+    user.cleanup.requested += 1;
+    accepted(at, None, cleanup_changed())
+}
+
+pub(super) fn finish(
+    user: &mut User,
+    at: Timestamp,
+    requested: u64,
+    ended_up_to: Timestamp,
+) -> UserApplyResult {
+    let cleanup = &mut user.cleanup;
+    let before = cleanup.clone();
+    cleanup.finished = cleanup.finished.max(requested.min(cleanup.requested));
+    cleanup.ended.retain(|_, ended_at| *ended_at > ended_up_to);
+    if *cleanup == before { no_op(at) } else { accepted(at, None, cleanup_changed()) }
+}
+
+fn cleanup_changed() -> UserWriteSet {
+    UserWriteSet { account: true, cleanup: true, ..UserWriteSet::default() }
+}
