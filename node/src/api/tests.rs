@@ -700,7 +700,7 @@ async fn presence_requires_an_existing_contact() {
     );
     fake.send_direct(&alice, "bob", "hello");
     assert_problem(&get("/v1/presence/bob").await, 403, "not_allowed");
-    let bob = Identity { user: user("bob"), device: DeviceId(2) };
+    let bob = Identity { user: user("bob"), device: chat::DeviceId(2) };
     fake.send_direct(&bob, "alice", "now we know each other");
     let never = get("/v1/presence/bob").await.body;
     assert_eq!(never, json!({ "userId": "bob", "online": false, "lastSeen": null }));
