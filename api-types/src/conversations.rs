@@ -52,6 +52,9 @@ pub struct Conversation {
     pub last_message: Option<Message>,
     /// The number of messages that the caller has not read.
     pub unread: u64,
+    /// True if the caller gets no push notifications for this conversation.
+    #[serde(default)]
+    pub muted: bool,
     /// The caller has received the messages up to this sequence.
     pub delivered: u64,
     /// The caller has read the messages up to this sequence.

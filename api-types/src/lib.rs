@@ -11,6 +11,7 @@ pub mod encryption;
 pub mod erasure;
 pub mod groups;
 pub mod messages;
+pub mod moderation;
 pub mod problem;
 pub mod push;
 pub mod query;
@@ -34,6 +35,7 @@ const _: () = {
     assert!(limits::EDITS_MAX + 1 + limits::REACTIONS_MAX == 321);
     assert!(limits::RETENTION_SECONDS_MAX == 316_224_000);
     assert!(limits::HANDSHAKE_BYTES_MAX.div_ceil(3) * 4 == 524_288);
+    assert!(limits::REPORT_REASON_BYTES_MAX == 4096);
     assert!(limits::KEY_PACKAGE_BYTES_MAX == 2048);
     assert!(limits::REGISTRATIONS_MAX == 10 && limits::PUSH_TOKEN_BYTES_MAX == 1024);
 };

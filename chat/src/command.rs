@@ -1,10 +1,12 @@
 //! Commands of the conversation state machine, and the rows that the caller must prefetch for them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::chain::Digest;
 use crate::change::{ChangeDedupRecord, ChangeMessage, MessageWithOverlay};
-use crate::conversation::{CleanupCommand, HistoryVisibility, Retention, Role};
+use crate::conversation::{
+    Blocks, CleanupCommand, Departure, HistoryVisibility, InvitationId, Retention, Role,
+};
 use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, MessageId, UserId};
 use crate::message::Body;
@@ -35,7 +37,8 @@ pub enum Command {
         by: UserId,
         /// The users to add.
         members: BTreeSet<UserId>,
-        /// Whether they start as [passive](crate::Member::passive).
+        /// Set if a user adds them: they start as [passive](crate::Member::passive), and none of
+        /// them may have left the group. Unset if the application's backend does.
         passive: bool,
     },
     /// Removes a member from a group. A member leaves by removing themselves.
@@ -44,9 +47,47 @@ pub enum Command {
         by: UserId,
         /// The member to remove.
         member: UserId,
-        /// The user has already left. The removal is still recorded, so that earlier invitations no
-        /// longer admit them.
-        has_left: bool,
+    },
+    /// Adds a user to a group on behalf of the inviter. The proposer has verified the token.
+    AcceptInvitation {
+        /// The user who joins.
+        user: UserId,
+        /// The user who created the invitation.
+        inviter: UserId,
+        /// The invitation.
+        invitation: InvitationId,
+    },
+    /// Revokes an invitation. The proposer has verified the token.
+    RevokeInvitation {
+        /// The requesting user, who must be the inviter, an owner or an admin.
+        by: UserId,
+        /// The user who created the invitation.
+        inviter: UserId,
+        /// The invitation.
+        invitation: InvitationId,
+    },
+    /// Bans a user from a group, which removes them if they are a member, or lifts the ban.
+    SetBan {
+        /// The requesting user, who must be an owner or admin, and allowed to remove `user`.
+        by: UserId,
+        /// The affected user.
+        user: UserId,
+        /// Whether to ban them.
+        banned: bool,
+    },
+    /// Removes all members of a group for good, and makes all its messages due for expiry.
+    DeleteGroup {
+        /// The requesting user, who must be an owner.
+        by: UserId,
+    },
+    /// Blocks or unblocks the other user of a direct conversation, which need not exist.
+    SetBlock {
+        /// The requesting user.
+        by: UserId,
+        /// The other user.
+        user: UserId,
+        /// Whether to block them.
+        blocked: bool,
     },
     /// Sends a message.
     Send(SendMessage),
@@ -116,6 +157,30 @@ pub enum Command {
     },
 }
 
+impl Command {
+    /// Returns the users whose [departures](PrefetchedRows::departures) must be prefetched.
+    pub fn departures_to_prefetch(&self) -> Vec<&UserId> {
+        match self {
+            Self::AddMembers { members, .. } => members.iter().collect(),
+            Self::RemoveMember { member: user, .. }
+            | Self::AcceptInvitation { user, .. }
+            | Self::SetBan { user, .. } => vec![user],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the user whose [revoked invitations](PrefetchedRows::revoked_invitations) must be
+    /// prefetched.
+    pub fn inviter(&self) -> Option<&UserId> {
+        match self {
+            Self::AcceptInvitation { inviter, .. } | Self::RevokeInvitation { inviter, .. } => {
+                Some(inviter)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// A request to append a message to a conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendMessage {
@@ -147,6 +212,12 @@ pub struct PrefetchedRows {
     pub prior_send: Option<SendDedupRecord>,
     /// For a send that refers to assets: the conversation's fence.
     pub fence: Fence,
+    /// For every command: the blocks between the two users of a direct conversation.
+    pub blocks: Blocks,
+    /// The stored departures of [`Command::departures_to_prefetch`].
+    pub departures: BTreeMap<UserId, Departure>,
+    /// The revoked invitations of [`Command::inviter`].
+    pub revoked_invitations: BTreeSet<InvitationId>,
     /// For a group creation: whether a user already has this name.
     pub name_taken: bool,
     /// For a message change: the record of an earlier change with the same device and change id, if
@@ -156,6 +227,12 @@ pub struct PrefetchedRows {
     pub target: Option<MessageWithOverlay>,
     /// For an expiry: all messages to expire, in ascending order.
     pub expiring: Vec<MessageWithOverlay>,
+}
+
+impl PrefetchedRows {
+    pub(crate) fn departure(&self, user: &UserId) -> Departure {
+        self.departures.get(user).copied().unwrap_or_default()
+    }
 }
 
 /// The deduplication record of an accepted message, keyed by device and message id.

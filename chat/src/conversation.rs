@@ -8,6 +8,8 @@
 //! A removed member's producers and cursors stay, so that a member who rejoins keeps their order and
 //! progress. Once a device's session has ended, its rows are folded into [`EndedDevices`].
 
+mod admission;
+mod blocks;
 mod changes;
 mod cleanup;
 mod confirm;
@@ -27,6 +29,8 @@ use crate::id::{DeviceId, GroupId, UserId};
 use crate::number::{ChangeNumber, Order, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
+pub use admission::{Departure, InvitationId};
+pub use blocks::Blocks;
 pub use cleanup::{CleanupCommand, EndedDevices};
 pub use encryption::EncryptionState;
 pub use progress::{ReceiptFloors, UserProgress};
@@ -76,6 +80,9 @@ pub struct ConversationHead {
     pub retention_spans: Vec<RetentionSpan>,
     /// All messages up to this seq have expired.
     pub expired: Seq,
+    /// The group was deleted: it has no members, and all its messages are due for expiry. The head
+    /// stays, so that the id is not reused.
+    pub deleted: bool,
     /// The end-to-end encryption state; `None` while the conversation is unencrypted.
     pub encryption: Option<EncryptionState>,
 }
@@ -197,10 +204,11 @@ impl Conversation {
     /// # Errors
     /// `NotAMember` for a group and `NoSuchConversation` for a direct conversation. The id of a
     /// direct conversation can be computed from the two names, so a different error would reveal
-    /// that the two users talk to each other.
+    /// that the two users talk to each other. `NoSuchConversation` for a deleted group too.
     pub fn check_member(&self, user: &UserId) -> Result<(), Refusal> {
         match &self.head.kind {
             _ if self.is_member(user) => Ok(()),
+            _ if self.head.deleted => Err(Refusal::NoSuchConversation),
             ConversationKind::Direct { .. } => Err(Refusal::NoSuchConversation),
             ConversationKind::Group { .. } => Err(Refusal::NotAMember),
         }
@@ -328,6 +336,7 @@ impl Conversation {
             }
         }
         assert_eq!(last_seq == Seq(0), self.head.chain == Chain::default(), "chain and seq agree");
+        assert!(!self.head.deleted || self.members.is_empty(), "a deleted group has no members");
         assert!(self.head.expired <= last_seq, "only existing messages expire");
         self.head.encryption.iter().for_each(|encryption| encryption.assert_invariants(&self.head));
         let last_change = self.head.last_change;
@@ -365,18 +374,27 @@ pub fn apply(
             let new = membership::NewGroup { group, name, owner, members, history, passive };
             membership::create_group(state, id, at, &new, prefetched)
         }
-        Command::AddMembers { by, members, passive } => match state {
-            Some(conversation) => {
-                membership::add_members(conversation, id, at, &by, (&members, passive))
-            }
-            None => refused(Refusal::NoSuchConversation),
-        },
-        Command::RemoveMember { by, member, has_left } => match state {
-            Some(conversation) => {
-                membership::remove_member(conversation, id, at, &by, (&member, has_left))
-            }
-            None => refused(Refusal::NoSuchConversation),
-        },
+        Command::AddMembers { by, members, passive } => if_exists(state, |group| {
+            membership::add_members(group, id, at, &by, (&members, passive), prefetched)
+        }),
+        Command::RemoveMember { by, member } => if_exists(state, |group| {
+            membership::remove_member(group, id, at, (&by, &member), prefetched)
+        }),
+        Command::AcceptInvitation { user, inviter, invitation } => if_exists(state, |group| {
+            admission::accept_invitation(group, id, at, &user, (&inviter, invitation), prefetched)
+        }),
+        Command::RevokeInvitation { by, inviter, invitation } => if_exists(state, |group| {
+            admission::revoke_invitation(group, at, &by, (&inviter, invitation), prefetched)
+        }),
+        Command::SetBan { by, user, banned } => if_exists(state, |group| {
+            admission::set_ban(group, id, at, &by, (&user, banned), prefetched)
+        }),
+        Command::DeleteGroup { by } => {
+            if_exists(state, |group| membership::delete_group(group, id, &by))
+        }
+        Command::SetBlock { by, user, blocked } => {
+            blocks::set(id, at, (by, user), blocked, prefetched.blocks)
+        }
         Command::RenameGroup { by, name } => match state {
             Some(conversation) => membership::rename(conversation, id, at, &by, &name),
             None => refused(Refusal::NoSuchConversation),
@@ -386,9 +404,10 @@ pub fn apply(
             None => refused(Refusal::NoSuchConversation),
         },
         Command::SetRetention { by, retention, keep_earlier } => match state {
-            Some(conversation) => {
-                retention::set(conversation, id, at, &by, retention, keep_earlier)
-            }
+            Some(conversation) => match blocks::check_not_blocked(conversation, &by, prefetched) {
+                Ok(()) => retention::set(conversation, id, at, &by, retention, keep_earlier),
+                Err(refusal) => refused(refusal),
+            },
             None => refused(Refusal::NoSuchConversation),
         },
         Command::MarkExpired { up_to } => match state {
@@ -419,6 +438,14 @@ pub fn apply(
     };
     assert_transition(before, state.as_ref(), &applied);
     applied
+}
+
+/// Runs `apply` on the conversation, or refuses the command if there is none.
+fn if_exists(
+    state: &mut Option<Conversation>,
+    apply: impl FnOnce(&mut Conversation) -> ApplyResult,
+) -> ApplyResult {
+    state.as_mut().map_or_else(|| refused(Refusal::NoSuchConversation), apply)
 }
 
 /// The head fields before a command, for the assertions that run after it.
@@ -470,7 +497,8 @@ fn assert_transition(
     assert!(accepted || applied.event.is_none(), "only accepted commands emit events");
     assert!(accepted || applied.outbox.is_empty(), "only accepted commands add to the outbox");
     let Some(after) = after else {
-        assert!(before.is_none() && !accepted, "a conversation is never deleted");
+        assert!(before.is_none(), "a conversation's head is never deleted");
+        assert!(!accepted || applied.writes.blocks.is_some(), "only blocks need no conversation");
         return;
     };
     let existed = before.is_some();

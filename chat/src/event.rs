@@ -1,17 +1,18 @@
 //! The result of applying a conversation command: the outcome, the event, the rows to write, and
 //! the operations to send to other shards.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::change::{Change, ChangeWriteSet};
 use crate::command::SendDedupRecord;
-use crate::conversation::{Cursor, ReceiptFloors, UserProgress};
+use crate::conversation::{Blocks, Cursor, Departure, InvitationId, ReceiptFloors, UserProgress};
 use crate::id::{DeviceId, GroupId, UserId};
 use crate::message::Message;
 use crate::number::{ChangeNumber, Seq};
 use crate::outcome::Outcome;
 use crate::slot::ConversationId;
+use crate::user::BlockListEntry;
 
 /// The result of applying a conversation command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +59,11 @@ pub enum Event {
     MemberLeft(Box<MemberDeparture>),
     /// A group was created.
     GroupCreated,
+    /// A group was deleted.
+    GroupDeleted {
+        /// Its members until then.
+        members: BTreeSet<UserId>,
+    },
 }
 
 /// Describes a member's removal. The floors no longer include that member, so messages that only
@@ -94,6 +100,12 @@ pub struct WriteSet {
     /// The users whose membership changed. The row of a user who is no longer a member must be
     /// deleted.
     pub members: BTreeSet<UserId>,
+    /// The new blocks between the two users.
+    pub blocks: Option<Blocks>,
+    /// The departures that changed. The row of a default value must be deleted.
+    pub departures: BTreeMap<UserId, Departure>,
+    /// An inviter and all their revoked invitations, if those changed.
+    pub revoked_invitations: Option<(UserId, BTreeSet<InvitationId>)>,
     /// The device whose producer changed.
     pub producer: Option<DeviceId>,
     /// The device whose cursor changed.
@@ -125,7 +137,7 @@ impl WriteSet {
     }
 }
 
-/// An update of a user's conversation list, delivered to the user's shard through the outbox.
+/// An update of one of a user's lists, delivered to the user's shard through the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutboxOp {
     /// Adds the conversation to the user's list.
@@ -136,6 +148,17 @@ pub enum OutboxOp {
         conversation: ConversationId,
         /// The peer or group that the conversation is with.
         to: LinkTarget,
+    },
+    /// Updates the user's block list.
+    ListBlock {
+        /// The owner of the list.
+        user: UserId,
+        /// The direct conversation of the two users.
+        conversation: ConversationId,
+        /// The user who was blocked or unblocked.
+        other: UserId,
+        /// The new entry.
+        entry: BlockListEntry,
     },
     /// Removes the conversation from the user's list.
     Unlink {
@@ -150,7 +173,18 @@ impl OutboxOp {
     /// Returns the user whose list is updated.
     pub fn user(&self) -> &UserId {
         match self {
-            Self::Link { user, .. } | Self::Unlink { user, .. } => user,
+            Self::Link { user, .. } | Self::ListBlock { user, .. } | Self::Unlink { user, .. } => {
+                user
+            }
+        }
+    }
+
+    /// Returns the conversation whose command caused the update.
+    pub fn conversation(&self) -> ConversationId {
+        match self {
+            Self::Link { conversation, .. }
+            | Self::ListBlock { conversation, .. }
+            | Self::Unlink { conversation, .. } => *conversation,
         }
     }
 }

@@ -41,6 +41,7 @@ mod name;
 mod number;
 mod outcome;
 mod push;
+mod report;
 mod slot;
 mod user;
 
@@ -55,9 +56,9 @@ pub use change::{
 };
 pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
-    CleanupCommand, Conversation, ConversationHead, ConversationKind, Cursor, EncryptionState,
-    EndedDevices, HistoryVisibility, Member, Producer, ReceiptFloors, Retention, RetentionSpan,
-    Role, UserProgress, apply,
+    Blocks, CleanupCommand, Conversation, ConversationHead, ConversationKind, Cursor, Departure,
+    EncryptionState, EndedDevices, HistoryVisibility, InvitationId, Member, Producer,
+    ReceiptFloors, Retention, RetentionSpan, Role, UserProgress, apply,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{
@@ -71,8 +72,9 @@ pub use name::{NAME_CLAIM_LEASE_MS, NameClaim, claim_name};
 pub use number::{ChangeNumber, Epoch, Fence, Order, Seq, Timestamp};
 pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
 pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
+pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, create_report};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use user::{
-    AccountOrigin, AccountState, AddressDigest, Cleanup, ConversationListEntry, Device,
-    PushWriteSet, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user,
+    AccountOrigin, AccountState, AddressDigest, BlockListEntry, Cleanup, ConversationListEntry,
+    Device, PushWriteSet, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user,
 };

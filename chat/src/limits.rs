@@ -97,6 +97,19 @@ pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 /// Maximum number of conversations per user. The whole list is read when a device connects.
 pub const CONVERSATIONS_MAX: usize = 10_000;
 
+/// Maximum number of users that one user blocks. The whole list is returned in one response.
+pub const BLOCKS_MAX: usize = 1000;
+
+/// Maximum number of revoked, unexpired invitations per group and inviter. They share one row.
+pub const REVOKED_INVITATIONS_MAX: usize = 1000;
+
+/// Maximum number of one user's reports that no moderator has deleted yet. Each may hold a message
+/// of the maximum size.
+pub const OPEN_REPORTS_MAX: usize = 250;
+
+/// Maximum length of the reason for a report: a few paragraphs.
+pub const REPORT_REASON_BYTES_MAX: usize = 4096;
+
 /// Maximum number of push registrations per user, for their devices and a few webhooks.
 pub const REGISTRATIONS_MAX: usize = 10;
 

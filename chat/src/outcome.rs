@@ -172,6 +172,26 @@ refusals! {
     StaleGrant = "stale_grant",
     /// The user's storage quota of `limit` bytes would be exceeded.
     QuotaExceeded { limit: u64 } = "quota_exceeded",
+    /// The other user of the direct conversation has blocked the requesting user.
+    Blocked = "blocked",
+    /// The user to be added is banned from the group.
+    Banned = "banned",
+    /// The user to be added has left the group, so other users cannot add them.
+    LeftGroup = "left_group",
+    /// The inviter is no longer allowed to add members.
+    InviterNotAllowed = "inviter_not_allowed",
+    /// The user was removed from the group after the invitation was created.
+    RemovedSinceInvitation = "removed_since_invitation",
+    /// The invitation has expired.
+    InvitationExpired = "invitation_expired",
+    /// The invitation was revoked.
+    InvitationRevoked = "invitation_revoked",
+    /// At most `limit` unexpired invitations of one inviter to a group can be revoked.
+    TooManyRevocations { limit: u64 } = "too_many_revocations",
+    /// A user blocks at most `limit` others.
+    TooManyBlocks { limit: u64 } = "too_many_blocks",
+    /// A user has at most `limit` open reports.
+    TooManyReports { limit: u64 } = "too_many_reports",
     /// The given receiver is not the other user of this conversation.
     NotTheReceiver = "not_the_receiver",
     /// The conversation id does not match the names in the command.

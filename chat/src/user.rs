@@ -3,6 +3,7 @@
 //! hash and a refresh token as its digest.
 
 mod cleanup;
+mod lists;
 mod push;
 mod session;
 
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::chain::Digest;
 use crate::event::LinkTarget;
-use crate::id::DeviceId;
+use crate::id::{DeviceId, UserId};
 use crate::limits::{CONVERSATIONS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
@@ -18,6 +19,7 @@ use crate::push::{PushCommand, PushId, PushRegistration};
 use crate::slot::ConversationId;
 
 pub use cleanup::Cleanup;
+pub use lists::BlockListEntry;
 pub use push::PushWriteSet;
 use session::{
     NO_REFRESH_TOKEN, end_session, open_session, record_address, refresh_session, set_key_package,
@@ -89,6 +91,8 @@ pub struct User {
     pub devices: BTreeMap<DeviceId, Device>,
     /// The user's conversation list.
     pub conversations: BTreeMap<ConversationId, ConversationListEntry>,
+    /// The users whom this user has blocked, and some whom they have unblocked.
+    pub blocks: BTreeMap<UserId, BlockListEntry>,
     /// The user's push registrations.
     pub pushes: BTreeMap<PushId, PushRegistration>,
     /// The work that ended sessions or the account's deletion have left.
@@ -131,6 +135,8 @@ pub struct ConversationListEntry {
     pub at: Timestamp,
     /// The change that added the user to the conversation; 0 if there was none or it is unknown.
     pub joined: ChangeNumber,
+    /// Whether the conversation's messages cause no push notifications.
+    pub muted: bool,
 }
 
 /// A command to a user record.
@@ -190,6 +196,22 @@ pub enum UserCommand {
         /// A change as of which the user was not a member. The entry stays if a later change added
         /// the user again. 0 removes it unconditionally.
         left: ChangeNumber,
+    },
+    /// Mutes or unmutes a conversation in the list.
+    SetMuted {
+        /// The conversation.
+        conversation: ConversationId,
+        /// Whether to mute it.
+        muted: bool,
+        /// The conversation's last seq. After unmuting, only later messages cause notifications.
+        last_seq: Seq,
+    },
+    /// Updates the block list. Sent from the outbox of the direct conversation's shard.
+    ListBlock {
+        /// The user who was blocked or unblocked.
+        other: UserId,
+        /// The new entry.
+        entry: BlockListEntry,
     },
     /// Changes the user's settings.
     Configure {
@@ -291,6 +313,8 @@ pub struct UserWriteSet {
     pub link: Option<ConversationId>,
     /// Whether [`User::cleanup`] changed, which is stored in the account row.
     pub cleanup: bool,
+    /// The users whose block list entries changed.
+    pub blocks: BTreeSet<UserId>,
     /// The changed rows of push registrations.
     pub push: PushWriteSet,
 }
@@ -411,6 +435,7 @@ fn create(
         device_last_seen: BTreeMap::new(),
         devices: BTreeMap::new(),
         conversations: BTreeMap::new(),
+        blocks: BTreeMap::new(),
         pushes: BTreeMap::new(),
         cleanup: Cleanup::default(),
     });
@@ -464,6 +489,10 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             link(user, at, *conversation, (to, *joined))
         }
         UserCommand::Unlink { conversation, left } => unlink(user, at, *conversation, *left),
+        UserCommand::SetMuted { conversation, muted, last_seq } => {
+            lists::set_muted(user, at, *conversation, (*muted, *last_seq))
+        }
+        UserCommand::ListBlock { other, entry } => lists::list_block(user, at, other, *entry),
         UserCommand::Configure { hide_read } if *hide_read != user.hide_read => {
             user.hide_read = *hide_read;
             accepted(at, None, UserWriteSet { settings: true, ..UserWriteSet::default() })
@@ -589,7 +618,8 @@ fn link(
     if user.conversations.len() >= CONVERSATIONS_MAX {
         return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
     }
-    user.conversations.insert(id, ConversationListEntry { to: to.clone(), at, joined });
+    user.conversations
+        .insert(id, ConversationListEntry { to: to.clone(), at, joined, muted: false });
     let event = UserEvent::Linked { conversation: id, to: to.clone() };
     accepted(at, Some(event), link_changed(id))
 }

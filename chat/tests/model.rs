@@ -33,6 +33,7 @@ enum Step {
     Rename { by: usize, name: usize },
     Add { by: usize, members: Vec<usize> },
     Remove { by: usize, member: usize },
+    Block { by: usize, blocked: bool },
     SetRetention { by: usize, seconds: u64 },
     Expire { up_to: u64, later: u64 },
 }
@@ -53,10 +54,11 @@ fn steps() -> impl Strategy<Value = Vec<(u64, Step)>> {
     let set_retention =
         (user.clone(), 0..3_u64).prop_map(|(by, seconds)| Step::SetRetention { by, seconds });
     let expire = (0..5_u64, 0..3000_u64).prop_map(|(up_to, later)| Step::Expire { up_to, later });
+    let block = (0..2_usize, any::<bool>()).prop_map(|(by, blocked)| Step::Block { by, blocked });
     let remove = (user.clone(), user).prop_map(|(by, member)| Step::Remove { by, member });
     let step = prop_oneof![
         8 => send, 5 => confirm, 1 => confirm_changes, 5 => change, 1 => rename, 1 => add, 1 => remove,
-        1 => set_retention, 1 => expire,
+        1 => set_retention, 1 => expire, 1 => block,
     ];
     prop::collection::vec((990..1010_u64, step), 1..60)
 }
@@ -70,6 +72,8 @@ struct Model {
     /// The retention period in seconds; 0 keeps messages forever.
     retention_secs: u64,
     expired: u64,
+    /// The users whom the other user of the direct conversation has blocked.
+    blocked: BTreeSet<UserId>,
 }
 
 /// The outcome of a send, as the model predicts it.
@@ -80,6 +84,7 @@ enum SendOutcome {
     Conflict,
     OutOfOrder(Order),
     NotAMember,
+    Blocked,
 }
 
 impl Model {
@@ -93,6 +98,7 @@ impl Model {
         match (prior, send.order) {
             (Some(message), _) if same(message) => SendOutcome::Duplicate(message.seq),
             _ if !is_member => SendOutcome::NotAMember,
+            _ if self.blocked.contains(&send.sender) => SendOutcome::Blocked,
             (_, Some(order)) if order == Order(0) || order > next => SendOutcome::OutOfOrder(next),
             (_, Some(order)) if order < next => SendOutcome::Conflict,
             (Some(_), _) => SendOutcome::Conflict,
@@ -124,6 +130,7 @@ impl Model {
 struct Harness {
     id: ConversationId,
     machine: Option<Conversation>,
+    blocks: chat::Blocks,
     model: Model,
 }
 
@@ -140,8 +147,21 @@ impl Harness {
         assert_eq!(repeated, applied, "deterministic");
         assert_eq!(replica, self.machine, "deterministic");
         assert_write_set(before.as_ref(), self.machine.as_ref(), &applied);
+        self.blocks = applied.writes.blocks.unwrap_or(self.blocks);
         match &command {
             Command::Send(send) => self.compare_send(before.as_ref(), send, &applied),
+            Command::SetBlock { user, blocked, .. } if direct => {
+                self.model.blocked.retain(|other| other != user);
+                self.model.blocked.extend(blocked.then(|| user.clone()));
+            }
+            Command::Change(change)
+                if before.is_some()
+                    && self.model.blocked.contains(&change.by)
+                    && change.op != chat::MessageOp::Delete
+                    && prefetched.prior_change.is_none() =>
+            {
+                assert_eq!(applied.outcome, Outcome::Refused(chat::Refusal::Blocked));
+            }
             Command::Change(change) => {
                 self.model.changes.compare(before.as_ref(), &self.model.messages, change, &applied);
             }
@@ -221,7 +241,10 @@ impl Harness {
                 passive: false,
             },
             Step::Remove { by, member } => {
-                Command::RemoveMember { by: user(*by), member: user(*member), has_left: false }
+                Command::RemoveMember { by: user(*by), member: user(*member) }
+            }
+            Step::Block { by, blocked } => {
+                Command::SetBlock { by: user(*by), user: user(1 - *by), blocked: *blocked }
             }
             Step::SetRetention { by, seconds } => Command::SetRetention {
                 by: user(*by),
@@ -233,8 +256,11 @@ impl Harness {
     }
 
     fn prefetch(&self, command: &Command) -> PrefetchedRows {
-        let mut prefetched =
-            PrefetchedRows { prior_send: self.prior_send(command), ..PrefetchedRows::default() };
+        let mut prefetched = PrefetchedRows {
+            prior_send: self.prior_send(command),
+            blocks: self.blocks,
+            ..PrefetchedRows::default()
+        };
         if let Command::Change(change) = command {
             prefetched.prior_change = self.model.changes.prior_change(change);
             prefetched.target = self.model.changes.target(&self.model.messages, change.seq);
@@ -278,6 +304,7 @@ impl Harness {
             Outcome::Refused(chat::Refusal::OutOfOrder { expected }) => {
                 SendOutcome::OutOfOrder(*expected)
             }
+            Outcome::Refused(chat::Refusal::Blocked) => SendOutcome::Blocked,
             Outcome::Refused(_) => SendOutcome::NotAMember,
         };
         assert_eq!(actual, expected, "{send:?}");
@@ -349,7 +376,7 @@ fn assert_write_set(
     applied: &ApplyResult,
 ) {
     let Some(after) = after else {
-        return assert!(applied.writes.is_empty());
+        return assert!(chat::WriteSet { blocks: None, ..applied.writes.clone() }.is_empty());
     };
     let writes = &applied.writes;
     assert_eq!(before.map(|conversation| &conversation.head) != Some(&after.head), writes.head);
@@ -387,7 +414,7 @@ proptest! {
     fn groups_match_the_model(steps in steps(), all in any::<bool>()) {
         let group = GroupId::parse("team").expect("valid");
         let id = ConversationId::group(&group);
-        let mut harness = Harness { id, machine: None, model: Model::default() };
+        let mut harness = Harness { id, machine: None, blocks: Default::default(), model: Model::default() };
         let create = Command::CreateGroup {
             group,
             name: "Team".to_owned(),
@@ -403,7 +430,7 @@ proptest! {
     #[test]
     fn direct_conversations_match_the_model(steps in steps()) {
         let id = ConversationId::direct(&user(0), &user(1));
-        let mut harness = Harness { id, machine: None, model: Model::default() };
+        let mut harness = Harness { id, machine: None, blocks: Default::default(), model: Model::default() };
         for (at, step) in &steps {
             // Only the two participants send; any user may try the other commands.
             if !matches!(step, Step::Send { user, .. } if *user > 1) {

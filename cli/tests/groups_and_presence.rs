@@ -138,7 +138,7 @@ async fn write_to(mut conn: FramedConnection, from: &str, to: &str) {
     }
 }
 
-async fn send(conn: &mut FramedConnection, frame: Value) {
+pub(crate) async fn send(conn: &mut FramedConnection, frame: Value) {
     conn.writer
         .send(&mut [Bytes::from(frame.to_string())].into())
         .await
@@ -146,7 +146,7 @@ async fn send(conn: &mut FramedConnection, frame: Value) {
 }
 
 /// The value of `field` in the next frame that has it.
-async fn next_field(conn: &mut FramedConnection, field: &str) -> Value {
+pub(crate) async fn next_field(conn: &mut FramedConnection, field: &str) -> Value {
     loop {
         let frame = conn.reader.next().await.expect("the connection is open").expect("a frame");
         let frame: Value = serde_json::from_slice(&frame).expect("JSON");

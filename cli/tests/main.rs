@@ -46,6 +46,7 @@ mod hidden_messages;
 mod incidents;
 mod limits;
 mod membership;
+mod moderation;
 mod operator_races;
 mod pasted_input;
 mod recover;

@@ -8,6 +8,8 @@
 mod accounts;
 mod api_docs;
 mod assets;
+mod bans;
+mod blocks;
 pub(crate) mod caller;
 mod changes;
 mod conversations;
@@ -20,9 +22,11 @@ pub(crate) mod fake;
 mod groups;
 mod invitations;
 mod messages;
+mod mute;
 pub(crate) mod problems;
 pub(crate) mod proposals;
 mod push_registrations;
+mod reports;
 mod retention;
 mod route;
 mod search;
@@ -40,7 +44,7 @@ use axum::Router;
 use axum::handler::Handler;
 use axum::http::Uri;
 use axum::middleware;
-use cluster_config::Settings;
+use cluster_config::{ApiScope, Settings};
 use proto::{Problem, ProblemCode};
 use utoipa_axum::routes;
 
@@ -141,6 +145,19 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(invitations::create)),
         Route::new(routes!(invitations::show)),
         Route::new(routes!(invitations::accept)),
+        Route::new(routes!(invitations::revoke)),
+        Route::new(routes!(groups::delete)),
+        Route::new(routes!(bans::ban)),
+        Route::new(routes!(bans::unban)),
+        Route::new(routes!(bans::list)),
+        Route::new(routes!(blocks::block)),
+        Route::new(routes!(blocks::unblock)),
+        Route::new(routes!(blocks::list)),
+        Route::new(routes!(mute::mute)),
+        Route::new(routes!(mute::unmute)),
+        Route::new(routes!(reports::create)),
+        Route::new(routes!(reports::list)).with_scope(ApiScope::Moderation),
+        Route::new(routes!(reports::delete)).with_scope(ApiScope::Moderation),
         Route::new(routes!(retention::set_for_group)),
         Route::new(routes!(retention::set_for_conversation)),
         Route::new(routes!(encryption::group_info)),

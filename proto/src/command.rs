@@ -14,12 +14,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{
-    AssetCommand, AssetId, ConversationId, Fence, MessageOp, StorageCommand, UserCommand, UserId,
+    AssetCommand, AssetId, ConversationId, Fence, MessageOp, ReportCommand, StorageCommand,
+    UserCommand, UserId,
 };
 use cluster_config::GroupId;
 use prost::Message as _;
 
-use crate::{DecodeError, convert, log};
+use crate::{DecodeError, convert, log, row};
 
 pub use asset::{encode_asset_command, encode_raise_fence, encode_storage_command};
 pub use conversation::encode_conversation_command;
@@ -59,6 +60,8 @@ pub enum Command {
         /// The command to apply.
         command: StorageCommand,
     },
+    /// A command for the reports, which are in [`chat::REPORTS_SLOT`].
+    Report(ReportCommand),
     /// Raises the fence of a conversation, which need not exist yet.
     RaiseFence {
         /// The conversation.
@@ -94,6 +97,7 @@ impl Command {
             Command::Storage { user, asset, command } => {
                 encode_storage_command(user, *asset, command)
             }
+            Command::Report(command) => encode_report_command(command),
             Command::RaiseFence { conversation, to } => encode_raise_fence(*conversation, *to),
             Command::ClaimName { name, unused } => encode_claim_name(name, unused.as_ref()),
             Command::OutboxDone(up_to) => encode_outbox_done(*up_to),
@@ -110,9 +114,14 @@ impl Command {
             Command::Conversation { command, .. } => match command {
                 chat::Command::Send(_)
                 | chat::Command::CreateGroup { .. }
+                | chat::Command::AcceptInvitation { .. }
                 | chat::Command::AddMembers { .. } => true,
                 chat::Command::Change(change) => change.op != MessageOp::Delete,
                 chat::Command::RemoveMember { .. }
+                | chat::Command::RevokeInvitation { .. }
+                | chat::Command::SetBan { .. }
+                | chat::Command::DeleteGroup { .. }
+                | chat::Command::SetBlock { .. }
                 | chat::Command::RenameGroup { .. }
                 | chat::Command::SetRole { .. }
                 | chat::Command::SetRetention { .. }
@@ -127,10 +136,21 @@ impl Command {
                 matches!(command, AssetCommand::Create { .. } | AssetCommand::Grant { .. })
             }
             Command::Storage { command, .. } => matches!(command, StorageCommand::Reserve { .. }),
+            Command::Report(command) => matches!(command, ReportCommand::Create(_)),
             Command::ClaimName { .. } => true,
             Command::RaiseFence { .. } | Command::OutboxDone(_) | Command::Split { .. } => false,
         }
     }
+}
+
+fn encode_report_command(command: &ReportCommand) -> Bytes {
+    let command = match command {
+        ReportCommand::Create(report) => {
+            log::command::Command::CreateReport(row::report_to_wire(report))
+        }
+        ReportCommand::Delete(number) => log::command::Command::DeleteReport(*number),
+    };
+    log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
 fn encode_claim_name(name: &UserId, unused: Option<&UserId>) -> Bytes {
@@ -179,6 +199,12 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
             Ok(Command::User { user, command })
         }
         log::command::Command::Asset(command) => asset::from_wire(command),
+        log::command::Command::CreateReport(report) => {
+            Ok(Command::Report(ReportCommand::Create(row::report_from_wire(report)?)))
+        }
+        log::command::Command::DeleteReport(number) => {
+            Ok(Command::Report(ReportCommand::Delete(number)))
+        }
         log::command::Command::RaiseFence(raise) => asset::raise_fence_from_wire(&raise),
         log::command::Command::ClaimName(claim) => Ok(Command::ClaimName {
             name: convert::user("claim_name.name", &claim.name)?,

@@ -9,6 +9,7 @@
 //! [slot u16] 0x10 [conversation 14] 0x01 [user]                    member
 //! [slot u16] 0x10 [conversation 14] 0x02 [device u64]              producer state
 //! [slot u16] 0x10 [conversation 14] 0x03 [device u64]              cursor
+//! [slot u16] 0x10 [conversation 14] 0x04                           blocks
 //! [slot u16] 0x10 [conversation 14] 0x07 [user]                    ended devices
 //! [slot u16] 0x20 [conversation 14] [seq u64]                      message
 //! [slot u16] 0x30 [conversation 14] [message id] 0x00 [device]     message id index
@@ -21,6 +22,7 @@
 //! [slot u16] 0x40 [user] 0x00 0x19 [registration] [number u64]     push notification
 //! [slot u16] 0x40 [user] 0x00 0x1a [registration] [conv. 16]       push mark
 //! [slot u16] 0x40 [user] 0x00 0x1b [registration] [number u64]     dead letter
+//! [slot u16] 0x40 [user] 0x00 0x20 [user]                          block list entry
 //! [slot u16] 0x50 [conversation 14] 0x00 [number u64]              change
 //! [slot u16] 0x50 [conversation 14] 0x01 [seq u64]                 message overlay
 //! [slot u16] 0x50 [conversation 14] 0x02 [change id] 0x00 [device] change id index
@@ -32,6 +34,12 @@
 //! [slot u16] 0x90 [conversation 14]                                MLS group info
 //! [slot u16] 0xa0 [conversation 14]                                asset grant fence
 //! [slot u16] 0xa8 [lowercase name] 0x00                            name claim
+//! [slot u16] 0xc8 [conversation 14] [user]                         departure
+//! [slot u16] 0xc9 [conversation 14] [user]                         ban index
+//! [slot u16] 0xca [conversation 14] [user]                         revoked invitations
+//! 0x0000     0xcb [number u64]                                     report
+//! 0x0000     0xcc [user]                                           open reports of a user
+//! 0x0000     0xcd                                                  number of the latest report
 //! [slot u16] 0xd0 [user] 0x00 [conversation 16]                    former conversation
 //! [slot u16] 0xd1 [user] 0x00                                      pending cleanup index
 //! 0xFFFF     0x01 [group u32]                                      applied state of a Raft group
@@ -65,6 +73,7 @@ mod link;
 mod member;
 mod message;
 mod message_ref;
+mod moderation;
 mod name_claim;
 mod outbox;
 mod overlay;
@@ -102,6 +111,10 @@ pub use link::{decode_link, link, link_range};
 pub use member::{decode_member, member, member_range};
 pub use message::{all_messages_range, decode_message, message, message_range};
 pub use message_ref::{all_message_refs_range, decode_message_ref, message_ref, message_ref_range};
+pub use moderation::{
+    ban, ban_range, block_list_entry, block_list_range, blocks, departure, last_report,
+    open_reports, report, report_range, revoked_invitations,
+};
 pub use name_claim::{decode_name_claim, name_claim};
 pub use outbox::{decode_outbox, outbox, outbox_range};
 pub use overlay::{decode_overlay, overlay, overlay_range};
@@ -129,8 +142,8 @@ const _: () = assert!(
 );
 const _: () = assert!(chat::SLOTS < RESERVED, "the reserved prefix must sort after all slots");
 
-/// Returns the key range of a conversation's state: its head, members, producers and cursors.
-/// Messages and their ids are not included.
+/// Returns the key range of a conversation's state: its head, members, producers, cursors and
+/// blocks. Messages and their ids are not included.
 pub fn conversation_range(conversation: ConversationId) -> Range<Bytes> {
     KeyBuilder::conversation(STATE, conversation).prefix_range()
 }

@@ -8,6 +8,7 @@ mod change;
 mod conversation;
 mod group;
 mod message;
+mod moderation;
 mod push;
 mod scrub;
 mod user;
@@ -30,6 +31,15 @@ pub use group::{
     decode_applied, decode_outbox_item, encode_applied, encode_outbox_item, owned_slots,
 };
 pub use message::{decode_message, decode_message_ref, encode_message, encode_message_ref};
+pub use moderation::{
+    decode_block_list_entry, decode_blocks, decode_departure, decode_last_report,
+    decode_open_reports, decode_report, decode_revoked_invitations, encode_block_list_entry,
+    encode_blocks, encode_departure, encode_last_report, encode_open_reports, encode_report,
+    encode_revoked_invitations,
+};
+pub(crate) use moderation::{
+    list_block_from_wire, list_block_to_wire, report_from_wire, report_to_wire,
+};
 pub use push::{
     decode_dead_letter, decode_push_mark, decode_push_notification, decode_push_registration,
     decode_push_user, encode_dead_letter, encode_push_mark, encode_push_notification,

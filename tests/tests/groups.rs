@@ -308,7 +308,8 @@ async fn rejoined_member_sees_only_messages_since_rejoining() {
     assert_eq!(texts(&ben_chat.next_messages(1).await), ["one"]);
     assert_eq!(remove_member(&ben, "back-group", "back-ben").await.0, 204, "any member may leave");
     send_to_group(&mut anna_chat, "back-group", "two").await;
-    assert_eq!(add_members(&anna, "back-group", &["back-ben"]).await.0, 200);
+    let token = create_invitation(&anna, "back-group", json!({})).await;
+    ben.request_ok("POST", "/v1/invitations", Some(&json!({ "token": token }))).await;
     send_to_group(&mut anna_chat, "back-group", "three").await;
     assert_eq!(
         texts(&ben_chat.next_messages(1).await),
@@ -348,7 +349,9 @@ async fn adding_and_removing_members_requires_permission() {
     assert_eq!(remove_member(&anna, "may-group", "may-anna").await.0, 204);
     let details = ben.request_ok("GET", "/v1/groups/may-group", None).await;
     assert_eq!(details["members"], json!([{ "userId": "may-ben", "role": "owner" }]));
-    assert_eq!(add_members(&ben, "may-group", &["may-anna"]).await.0, 200);
+    assert_eq!(add_members(&ben, "may-group", &["may-cara"]).await.0, 200);
+    let (status, error) = add_members(&ben, "may-group", &["may-anna"]).await;
+    assert_eq!((status, &error["code"]), (403, &json!("left_group")), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

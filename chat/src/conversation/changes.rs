@@ -3,7 +3,8 @@
 //! As for sends, the order of the checks is part of the replicated behaviour and must not change:
 //!
 //! 1. A retry gets its original change number, even if the user has since been removed.
-//! 2. A non-member is refused, without learning whether a direct conversation exists.
+//! 2. A non-member is refused, without learning whether a direct conversation exists. A blocked user
+//!    may only delete.
 //! 3. A message that does not exist, is not visible to the user or has expired cannot be changed.
 //! 4. A deleted message stays deleted. A second deletion is a duplicate of the first.
 //! 5. Only the sender may edit. The sender and a group's admins and owners may delete. Any member
@@ -14,6 +15,7 @@
 
 use std::sync::Arc;
 
+use super::blocks::check_not_blocked;
 use super::{Conversation, ConversationKind, Role, outcome_only, refused};
 use crate::chain::Digest;
 use crate::change::{
@@ -132,6 +134,9 @@ fn find_target<'a>(
     prefetched: &'a PrefetchedRows,
 ) -> Result<&'a MessageWithOverlay, Refusal> {
     conversation.check_member(&command.by)?;
+    if command.op != MessageOp::Delete {
+        check_not_blocked(conversation, &command.by, prefetched)?;
+    }
     conversation.check_visible(&command.by, command.seq)?;
     let target = prefetched.target.as_ref().expect("every message up to last_seq is stored");
     assert_eq!(target.message.seq, command.seq, "the caller prefetched the right message");

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::changes::{self, append_change};
 use super::{
-    Conversation, ConversationHead, ConversationKind, HistoryVisibility, Member, Role, encryption,
-    head_info, outcome_only, refused,
+    Conversation, ConversationHead, ConversationKind, Departure, HistoryVisibility, Member, Role,
+    encryption, head_info, outcome_only, refused,
 };
 use crate::chain::Chain;
 use crate::change::{Change, ChangeKind, ChangeWriteSet};
@@ -75,6 +75,7 @@ pub(super) fn create_group(
         retention: None,
         retention_spans: Vec::new(),
         expired: Seq(0),
+        deleted: false,
         encryption: None,
     };
     let member_ids: BTreeSet<_> = members.keys().cloned().collect();
@@ -96,16 +97,35 @@ pub(super) fn add_members(
     at: Timestamp,
     by: &UserId,
     (members, passive): (&BTreeSet<UserId>, bool),
+    prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    let group = match authorize(conversation, by, Role::Admin) {
-        Ok(group) => group,
-        Err(refusal) => return refused(refusal),
-    };
+    if let Err(refusal) = authorize(conversation, by, Role::Admin) {
+        return refused(refusal);
+    }
     let new: BTreeSet<_> =
         members.iter().filter(|user| !conversation.members.contains_key(*user)).cloned().collect();
     if new.is_empty() {
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
+    match new.iter().try_for_each(|user| prefetched.departure(user).check_addable(passive)) {
+        Ok(()) => admit(conversation, id, at, by, (new, passive), prefetched),
+        Err(refusal) => refused(refusal),
+    }
+}
+
+/// Makes `new` members, if the group has room. The caller has checked that `by` may add them.
+pub(super) fn admit(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    by: &UserId,
+    (new, passive): (BTreeSet<UserId>, bool),
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    let ConversationKind::Group { group, .. } = &conversation.head.kind else {
+        unreachable!("authorize only passes for groups")
+    };
+    let outbox = link_ops(id, group, &new);
     let limit = encryption::members_max(&conversation.head);
     if conversation.members.len() + new.len() > limit {
         return refused(Refusal::TooManyMembers { limit: limit as u64 });
@@ -116,17 +136,20 @@ pub(super) fn add_members(
     let member = Member { role: Role::Member, joined_at, joined_change, passive };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
     conversation.progress.members_changed(&conversation.members);
-    let outbox = link_ops(id, &group, &new);
     assert!(conversation.members.len() <= MEMBERS_MAX && outbox.len() == new.len());
-    group_changed(change, new, outbox)
+    let returning = new.iter().filter(|user| prefetched.departures.contains_key(*user));
+    let departures = returning.map(|user| (user.clone(), Departure::default())).collect();
+    let mut applied = group_changed(change, new, outbox);
+    applied.writes.departures = departures;
+    applied
 }
 
 pub(super) fn remove_member(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    by: &UserId,
-    (user, has_left): (&UserId, bool),
+    (by, user): (&UserId, &UserId),
+    prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let required = match conversation.members.get(user) {
         _ if by == user => Role::Member,
@@ -137,11 +160,16 @@ pub(super) fn remove_member(
         return refused(refusal);
     }
     let Some(member) = conversation.members.remove(user) else {
-        if has_left {
+        // Removing a user who has left is recorded once, to defeat the invitations created so far.
+        let before = prefetched.departure(user);
+        if before.left && before.removed == ChangeNumber(0) {
             let kind = ChangeKind::Removed { member: user.clone(), promoted: None };
             let change = append_change(conversation, id, at, by, kind);
             encryption::require_rekey(&mut conversation.head);
-            return group_changed(change, BTreeSet::new(), Vec::new());
+            let after = Departure { removed: change.number, ..before };
+            let mut applied = group_changed(change, BTreeSet::new(), Vec::new());
+            applied.writes.departures.insert(user.clone(), after);
+            return applied;
         }
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     };
@@ -156,10 +184,39 @@ pub(super) fn remove_member(
     let (progress, joined_at) = (conversation.user_progress(user), member.joined_at);
     let (delivered, read) =
         (progress.delivered.max(joined_at), progress.public_read.max(joined_at));
+    let stored = match by == user {
+        true => Departure { left: true, ..Departure::default() },
+        false => Departure { removed: change.number, ..Departure::default() },
+    };
+    let mut applied = group_changed(Arc::clone(&change), members, outbox);
+    applied.writes.departures.insert(user.clone(), stored);
     let (user, floors) = (user.clone(), conversation.floors());
-    let departure = MemberDeparture { change: Arc::clone(&change), user, delivered, read, floors };
-    let applied = group_changed(change, members, outbox);
+    let departure = MemberDeparture { change, user, delivered, read, floors };
     ApplyResult { event: Some(Event::MemberLeft(Box::new(departure))), ..applied }
+}
+
+/// Deletes a group. It records no change, because nobody is left to read one.
+pub(super) fn delete_group(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    by: &UserId,
+) -> ApplyResult {
+    if let Err(refusal) = authorize(conversation, by, Role::Owner) {
+        return refused(refusal);
+    }
+    let members: BTreeSet<_> = std::mem::take(&mut conversation.members).into_keys().collect();
+    conversation.progress.members_changed(&conversation.members);
+    conversation.head.deleted = true;
+    if let ConversationKind::Group { name, .. } = &mut conversation.head.kind {
+        name.clear();
+    }
+    let unlink = |user: &UserId| OutboxOp::Unlink { user: user.clone(), conversation: id };
+    ApplyResult {
+        outcome: Outcome::Accepted(head_info(&conversation.head)),
+        outbox: members.iter().map(unlink).collect(),
+        event: Some(Event::GroupDeleted { members: members.clone() }),
+        writes: WriteSet { head: true, retention: true, members, ..WriteSet::default() },
+    }
 }
 
 pub(super) fn rename(
@@ -242,14 +299,20 @@ fn group_changed(
     }
 }
 
-/// Checks that the conversation is a group in which `by` has at least the `required` role, and
-/// returns the group's id.
-fn authorize(conversation: &Conversation, by: &UserId, required: Role) -> Result<GroupId, Refusal> {
+/// Checks that the conversation is a group in which `by` has at least the `required` role.
+pub(super) fn authorize(
+    conversation: &Conversation,
+    by: &UserId,
+    required: Role,
+) -> Result<(), Refusal> {
+    if conversation.head.deleted {
+        return Err(Refusal::NoSuchConversation);
+    }
     let Some(member) = conversation.members.get(by) else {
         return Err(Refusal::NotAMember);
     };
     match &conversation.head.kind {
-        ConversationKind::Group { group, .. } if member.role >= required => Ok(group.clone()),
+        ConversationKind::Group { .. } if member.role >= required => Ok(()),
         ConversationKind::Group { .. } | ConversationKind::Direct { .. } => {
             Err(Refusal::NotAllowed)
         }

@@ -62,7 +62,11 @@ impl RetentionSpan {
 
 impl ConversationHead {
     /// Returns the latest period under which messages may still expire, even if it was turned off.
+    /// A deleted group has the shortest period until all its messages are erased.
     pub fn pending_retention(&self) -> Option<Retention> {
+        if self.deleted {
+            return (self.expired < self.last_seq).then_some(Retention(1));
+        }
         self.retention.or(self.retention_spans.last().map(|span| span.retention))
     }
 }
@@ -175,7 +179,7 @@ pub(super) fn expire(
     );
     let last = prefetched.expiring.last().expect("at least one message expires");
     let has_expired = |period: Retention| period.has_expired(last.message.at, at);
-    if !conversation.head.retention.is_some_and(has_expired)
+    if !conversation.head.pending_retention().is_some_and(has_expired)
         || !conversation.head.retention_spans.is_empty()
     {
         return refused(Refusal::NotAllowed);
@@ -195,7 +199,12 @@ pub(super) fn expire(
     ApplyResult {
         outcome: Outcome::Accepted(head_info(&conversation.head)),
         event: None,
-        writes: WriteSet { head: true, expired: Some(Box::new(expired)), ..WriteSet::default() },
+        writes: WriteSet {
+            head: true,
+            retention: conversation.head.deleted,
+            expired: Some(Box::new(expired)),
+            ..WriteSet::default()
+        },
         outbox: Vec::new(),
     }
 }

@@ -5,7 +5,8 @@
 //!
 //! 1. A retry gets its original seq, even if the sender has since been removed. A refusal would
 //!    wrongly promise that nothing was written.
-//! 2. A non-member is refused, without learning whether a direct conversation exists.
+//! 2. A non-member is refused, without learning whether a direct conversation exists. So is a user
+//!    whom the receiver has blocked.
 //!    A direct conversation with a deleted user refuses both sides.
 //! 3. A reused sender order is a conflict, and one that leaves a gap is refused as out of order.
 //! 4. A reused message id is a conflict.
@@ -23,6 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::blocks::check_not_blocked;
 use super::{
     Conversation, ConversationHead, ConversationKind, Member, Producer, Role, encryption,
     outcome_only, refused,
@@ -93,6 +95,7 @@ fn check_send(
     {
         return Err(Outcome::Refused(Refusal::UserDeleted));
     }
+    check_not_blocked(conversation, &command.sender, prefetched).map_err(Outcome::Refused)?;
     let (last, last_message) = match conversation.producers.get(&command.device) {
         Some(producer) if producer.user != command.sender => {
             return Err(Outcome::Refused(Refusal::NoSuchDevice));
@@ -184,6 +187,9 @@ fn send_first_direct(
     if id != ConversationId::direct(&command.sender, receiver) {
         return refused(Refusal::NotTheReceiver);
     }
+    if prefetched.blocks.has_blocked(receiver, &command.sender) {
+        return refused(Refusal::Blocked);
+    }
     let order = match check_order(Order(0), command.order) {
         Ok(order) => order,
         Err(outcome) => return outcome_only(outcome),
@@ -233,6 +239,7 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
         retention: None,
         retention_spans: Vec::new(),
         expired: Seq(0),
+        deleted: false,
         encryption: None,
     };
     let mut conversation = Conversation {

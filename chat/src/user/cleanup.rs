@@ -60,7 +60,9 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     user.known_addresses.clear();
     user.device_last_seen.clear();
     (user.last_seen, user.hide_read, user.hide_presence) = (Timestamp(0), false, false);
-    let writes = UserWriteSet { settings: true, devices: ended.clone(), push, ..cleanup_changed() };
+    let blocks = std::mem::take(&mut user.blocks).into_keys().collect();
+    let writes =
+        UserWriteSet { settings: true, devices: ended.clone(), push, blocks, ..cleanup_changed() };
     accepted(at, Some(UserEvent::Deleted { ended }), writes)
 }
 

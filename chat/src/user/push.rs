@@ -177,7 +177,7 @@ fn notify(
     let mut writes = PushWriteSet::default();
     for (conversation, seq) in items {
         let notified = push.notified_seqs.get(conversation).copied().unwrap_or_default();
-        if *seq <= notified || !user.conversations.contains_key(conversation) {
+        if *seq <= notified || user.conversations.get(conversation).is_none_or(|link| link.muted) {
             continue;
         }
         push.notified_seqs.insert(*conversation, *seq);

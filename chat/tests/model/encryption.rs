@@ -113,7 +113,7 @@ fn command(model: &Model, number: usize, step: &Step) -> Command {
             };
         }
         Step::Remove { by, member } => {
-            return Command::RemoveMember { by: user(*by), member: user(*member), has_left: false };
+            return Command::RemoveMember { by: user(*by), member: user(*member) };
         }
         Step::SendPlain { by } => (by, Body { text: "plain".to_owned(), ..Body::default() }),
         Step::SendEncrypted { by, epoch_lag } => (

@@ -104,6 +104,7 @@ fn event(event: &Event) -> String {
         Event::Changed(change) => format!("  event: {}", self::change(change)),
         Event::MemberLeft(departure) => format!("  event: {}", self::change(&departure.change)),
         Event::GroupCreated => "  event: group created".to_owned(),
+        Event::GroupDeleted { members } => format!("  event: group deleted for {}", names(members)),
     }
 }
 
@@ -196,6 +197,10 @@ fn rows(writes: &WriteSet) -> Option<String> {
         rows.extend(expired.erased_edits.iter().map(|number| format!("change {number} erased")));
     }
     rows.extend(writes.members.iter().map(|user| format!("member {user}")));
+    rows.extend(writes.blocks.map(|_| "blocks".to_owned()));
+    rows.extend(writes.departures.keys().map(|user| format!("departure {user}")));
+    let revoked = writes.revoked_invitations.as_ref();
+    rows.extend(revoked.map(|(inviter, all)| format!("{} revoked of {inviter}", all.len())));
     rows.extend(writes.producer.map(|device| format!("producer {}", device.0)));
     rows.extend(writes.cursor.map(|device| format!("cursor {}", device.0)));
     rows.extend(writes.ended_devices.as_ref().map(|user| format!("ended devices of {user}")));
@@ -216,6 +221,9 @@ fn change_rows(writes: &ChangeWriteSet) -> Vec<String> {
 fn outbox_op(op: &OutboxOp) -> String {
     match op {
         OutboxOp::Link { user, to, .. } => format!("  outbox: {user} links {}", link_target(to)),
+        OutboxOp::ListBlock { user, other, entry, .. } => {
+            format!("  outbox: {user} lists {other} as blocked={}", entry.blocked)
+        }
         OutboxOp::Unlink { user, .. } => format!("  outbox: {user} unlinks"),
     }
 }

@@ -25,6 +25,9 @@ pub(crate) struct World {
     change_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), ChangeDedupRecord>,
     messages: BTreeMap<(ConversationId, Seq), Arc<Message>>,
     overlays: BTreeMap<(ConversationId, Seq), Overlay>,
+    blocks: BTreeMap<ConversationId, chat::Blocks>,
+    departures: BTreeMap<(ConversationId, UserId), chat::Departure>,
+    revoked_invitations: BTreeMap<(ConversationId, UserId), BTreeSet<chat::InvitationId>>,
 }
 
 impl World {
@@ -95,18 +98,30 @@ impl World {
             "creates" => self.run_create_group(user, &mut words),
             "adds" => {
                 let members = users(words.until("to"));
+                let (id, passive) = (group_id(&words.word()), words.skip_if("as-user"));
+                self.apply(id, Command::AddMembers { by: user, members, passive })
+            }
+            "blocks" | "unblocks" => {
+                let (other, blocked) = (self::user(&words.word()), verb == "blocks");
+                let id = ConversationId::direct(&user, &other);
+                self.apply(id, Command::SetBlock { by: user, user: other, blocked })
+            }
+            "bans" | "unbans" => {
+                let (other, banned) = (self::user(&words.word()), verb == "bans");
+                words.expect("from");
                 self.apply(
                     group_id(&words.word()),
-                    Command::AddMembers { by: user, members, passive: false },
+                    Command::SetBan { by: user, user: other, banned },
                 )
+            }
+            "accepts" | "revokes" => self.run_invitation(user, &verb, &mut words),
+            "deletes-group" => {
+                self.apply(group_id(&words.word()), Command::DeleteGroup { by: user })
             }
             "removes" => {
                 let member = self::user(&words.word());
                 words.expect("from");
-                self.apply(
-                    group_id(&words.word()),
-                    Command::RemoveMember { by: user, member, has_left: false },
-                )
+                self.apply(group_id(&words.word()), Command::RemoveMember { by: user, member })
             }
             _ => self.user_command(&user, device, &verb, &mut words),
         };
@@ -243,6 +258,22 @@ impl World {
         self.apply(id, Command::Cleanup(command))
     }
 
+    /// Runs `accepts invitation-of alice to team made-at-change 0 until 5000`, or `revokes …`.
+    fn run_invitation(&mut self, by: UserId, verb: &str, words: &mut Tokenizer) -> Vec<String> {
+        let [inviter, group, change, until] = ["invitation-of", "to", "made-at-change", "until"]
+            .map(|keyword| {
+                words.expect(keyword);
+                words.word()
+            });
+        let (change, expires_at) = (ChangeNumber(number(&change)), Timestamp(number(&until)));
+        let (inviter, invitation) = (user(&inviter), chat::InvitationId { expires_at, change });
+        let command = match verb {
+            "accepts" => Command::AcceptInvitation { user: by, inviter, invitation },
+            _ => Command::RevokeInvitation { by, inviter, invitation },
+        };
+        self.apply(group_id(&group), command)
+    }
+
     fn run_create_group(&mut self, owner: UserId, words: &mut Tokenizer) -> Vec<String> {
         let group = GroupId::parse(&words.word()).expect("a valid group id");
         let name = words.word();
@@ -266,8 +297,12 @@ impl World {
         let mut state = self.conversations.remove(&id);
         let before = state.clone();
         let applied = apply(&mut state, id, self.at, command.clone(), &prefetched);
+        let writes = &applied.writes;
+        let outside_state = writes.blocks.is_some()
+            || !writes.departures.is_empty()
+            || writes.revoked_invitations.is_some();
         assert_eq!(
-            before != state,
+            before != state || outside_state,
             !applied.writes.is_empty(),
             "the write set is empty exactly if nothing changed"
         );
@@ -280,7 +315,16 @@ impl World {
     }
 
     fn prefetch(&self, id: ConversationId, command: &Command) -> PrefetchedRows {
-        let mut prefetched = PrefetchedRows::default();
+        let blocks = self.blocks.get(&id).copied().unwrap_or_default();
+        let mut prefetched = PrefetchedRows { blocks, ..PrefetchedRows::default() };
+        for user in command.departures_to_prefetch() {
+            let departure = self.departures.get(&(id, user.clone()));
+            prefetched.departures.extend(departure.map(|departure| (user.clone(), *departure)));
+        }
+        if let Some(inviter) = command.inviter() {
+            let revoked = self.revoked_invitations.get(&(id, inviter.clone()));
+            prefetched.revoked_invitations = revoked.cloned().unwrap_or_default();
+        }
         match command {
             Command::Send(message) => {
                 let key = (id, message.device, message.message_id.clone());
@@ -331,6 +375,11 @@ impl World {
     }
 
     fn persist(&mut self, id: ConversationId, command: &Command, applied: &ApplyResult) {
+        self.blocks.extend(applied.writes.blocks.map(|blocks| (id, blocks)));
+        let departures = applied.writes.departures.clone().into_iter();
+        self.departures.extend(departures.map(|(user, departure)| ((id, user), departure)));
+        let revoked = applied.writes.revoked_invitations.clone();
+        self.revoked_invitations.extend(revoked.map(|(inviter, all)| ((id, inviter), all)));
         if let Some(writes) = &applied.writes.change {
             if let (Some(dedup), Command::Change(change)) = (writes.dedup, command) {
                 self.change_dedup.insert((id, change.device, change.change_id.clone()), dedup);
@@ -398,6 +447,11 @@ impl World {
                 let conversation = ConversationId::direct(id, &user(&words.word()));
                 UserCommand::Unlink { conversation, left: change_after("left", words) }
             }
+            "mutes" | "unmutes" => UserCommand::SetMuted {
+                conversation: ConversationId::direct(id, &user(&words.word())),
+                muted: verb == "mutes",
+                last_seq: Seq(if words.skip_if("at-seq") { number(&words.word()) } else { 0 }),
+            },
             "configures" => UserCommand::Configure { hide_read: words.word() == "hide_read" },
             "push" => {
                 let push = PushId(number(&words.word()));

@@ -53,6 +53,7 @@ use crate::auth::tokens::Identity;
         "too_large",
         "too_many_edits",
         "encrypted_only",
+        "blocked",
         "conflict",
     ]))),
 )]
@@ -129,6 +130,7 @@ pub(super) async fn delete(
         "too_large",
         "too_many_reactions",
         "encrypted_only",
+        "blocked",
         "conflict",
     ]))),
 )]
@@ -166,6 +168,7 @@ pub(super) async fn react(
         "message_expired",
         "message_deleted",
         "not_a_member",
+        "blocked",
         "conflict",
     ]))),
 )]

@@ -61,15 +61,15 @@ pub(super) async fn list(
     let has_more = keys.len() > limit;
     keys.truncate(limit);
     if linearizable {
-        let slots: BTreeSet<u16> = keys.iter().map(|(_, id)| id.slot()).collect();
+        let slots: BTreeSet<u16> = keys.iter().map(|((_, id), _)| id.slot()).collect();
         let reads = slots.into_iter().map(|slot| state.router.linearize(slot));
         try_join_all(reads).await.map_err(|error| problems::from_route(&error))?;
     }
-    let next = keys.last().filter(|_| has_more).map(|(at, id)| format!("{at}-{id}"));
+    let next = keys.last().filter(|_| has_more).map(|((at, id), _)| format!("{at}-{id}"));
     let mut conversations = Vec::with_capacity(keys.len());
     let _scan = state.lists.scan_locks.lock(&caller.user).await;
-    for (_, id) in keys {
-        conversations.extend(state.conversation_summary(&caller.user, id)?);
+    for ((_, id), muted) in keys {
+        conversations.extend(state.conversation_summary(&caller.user, id, muted)?);
         tokio::task::yield_now().await;
     }
     Ok(Json(ConversationPage { conversations, next_after: next }))
@@ -83,12 +83,13 @@ fn parse_cursor(text: &str) -> Result<SortKey, Problem> {
 }
 
 impl ApiState {
-    /// Returns the sort keys of the user's conversations that follow `after`, in list order.
+    /// Returns the sort keys of the user's conversations that follow `after`, in list order, each
+    /// with whether it is muted.
     async fn sorted_conversations(
         &self,
         user: &UserId,
         after: Option<SortKey>,
-    ) -> Result<Vec<SortKey>, Problem> {
+    ) -> Result<Vec<(SortKey, bool)>, Problem> {
         let store_error = |error| problems::from_store(&error);
         let mut keys = Vec::new();
         let _scan = self.lists.scan_locks.lock(user).await;
@@ -99,7 +100,7 @@ impl ApiState {
             let head = self.replica.head(id).map_err(store_error)?;
             let key = (head.map_or(link.at, |head| head.last_at), id);
             if after.is_none_or(|after| key < after) {
-                keys.push(key);
+                keys.push((key, link.muted));
             }
         }
         keys.sort_unstable_by(|one, other| other.cmp(one));
@@ -111,6 +112,7 @@ impl ApiState {
         &self,
         user: &UserId,
         id: ConversationId,
+        muted: bool,
     ) -> Result<Option<api::Conversation>, Problem> {
         let store_error = |error| problems::from_store(&error);
         let Some(conversation) = self.replica.conversation(id).map_err(store_error)? else {
@@ -143,6 +145,7 @@ impl ApiState {
             last_activity: head.last_at.into(),
             last_message: None,
             unread,
+            muted,
             delivered: cursor.delivered.0,
             read: cursor.read.0,
             encrypted: head.encryption.is_some(),

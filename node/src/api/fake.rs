@@ -8,6 +8,7 @@ mod assets;
 mod events;
 mod fixtures;
 mod meta;
+mod moderation;
 mod replica;
 mod routing;
 
@@ -72,6 +73,7 @@ struct FakeState {
     charges: BTreeMap<(UserId, AssetId), AssetCharge>,
     fences: BTreeMap<ConversationId, Fence>,
     name_claims: BTreeMap<UserId, Option<NameClaim>>,
+    moderation: moderation::ModerationRows,
 }
 
 pub(crate) struct FakeCluster {
@@ -399,9 +401,11 @@ impl FakeCluster {
     /// commands.
     pub(crate) fn apply(&self, id: ConversationId, command: &chat::Command) -> Outcome {
         let mut state = self.state.lock();
-        let prefetched = state.prefetch(id, command);
+        let mut prefetched = state.prefetch(id, command);
+        state.moderation.prefetch(id, command, &mut prefetched);
         let mut current = state.conversations.remove(&id);
         let applied = chat::apply(&mut current, id, self.clock.now(), command.clone(), &prefetched);
+        state.moderation.store(id, &applied.writes);
         let mut events = Vec::new();
         if let Some(conversation) = current {
             let audience = Arc::new(Audience {
@@ -434,6 +438,7 @@ impl FakeCluster {
                 OutboxOp::Link { conversation, to, .. } => {
                     UserCommand::Link { conversation, to, joined: ChangeNumber(0) }
                 }
+                OutboxOp::ListBlock { other, entry, .. } => UserCommand::ListBlock { other, entry },
                 OutboxOp::Unlink { conversation, .. } => {
                     UserCommand::Unlink { conversation, left: ChangeNumber(0) }
                 }
@@ -493,6 +498,9 @@ impl FakeCluster {
             proto::Command::Asset { id, command } => self.apply_asset(id, &command),
             proto::Command::Storage { user, asset, command } => {
                 self.apply_storage((user, asset), &command)
+            }
+            proto::Command::Report(command) => {
+                self.state.lock().moderation.apply_report(self.clock.now(), command)
             }
             proto::Command::RaiseFence { conversation, to } => self.raise_fence(conversation, to),
             proto::Command::ClaimName { name, unused } => {

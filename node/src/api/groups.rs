@@ -1,4 +1,4 @@
-//! Group endpoints: create, show and rename a group, and manage its members and their roles.
+//! Group endpoints: create, show, rename and delete a group, and manage its members and their roles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +42,7 @@ use crate::shard::history::{self, Consistency};
     ),
     extensions(("x-problem-codes" = json!([
         "name_taken",
+        "blocked",
         "no_such_user",
         "too_many_members",
         "too_many_conversations",
@@ -60,6 +61,7 @@ pub(super) async fn create(
     let history = request.history.map_or(HistoryVisibility::SinceJoin, Into::into);
     let members = state.parse_members(&request.members.unwrap_or_default()).await?;
     let id = ConversationId::group(&group);
+    state.check_not_blocked_by(&members, &caller.user, id).await?;
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
     let all_members = members.iter().chain([&caller.user]).cloned().collect();
     if request.group_id.is_some() {
@@ -71,7 +73,7 @@ pub(super) async fn create(
         owner: caller.user.clone(),
         members,
         history,
-        passive: true,
+        passive: !caller.is_backend(),
     };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let by = &caller.user;
@@ -105,9 +107,7 @@ pub(super) async fn show(
         state.replica.conversation(id).map_err(|error| problems::from_store(&error))?;
     let conversation =
         conversation.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
-    if !conversation.is_member(&caller.user) {
-        return Err(Problem::from_code(ProblemCode::NotAMember).into());
-    }
+    conversation.check_member(&caller.user).map_err(Problem::from)?;
     let ConversationKind::Group { name, history, .. } = &conversation.head.kind else {
         return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
     };
@@ -127,6 +127,8 @@ pub(super) async fn show(
 }
 
 /// Add members to a group.
+///
+/// A user who has left can be added only with an API key, but can accept an invitation.
 #[utoipa::path(
     post,
     path = "/v1/groups/{group}/members",
@@ -139,6 +141,9 @@ pub(super) async fn show(
         "no_such_conversation",
         "not_a_member",
         "not_allowed",
+        "blocked",
+        "banned",
+        "left_group",
         "no_such_user",
         "too_many_members",
         "too_many_conversations",
@@ -157,11 +162,15 @@ pub(super) async fn add(
         return Err(invalid_field("members", "must not be empty").into());
     }
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
-    let command = Command::AddMembers { by: caller.user, members: members.clone(), passive: true };
+    state.check_not_blocked_by(&members, &caller.user, id).await?;
+    let passive = !caller.is_backend();
+    let command = Command::AddMembers { by: caller.user, members: members.clone(), passive };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let are_members =
         |conversation: &Conversation| members.iter().all(|member| conversation.is_member(member));
-    state.check_applied(id, &proposed, are_members).await?;
+    if let Err(problem) = state.check_applied(id, &proposed, are_members).await {
+        return Err(state.name_refused_member(problem, id, &members).await.into());
+    }
     state.lists.add_group_to_lists(&group, &members).await;
     Ok(Json(group_ids(&group, id)))
 }
@@ -273,10 +282,38 @@ pub(super) async fn remove(
     let group = extract::parse_group_id("group", &group)?;
     let member = extract::parse_user_id("user", &member)?;
     let id = ConversationId::group(&group);
-    let has_left = member != caller.user && state.has_left(&caller.user, &member, id).await?;
-    let command = Command::RemoveMember { by: caller.user, member: member.clone(), has_left };
+    let command = Command::RemoveMember { by: caller.user, member: member.clone() };
     let proposed = state.propose_to_conversation(id, &command).await?;
     state.check_applied(id, &proposed, |conversation| !conversation.is_member(&member)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Delete a group.
+///
+/// Owners only. The members lose the group at once, its messages are erased in the background, and
+/// its id is never used again.
+#[utoipa::path(
+    delete,
+    path = "/v1/groups/{group}",
+    operation_id = "deleteGroup",
+    tag = "Groups",
+    params(("group" = scalars::Name, Path, description = "The group id.")),
+    responses((status = 204, description = "The group is deleted.")),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "not_a_member",
+        "not_allowed",
+    ]))),
+)]
+pub(super) async fn delete(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(group): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let id = ConversationId::group(&extract::parse_group_id("group", &group)?);
+    let command = Command::DeleteGroup { by: caller.user };
+    let proposed = state.propose_to_conversation(id, &command).await?;
+    state.check_applied(id, &proposed, |conversation| conversation.head.deleted).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -293,6 +330,29 @@ pub(super) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
+    /// Adds to a `banned` or `left_group` problem which of `members` it is about.
+    async fn name_refused_member(
+        &self,
+        problem: Problem,
+        id: ConversationId,
+        members: &BTreeSet<UserId>,
+    ) -> Problem {
+        let is_ban = problem.code == ProblemCode::Banned;
+        let reason = match problem.code {
+            ProblemCode::Banned => "is banned from the group; lift the ban first",
+            ProblemCode::LeftGroup => "has left the group; send them an invitation instead",
+            _ => return problem,
+        };
+        // If a read fails, only the detail is less precise.
+        let _ = self.history.catch_up(id, Consistency::Linearizable).await;
+        let member = members.iter().find(|member| {
+            let departure = self.replica.departure(id, member).unwrap_or_default();
+            if is_ban { departure.banned } else { departure.left }
+        });
+        let detail = format!("{} {reason}", member.map_or("one of the users", UserId::as_str));
+        Problem::new(problem.code, detail).with_field("members")
+    }
+
     /// Generates an unguessable group id.
     fn generate_group_id(&self) -> GroupId {
         let name = format!("g-{:016x}{:016x}", self.entropy.next_u64(), self.entropy.next_u64());

@@ -1,8 +1,8 @@
 //! Group invitations. An owner or admin creates a signed token, and any signed-in user who presents
 //! it joins the group.
 //!
-//! Invitations are not stored. Accepting one proposes `AddMembers` on behalf of the inviter, so the
-//! group's state machine decides whether the inviter still has permission.
+//! Invitations are not stored. The node verifies the token, and the group's state machine decides
+//! whether it still admits the user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use chat::{
-    ChangeKind, ChangeNumber, Command, Conversation, ConversationHead, ConversationId,
-    ConversationKind, Role, Timestamp, UserId,
+    Command, Conversation, ConversationHead, ConversationId, ConversationKind, PrefetchedRows,
+    Role, Timestamp, UserId,
 };
 use proto::spec_json::DAY_SECONDS;
 use proto::{Problem, ProblemCode};
@@ -26,17 +26,13 @@ use super::caller::Caller;
 use super::extract::{self, ApiJson, PathParam, invalid_field};
 use super::groups::group_ids;
 use super::problems::{self, ApiError};
+use super::proposals::require_accepted;
 use crate::auth::tokens::{INVITATION_TTL_SECONDS_MAX as TTL_SECONDS_MAX, Invitation, TokenError};
 use crate::shard::history::Consistency;
 
 /// Default lifetime of an invitation: long enough for a recipient who reads mail once a week.
 pub(crate) const TTL_SECONDS_DEFAULT: u64 = 7 * DAY_SECONDS;
 const _: () = assert!(TTL_SECONDS_MAX == 2_592_000, "update `CreateInvitationRequest`");
-/// Changes read before yielding to other tasks.
-pub(crate) const CHANGE_BATCH_SIZE: usize = 256;
-/// Most batches read for one invitation. If the group has changed more than that since, the
-/// invitation counts as expired, because checking for a removal would be too expensive.
-pub(crate) const CHANGE_BATCHES_MAX: usize = 64;
 
 /// Create an invitation to a group.
 ///
@@ -94,6 +90,8 @@ pub(super) async fn create(
     extensions(("x-problem-codes" = json!([
         "no_such_invitation",
         "invitation_expired",
+        "invitation_revoked",
+        "banned",
         "inviter_not_allowed",
         "not_allowed",
         "no_such_conversation",
@@ -107,9 +105,20 @@ pub(super) async fn show(
     let invitation = state.verify_invitation(&token)?;
     let id = ConversationId::group(&invitation.group);
     state.history.catch_up(id, Consistency::Linearizable).await?;
-    let head = state.require_group_admin(&invitation.by, id).map_err(as_inviter_problem)?;
-    state.check_not_removed(&caller.user, id, invitation.change).await?;
-    let ConversationKind::Group { name, .. } = head.kind else {
+    let store_error = |error| problems::from_store(&error);
+    let group = state.replica.conversation(id).map_err(store_error)?;
+    let group = group.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+    let departure = state.replica.departure(id, &caller.user).map_err(store_error)?;
+    let revoked = state.replica.revoked_invitations(id, &invitation.by).map_err(store_error)?;
+    let rows = PrefetchedRows {
+        departures: [(caller.user.clone(), departure)].into(),
+        revoked_invitations: revoked,
+        ..PrefetchedRows::default()
+    };
+    group
+        .check_invitation(state.clock.now(), &caller.user, (&invitation.by, invitation.id()), &rows)
+        .map_err(Problem::from)?;
+    let ConversationKind::Group { name, .. } = group.head.kind else {
         return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
     };
     Ok(Json(InvitationPreview { name, by: (&invitation.by).into() }))
@@ -129,6 +138,8 @@ pub(super) async fn show(
     extensions(("x-problem-codes" = json!([
         "no_such_invitation",
         "invitation_expired",
+        "invitation_revoked",
+        "banned",
         "inviter_not_allowed",
         "not_allowed",
         "too_many_members",
@@ -142,31 +153,45 @@ pub(super) async fn accept(
 ) -> Result<Json<GroupIds>, ApiError> {
     let invitation = state.verify_invitation(&request.token)?;
     let id = ConversationId::group(&invitation.group);
-    // Propose nothing for a current member: the command could commit after a concurrent removal and
-    // undo it.
-    state.history.catch_up(id, Consistency::Linearizable).await?;
-    if !state.history.is_member(&caller.user, id)? {
-        state.check_not_removed(&caller.user, id, invitation.change).await?;
-        let members = BTreeSet::from([caller.user.clone()]);
-        let command =
-            Command::AddMembers { by: invitation.by, members: members.clone(), passive: false };
-        let proposed = state.propose_to_conversation(id, &command).await?;
-        let is_member = |conversation: &Conversation| conversation.is_member(&caller.user);
-        state.check_applied(id, &proposed, is_member).await.map_err(as_inviter_problem)?;
-        state.lists.add_group_to_lists(&invitation.group, &members).await;
-    }
+    let (user, inviter) = (caller.user.clone(), invitation.by.clone());
+    let command = Command::AcceptInvitation { user, inviter, invitation: invitation.id() };
+    let proposed = state.propose_to_conversation(id, &command).await?;
+    let is_member = |conversation: &Conversation| conversation.is_member(&caller.user);
+    state.check_applied(id, &proposed, is_member).await?;
+    state.lists.add_group_to_lists(&invitation.group, &BTreeSet::from([caller.user])).await;
     Ok(Json(group_ids(&invitation.group, id)))
 }
 
-/// Maps a permission error to `inviter_not_allowed`, since it concerns the inviter and not the
-/// caller.
-fn as_inviter_problem(problem: Problem) -> Problem {
-    match problem.code {
-        ProblemCode::NotAMember | ProblemCode::NotAllowed => {
-            Problem::from_code(ProblemCode::InviterNotAllowed)
-        }
-        _ => problem,
-    }
+/// Revoke an invitation.
+///
+/// For its creator, and for owners and admins. Users who have accepted it remain members.
+#[utoipa::path(
+    delete,
+    path = "/v1/invitations/{invitation}",
+    operation_id = "revokeInvitation",
+    tag = "Invitations",
+    params(("invitation" = scalars::InvitationToken, Path, description = "The invitation token.")),
+    responses((status = 204, description = "The invitation admits nobody any more.")),
+    extensions(("x-problem-codes" = json!([
+        "no_such_invitation",
+        "invitation_expired",
+        "too_many_revocations",
+        "no_such_conversation",
+        "not_a_member",
+        "not_allowed",
+    ]))),
+)]
+pub(super) async fn revoke(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(token): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let invitation = state.verify_invitation(&token)?;
+    let id = ConversationId::group(&invitation.group);
+    let (by, inviter) = (caller.user, invitation.by.clone());
+    let command = Command::RevokeInvitation { by, inviter, invitation: invitation.id() };
+    require_accepted(&state.propose_to_conversation(id, &command).await?.outcome)?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 impl ApiState {
@@ -182,84 +207,18 @@ impl ApiState {
 
     /// Checks on the local replica that `user` is an owner or admin of the group, and returns the
     /// group's head.
-    fn require_group_admin(
+    pub(super) fn require_group_admin(
         &self,
         user: &UserId,
         id: ConversationId,
     ) -> Result<ConversationHead, Problem> {
         let store_error = |error| problems::from_store(&error);
-        let head = self.replica.head(id).map_err(store_error)?;
+        let head = self.replica.head(id).map_err(store_error)?.filter(|head| !head.deleted);
         let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         match self.replica.member(id, user).map_err(store_error)?.map(|member| member.role) {
             Some(Role::Owner | Role::Admin) => Ok(head),
             Some(Role::Member) => Err(Problem::from_code(ProblemCode::NotAllowed)),
             None => Err(Problem::from_code(ProblemCode::NotAMember)),
         }
-    }
-
-    /// Fails if another member removed `user` after change `since` and the user has not been added
-    /// again, so that an old invitation cannot undo a removal. A user who left voluntarily may
-    /// rejoin.
-    async fn check_not_removed(
-        &self,
-        user: &UserId,
-        id: ConversationId,
-        since: ChangeNumber,
-    ) -> Result<(), Problem> {
-        if self.removed_by(user, id, since).await?.is_some_and(|by| by != *user) {
-            let detail = "you were removed from the group after this invitation was created; ask for a new one";
-            return Err(Problem::new(ProblemCode::NotAllowed, detail));
-        }
-        Ok(())
-    }
-
-    /// Returns whether `user` left the group voluntarily and an invitation from before then may
-    /// still admit them. Always `false` unless `admin` may remove members.
-    pub(super) async fn has_left(
-        &self,
-        admin: &UserId,
-        user: &UserId,
-        id: ConversationId,
-    ) -> Result<bool, Problem> {
-        self.history.catch_up(id, Consistency::Linearizable).await?;
-        let Ok(head) = self.require_group_admin(admin, id) else { return Ok(false) };
-        if self.history.is_member(user, id)? {
-            return Ok(false);
-        }
-        let window = (CHANGE_BATCH_SIZE * CHANGE_BATCHES_MAX - 1) as u64;
-        let since = ChangeNumber(head.last_change.0.saturating_sub(window));
-        // If the log cannot be read to its end, recording the removal is the safe choice.
-        Ok(self.removed_by(user, id, since).await.map_or(true, |by| by.as_ref() == Some(user)))
-    }
-
-    /// Returns who last removed `user` after change `since`, unless the user was added again.
-    async fn removed_by(
-        &self,
-        user: &UserId,
-        id: ConversationId,
-        since: ChangeNumber,
-    ) -> Result<Option<UserId>, Problem> {
-        let (mut after, mut removed_by) = (since, None);
-        for _ in 0..CHANGE_BATCHES_MAX {
-            let changes = self.replica.changes(id, after, CHANGE_BATCH_SIZE);
-            let changes = changes.map_err(|error| problems::from_store(&error))?;
-            for change in &changes {
-                match &change.kind {
-                    ChangeKind::Removed { member, .. } if member == user => {
-                        removed_by = Some(change.by.clone());
-                    }
-                    ChangeKind::Added { members } if members.contains(user) => removed_by = None,
-                    _ => {}
-                }
-            }
-            match changes.last() {
-                Some(last) if changes.len() == CHANGE_BATCH_SIZE => after = last.number,
-                _ => return Ok(removed_by),
-            }
-            tokio::task::yield_now().await;
-        }
-        let detail =
-            "the group has changed too often since this invitation was created; ask for a new one";
-        Err(Problem::new(ProblemCode::InvitationExpired, detail))
     }
 }

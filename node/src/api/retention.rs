@@ -60,6 +60,7 @@ pub(super) async fn set_for_group(
         "no_such_conversation",
         "not_a_member",
         "not_allowed",
+        "blocked",
     ]))),
 )]
 pub(super) async fn set_for_conversation(

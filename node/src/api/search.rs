@@ -237,7 +237,10 @@ impl MatchCollector<'_> {
         let store_error = |error| problems::from_store(&error);
         if !self.access.contains_key(&id) {
             let readable = match state.history.visible_history(self.user, id) {
-                Err(problem) if problem.code == ProblemCode::NotAMember => None,
+                Err(Problem {
+                    code: ProblemCode::NotAMember | ProblemCode::NoSuchConversation,
+                    ..
+                }) => None,
                 other => other?,
             };
             let access = match readable {

@@ -506,11 +506,8 @@ async fn invitation_respects_member_limit_of_plain_and_encrypted_groups() {
             send_json(&state, "POST", "/v1/invitations", Some(&carol), invitation.clone()).await;
         assert_problem(&rejected, 422, "too_many_members");
         assert_eq!(rejected.body["expected"], json!(limit));
-        let leave = chat::Command::RemoveMember {
-            by: alice.user.clone(),
-            member: user("member-1"),
-            has_left: false,
-        };
+        let leave =
+            chat::Command::RemoveMember { by: alice.user.clone(), member: user("member-1") };
         fake.apply(id, &leave);
         let joined = send_json(&state, "POST", "/v1/invitations", Some(&carol), invitation).await;
         assert_eq!(joined.status, StatusCode::OK, "{}", joined.body);
@@ -518,27 +515,19 @@ async fn invitation_respects_member_limit_of_plain_and_encrypted_groups() {
 }
 
 #[tokio::test]
-async fn invitation_expires_after_too_many_group_changes() {
+async fn removal_between_two_attempts_of_an_acceptance_holds() {
     let (fake, state, alice, token) = alice_and_bob();
     let bob = self::token(&state, &Identity { user: user("bob"), device: chat::DeviceId(2) });
-    let body = json!({ "groupId": "busy" });
+    let id = ConversationId::group(&GroupId::parse("team").expect("valid"));
+    let body = json!({ "groupId": "team" });
     assert_eq!(send_json(&state, "POST", "/v1/groups", Some(&token), body).await.status, 201);
-    let id = ConversationId::group(&GroupId::parse("busy").expect("valid"));
-    let path = "/v1/groups/busy/invitations";
-    let created = send_json(&state, "POST", path, Some(&token), json!({})).await.body;
-    let path = format!("/v1/invitations/{}", text(&created, "token"));
-    let rename = |n: usize| {
-        let name = n.to_string();
-        fake.apply(id, &chat::Command::RenameGroup { by: alice.user.clone(), name });
-    };
-    let limit = invitations::CHANGE_BATCH_SIZE * invitations::CHANGE_BATCHES_MAX;
-    (1..limit).for_each(rename);
-    let response = send_json(&state, "GET", &path, Some(&bob), Value::Null).await;
-    let last = (limit - 1).to_string();
-    assert_eq!((response.status.as_u16(), &response.body["name"]), (200, &json!(last)));
-    rename(limit);
-    let response = send_json(&state, "GET", &path, Some(&bob), Value::Null).await;
-    assert_problem(&response, 410, "invitation_expired");
+    let path = "/v1/groups/team/invitations";
+    let invitation = send_json(&state, "POST", path, Some(&token), json!({})).await.body;
+    let remove = chat::Command::RemoveMember { by: alice.user, member: user("bob") };
+    fake.faults.lock().push_back(InjectedFault::CommandBeforeRetry(id, Box::new(remove)));
+    let response = send_json(&state, "POST", "/v1/invitations", Some(&bob), invitation).await;
+    assert_problem(&response, 403, "not_allowed");
+    assert!(state.replica.member(id, &user("bob")).expect("memory").is_none());
 }
 
 #[tokio::test]

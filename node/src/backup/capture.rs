@@ -373,6 +373,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Link(..)
         | Key::FormerLink(..)
         | Key::PendingCleanup(_)
+        | Key::BlockListEntry(..)
         | Key::Settings(_)
         | Key::NameClaim(_)
         | Key::Asset(_)
@@ -385,6 +386,13 @@ fn is_user_row(key: &Key) -> bool {
         | Key::DeadLetter(..) => true,
         Key::Head(_)
         | Key::Member(..)
+        | Key::Blocks(_)
+        | Key::Departure(..)
+        | Key::Ban(..)
+        | Key::RevokedInvitations(..)
+        | Key::Report(_)
+        | Key::OpenReports(_)
+        | Key::LastReport
         | Key::Producer(..)
         | Key::Cursor(..)
         | Key::EndedDevices(..)

@@ -163,6 +163,23 @@ impl StateChecker<'_> {
                 self.require_account(&user, "a device");
                 self.reconcile_device(key, value)?
             }
+            Key::BlockListEntry(user, other) => {
+                self.require_account(&user, "a block list entry");
+                self.reconcile_block_list_entry(key, (&user, &other), value)?
+            }
+            Key::Blocks(_) => row::decode_blocks(value).map(drop),
+            Key::Departure(id, _) => {
+                self.require_conversation(id, "a departure");
+                row::decode_departure(value).map(drop)
+            }
+            Key::Ban(id, _) => {
+                self.require_conversation(id, "a ban");
+                Ok(())
+            }
+            Key::RevokedInvitations(..) => row::decode_revoked_invitations(value).map(drop),
+            Key::Report(_) => row::decode_report(value).map(drop),
+            Key::OpenReports(_) => row::decode_open_reports(value).map(drop),
+            Key::LastReport => row::decode_last_report(value).map(drop),
             Key::PushMark(user, _, id) => {
                 self.require_account(&user, "a push mark");
                 self.reconcile_push_mark(key, id, value)?
@@ -347,6 +364,25 @@ impl StateChecker<'_> {
         Ok(Ok(()))
     }
 
+    /// Resets a block list entry that is newer than the blocks that it copies.
+    fn reconcile_block_list_entry(
+        &mut self,
+        key: &Bytes,
+        (user, other): (&UserId, &UserId),
+        value: &[u8],
+    ) -> Result<Result<(), DecodeError>, StoreError> {
+        let blocks = self.tables.get(&keys::blocks(ConversationId::direct(user, other)))?;
+        // A row that does not decode is reported when its own slot is checked.
+        let blocks = blocks.and_then(|row| row::decode_blocks(&row).ok()).unwrap_or_default();
+        Ok(row::decode_block_list_entry(value).map(|entry| {
+            if entry.changed_at > blocks.changed_at {
+                let (blocked, changed_at) = (blocks.has_blocked(user, other), blocks.changed_at);
+                let entry = chat::BlockListEntry { blocked, changed_at };
+                self.queue_fix(key, row::encode_block_list_entry(&entry));
+            }
+        }))
+    }
+
     /// Ensures that a group is in its member's conversation list. The entry is missing if the user
     /// left the group after the conversation was backed up.
     fn ensure_listed(&mut self, id: ConversationId, user: &UserId) -> Result<(), StoreError> {
@@ -355,7 +391,7 @@ impl StateChecker<'_> {
         };
         let ConversationKind::Group { group, .. } = &head.kind else { return Ok(()) };
         let (to, at) = (LinkTarget::Group(group.clone()), head.created_at);
-        let link = ConversationListEntry { to, at, joined: ChangeNumber(0) };
+        let link = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
         let key = keys::link(user, id);
         if self.tables.get(&key)?.is_none() {
             self.queue_fix(&key, row::encode_list_entry(&link));

@@ -295,7 +295,10 @@ impl ReplayBounds {
             Command::Split { .. } => {
                 self.base.conversations < index && index <= self.last.conversations
             }
-            Command::Conversation { .. } | Command::RaiseFence { .. } | Command::OutboxDone(_) => {
+            Command::Conversation { .. }
+            | Command::Report(_)
+            | Command::RaiseFence { .. }
+            | Command::OutboxDone(_) => {
                 let in_range = self.base.conversations < index && index <= self.last.conversations;
                 let is_outbox_done = matches!(command, Command::OutboxDone(_));
                 in_range

@@ -87,6 +87,7 @@ fn head(chain: Chain) -> ConversationHead {
         retention: None,
         retention_spans: Vec::new(),
         expired: Seq(0),
+        deleted: false,
         encryption: None,
     }
 }

@@ -117,7 +117,7 @@ impl CleanupWorker {
                 Command::Cleanup(CleanupCommand::CloseDirect { user: user.clone() })
             }
             ConversationKind::Group { .. } => {
-                Command::RemoveMember { by: user.clone(), member: user.clone(), has_left: false }
+                Command::RemoveMember { by: user.clone(), member: user.clone() }
             }
         };
         self.propose(id, command).await

@@ -127,6 +127,7 @@ impl Fanout {
                     self.registry.post(user, &Hint::Removed(conversation));
                 }
             }
+            ShardEvent::GroupDeleted(_) => {}
             ShardEvent::User { user, event } => self.publish_user_event(&user, &event),
         }
     }
@@ -188,7 +189,7 @@ fn fanout_counter(event: &ShardEvent) -> &'static Counter {
         ShardEvent::Message { .. } => 0,
         ShardEvent::Change { .. } => 1,
         ShardEvent::Cursors { .. } => 2,
-        ShardEvent::Members { .. } => 3,
+        ShardEvent::Members { .. } | ShardEvent::GroupDeleted(_) => 3,
         ShardEvent::User { .. } => 4,
     };
     &FANOUT_EVENTS[index]

@@ -17,11 +17,30 @@ trait MemberLookup: Send + Sync {
     fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError>;
 }
 
+/// Returns the members without a blocked user, who neither sends nor receives indicators: those of
+/// the blocker would reveal their presence.
+fn unblocked_members(
+    replica: &dyn Replica,
+    id: ConversationId,
+) -> Result<BTreeMap<UserId, Member>, StoreError> {
+    let mut members = replica.members(id)?;
+    if members.len() == 2 {
+        let blocks = replica.blocks(id)?;
+        if blocks.by_low {
+            members.pop_last();
+        }
+        if blocks.by_high {
+            members.pop_first();
+        }
+    }
+    Ok(members)
+}
+
 struct ReplicaLookup(Arc<dyn Replica>);
 
 impl MemberLookup for ReplicaLookup {
     fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
-        self.0.members(id)
+        unblocked_members(&*self.0, id)
     }
 }
 
@@ -31,9 +50,10 @@ struct WeakTablesLookup(Weak<dyn Tables>);
 
 impl MemberLookup for WeakTablesLookup {
     fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
-        self.0
-            .upgrade()
-            .map_or_else(|| Ok(BTreeMap::new()), |tables| ShardReader::new(tables).members(id))
+        self.0.upgrade().map_or_else(
+            || Ok(BTreeMap::new()),
+            |tables| unblocked_members(&ShardReader::new(tables), id),
+        )
     }
 }
 

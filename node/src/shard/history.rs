@@ -8,6 +8,7 @@
 pub(crate) mod contacts;
 mod delivery_status;
 mod lookup;
+mod moderation;
 mod replica;
 mod seq_ranges;
 mod unread;
@@ -33,6 +34,7 @@ pub(crate) use replica::{
 
 pub(crate) use delivery_status::DeliveryStatuses;
 pub(crate) use lookup::{SESSION_STALENESS_MAX, catch_up, check_session, find_account};
+pub(crate) use moderation::ModerationReplica;
 pub(crate) use seq_ranges::SeqRanges;
 pub(crate) use unread::{delivered_up_to, unread_count};
 pub(crate) use user_content::{SentMessages, conversations_ever_joined, current_conversation};
@@ -388,7 +390,7 @@ impl HistoryReader {
     /// not exist or is a direct conversation between two other users.
     ///
     /// # Errors
-    /// `not_a_member` for a group, or a storage error.
+    /// `not_a_member` for a group, `no_such_conversation` for a deleted one, or a storage error.
     pub(crate) fn visible_history(
         &self,
         user: &UserId,
@@ -398,6 +400,7 @@ impl HistoryReader {
         let Some(head) = self.replica.head(id).map_err(store_error)? else { return Ok(None) };
         let Some(member) = self.replica.member(id, user).map_err(store_error)? else {
             return match head.kind {
+                _ if head.deleted => Err(Problem::from_code(ProblemCode::NoSuchConversation)),
                 ConversationKind::Direct { .. } => Ok(None),
                 ConversationKind::Group { .. } => Err(Problem::from_code(ProblemCode::NotAMember)),
             };

@@ -1,7 +1,7 @@
 //! Proposes commands on behalf of requests, and retries when the outcome is unknown. Retrying is
 //! safe because the commands are idempotent.
 
-use chat::{Outcome, UserCommand, UserId};
+use chat::{CommitInfo, Outcome, UserCommand, UserId};
 use proto::{Problem, ProblemCode};
 
 use super::problems;
@@ -47,8 +47,13 @@ pub(crate) async fn propose(
 
 /// Converts a refusal or conflict into a problem. Accepted and duplicate commands succeed.
 pub(crate) fn require_accepted(outcome: &Outcome) -> Result<(), Problem> {
+    commit_info(outcome).map(drop)
+}
+
+/// Like [`require_accepted`], and returns what the command was assigned.
+pub(crate) fn commit_info(outcome: &Outcome) -> Result<CommitInfo, Problem> {
     match outcome {
-        Outcome::Accepted(_) | Outcome::Duplicate(_) => Ok(()),
+        Outcome::Accepted(info) | Outcome::Duplicate(info) => Ok(*info),
         Outcome::Refused(refusal) => Err(Problem::from(refusal)),
         Outcome::Conflict(conflict) => Err(Problem::from(conflict)),
     }

@@ -32,6 +32,7 @@ mod outbox;
 mod pending_batch;
 mod prefetch;
 mod reader;
+mod reports;
 mod snapshot_view;
 mod split;
 mod state_machine;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use chat::{
     ChangeMessage, ChangeNumber, CleanupCommand, Command, ConversationId, Fence, Fingerprint,
-    GroupId, HistoryVisibility, MessageOp, SendMessage, Seq, UserId,
+    GroupId, HistoryVisibility, InvitationId, MessageOp, SendMessage, Seq, UserId,
 };
 use prost::Message as _;
 
@@ -27,11 +27,23 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
             members: users_to_wire(members),
             passive: *passive,
         }),
-        Command::RemoveMember { by, member, has_left } => Wire::RemoveMember(log::RemoveMember {
+        Command::RemoveMember { by, member } => Wire::RemoveMember(log::RemoveMember {
             by: by.as_str().to_owned(),
             member: member.as_str().to_owned(),
-            has_left: *has_left,
         }),
+        Command::AcceptInvitation { user, inviter, invitation } => {
+            Wire::AcceptInvitation(invitation_to_wire(user, inviter, *invitation))
+        }
+        Command::RevokeInvitation { by, inviter, invitation } => {
+            Wire::RevokeInvitation(invitation_to_wire(by, inviter, *invitation))
+        }
+        Command::SetBan { by, user, banned } => {
+            Wire::SetBan(restriction_to_wire(by, user, *banned))
+        }
+        Command::SetBlock { by, user, blocked } => {
+            Wire::SetBlock(restriction_to_wire(by, user, *blocked))
+        }
+        Command::DeleteGroup { by } => Wire::DeleteGroup(log::DeleteGroup { by: by.to_string() }),
         Command::Change(change) => Wire::ChangeMessage(change_message_to_wire(change)),
         Command::RenameGroup { by, name } => {
             Wire::RenameGroup(log::RenameGroup { by: by.as_str().to_owned(), name: name.clone() })
@@ -151,6 +163,26 @@ fn create_group_to_wire(
     }
 }
 
+fn restriction_to_wire(by: &UserId, user: &UserId, imposed: bool) -> log::SetRestriction {
+    log::SetRestriction { by: by.to_string(), user: user.to_string(), imposed }
+}
+
+fn invitation_to_wire(user: &UserId, inviter: &UserId, id: InvitationId) -> log::UseInvitation {
+    let (user, inviter) = (user.to_string(), inviter.to_string());
+    log::UseInvitation { user, inviter, invitation: Some(id.into()) }
+}
+
+/// Returns the acting user, the inviter and the invitation.
+fn invitation_from_wire(
+    wire: &log::UseInvitation,
+) -> Result<(UserId, UserId, InvitationId), DecodeError> {
+    Ok((
+        convert::user("use_invitation.user", &wire.user)?,
+        convert::user("use_invitation.inviter", &wire.inviter)?,
+        wire.invitation.ok_or_else(|| DecodeError::missing("use_invitation.invitation"))?.into(),
+    ))
+}
+
 fn users_to_wire(members: &BTreeSet<UserId>) -> Vec<String> {
     members.iter().map(|member| member.as_str().to_owned()).collect()
 }
@@ -181,8 +213,28 @@ pub(super) fn from_wire(
         Wire::RemoveMember(remove) => Command::RemoveMember {
             by: convert::user("remove_member.by", &remove.by)?,
             member: convert::user("remove_member.member", &remove.member)?,
-            has_left: remove.has_left,
         },
+        Wire::AcceptInvitation(accept) => {
+            let (user, inviter, invitation) = invitation_from_wire(&accept)?;
+            Command::AcceptInvitation { user, inviter, invitation }
+        }
+        Wire::RevokeInvitation(revoke) => {
+            let (by, inviter, invitation) = invitation_from_wire(&revoke)?;
+            Command::RevokeInvitation { by, inviter, invitation }
+        }
+        Wire::SetBan(set) => Command::SetBan {
+            by: convert::user("set_ban.by", &set.by)?,
+            user: convert::user("set_ban.user", &set.user)?,
+            banned: set.imposed,
+        },
+        Wire::SetBlock(set) => Command::SetBlock {
+            by: convert::user("set_block.by", &set.by)?,
+            user: convert::user("set_block.user", &set.user)?,
+            blocked: set.imposed,
+        },
+        Wire::DeleteGroup(delete) => {
+            Command::DeleteGroup { by: convert::user("delete_group.by", &delete.by)? }
+        }
         Wire::SendMessage(send) => Command::Send(send_from_wire(send)?),
         Wire::Confirm(confirm) => Command::Confirm {
             user: convert::user("confirm.user", &confirm.user)?,

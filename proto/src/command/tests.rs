@@ -53,11 +53,7 @@ fn chat_command() -> impl Strategy<Value = Chat> {
             members,
             passive: false
         }),
-        (user(), user()).prop_map(|(by, member)| Chat::RemoveMember {
-            by,
-            member,
-            has_left: false
-        }),
+        (user(), user()).prop_map(|(by, member)| Chat::RemoveMember { by, member }),
         (user(), device(), seq(), any::<bool>(), any::<bool>()).prop_map(
             |(user, device, seq, read, hidden)| Chat::Confirm { user, device, seq, read, hidden }
         ),
@@ -227,6 +223,37 @@ fn storage_command() -> impl Strategy<Value = StorageCommand> {
     ]
 }
 
+fn moderation_command() -> impl Strategy<Value = Command> {
+    use chat::{Command as Chat, ReportCommand};
+    let parts = (conversation(), user(), user(), any::<bool>(), timestamp(), seq());
+    parts.prop_flat_map(|(id, by, user, flag, at, seq)| {
+        let invitation = chat::InvitationId { expires_at: at, change: chat::ChangeNumber(seq.0) };
+        let entry = chat::BlockListEntry { blocked: flag, changed_at: at };
+        let report = chat::Report {
+            reporter: by.clone(),
+            message: chat::CanonicalId { conversation: id, seq },
+            reason: "reason".to_owned(),
+            sender: user.clone(),
+            text: "text".to_owned(),
+            unverified: flag,
+            attachments: vec!["file".to_owned()],
+        };
+        let chat = |command| Command::Conversation { id, command };
+        let own = |command| Command::User { user: by.clone(), command };
+        proptest::sample::select(vec![
+            chat(Chat::AcceptInvitation { user: by.clone(), inviter: user.clone(), invitation }),
+            chat(Chat::RevokeInvitation { by: by.clone(), inviter: user.clone(), invitation }),
+            chat(Chat::SetBan { by: by.clone(), user: user.clone(), banned: flag }),
+            chat(Chat::SetBlock { by: by.clone(), user: user.clone(), blocked: flag }),
+            chat(Chat::DeleteGroup { by: by.clone() }),
+            own(UserCommand::SetMuted { conversation: id, muted: flag, last_seq: seq }),
+            own(UserCommand::ListBlock { other: user, entry }),
+            Command::Report(ReportCommand::Create(report)),
+            Command::Report(ReportCommand::Delete(seq.0)),
+        ])
+    })
+}
+
 fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         (conversation(), chat_command())
@@ -239,6 +266,7 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(conversation, to)| Command::RaiseFence { conversation, to }),
         (user(), proptest::option::of(user()))
             .prop_map(|(name, unused)| Command::ClaimName { name, unused }),
+        moderation_command(),
         any::<u64>().prop_map(Command::OutboxDone),
         (1..u32::MAX, 0..chat::SLOTS, 1..=chat::SLOTS).prop_map(|(to, from, count)| {
             let end = from.saturating_add(count).min(chat::SLOTS);

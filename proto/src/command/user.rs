@@ -11,7 +11,7 @@ use prost::Message as _;
 
 use super::push;
 use crate::log::{self, user_command::Command as Wire};
-use crate::{DecodeError, convert};
+use crate::{DecodeError, convert, row};
 
 /// Encodes a command for the record of `user`.
 pub fn encode_user_command(user: &UserId, command: &UserCommand) -> Bytes {
@@ -62,6 +62,14 @@ fn to_wire(command: &UserCommand) -> Wire {
         UserCommand::Unlink { conversation, left } => {
             let conversation = convert::conversation_bytes(*conversation);
             Wire::UnlinkConversation(log::UnlinkConversation { conversation, left: left.0 })
+        }
+        UserCommand::SetMuted { conversation, muted, last_seq } => Wire::SetMuted(log::SetMuted {
+            conversation: convert::conversation_bytes(*conversation),
+            muted: *muted,
+            last_seq: last_seq.0,
+        }),
+        UserCommand::ListBlock { other, entry } => {
+            Wire::ListBlock(row::list_block_to_wire(other, *entry))
         }
         UserCommand::HidePresence { hidden } => {
             Wire::HidePresence(log::HidePresence { hidden: *hidden })
@@ -130,6 +138,15 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             conversation: convert::conversation("unlink.conversation", &unlink.conversation)?,
             left: ChangeNumber(unlink.left),
         },
+        Wire::SetMuted(set) => UserCommand::SetMuted {
+            conversation: convert::conversation("set_muted.conversation", &set.conversation)?,
+            muted: set.muted,
+            last_seq: Seq(set.last_seq),
+        },
+        Wire::ListBlock(update) => {
+            let (other, entry) = row::list_block_from_wire(&update)?;
+            UserCommand::ListBlock { other, entry }
+        }
         Wire::HidePresence(hide) => UserCommand::HidePresence { hidden: hide.hidden },
         Wire::Configure(configure) => UserCommand::Configure { hide_read: configure.hide_read },
         Wire::MarkSeen(seen) => UserCommand::MarkSeen {

@@ -47,6 +47,16 @@ pub(super) const FENCE: u8 = 0xa0;
 /// The claims on user and group ids.
 pub(super) const NAME_CLAIM: u8 = 0xa8;
 
+/// The departures, the index of banned users and the revoked invitations of groups.
+pub(super) const DEPARTURE: u8 = 0xc8;
+pub(super) const BAN: u8 = 0xc9;
+pub(super) const REVOKED_INVITATIONS: u8 = 0xca;
+
+/// Reports, each user's open ones, and the latest number. Only in [`chat::REPORTS_SLOT`].
+pub(super) const REPORT: u8 = 0xcb;
+pub(super) const OPEN_REPORTS: u8 = 0xcc;
+pub(super) const LAST_REPORT: u8 = 0xcd;
+
 /// Kinds under [`RESERVED`].
 pub(super) const APPLIED: u8 = 0x01;
 pub(super) const OUTBOX: u8 = 0x02;
@@ -60,6 +70,7 @@ pub(super) const HEAD: u8 = 0x00;
 pub(super) const MEMBER: u8 = 0x01;
 pub(super) const PRODUCER: u8 = 0x02;
 pub(super) const CURSOR: u8 = 0x03;
+pub(super) const BLOCKS: u8 = 0x04;
 pub(super) const ENDED_DEVICES: u8 = 0x07;
 
 /// Subkinds of [`CHANGES`].
@@ -76,6 +87,7 @@ pub(super) const PUSH_REGISTRATION: u8 = 0x18;
 pub(super) const PUSH_NOTIFICATION: u8 = 0x19;
 pub(super) const PUSH_MARK: u8 = 0x1a;
 pub(super) const DEAD_LETTER: u8 = 0x1b;
+pub(super) const BLOCK_LIST: u8 = 0x20;
 
 /// Subkinds of [`ASSETS`].
 pub(super) const ASSET: u8 = 0x00;

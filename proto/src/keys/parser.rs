@@ -4,12 +4,14 @@ use chat::{AssetId, ChangeNumber, ConversationId, DeviceId, MessageId, PushId, S
 use cluster_config::GroupId;
 
 use super::encoding::{
-    ACCOUNT, APPLIED, ASSET, ASSETS, ATTACHMENT, CHANGE, CHANGE_REF, CHANGES, CHARGE,
-    CLUSTER_CONFIG, CURSOR, DEAD_LETTER, DEVICE, ENDED_DEVICES, FENCE, FORMER_LINK, GROUP_INFO,
-    HEAD, INSTALLING, KeyReader, LINK, MEMBER, MESSAGE, MESSAGE_REF, NAME_CLAIM, OUTBOX, OVERLAY,
-    PENDING_CLEANUP, PRODUCER, PUSH_MARK, PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER,
-    RESERVED, RETENTION, SCRUB, SETTINGS, STAGING, STATE, STORAGE, USAGE, USER,
+    ACCOUNT, APPLIED, ASSET, ASSETS, ATTACHMENT, BLOCK_LIST, BLOCKS, CHANGE, CHANGE_REF, CHANGES,
+    CHARGE, CLUSTER_CONFIG, CURSOR, DEAD_LETTER, DEPARTURE, DEVICE, ENDED_DEVICES, FENCE,
+    FORMER_LINK, GROUP_INFO, HEAD, INSTALLING, KeyReader, LAST_REPORT, LINK, MEMBER, MESSAGE,
+    MESSAGE_REF, NAME_CLAIM, OUTBOX, OVERLAY, PENDING_CLEANUP, PRODUCER, PUSH_MARK,
+    PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER, RESERVED, RETENTION, SCRUB, SETTINGS, STAGING,
+    STATE, STORAGE, USAGE, USER,
 };
+use super::moderation;
 use crate::DecodeError;
 
 /// A parsed key: the kind of row and its ids.
@@ -29,6 +31,22 @@ pub enum Key {
     FormerLink(UserId, ConversationId),
     /// An entry of the index of users with pending cleanup.
     PendingCleanup(UserId),
+    /// The blocks between the two users of a direct conversation.
+    Blocks(ConversationId),
+    /// The entry for the second user in the block list of the first.
+    BlockListEntry(UserId, UserId),
+    /// A user's departure from a group.
+    Departure(ConversationId, UserId),
+    /// An entry of the index of a group's banned users.
+    Ban(ConversationId, UserId),
+    /// An inviter's revoked invitations to a group.
+    RevokedInvitations(ConversationId, UserId),
+    /// A report.
+    Report(u64),
+    /// A user's open reports.
+    OpenReports(UserId),
+    /// The number of the latest report.
+    LastReport,
     /// A message.
     Message(ConversationId, Seq),
     /// An entry of the message id index.
@@ -114,6 +132,7 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         (_, ATTACHMENT) => {
             super::decode_attachment(key).map(|(id, asset, seq)| Key::Attachment(id, asset, seq))
         }
+        (_, DEPARTURE..=LAST_REPORT) => moderation::parse(key, kind),
         (_, USER) => parse_user(key),
         (_, CHANGES) => parse_changes(key),
         (_, ASSETS) => parse_assets(key),
@@ -132,8 +151,9 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
 
 fn parse_state(key: &[u8]) -> Result<Key, DecodeError> {
     let mut reader = KeyReader::new(key, "key");
-    reader.conversation(STATE)?;
+    let conversation = reader.conversation(STATE)?;
     match reader.array()? {
+        [BLOCKS] => reader.finish(Key::Blocks(conversation)),
         [HEAD] => super::decode_head(key).map(Key::Head),
         [MEMBER] => super::decode_member(key).map(|(id, user)| Key::Member(id, user)),
         [ENDED_DEVICES] => {
@@ -179,8 +199,9 @@ fn parse_assets(key: &[u8]) -> Result<Key, DecodeError> {
 
 fn parse_user(key: &[u8]) -> Result<Key, DecodeError> {
     let mut reader = KeyReader::new(key, "key");
-    reader.user()?;
+    let owner = reader.user()?;
     match reader.array()? {
+        [BLOCK_LIST] => Ok(Key::BlockListEntry(owner, moderation::trailing_user(&mut reader)?)),
         [ACCOUNT] => super::decode_user(key).map(Key::User),
         [DEVICE] => super::decode_device(key).map(|(user, device)| Key::Device(user, device)),
         [SETTINGS] => super::decode_settings(key).map(Key::Settings),

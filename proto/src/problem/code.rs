@@ -129,6 +129,8 @@ codes! {
     CursorExpired = "cursor_expired", 410, false, "The cursor has expired";
     /// The account was deleted.
     UserDeleted = "user_deleted", 410, false, "The user was deleted";
+    /// The invitation was revoked and a new one is needed.
+    InvitationRevoked = "invitation_revoked", 410, false, "The invitation was revoked";
     /// The protocol version is not supported.
     UnsupportedVersion = "unsupported_version", 412, false, "The protocol version is not supported";
     /// A part of the request exceeds its size limit, which is `expected`.
@@ -155,6 +157,12 @@ codes! {
     TooManyEdits = "too_many_edits", 422, false, "Too many edits";
     /// The message exceeds the mention limit, which is `expected`.
     TooManyMentions = "too_many_mentions", 422, false, "Too many mentions";
+    /// The user has reached the limit on blocked users, which is `expected`.
+    TooManyBlocks = "too_many_blocks", 422, false, "Too many blocked users";
+    /// The user has reached the limit on open reports, which is `expected`.
+    TooManyReports = "too_many_reports", 422, false, "Too many open reports";
+    /// The limit on one inviter's revoked invitations to a group, `expected`, has been reached.
+    TooManyRevocations = "too_many_revocations", 422, false, "Too many revoked invitations";
     /// The asset has reached the limit on conversations that it is shared with, which is
     /// `expected`.
     TooManyGrants = "too_many_grants", 422, false, "The asset is shared with too many conversations";

@@ -14,7 +14,16 @@ impl From<&Refusal> for ProblemCode {
             Refusal::WrongPredecessor { .. } => ProblemCode::WrongPredecessor,
             Refusal::BeyondEnd { .. } => ProblemCode::BeyondEnd,
             Refusal::NameTaken => ProblemCode::NameTaken,
-            Refusal::NotAllowed => ProblemCode::NotAllowed,
+            Refusal::NotAllowed | Refusal::RemovedSinceInvitation => ProblemCode::NotAllowed,
+            Refusal::Blocked => ProblemCode::Blocked,
+            Refusal::Banned => ProblemCode::Banned,
+            Refusal::LeftGroup => ProblemCode::LeftGroup,
+            Refusal::InviterNotAllowed => ProblemCode::InviterNotAllowed,
+            Refusal::InvitationExpired => ProblemCode::InvitationExpired,
+            Refusal::InvitationRevoked => ProblemCode::InvitationRevoked,
+            Refusal::TooManyRevocations { .. } => ProblemCode::TooManyRevocations,
+            Refusal::TooManyBlocks { .. } => ProblemCode::TooManyBlocks,
+            Refusal::TooManyReports { .. } => ProblemCode::TooManyReports,
             Refusal::TooLarge { .. } => ProblemCode::TooLarge,
             Refusal::TooManyAttachments { .. } => ProblemCode::TooManyAttachments,
             Refusal::TooManyMembers { .. } => ProblemCode::TooManyMembers,
@@ -67,6 +76,9 @@ impl From<&Refusal> for Problem {
             | Refusal::TooManyDevices { limit }
             | Refusal::TooManyReactions { limit }
             | Refusal::TooManyEdits { limit }
+            | Refusal::TooManyRevocations { limit }
+            | Refusal::TooManyBlocks { limit }
+            | Refusal::TooManyReports { limit }
             | Refusal::TooManyMentions { limit }
             | Refusal::TooManyRegistrations { limit }
             | Refusal::TooManyConversations { limit }
@@ -84,6 +96,9 @@ impl From<&Refusal> for Problem {
             Refusal::WrongConversation => {
                 "the conversation id does not match the users or group in the request".to_owned()
             }
+            Refusal::RemovedSinceInvitation => {
+                "you were removed from the group after this invitation was created; ask for a new one".to_owned()
+            }
             Refusal::NoSuchAsset => "there is no such asset".to_owned(),
             Refusal::AssetNotAccessible
             | Refusal::StaleGrant
@@ -91,6 +106,12 @@ impl From<&Refusal> for Problem {
             | Refusal::NoSuchConversation
             | Refusal::NameTaken
             | Refusal::NotAllowed
+            | Refusal::Blocked
+            | Refusal::Banned
+            | Refusal::LeftGroup
+            | Refusal::InviterNotAllowed
+            | Refusal::InvitationExpired
+            | Refusal::InvitationRevoked
             | Refusal::NoSuchMessage
             | Refusal::MessageDeleted
             | Refusal::MessageExpired
@@ -116,6 +137,9 @@ impl From<&Refusal> for Problem {
             | Refusal::TooManyDevices { limit }
             | Refusal::TooManyReactions { limit }
             | Refusal::TooManyEdits { limit }
+            | Refusal::TooManyRevocations { limit }
+            | Refusal::TooManyBlocks { limit }
+            | Refusal::TooManyReports { limit }
             | Refusal::TooManyMentions { limit }
             | Refusal::TooManyRegistrations { limit }
             | Refusal::TooManyConversations { limit }

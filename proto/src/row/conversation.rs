@@ -51,6 +51,7 @@ pub fn encode_head(head: &ConversationHead) -> Bytes {
             wire::uint64(out, 3, encryption.removal.0);
         });
     }
+    wire::boolean(&mut out, 80, head.deleted);
     wire::shrink_to_bytes(out)
 }
 
@@ -94,6 +95,7 @@ pub fn decode_head(bytes: &[u8]) -> Result<ConversationHead, DecodeError> {
             })
             .collect(),
         expired: Seq(row.expired_up_to),
+        deleted: row.deleted,
         encryption: row.encryption.map(|row| EncryptionState {
             epoch: Epoch(row.epoch),
             oldest: Epoch(row.oldest_epoch),

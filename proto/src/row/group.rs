@@ -19,9 +19,15 @@ pub fn encode_outbox_item(item: &OutboxOp) -> Bytes {
                 conversation: convert::conversation_bytes(*conversation),
                 peer,
                 group,
-                unlink: false,
+                ..rows::OutboxItem::default()
             }
         }
+        OutboxOp::ListBlock { user, conversation, other, entry } => rows::OutboxItem {
+            user: user.as_str().to_owned(),
+            conversation: convert::conversation_bytes(*conversation),
+            list_block: Some(super::list_block_to_wire(other, *entry)),
+            ..rows::OutboxItem::default()
+        },
         OutboxOp::Unlink { user, conversation } => rows::OutboxItem {
             user: user.as_str().to_owned(),
             conversation: convert::conversation_bytes(*conversation),
@@ -40,6 +46,10 @@ pub fn decode_outbox_item(bytes: &[u8]) -> Result<OutboxOp, DecodeError> {
     let row = rows::OutboxItem::decode(bytes).map_err(DecodeError::for_field("outbox"))?;
     let user = convert::user("outbox.user", &row.user)?;
     let conversation = convert::conversation("outbox.conversation", &row.conversation)?;
+    if let Some(update) = &row.list_block {
+        let (other, entry) = super::list_block_from_wire(update)?;
+        return Ok(OutboxOp::ListBlock { user, conversation, other, entry });
+    }
     if row.unlink {
         return Ok(OutboxOp::Unlink { user, conversation });
     }

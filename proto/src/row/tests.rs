@@ -52,6 +52,7 @@ fn head() -> impl Strategy<Value = ConversationHead> {
                         retention: chat::Retention(1),
                     }],
                     expired: extra.1,
+                    deleted: last_seq.0 % 2 == 1,
                     encryption: extra.2,
                 }
             },
@@ -67,6 +68,12 @@ fn outbox_item() -> impl Strategy<Value = OutboxOp> {
         }),
         (user(), conversation())
             .prop_map(|(user, conversation)| OutboxOp::Unlink { user, conversation }),
+        (user(), conversation(), user(), any::<bool>(), timestamp()).prop_map(
+            |(user, conversation, other, blocked, changed_at)| {
+                let entry = chat::BlockListEntry { blocked, changed_at };
+                OutboxOp::ListBlock { user, conversation, other, entry }
+            }
+        ),
     ]
 }
 
@@ -156,7 +163,7 @@ cleanup: chat::Cleanup::default(),
         };
         prop_assert_eq!(decode_account(&encode_account(&account)), Ok(account));
         prop_assert_eq!(decode_device(&encode_device(&device)), Ok(device));
-        let link = ConversationListEntry { to, at: created_at, joined: ChangeNumber(joined.0) };
+        let link = ConversationListEntry { to, at: created_at, joined: ChangeNumber(joined.0), muted: joined.0 % 2 == 1 };
         prop_assert_eq!(decode_list_entry(&encode_list_entry(&link)), Ok(link));
     }
 

@@ -201,7 +201,9 @@ pub fn decode_device(bytes: &[u8]) -> Result<Device, DecodeError> {
 pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
     let (peer, group) = convert::link_fields(&entry.to);
     let (linked_at_ms, joined) = (entry.at.0, entry.joined.0);
-    rows::ConversationLink { peer, group, linked_at_ms, joined }.encode_to_vec().into()
+    rows::ConversationLink { peer, group, linked_at_ms, joined, muted: entry.muted }
+        .encode_to_vec()
+        .into()
 }
 
 /// Decodes an entry of a user's conversation list.
@@ -215,6 +217,7 @@ pub fn decode_list_entry(bytes: &[u8]) -> Result<ConversationListEntry, DecodeEr
         to,
         at: Timestamp(row.linked_at_ms),
         joined: ChangeNumber(row.joined),
+        muted: row.muted,
     })
 }
 

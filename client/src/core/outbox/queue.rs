@@ -79,6 +79,7 @@ fn is_reversible(code: ProblemCode) -> bool {
     matches!(
         code,
         ProblemCode::NotAMember
+            | ProblemCode::Blocked
             | ProblemCode::NotAllowed
             | ProblemCode::NoSuchConversation
             | ProblemCode::NoSuchMessage

@@ -75,6 +75,7 @@ decide whether to retry.
         (name = "Search", description = "Full-text search."),
         (name = "Groups", description = "Groups and their members."),
         (name = "Invitations", description = "Tokens with which users join a group."),
+        (name = "Moderation", description = "Blocks, bans and reports."),
         (name = "Files", description = "Attachments."),
         (name = "Resumable uploads", description = "Uploads with the tus 1.0 protocol."),
         (name = "Encryption", description = "End-to-end encryption with MLS."),

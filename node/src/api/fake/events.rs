@@ -45,6 +45,10 @@ pub(super) fn to_shard_events(
             let floors = Arc::new(floors);
             ShardEvent::Cursors { conversation, user, delivered, read, read_on, audience, floors }
         }
+        Event::GroupDeleted { members: former } => {
+            let members = members(Vec::new(), former.into_iter().collect());
+            return vec![members, ShardEvent::GroupDeleted(conversation)];
+        }
         Event::GroupCreated => {
             let added = match audience.kind {
                 ConversationKind::Group { .. } => audience.members.keys().cloned().collect(),

@@ -52,7 +52,7 @@ impl FakeCluster {
     pub(super) fn run_pending_removal(&self) {
         let Some((id, owner, member)) = self.pending_removal.lock().take() else { return };
         let by = || owner.user.clone();
-        self.apply(id, &Command::RemoveMember { by: by(), member, has_left: false });
+        self.apply(id, &Command::RemoveMember { by: by(), member });
         self.apply(id, &Command::RenameGroup { by: by(), name: "secret".to_owned() });
         self.send_in(id, &owner, None, "secret");
     }

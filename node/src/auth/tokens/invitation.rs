@@ -11,7 +11,7 @@ use jsonwebtoken::{Algorithm, crypto};
 
 use super::{TokenError, TokenService};
 
-/// Maximum lifetime. Invitations cannot be revoked individually, so a forgotten link must expire.
+/// Maximum lifetime. Invitations cannot be listed, so a forgotten link must expire.
 pub(crate) const INVITATION_TTL_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
 /// Prefix of every signed payload. A JWT's signed text is base64url, which never contains `/`.
 const DOMAIN: &str = "synod/invitation/1:";
@@ -25,12 +25,17 @@ pub(crate) struct Invitation {
     /// The inviter, on whose behalf the new member is added.
     pub(crate) by: UserId,
     pub(crate) expires_at: Timestamp,
-    /// The group's latest change at creation. Later changes are searched for a removal of the
-    /// invitee.
+    /// The group's latest change at creation. The invitation does not admit a user who was removed
+    /// by a later one.
     pub(crate) change: ChangeNumber,
 }
 
 impl Invitation {
+    /// Returns what identifies the invitation among those of its group and inviter.
+    pub(crate) fn id(&self) -> chat::InvitationId {
+        chat::InvitationId { expires_at: self.expires_at, change: self.change }
+    }
+
     /// Parses the colon-separated fields after the key id. Names never contain colons.
     fn parse(payload: &str) -> Option<Self> {
         let mut parts = payload.split(':').skip(1);

@@ -172,6 +172,29 @@ fn directory_drops_disconnected_sessions() {
 }
 
 #[test]
+fn typing_stops_at_a_block_and_members_of_a_deleted_group_are_removed() {
+    let (fake, state) = fake_node();
+    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    fake.send_direct(&alice, "bob", "hello");
+    let (direct, team) =
+        (ConversationId::direct(&alice.user, &bob.user), fake.create_team(&alice, &bob));
+    let mailbox = state.session_registry.register(&alice);
+    let notifier =
+        crate::delivery::typing::TypingNotifier::new(state.session_registry.clone(), fake.clone());
+    for (blocked, conversation, is_delivered) in
+        [(true, direct, false), (true, team, true), (false, direct, true)]
+    {
+        let (by, user) = (alice.user.clone(), bob.user.clone());
+        fake.apply(direct, &chat::Command::SetBlock { by, user, blocked });
+        notifier.notify(&TypingEvent { conversation, user: bob.user.clone(), is_typing: true });
+        assert_eq!(try_receive(&mailbox).is_some(), is_delivered);
+    }
+    fake.apply(team, &chat::Command::DeleteGroup { by: alice.user });
+    let hints = try_receive(&mailbox).expect("a hint");
+    assert!(matches!(hints[0], Hint::Removed(id) if id == team));
+}
+
+#[test]
 fn removed_member_receives_removal_hint() {
     let session_registry = SessionRegistry::default();
     let fanout = Fanout::new(session_registry.clone());

@@ -43,7 +43,7 @@ impl<'a> PendingScan<'a> {
         let devices = self.replica.devices(self.user)?;
         let devices: Vec<DeviceId> = devices.into_iter().map(|(id, _)| id).collect();
         let mut next_yield = ROWS_PER_YIELD;
-        for (id, _) in self.replica.links(self.user)? {
+        for (id, _) in self.replica.links(self.user)?.into_iter().filter(|(_, link)| !link.muted) {
             if self.rows >= next_yield {
                 next_yield = self.rows + ROWS_PER_YIELD;
                 tokio::task::yield_now().await;

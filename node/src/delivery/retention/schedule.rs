@@ -113,6 +113,8 @@ impl<P: ShardListener> ShardListener for RetentionListener<P> {
                 && let ChangeKind::RetentionSet { .. } = change.kind
             {
                 self.schedule.schedule_now(change.conversation);
+            } else if let ShardEvent::GroupDeleted(id) = event {
+                self.schedule.schedule_now(*id);
             }
         }
         self.listener.on_events(events);

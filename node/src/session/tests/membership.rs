@@ -31,10 +31,7 @@ async fn removed_member_gets_nothing_more_and_new_one_starts_at_join() {
     fake.send_in(id, &alice, None, "one");
     assert_eq!(bob_conn.expect_texts(1).await, ["one"]);
     let by = alice.user.clone();
-    fake.apply(
-        id,
-        &Command::RemoveMember { by: by.clone(), member: bob.user.clone(), has_left: false },
-    );
+    fake.apply(id, &Command::RemoveMember { by: by.clone(), member: bob.user.clone() });
     fake.apply(
         id,
         &Command::AddMembers { by, members: [carol.user.clone()].into(), passive: false },
@@ -66,10 +63,7 @@ async fn rejoined_member_does_not_get_messages_sent_in_between() {
     // The worst case: the hints for Bob's removal and return are both dropped.
     fake.drop_events.store(true, Ordering::Relaxed);
     let by = alice.user.clone();
-    fake.apply(
-        id,
-        &Command::RemoveMember { by: by.clone(), member: bob.user.clone(), has_left: false },
-    );
+    fake.apply(id, &Command::RemoveMember { by: by.clone(), member: bob.user.clone() });
     fake.send_in(id, &alice, None, "secret");
     fake.apply(id, &Command::AddMembers { by, members, passive: false });
     fake.drop_events.store(false, Ordering::Relaxed);
@@ -93,7 +87,7 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
     let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
     assert_eq!(alice_conn.until_pong().await, []);
     let (by, member) = (carol.user.clone(), carol.user.clone());
-    fake.apply(id, &Command::RemoveMember { by, member, has_left: false });
+    fake.apply(id, &Command::RemoveMember { by, member });
     let status = loop {
         match alice_conn.next_frame().await {
             ServerFrame::Status(status) => break status,

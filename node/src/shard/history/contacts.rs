@@ -1,6 +1,6 @@
 //! Determines a user's contacts: those whose presence the user may see. A contact shares a
-//! conversation with the user, is not [passive](chat::Member::passive) in it, and does not hide
-//! their presence.
+//! conversation with the user, is not [passive](chat::Member::passive) in it, does not hide their
+//! presence, and has not blocked the user.
 //!
 //! The relation is not stored. It is derived from memberships, so it ends with the last shared one.
 
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chat::{ConversationId, LinkTarget, UserId};
-use futures::future::{try_join, try_join_all};
+use futures::future::{join, try_join_all};
 use proto::Problem;
 use store::StoreError;
 use tokio::time::timeout;
@@ -27,11 +27,11 @@ const CATCH_UP_GROUPS_MAX: usize = 16;
 
 /// Returns whether `other` is `user` or a contact of `user`.
 ///
-/// A contact found on the local replica counts even if catching up failed; `false` needs
-/// linearizable reads. The user's conversation list, which may be long, is read once.
+/// Blocks are always read linearizably. Otherwise, a contact found on the local replica counts even
+/// if catching up failed; `false` needs linearizable reads. The user's conversation list, which may be long, is read once.
 ///
 /// # Errors
-/// If `other` was not found to be a contact and a linearizable read failed, or on a storage error.
+/// If a linearizable read that the answer needs failed, or on a storage error.
 pub(crate) async fn is_contact(
     replica: &dyn Replica,
     router: &Router,
@@ -44,11 +44,13 @@ pub(crate) async fn is_contact(
     if user == other {
         return Ok(true);
     }
-    let _ = timeout(SETTINGS_TIMEOUT, router.linearize(other.slot())).await;
-    if is_visible_in(replica, direct, other).map_err(store_error)? {
+    let settings = timeout(SETTINGS_TIMEOUT, router.linearize(other.slot()));
+    let (_, blocks) = join(settings, router.linearize(direct.slot())).await;
+    blocks.map_err(|error| problems::from_route(&error))?;
+    if is_visible_in(replica, direct, other, user).map_err(store_error)? {
         return Ok(true);
     }
-    let linearized = try_join(router.linearize(direct.slot()), router.linearize(user.slot())).await;
+    let linearized = router.linearize(user.slot()).await;
     let _scan = scans.lock(user).await;
     let mut search = ContactSearch::new([other.clone()].into());
     if !search.advance(replica, user, usize::MAX).await.map_err(store_error)?.is_empty() {
@@ -59,7 +61,7 @@ pub(crate) async fn is_contact(
     let reads = search.groups_to_recheck.iter().map(|group| router.linearize(group.slot()));
     try_join_all(reads).await.map_err(|error| problems::from_route(&error))?;
     for group in search.groups_to_recheck {
-        if is_visible_in(replica, group, other).map_err(store_error)?
+        if is_visible_in(replica, group, other, user).map_err(store_error)?
             && replica.member(group, user).map_err(store_error)?.is_some()
         {
             return Ok(true);
@@ -68,14 +70,16 @@ pub(crate) async fn is_contact(
     Ok(false)
 }
 
-/// Returns whether the members of conversation `id` may see the presence of `user`.
+/// Returns whether `viewer`, as a member of conversation `id`, may see the presence of `user`.
 fn is_visible_in(
     replica: &dyn Replica,
     id: ConversationId,
     user: &UserId,
+    viewer: &UserId,
 ) -> Result<bool, StoreError> {
     Ok(replica.member(id, user)?.is_some_and(|member| !member.passive)
-        && !replica.settings(user)?.hide_presence)
+        && !replica.settings(user)?.hide_presence
+        && !replica.has_blocked(user, viewer)?)
 }
 
 /// A resumable search of the local replica for the candidates who are contacts of one
@@ -118,7 +122,7 @@ impl ContactSearch {
             for (count, other) in self.candidates.iter().enumerate() {
                 yield_periodically(count).await;
                 let direct = ConversationId::direct(user, other);
-                if other == user || is_visible_in(replica, direct, other)? {
+                if other == user || is_visible_in(replica, direct, other, user)? {
                     found.push(other.clone());
                 }
             }
@@ -177,7 +181,7 @@ impl ContactSearch {
         // The list may still name a group that the user has left.
         if !members.is_empty() && replica.member(group, user)?.is_some() {
             for member in members {
-                if is_visible_in(replica, group, &member)? {
+                if is_visible_in(replica, group, &member, user)? {
                     self.candidates.remove(&member);
                     found.push(member);
                 } else if self.groups_to_recheck.len() < CATCH_UP_GROUPS_MAX {

@@ -53,7 +53,7 @@ impl MessageRange {
 /// Read access to this node's applied state of all shards. Point and range reads take microseconds.
 ///
 /// A method fails only on a storage error, which is never the caller's fault.
-pub(crate) trait Replica: Send + Sync + 'static {
+pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
     /// Returns a conversation's full state, without its messages. Meant for status details; too
     /// costly for the send path.
     fn conversation(&self, id: ConversationId) -> Result<Option<Conversation>, StoreError>;

@@ -115,11 +115,7 @@ async fn non_members_and_removed_members_cannot_read() {
     let code = |result: Result<HistoryPage, Problem>| result.expect_err("not a member").code;
     assert_eq!(code(history.page(&user("carol"), &all).await), ProblemCode::NotAMember);
     assert_eq!(seqs(&history.page(&user("bob"), &all).await.expect("a member")), [1]);
-    let remove = chat::Command::RemoveMember {
-        by: alice.user.clone(),
-        member: user("bob"),
-        has_left: false,
-    };
+    let remove = chat::Command::RemoveMember { by: alice.user.clone(), member: user("bob") };
     fake.apply(id, &remove);
     assert_eq!(code(history.page(&user("bob"), &all).await), ProblemCode::NotAMember);
 }

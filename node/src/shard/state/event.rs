@@ -58,6 +58,8 @@ pub(crate) enum ShardEvent {
         /// The removed members.
         removed: Vec<UserId>,
     },
+    /// A group was deleted. Follows the `Members` event that removes its members.
+    GroupDeleted(ConversationId),
     /// A user's state changed.
     User {
         /// The user.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{
-    ChangeKind, ChangeWriteSet, Command, CommitInfo, Conversation, ConversationId, Event,
+    Blocks, ChangeKind, ChangeWriteSet, Command, CommitInfo, Conversation, ConversationId, Event,
     GroupId as ChatGroup, Outcome, Timestamp, User, UserCommand, UserId,
 };
 use raft::{FatalError, GroupId};
@@ -18,13 +18,14 @@ use store::tables::Tables;
 use super::applied::OutboxCounters;
 use super::cache::{CACHED_ROWS_MAX, CacheWeight, RowCache, scaled_capacity};
 use super::event::{Audience, ShardEvent};
-use super::load;
 use super::pending_batch::PendingBatch;
 use super::prefetch::{self, MaxDedupKey, PrefetchResult};
+use super::{load, reports};
 
 /// A cached conversation. A `state` of `None` caches the fact that it does not exist.
 pub(super) struct CachedConversation {
     pub(super) state: Option<Conversation>,
+    blocks: Blocks,
     /// Built when an event first needs it; invalidated when the members or the group name change.
     audience: Option<Arc<Audience>>,
     pub(super) max_dedup_key: MaxDedupKey,
@@ -55,7 +56,7 @@ impl CacheWeight for CachedUser {
                 1 + push.notifications.len() + push.notified_seqs.len() + push.dead_letters.len()
             });
             let nested = starts.sum::<usize>() + pushes.sum::<usize>();
-            user.devices.len() + user.conversations.len() + nested
+            user.devices.len() + user.conversations.len() + user.blocks.len() + nested
         };
         1 + self.state.as_ref().map_or(0, rows)
     }
@@ -154,6 +155,9 @@ impl CommandExecutor {
                 proto::Command::Storage { user, asset, command } => {
                     self.apply_storage_command((user, asset), at, &command, pending)?
                 }
+                proto::Command::Report(command) => {
+                    reports::apply(&*self.tables, at, &command, pending)?
+                }
                 proto::Command::RaiseFence { conversation, to } => {
                     self.apply_raise_fence(conversation, at, to, pending)?
                 }
@@ -193,6 +197,8 @@ impl CommandExecutor {
             _ => PrefetchResult::default(),
         };
         prefetched.name_taken = name_taken;
+        prefetched.blocks = cached.blocks;
+        prefetch::for_admission(tables, pending, id, &command, &mut prefetched)?;
         let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
         let skip_invalidation = planted::bug(planted::Bug::FanoutToRemovedMember);
         let renamed =
@@ -227,6 +233,17 @@ impl CommandExecutor {
         {
             let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
             pending.events.push(ShardEvent::User { user, event });
+        }
+        if let Some(blocks) = applied.writes.blocks {
+            cached.blocks = blocks;
+            let event = chat::UserEvent::VisibilityChanged;
+            let blockers = applied.outbox.iter().map(|op| op.user().clone());
+            pending
+                .events
+                .extend(blockers.map(|user| ShardEvent::User { user, event: event.clone() }));
+        }
+        if let Some(Event::GroupDeleted { .. }) = applied.event {
+            pending.uncached_rows.insert(proto::keys::group_info(id), None);
         }
         if let Some(event) = applied.event {
             push_shard_events(id, cached, event, &mut pending.events);
@@ -263,13 +280,11 @@ impl CommandExecutor {
         pending: &mut PendingBatch,
     ) -> Result<Outcome, FatalError> {
         let key = proto::keys::name_claim(&name.to_lowercase());
-        let mut claim = match pending.name_claims.get(&key) {
-            Some(claim) => Some(claim.clone()),
-            None => prefetch::read_row(&*self.tables, &key, proto::row::decode_name_claim)?,
-        };
+        let decode = proto::row::decode_name_claim;
+        let mut claim = prefetch::read_current_row(&*self.tables, pending, &key, decode)?;
         let outcome = chat::claim_name(&mut claim, at, name, unused);
         if let (Outcome::Accepted(_), Some(claim)) = (&outcome, claim) {
-            pending.name_claims.insert(key, claim);
+            pending.uncached_rows.insert(key, Some(proto::row::encode_name_claim(&claim)));
         }
         Ok(outcome)
     }
@@ -334,6 +349,7 @@ fn slot_of(command: &proto::Command) -> Option<u16> {
         proto::Command::User { user, .. } | proto::Command::Storage { user, .. } => {
             Some(user.slot())
         }
+        proto::Command::Report(_) => Some(chat::REPORTS_SLOT),
         proto::Command::Asset { id, .. } => Some(id.slot()),
         proto::Command::ClaimName { name, .. } => Some(name.to_lowercase().slot()),
         proto::Command::OutboxDone(_) | proto::Command::Split { .. } => None,
@@ -346,8 +362,13 @@ fn load_conversation<'a>(
     id: ConversationId,
 ) -> Result<&'a mut CachedConversation, FatalError> {
     conversations.load(&id, || {
-        let state = load::conversation(tables, id)?;
-        Ok(CachedConversation { state, audience: None, max_dedup_key: MaxDedupKey::default() })
+        let (state, blocks) = load::conversation(tables, id)?;
+        Ok(CachedConversation {
+            state,
+            blocks,
+            audience: None,
+            max_dedup_key: MaxDedupKey::default(),
+        })
     })
 }
 
@@ -403,6 +424,10 @@ fn push_shard_events(
                 audience,
                 floors: Arc::new(floors),
             });
+        }
+        Event::GroupDeleted { members: former } => {
+            events.push(members(Vec::new(), former.into_iter().collect()));
+            events.push(ShardEvent::GroupDeleted(id));
         }
         Event::GroupCreated => {
             events.push(members(audience.members.keys().cloned().collect(), Vec::new()));

@@ -285,6 +285,7 @@ impl AtomicUnit {
             | Key::Member(id, _)
             | Key::Producer(id, _)
             | Key::Cursor(id, _)
+            | Key::Blocks(id)
             | Key::EndedDevices(id, _) => Some(Self::Conversation(*id)),
             Key::User(user) | Key::Device(user, _) | Key::Link(user, _) => {
                 Some(Self::User(user.clone()))

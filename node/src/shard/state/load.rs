@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chat::{Conversation, ConversationId, PushId, PushRegistration, User, UserId};
+use chat::{Blocks, Conversation, ConversationId, PushId, PushRegistration, User, UserId};
 use proto::DecodeError;
 use proto::keys::{self, Key};
 use proto::row;
@@ -21,19 +21,20 @@ const _: () = assert!(
     "each conversation needs a link row and one push mark per registration"
 );
 
-/// Loads a conversation's state, without its messages.
+/// Loads a conversation's state without its messages, and its blocks, which may exist without it.
 pub(super) fn conversation(
     tables: &dyn Tables,
     id: ConversationId,
-) -> Result<Option<Conversation>, StoreError> {
+) -> Result<(Option<Conversation>, Blocks), StoreError> {
     let rows = scan_all(tables, keys::conversation_range(id))?;
-    let mut head = None;
+    let (mut head, mut blocks) = (None, Blocks::default());
     let (mut members, mut producers, mut cursors) =
         (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     let mut ended = BTreeMap::new();
     for (key, value) in rows {
         match keys::parse(&key).map_err(corrupt_row)? {
             Key::Head(_) => head = Some(row::decode_head(&value).map_err(corrupt_row)?),
+            Key::Blocks(_) => blocks = row::decode_blocks(&value).map_err(corrupt_row)?,
             Key::Member(_, user) => {
                 members.insert(user, row::decode_member(&value).map_err(corrupt_row)?);
             }
@@ -50,8 +51,12 @@ pub(super) fn conversation(
         }
     }
     match head {
-        Some(head) => Ok(Some(Conversation::from_parts(head, members, producers, cursors, ended))),
-        None if members.is_empty() && producers.is_empty() && cursors.is_empty() => Ok(None),
+        Some(head) => {
+            Ok((Some(Conversation::from_parts(head, members, producers, cursors, ended)), blocks))
+        }
+        None if members.is_empty() && producers.is_empty() && cursors.is_empty() => {
+            Ok((None, blocks))
+        }
         None => {
             Err(corrupt_row(DecodeError::new("head", format!("missing for conversation {id}"))))
         }
@@ -63,7 +68,7 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
     let rows = scan_all(tables, keys::user_range(id))?;
     let (mut account, mut settings) = (None, row::Settings::default());
     let (mut devices, mut conversations) = (BTreeMap::new(), BTreeMap::new());
-    let mut registrations = Vec::new();
+    let (mut registrations, mut blocks) = (Vec::new(), BTreeMap::new());
     for (key, value) in rows {
         match keys::parse(&key).map_err(corrupt_row)? {
             Key::PushRegistration(..)
@@ -76,6 +81,9 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
             Key::Settings(_) => settings = row::decode_settings(&value).map_err(corrupt_row)?,
             Key::Device(_, device) => {
                 devices.insert(device, row::decode_device(&value).map_err(corrupt_row)?);
+            }
+            Key::BlockListEntry(_, other) => {
+                blocks.insert(other, row::decode_block_list_entry(&value).map_err(corrupt_row)?);
             }
             Key::Link(_, conversation) => {
                 conversations
@@ -102,6 +110,7 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
         cleanup: account.cleanup,
         devices,
         conversations,
+        blocks,
         pushes: self::push_registrations(&registrations)?,
     }))
 }
@@ -156,6 +165,6 @@ pub(super) fn corrupt_row(error: DecodeError) -> StoreError {
     StoreError::Corrupt { file: "tables".to_owned(), offset: 0, detail: error.to_string() }
 }
 
-fn unexpected_key(key: &Key) -> StoreError {
+pub(super) fn unexpected_key(key: &Key) -> StoreError {
     corrupt_row(DecodeError::new("key", format!("unexpected {key:?} in this key range")))
 }

@@ -1,5 +1,6 @@
 //! Transactional outbox for cross-shard writes: adds a conversation to, or removes it from, a
-//! user's conversation list, which is stored in the user's shard.
+//! user's conversation list, which is stored in the user's shard. Block lists are updated the same
+//! way.
 //!
 //! Outbox items are part of the shard's replicated state, so they outlive this task. While this
 //! replica is the leader, the task proposes them to their users' shards, oldest first. A failed
@@ -294,8 +295,7 @@ impl Outbox {
         for (key, value) in rows {
             let (_, number) = keys::decode_outbox(&key).map_err(corrupt_row)?;
             let op = row::decode_outbox_item(&value).map_err(corrupt_row)?;
-            let (OutboxOp::Link { conversation, .. } | OutboxOp::Unlink { conversation, .. }) = &op;
-            let ordering_key = (op.user().clone(), *conversation);
+            let ordering_key = (op.user().clone(), op.conversation());
             progress.read_up_to = progress.read_up_to.max(number);
             progress.pending.insert(
                 number,
@@ -311,6 +311,9 @@ impl Outbox {
             OutboxOp::Link { user, conversation, to } => {
                 let (joined, _) = self.membership_bounds(user, *conversation)?;
                 (user, UserCommand::Link { conversation: *conversation, to: to.clone(), joined })
+            }
+            OutboxOp::ListBlock { user, other, entry, .. } => {
+                (user, UserCommand::ListBlock { other: other.clone(), entry: *entry })
             }
             OutboxOp::Unlink { user, conversation } => {
                 let (_, left) = self.membership_bounds(user, *conversation)?;
@@ -354,5 +357,8 @@ fn report_refused_link(op: &OutboxOp, outcome: &Outcome) {
     if let (OutboxOp::Link { user, conversation, .. }, Outcome::Refused(refusal)) = (op, outcome) {
         metrics::counter!("synod_conversations_unlisted_total").increment(1);
         tracing::warn!(%user, %conversation, %refusal, "cannot add a conversation to a member's list: the member will not be notified of it");
+    }
+    if let (OutboxOp::ListBlock { user, other, .. }, Outcome::Refused(refusal)) = (op, outcome) {
+        tracing::warn!(%user, %other, %refusal, "cannot update a user's block list; the block itself is in force");
     }
 }

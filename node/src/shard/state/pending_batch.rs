@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{
-    Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, ConversationId, DeviceId,
-    ExpiryWriteSet, Message, MessageWithOverlay, NameClaim, OutboxOp, Overlay, PushId,
-    PushRegistration, PushWriteSet, SendDedupRecord, Seq, User, UserId, UserWriteSet, WriteSet,
+    Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, ConversationId, Departure, DeviceId,
+    ExpiryWriteSet, Message, MessageWithOverlay, OutboxOp, Overlay, PushId, PushRegistration,
+    PushWriteSet, SendDedupRecord, Seq, User, UserId, UserWriteSet, WriteSet,
 };
 use proto::row::Account;
 use proto::{keys, row};
@@ -56,8 +56,9 @@ pub(super) struct PendingBatch {
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
     links: BTreeSet<(UserId, ConversationId)>,
-    /// Changed name claims, by row key.
-    pub(super) name_claims: BTreeMap<Bytes, NameClaim>,
+    block_list_entries: BTreeSet<(UserId, UserId)>,
+    /// Rarely used rows that commands read from the tables every time, by key; `None` deletes one.
+    pub(super) uncached_rows: BTreeMap<Bytes, Option<Bytes>>,
     /// Changes to assets, storage usage and fences.
     pub(super) assets: PendingAssetWrites,
     pushes: BTreeMap<UserId, PushWriteSet>,
@@ -148,12 +149,29 @@ impl PendingBatch {
         if let Some(expired) = &changed.expired {
             self.record_expiry(id, expired);
         }
+        self.record_moderation(id, changed);
         self.retention_changed.extend(changed.retention.then_some(id));
         self.members.extend(changed.members.iter().map(|user| (id, user.clone())));
         self.producers.extend(changed.producer.map(|device| (id, device)));
         self.cursors.extend(changed.cursor.map(|device| (id, device)));
         self.ended_devices.extend(changed.ended_devices.clone().map(|user| (id, user)));
         *self.conversations.entry(id).or_default() |= changed.head;
+    }
+
+    fn record_moderation(&mut self, id: ConversationId, changed: &WriteSet) {
+        if let Some(blocks) = &changed.blocks {
+            self.encoded.put(keys::blocks(id), row::encode_blocks(blocks));
+        }
+        for (user, departure) in &changed.departures {
+            let row =
+                (*departure != Departure::default()).then(|| row::encode_departure(departure));
+            self.uncached_rows.insert(keys::departure(id, user), row);
+            self.uncached_rows.insert(keys::ban(id, user), departure.banned.then(Bytes::new));
+        }
+        if let Some((inviter, revoked)) = &changed.revoked_invitations {
+            let row = (!revoked.is_empty()).then(|| row::encode_revoked_invitations(revoked));
+            self.uncached_rows.insert(keys::revoked_invitations(id, inviter), row);
+        }
     }
 
     fn put_message(&mut self, put_message: &Message, key: Bytes, record: SendDedupRecord) {
@@ -232,6 +250,8 @@ impl PendingBatch {
             self.settings.insert(id.clone());
         }
         self.devices.extend(changed.devices.iter().map(|device| (id.clone(), *device)));
+        self.block_list_entries
+            .extend(changed.blocks.iter().map(|other| (id.clone(), other.clone())));
         self.links.extend(changed.link.map(|conversation| (id.clone(), conversation)));
         if changed.push != PushWriteSet::default() {
             let pushes = self.pushes.entry(id.clone()).or_default();
@@ -348,8 +368,8 @@ impl PendingBatch {
         }
         self.write_change_rows(&mut batch);
         self.write_user_rows(users, &mut batch);
-        for (key, claim) in &self.name_claims {
-            batch.put(key.clone(), row::encode_name_claim(claim));
+        for (key, value) in std::mem::take(&mut self.uncached_rows) {
+            put_or_delete(&mut batch, key, value);
         }
         self.assets.write_rows(&mut batch);
         batch
@@ -393,6 +413,10 @@ impl PendingBatch {
         for (id, conversation) in &self.links {
             let value = user(id).conversations.get(conversation).map(row::encode_list_entry);
             put_or_delete(batch, keys::link(id, *conversation), value);
+        }
+        for (id, other) in &self.block_list_entries {
+            let value = user(id).blocks.get(other).map(row::encode_block_list_entry);
+            put_or_delete(batch, keys::block_list_entry(id, other), value);
         }
         for (id, changed) in &self.pushes {
             write_push_rows(id, user(id), changed, batch);

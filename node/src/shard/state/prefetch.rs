@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chat::limits::EXPIRE_MAX;
 use chat::{
-    Change, ChangeMessage, ChangeNumber, Conversation, ConversationId, Message, MessageWithOverlay,
-    Overlay, PrefetchedRows, SendMessage, Seq,
+    Change, ChangeMessage, ChangeNumber, Command, Conversation, ConversationId, Message,
+    MessageWithOverlay, Overlay, PrefetchedRows, SendMessage, Seq,
 };
 use proto::{keys, row};
 use raft::FatalError;
@@ -170,6 +170,27 @@ pub(super) fn for_expiry(
     })
 }
 
+/// Prefetches the departures and revoked invitations that a command needs; most need none.
+pub(super) fn for_admission(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+    command: &Command,
+    prefetched: &mut PrefetchedRows,
+) -> Result<(), FatalError> {
+    for user in command.departures_to_prefetch() {
+        let key = keys::departure(id, user);
+        let departure = read_current_row(tables, pending, &key, row::decode_departure)?;
+        prefetched.departures.extend(departure.map(|departure| (user.clone(), departure)));
+    }
+    if let Some(inviter) = command.inviter() {
+        let key = keys::revoked_invitations(id, inviter);
+        let revoked = read_current_row(tables, pending, &key, row::decode_revoked_invitations)?;
+        prefetched.revoked_invitations = revoked.unwrap_or_default();
+    }
+    Ok(())
+}
+
 fn read_message(
     tables: &dyn Tables,
     pending: &PendingBatch,
@@ -229,6 +250,19 @@ fn read_change(
     stored.ok_or_else(|| {
         FatalError::new(format!("change {number} of conversation {id} is missing from the tables"))
     })
+}
+
+/// Like [`read_row`], but sees the batch's [`uncached_rows`](PendingBatch::uncached_rows).
+pub(super) fn read_current_row<T>(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    key: &Bytes,
+    decode: impl FnOnce(&[u8]) -> Result<T, proto::DecodeError>,
+) -> Result<Option<T>, FatalError> {
+    match pending.uncached_rows.get(key) {
+        Some(value) => value.as_deref().map(decode).transpose().map_err(decode_failure),
+        None => read_row(tables, key, decode),
+    }
 }
 
 /// Reads and decodes the row under `key`.

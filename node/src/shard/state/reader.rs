@@ -3,6 +3,8 @@
 //! Results reflect what the local replica has applied and may be stale. A caller that needs fresh
 //! data first performs a linearizable read on the shard's Raft group.
 
+mod moderation;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,7 +42,7 @@ impl ShardReader {
         &self,
         id: ConversationId,
     ) -> Result<Option<Conversation>, StoreError> {
-        load::conversation(&*self.tables, id)
+        Ok(load::conversation(&*self.tables, id)?.0)
     }
 
     /// Returns the claim on all spellings of a lowercase user or group id.
@@ -340,9 +342,13 @@ impl ShardReader {
             let rest = KeyRange::new(from, range.end.clone());
             let next = self.tables.scan(rest, Direction::Ascending, 1)?;
             let Some((key, _)) = next.first() else { return Ok(found) };
-            let id = keys::decode_head(key).map_err(corrupt_row)?;
+            let (id, exists) = match keys::parse(key).map_err(corrupt_row)? {
+                keys::Key::Head(id) => (id, true),
+                keys::Key::Blocks(id) => (id, false),
+                other => return Err(load::unexpected_key(&other)),
+            };
             from = keys::conversation_range(id).end;
-            found.push(id);
+            found.extend(exists.then_some(id));
         }
     }
 

@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use chat::{CommitInfo, OutboxOp, Outcome, Timestamp};
+use chat::{CommitInfo, Outcome, Timestamp};
 use proto::{keys, row};
 use raft::{AppliedState, FatalError, GroupId};
 use store::tables::{Direction, KeyRange};
@@ -70,8 +70,7 @@ impl CommandExecutor {
         let mut counters = OutboxCounters::default();
         let mut transfer_item = |number: u64, item: Bytes, pending: &mut PendingBatch| {
             let op = row::decode_outbox_item(&item).map_err(decode_failure)?;
-            let (OutboxOp::Link { conversation, .. } | OutboxOp::Unlink { conversation, .. }) = op;
-            if slots.contains(&conversation.slot()) {
+            if slots.contains(&op.conversation().slot()) {
                 pending.move_outbox_item((self.group, number), (to, counters.next), item);
                 counters.next += 1;
             }

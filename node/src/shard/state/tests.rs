@@ -8,6 +8,7 @@ mod costs;
 mod crashes;
 mod erasure;
 mod fences;
+mod moderation;
 mod outbox_delivery;
 mod reads;
 mod replay;
@@ -235,8 +236,7 @@ fn register(name: &str) -> Command {
 }
 
 fn remove_member(by: &str, member: &str) -> Command {
-    let command =
-        chat::Command::RemoveMember { by: user(by), member: user(member), has_left: false };
+    let command = chat::Command::RemoveMember { by: user(by), member: user(member) };
     Command::Conversation { id: team(), command }
 }
 

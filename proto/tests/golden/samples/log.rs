@@ -117,11 +117,7 @@ pub(super) fn samples() -> Vec<Sample> {
         ),
         (
             "remove_member",
-            conversation(chat::Command::RemoveMember {
-                by: alice,
-                member: bob.clone(),
-                has_left: false,
-            }),
+            conversation(chat::Command::RemoveMember { by: alice, member: bob.clone() }),
         ),
         ("send_direct", conversation(send(Some(Order(17)), Some(bob)))),
         ("send_group_uncounted", conversation(send(None, None))),

@@ -29,6 +29,7 @@ pub(super) fn samples() -> Vec<Sample> {
         retention: None,
         retention_spans: Vec::new(),
         expired: Seq(0),
+        deleted: false,
         encryption: None,
     };
     let direct_head = head(ConversationKind::Direct { low: user("alice"), high: user("bob") });
@@ -84,6 +85,7 @@ pub(super) fn samples() -> Vec<Sample> {
         to: LinkTarget::Group(team()),
         at: message().at,
         joined: ChangeNumber(0),
+        muted: false,
     };
     let joined = ConversationListEntry { joined: ChangeNumber(300), ..link.clone() };
     let outbox_link = OutboxOp::Link {
@@ -245,6 +247,7 @@ fn encryption_samples() -> Vec<Sample> {
         retention: None,
         retention_spans: Vec::new(),
         expired: Seq(0),
+        deleted: false,
         encryption: Some(encryption),
     };
     let info = Bytes::from_static(&[3; 4]);
@@ -274,6 +277,7 @@ fn change_samples() -> Vec<Sample> {
         retention: None,
         retention_spans: Vec::new(),
         expired: Seq(0),
+        deleted: false,
         encryption: None,
     };
     let with_retention =

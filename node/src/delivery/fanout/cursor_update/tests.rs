@@ -91,7 +91,7 @@ proptest! {
         for (member, seq, read) in steps {
             let [by, removed] = [0, member].map(|n| group.members[n].0.user.clone());
             let command = match seq {
-                0 => Command::RemoveMember { by, member: removed, has_left: false },
+                0 => Command::RemoveMember { by, member: removed },
                 _ => group.confirmation(member, seq, read),
             };
             let (before, mut notified, after) = (group.floors(), group.apply(&command), group.floors());

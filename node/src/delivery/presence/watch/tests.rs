@@ -171,8 +171,7 @@ async fn watch_is_refused_after_the_contact_is_removed() {
     fixture.fake.apply(id, &create);
     fixture.set(&["bob", "carol"]);
     assert_eq!(fixture.run_round().await, [status("bob", false), status("carol", false)]);
-    let remove =
-        chat::Command::RemoveMember { by: user("alice"), member: user("carol"), has_left: false };
+    let remove = chat::Command::RemoveMember { by: user("alice"), member: user("carol") };
     fixture.fake.apply(id, &remove);
     let removed = vec![user("carol")];
     let event = ShardEvent::Members { conversation: id, added: Vec::new(), removed };

@@ -129,3 +129,22 @@ async fn due_is_round_robin_and_skips_slots_led_elsewhere() {
     }
     assert_eq!(checked, all);
 }
+
+#[tokio::test(start_paused = true)]
+async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() {
+    let (fake, worker, _) = setup(1);
+    let carol = fake.create_user("carol", 3);
+    let group = chat::GroupId::parse("team").expect("valid");
+    let (id, by) = (ConversationId::group(&group), carol.user.clone());
+    let (name, history) = (String::new(), chat::HistoryVisibility::All);
+    let (owner, members) = (by.clone(), BTreeSet::new());
+    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
+    (0..=EXPIRE_MAX).for_each(|number| _ = fake.send_in(id, &carol, None, &format!("m{number}")));
+    fake.apply(id, &Command::DeleteGroup { by });
+    fake.clock.advance(1000);
+    let is_indexed = || fake.conversations_with_retention(id.slot()).expect("memory").contains(&id);
+    assert!(is_indexed());
+    assert!(matches!(worker.check_conversation(id).await, Ok(NextCheck::Never)));
+    let last = fake.messages(id, MessageRange::single(Seq(EXPIRE_MAX + 1))).expect("memory");
+    assert!(last[0].erased.is_some() && !is_indexed());
+}

@@ -623,14 +623,7 @@ async fn no_status_for_own_messages_hidden_by_rejoining() {
         },
     );
     fake.send_in(id, &alice, None, "before");
-    fake.apply(
-        id,
-        &Command::RemoveMember {
-            by: bob.user.clone(),
-            member: alice.user.clone(),
-            has_left: false,
-        },
-    );
+    fake.apply(id, &Command::RemoveMember { by: bob.user.clone(), member: alice.user.clone() });
     fake.apply(id, &Command::AddMembers { by: bob.user.clone(), members, passive: false });
     let seq = fake.send_in(id, &alice, None, "after");
     let (mut sender, ..) = JsonClient::resume(&context, &alice, "").await;
@@ -732,7 +725,7 @@ async fn status_advances_when_slowest_member_leaves() {
     }
     let leaves = |identity: &Identity| {
         let (by, member) = (identity.user.clone(), identity.user.clone());
-        fake.apply(id, &Command::RemoveMember { by, member, has_left: false });
+        fake.apply(id, &Command::RemoveMember { by, member });
     };
     let summarize = |items: &[Value]| -> Vec<Value> {
         let summarize = |item: &Value| json!([item["sequence"], item["delivered"], item["read"]]);

@@ -345,5 +345,8 @@ fn delivering_a_link_twice_is_idempotent() {
     let link = Command::User { user: user("alice"), command };
     shard.run(&[register("alice"), link.clone(), link]);
     let links = shard.reader().links(&user("alice")).expect("no error");
-    assert_eq!(links, [(conversation, ConversationListEntry { to, at: Timestamp(1000), joined })]);
+    assert_eq!(
+        links,
+        [(conversation, ConversationListEntry { to, at: Timestamp(1000), joined, muted: false })]
+    );
 }

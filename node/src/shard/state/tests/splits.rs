@@ -184,10 +184,7 @@ fn outbox_items_follow_their_slots_in_order() {
         rows.iter().map(item).collect()
     };
     let summarize = |queued: &[(u64, chat::OutboxOp)]| -> Vec<(u64, bool)> {
-        let is_new = |queued: &chat::OutboxOp| match queued {
-            chat::OutboxOp::Link { conversation, .. }
-            | chat::OutboxOp::Unlink { conversation, .. } => slots.contains(&conversation.slot()),
-        };
+        let is_new = |queued: &chat::OutboxOp| slots.contains(&queued.conversation().slot());
         queued.iter().map(|(number, queued)| (*number, is_new(queued))).collect()
     };
     assert_eq!(summarize(&queued(NEW_GROUP)), [(1, true), (2, true)]);

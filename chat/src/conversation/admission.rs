@@ -1,0 +1,153 @@
+//! Who may join a group: departures, bans and invitations.
+//!
+//! These rows grow with a group's past, not with its size, so they are not part of the
+//! [`Conversation`]. Only the commands that need one prefetch it.
+
+use std::collections::BTreeSet;
+
+use super::membership::{admit, authorize, remove_member};
+use super::{Conversation, Role, head_info, outcome_only, refused};
+use crate::command::PrefetchedRows;
+use crate::event::ApplyResult;
+use crate::id::UserId;
+use crate::limits::REVOKED_INVITATIONS_MAX;
+use crate::number::{ChangeNumber, Timestamp};
+use crate::outcome::{Outcome, Refusal};
+use crate::slot::ConversationId;
+
+/// Why a user is not a member of a group. Deleted when they join. The three facts are independent,
+/// so that removing or unbanning a user does not make the group forget that they left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Departure {
+    /// The user left, so other users cannot add them.
+    pub left: bool,
+    /// The change in which another member removed them; 0 if none did. Invitations from before it
+    /// do not admit them.
+    pub removed: ChangeNumber,
+    /// Nothing admits the user.
+    pub banned: bool,
+}
+
+impl Departure {
+    /// Checks that the user may be added, by another user or else by the application's backend.
+    ///
+    /// # Errors
+    /// `Banned` or `LeftGroup`.
+    pub fn check_addable(self, by_user: bool) -> Result<(), Refusal> {
+        match self {
+            Self { banned: true, .. } => Err(Refusal::Banned),
+            Self { left: true, .. } if by_user => Err(Refusal::LeftGroup),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Identifies an invitation among those of one inviter to one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InvitationId {
+    /// When it expires.
+    pub expires_at: Timestamp,
+    /// The group's last change when it was created.
+    pub change: ChangeNumber,
+}
+
+impl Conversation {
+    /// Checks that an invitation of `inviter` admits `user` at time `at`. `prefetched` needs the
+    /// user's departure and the inviter's revoked invitations.
+    ///
+    /// # Errors
+    /// The first reason why it does not.
+    pub fn check_invitation(
+        &self,
+        at: Timestamp,
+        user: &UserId,
+        (inviter, invitation): (&UserId, InvitationId),
+        prefetched: &PrefetchedRows,
+    ) -> Result<(), Refusal> {
+        if self.head.deleted {
+            return Err(Refusal::NoSuchConversation);
+        }
+        // A revocation is forgotten at this time, so the proposer's own check is not enough.
+        if invitation.expires_at <= at {
+            return Err(Refusal::InvitationExpired);
+        }
+        if prefetched.revoked_invitations.contains(&invitation) {
+            return Err(Refusal::InvitationRevoked);
+        }
+        authorize(self, inviter, Role::Admin).map_err(|_| Refusal::InviterNotAllowed)?;
+        let departure = prefetched.departure(user);
+        departure.check_addable(false)?;
+        match departure.removed > invitation.change {
+            true => Err(Refusal::RemovedSinceInvitation),
+            false => Ok(()),
+        }
+    }
+}
+
+pub(super) fn accept_invitation(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    user: &UserId,
+    invitation: (&UserId, InvitationId),
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    if conversation.is_member(user) {
+        return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
+    }
+    if let Err(refusal) = conversation.check_invitation(at, user, invitation, prefetched) {
+        return refused(refusal);
+    }
+    admit(conversation, id, at, invitation.0, ([user.clone()].into(), false), prefetched)
+}
+
+/// Records the revocation, and drops the inviter's records of invitations that have expired.
+pub(super) fn revoke_invitation(
+    conversation: &Conversation,
+    at: Timestamp,
+    by: &UserId,
+    (inviter, invitation): (&UserId, InvitationId),
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    // An inviter who has left may revoke too, because the invitation works again if they return.
+    if (by != inviter || conversation.head.deleted)
+        && let Err(refusal) = authorize(conversation, by, Role::Admin)
+    {
+        return refused(refusal);
+    }
+    let all = prefetched.revoked_invitations.iter().copied().chain([invitation]);
+    let revoked: BTreeSet<_> = all.filter(|revoked| at < revoked.expires_at).collect();
+    if revoked.len() > REVOKED_INVITATIONS_MAX {
+        return refused(Refusal::TooManyRevocations { limit: REVOKED_INVITATIONS_MAX as u64 });
+    }
+    let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
+    if revoked != prefetched.revoked_invitations {
+        applied.writes.revoked_invitations = Some((inviter.clone(), revoked));
+    }
+    applied
+}
+
+/// Bans `user`, which includes removing them, or lifts the ban.
+pub(super) fn set_ban(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    by: &UserId,
+    (user, banned): (&UserId, bool),
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    if let Err(refusal) = authorize(conversation, by, Role::Admin) {
+        return refused(refusal);
+    }
+    let mut applied = match banned {
+        true if by == user => refused(Refusal::NotAllowed),
+        true => remove_member(conversation, id, at, (by, user), prefetched),
+        false => outcome_only(Outcome::Accepted(head_info(&conversation.head))),
+    };
+    let written = applied.writes.departures.get(user).copied();
+    let departure = written.unwrap_or_else(|| prefetched.departure(user));
+    if matches!(applied.outcome, Outcome::Accepted(_)) && departure.banned != banned {
+        applied.writes.departures.insert(user.clone(), Departure { banned, ..departure });
+    }
+    applied
+}

@@ -1,0 +1,75 @@
+//! Blocks between two users.
+//!
+//! They are stored with the pair's direct conversation, even before its first message, so a block
+//! and the messages that it refuses are ordered by one log. The blocker's
+//! [list](crate::User::blocks) is a copy.
+
+use super::{Conversation, ConversationKind, outcome_only, refused};
+use crate::command::PrefetchedRows;
+use crate::event::{ApplyResult, OutboxOp};
+use crate::id::UserId;
+use crate::number::Timestamp;
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::slot::ConversationId;
+use crate::user::BlockListEntry;
+
+/// Which of two users has blocked the other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Blocks {
+    /// The user with the lower id has blocked the other.
+    pub by_low: bool,
+    /// The user with the higher id has blocked the other.
+    pub by_high: bool,
+    /// The time of the last update. Strictly increasing, so it serves as a version.
+    pub changed_at: Timestamp,
+}
+
+impl Blocks {
+    /// Returns whether `blocker` has blocked `user`. The two must be the pair of this row.
+    pub fn has_blocked(self, blocker: &UserId, user: &UserId) -> bool {
+        if blocker < user { self.by_low } else { self.by_high }
+    }
+}
+
+/// Refuses `user` if the other user of a direct conversation has blocked them.
+pub(super) fn check_not_blocked(
+    conversation: &Conversation,
+    user: &UserId,
+    prefetched: &PrefetchedRows,
+) -> Result<(), Refusal> {
+    let Blocks { by_low, by_high, .. } = prefetched.blocks;
+    match &conversation.head.kind {
+        ConversationKind::Direct { low, high }
+            if (by_low && user == high) || (by_high && user == low) =>
+        {
+            Err(Refusal::Blocked)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Blocks or unblocks `user`. The outcome's time is the version of the list entry. A repetition
+/// updates the list again, which repairs one that has diverged through data loss.
+pub(super) fn set(
+    id: ConversationId,
+    at: Timestamp,
+    (by, user): (UserId, UserId),
+    blocked: bool,
+    mut blocks: Blocks,
+) -> ApplyResult {
+    if id != ConversationId::direct(&by, &user) {
+        return refused(Refusal::WrongConversation);
+    }
+    if by == user {
+        return refused(Refusal::NotAllowed);
+    }
+    *(if by < user { &mut blocks.by_low } else { &mut blocks.by_high }) = blocked;
+    let changed_at = at.max(Timestamp(blocks.changed_at.0.saturating_add(1)));
+    blocks.changed_at = changed_at;
+    let info = CommitInfo { at: changed_at, ..CommitInfo::default() };
+    let mut applied = outcome_only(Outcome::Accepted(info));
+    applied.writes.blocks = Some(blocks);
+    let entry = BlockListEntry { blocked, changed_at };
+    applied.outbox.push(OutboxOp::ListBlock { user: by, conversation: id, other: user, entry });
+    applied
+}

@@ -1,0 +1,108 @@
+//! Reports of messages to the application's moderators.
+//!
+//! All reports are in one slot, which numbers them. Each holds a copy of the message, so it
+//! outlives a deletion by the author.
+
+use std::collections::BTreeMap;
+
+use crate::id::UserId;
+use crate::limits::{OPEN_REPORTS_MAX, REPORT_REASON_BYTES_MAX, TEXT_BYTES_MAX};
+use crate::number::{Order, Timestamp};
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::slot::CanonicalId;
+
+/// The slot that stores all reports.
+pub const REPORTS_SLOT: u16 = 0;
+
+/// The numbers of one user's open reports, by message.
+pub type OpenReports = BTreeMap<CanonicalId, u64>;
+
+/// A report, with the message as it read when it was reported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// The user who reported the message.
+    pub reporter: UserId,
+    /// The message.
+    pub message: CanonicalId,
+    /// The reporter's explanation, at most [`REPORT_REASON_BYTES_MAX`] bytes.
+    pub reason: String,
+    /// The message's sender.
+    pub sender: UserId,
+    /// The message's text, including edits.
+    pub text: String,
+    /// The message is encrypted, so `text` is only what the reporter claims.
+    pub unverified: bool,
+    /// The file name of each attachment, or its URI if it has none.
+    pub attachments: Vec<String>,
+}
+
+/// A command for the reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReportCommand {
+    /// Stores a report; see [`create_report`]. The proposer has checked that the reporter may see
+    /// the message.
+    Create(Report),
+    /// Deletes the report with this number, if it exists.
+    Delete(u64),
+}
+
+/// Numbers a new report. `last` is the number of the latest report ever created, and `open` belongs
+/// to the reporter. If the outcome is accepted, both have changed and the caller stores the report.
+///
+/// The outcome's `order` is the report's number. A second report of a message by the same user is a
+/// duplicate while the first one is open.
+pub fn create_report(
+    last: &mut u64,
+    open: &mut OpenReports,
+    at: Timestamp,
+    report: &Report,
+) -> Outcome {
+    let info = |number| CommitInfo { at, order: Order(number), ..CommitInfo::default() };
+    if let Some(number) = open.get(&report.message) {
+        return Outcome::Duplicate(info(*number));
+    }
+    for (text, limit) in [(&report.reason, REPORT_REASON_BYTES_MAX), (&report.text, TEXT_BYTES_MAX)]
+    {
+        if text.len() > limit {
+            return Outcome::Refused(Refusal::TooLarge { limit: limit as u64 });
+        }
+    }
+    if open.len() >= OPEN_REPORTS_MAX {
+        return Outcome::Refused(Refusal::TooManyReports { limit: OPEN_REPORTS_MAX as u64 });
+    }
+    *last += 1;
+    open.insert(report.message, *last);
+    Outcome::Accepted(info(*last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ConversationId, Seq};
+
+    #[test]
+    fn reports_are_numbered_once_and_bounded_per_reporter() {
+        let user = UserId::parse("alice").expect("valid");
+        let conversation = ConversationId::direct(&user, &user);
+        let (mut last, mut open) = (7, OpenReports::new());
+        let mut create = |seq: u64| {
+            let report = Report {
+                reporter: user.clone(),
+                message: CanonicalId { conversation, seq: Seq(seq) },
+                reason: String::new(),
+                sender: user.clone(),
+                text: String::new(),
+                unverified: false,
+                attachments: Vec::new(),
+            };
+            create_report(&mut last, &mut open, Timestamp(0), &report)
+        };
+        let info = |number| CommitInfo { order: Order(number), ..CommitInfo::default() };
+        let limit = OPEN_REPORTS_MAX as u64;
+        for seq in 1..=limit {
+            assert_eq!(create(seq), Outcome::Accepted(info(7 + seq)));
+        }
+        assert_eq!(create(limit + 1), Outcome::Refused(Refusal::TooManyReports { limit }));
+        assert_eq!(create(1), Outcome::Duplicate(info(8)));
+    }
+}

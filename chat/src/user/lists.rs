@@ -1,0 +1,97 @@
+//! A user's block list, and the mute flag of their conversation list entries.
+
+use super::{User, UserApplyResult, UserWriteSet, accepted, link_changed, no_op, refused};
+use crate::id::UserId;
+use crate::limits::BLOCKS_MAX;
+use crate::number::{Seq, Timestamp};
+use crate::outcome::Refusal;
+use crate::slot::ConversationId;
+
+/// Maximum number of entries. Proposers enforce [`BLOCKS_MAX`] beforehand; the rest is for
+/// concurrent blocks and for lifted ones.
+const ENTRIES_MAX: usize = 2 * BLOCKS_MAX;
+
+/// An entry of a user's block list: a copy of their side of [`Blocks`](crate::Blocks).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlockListEntry {
+    /// `false` for a lifted block, which is kept so that a delayed update cannot list it again.
+    pub blocked: bool,
+    /// The version; the greater one wins.
+    pub changed_at: Timestamp,
+}
+
+pub(super) fn list_block(
+    user: &mut User,
+    at: Timestamp,
+    other: &UserId,
+    entry: BlockListEntry,
+) -> UserApplyResult {
+    let mut writes = UserWriteSet::default();
+    match user.blocks.get(other) {
+        Some(listed) if listed.changed_at >= entry.changed_at => return no_op(at),
+        None if user.blocks.len() >= ENTRIES_MAX => {
+            let lifted = user.blocks.iter().filter(|(_, entry)| !entry.blocked);
+            let Some((oldest, _)) = lifted.min_by_key(|(_, entry)| entry.changed_at) else {
+                return match entry.blocked {
+                    true => refused(Refusal::TooManyBlocks { limit: BLOCKS_MAX as u64 }),
+                    false => no_op(at),
+                };
+            };
+            let oldest = oldest.clone();
+            user.blocks.remove(&oldest);
+            writes.blocks.insert(oldest);
+        }
+        Some(_) | None => {}
+    }
+    user.blocks.insert(other.clone(), entry);
+    writes.blocks.insert(other.clone());
+    accepted(at, None, writes)
+}
+
+/// Mutes or unmutes a conversation. Unmuting counts the messages up to `last_seq` as notified.
+pub(super) fn set_muted(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    (muted, last_seq): (bool, Seq),
+) -> UserApplyResult {
+    let Some(link) = user.conversations.get_mut(&id) else {
+        return refused(Refusal::NoSuchConversation);
+    };
+    if std::mem::replace(&mut link.muted, muted) == muted {
+        return no_op(at);
+    }
+    let mut writes = link_changed(id);
+    for (push, registration) in user.pushes.iter_mut().filter(|_| !muted) {
+        let notified = registration.notified_seqs.entry(id).or_default();
+        *notified = last_seq.max(*notified);
+        writes.push.notified_seqs.insert((*push, id));
+    }
+    accepted(at, None, writes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{AccountOrigin, Outcome, UserCommand, apply_user};
+
+    #[test]
+    fn full_block_list_evicts_only_lifted_blocks() {
+        let (mut state, at) = (None, Timestamp(1));
+        let origin = AccountOrigin::Password;
+        let create = UserCommand::Create { password_hash: String::new(), origin };
+        apply_user(&mut state, at, &create, false);
+        let mut user = state.expect("created");
+        let name = |number: usize| UserId::parse(&format!("u{number}")).expect("valid");
+        let mut set = |number, blocked, version| {
+            let entry = BlockListEntry { blocked, changed_at: Timestamp(version) };
+            list_block(&mut user, at, &name(number), entry)
+        };
+        (0..ENTRIES_MAX).for_each(|number| drop(set(number, true, 1)));
+        let full = Outcome::Refused(Refusal::TooManyBlocks { limit: BLOCKS_MAX as u64 });
+        assert_eq!(set(ENTRIES_MAX, true, 1).outcome, full);
+        set(5, false, 2);
+        assert!(set(5, true, 1).writes.blocks.is_empty(), "a delayed update is ignored");
+        assert_eq!(set(ENTRIES_MAX, true, 1).writes.blocks, [name(5), name(ENTRIES_MAX)].into());
+    }
+}

@@ -1,0 +1,134 @@
+//! Endpoints with which a group's owners and admins ban users.
+
+use std::sync::Arc;
+
+use api_types::moderation::{AfterQuery, BanPage};
+use api_types::reads::LimitQuery;
+use api_types::scalars;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::{Command, ConversationId, UserId};
+use proto::{Problem, ProblemCode};
+
+use super::ApiState;
+use super::caller::Caller;
+use super::extract::{self, ApiQuery, PathParam, PathParams};
+use super::messages::parse_limit;
+use super::problems::{self, ApiError};
+use crate::shard::history::{self, Consistency};
+
+/// Ban a user from a group.
+///
+/// Removes them if they are a member. Owners and admins only; banning either takes an owner.
+#[utoipa::path(
+    put,
+    path = "/v1/groups/{group}/bans/{user}",
+    operation_id = "banUser",
+    tag = "Moderation",
+    params(
+        ("group" = scalars::Name, Path, description = "The group id."),
+        ("user" = scalars::Name, Path, description = "The user id."),
+    ),
+    responses((status = 204, description = "The user is banned.")),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "not_a_member",
+        "not_allowed",
+        "no_such_user",
+    ]))),
+)]
+pub(super) async fn ban(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParams(group, user): PathParams,
+) -> Result<StatusCode, ApiError> {
+    state.set_ban(caller.user, (&group, &user), true).await
+}
+
+/// Lift a ban.
+///
+/// Owners and admins only. The user does not become a member again.
+#[utoipa::path(
+    delete,
+    path = "/v1/groups/{group}/bans/{user}",
+    operation_id = "unbanUser",
+    tag = "Moderation",
+    params(
+        ("group" = scalars::Name, Path, description = "The group id."),
+        ("user" = scalars::Name, Path, description = "The user id."),
+    ),
+    responses((status = 204, description = "The user is not banned.")),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "not_a_member",
+        "not_allowed",
+        "no_such_user",
+    ]))),
+)]
+pub(super) async fn unban(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParams(group, user): PathParams,
+) -> Result<StatusCode, ApiError> {
+    state.set_ban(caller.user, (&group, &user), false).await
+}
+
+/// List a group's banned users.
+///
+/// Owners and admins only.
+#[utoipa::path(
+    get,
+    path = "/v1/groups/{group}/bans",
+    operation_id = "listBans",
+    tag = "Moderation",
+    params(
+        ("group" = scalars::Name, Path, description = "The group id."),
+        LimitQuery,
+        AfterQuery,
+    ),
+    responses((status = 200, description = "A page of banned users.", body = BanPage)),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "not_a_member",
+        "not_allowed",
+        "limit_out_of_range",
+    ]))),
+)]
+pub(super) async fn list(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(group): PathParam,
+    ApiQuery(limit): ApiQuery<LimitQuery>,
+    ApiQuery(cursor): ApiQuery<AfterQuery>,
+) -> Result<Json<BanPage>, ApiError> {
+    let id = ConversationId::group(&extract::parse_group_id("group", &group)?);
+    let limit = parse_limit(&limit)? as usize;
+    let after = cursor.after.map(|after| extract::parse_user_id("after", &after)).transpose()?;
+    state.history.catch_up(id, Consistency::Linearizable).await?;
+    state.require_group_admin(&caller.user, id)?;
+    let banned = state.replica.bans(id, after.as_ref(), limit + 1);
+    let banned = banned.map_err(|error| problems::from_store(&error))?;
+    let next = (banned.len() > limit).then(|| banned[limit - 1].to_string());
+    Ok(Json(BanPage { bans: banned.iter().take(limit).map(Into::into).collect(), next }))
+}
+
+impl ApiState {
+    async fn set_ban(
+        &self,
+        by: UserId,
+        (group, user): (&str, &str),
+        banned: bool,
+    ) -> Result<StatusCode, ApiError> {
+        let id = ConversationId::group(&extract::parse_group_id("group", group)?);
+        let user = extract::parse_user_id("user", user)?;
+        if history::find_account(&*self.replica, &self.router, &user).await?.is_none() {
+            return Err(Problem::from_code(ProblemCode::NoSuchUser).into());
+        }
+        let command = Command::SetBan { by, user: user.clone(), banned };
+        let proposed = self.propose_to_conversation(id, &command).await?;
+        let stored = || self.replica.departure(id, &user);
+        self.check_applied(id, &proposed, |_| stored().is_ok_and(|it| it.banned == banned)).await?;
+        Ok(StatusCode::NO_CONTENT)
+    }
+}
