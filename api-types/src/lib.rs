@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod conversations;
 pub mod encryption;
 pub mod erasure;
+pub mod events;
 pub mod groups;
 pub mod messages;
 pub mod moderation;

@@ -31,6 +31,7 @@ mod command;
 mod conversation;
 mod custom;
 mod event;
+mod feed;
 mod fingerprint;
 mod hex;
 mod id;
@@ -44,6 +45,7 @@ mod push;
 mod report;
 mod slot;
 mod user;
+mod webhook;
 
 pub use asset::{
     Asset, AssetApplyResult, AssetCharge, AssetCommand, AssetId, Holder, StorageCommand,
@@ -64,6 +66,7 @@ pub use custom::{CustomData, CustomDataError};
 pub use event::{
     ApplyResult, Event, ExpiryWriteSet, LinkTarget, MemberDeparture, OutboxOp, WriteSet,
 };
+pub use feed::{EventSubject, EventType, FeedEvent, UserSummary, conversation_events, user_event};
 pub use fingerprint::Fingerprint;
 pub use id::{DeviceId, GroupId, IdError, MessageId, UserId};
 pub use message::{Attachment, Body, Message};
@@ -77,4 +80,7 @@ pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use user::{
     AccountOrigin, AccountState, AddressDigest, BlockListEntry, Cleanup, ConversationListEntry,
     Device, PushWriteSet, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user,
+};
+pub use webhook::{
+    WEBHOOK_SLOT, WEBHOOKS_MAX, Webhook, WebhookCommand, WebhookProgress, Webhooks, apply_webhook,
 };

@@ -40,6 +40,7 @@ mod divergence;
 mod drain;
 mod emoji;
 mod erasure;
+mod events;
 mod files;
 mod groups_and_presence;
 mod hidden_messages;

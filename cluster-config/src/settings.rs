@@ -25,6 +25,9 @@ pub struct Settings {
     refresh_token_ttl: Duration,
     /// How long a node must be unreachable before its replicas are replaced on other nodes.
     pub repair_after: Duration,
+    /// How long the event feed keeps an event.
+    #[serde(skip_serializing_if = "is_default_event_retention")]
+    pub event_retention: Duration,
     /// This and `send_burst` are unused: rate limits are per node and come from the config file.
     /// They remain because earlier builds write them, and the row must be identical on all nodes.
     send_rate_per_s: u32,
@@ -45,12 +48,17 @@ fn is_true(flag: &bool) -> bool {
     *flag
 }
 
+fn is_default_event_retention(retention: &Duration) -> bool {
+    *retention == Settings::default().event_retention
+}
+
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
             access_token_ttl: ACCESS_TTL_UNSET,
             refresh_token_ttl: REFRESH_TTL_UNSET,
             repair_after: Duration::from_secs(10 * 60),
+            event_retention: Duration::from_secs(7 * 86_400),
             send_rate_per_s: 2_000,
             send_burst: 4_000,
             open_registration: true,
@@ -72,6 +80,8 @@ pub enum Setting {
     RefreshTokenTtl(Duration),
     /// See [`Settings::repair_after`]; 10 seconds to 30 days.
     RepairAfter(Duration),
+    /// See [`Settings::event_retention`]; 10 seconds to 366 days.
+    EventRetention(Duration),
     /// Unused, but written by earlier builds; at least 1.
     SendRatePerS(u32),
     /// Unused, but written by earlier builds; at least 1.
@@ -102,6 +112,7 @@ impl Setting {
             Setting::AccessTokenTtl(_) => "access_token_ttl",
             Setting::RefreshTokenTtl(_) => "refresh_token_ttl",
             Setting::RepairAfter(_) => "repair_after",
+            Setting::EventRetention(_) => "event_retention",
             Setting::SendRatePerS(_) => "send_rate_per_s",
             Setting::SendBurst(_) => "send_burst",
             Setting::OpenRegistration(_) => "open_registration",
@@ -116,6 +127,7 @@ impl Setting {
             Setting::AccessTokenTtl(_) => Some(10..=ACCESS_TOKEN_TTL_MAX.as_secs()),
             Setting::RefreshTokenTtl(_) => Some(60..=366 * 86_400),
             Setting::RepairAfter(_) => Some(10..=30 * 86_400),
+            Setting::EventRetention(_) => Some(10..=366 * 86_400),
             _ => None,
         }
     }
@@ -131,6 +143,7 @@ impl Setting {
         match self {
             Setting::AccessTokenTtl(time)
             | Setting::RefreshTokenTtl(time)
+            | Setting::EventRetention(time)
             | Setting::RepairAfter(time) => within(time),
             Setting::SendRatePerS(number) | Setting::SendBurst(number) => *number >= 1,
             Setting::OpenRegistration(_) | Setting::Rebalance(_) | Setting::UpgradeAutomatic(_) => {
@@ -177,6 +190,7 @@ impl Settings {
             Setting::AccessTokenTtl(ttl) => self.access_token_ttl = ttl,
             Setting::RefreshTokenTtl(ttl) => self.refresh_token_ttl = ttl,
             Setting::RepairAfter(after) => self.repair_after = after,
+            Setting::EventRetention(retention) => self.event_retention = retention,
             Setting::SendRatePerS(rate) => self.send_rate_per_s = rate,
             Setting::SendBurst(burst) => self.send_burst = burst,
             Setting::OpenRegistration(open) => self.open_registration = open,

@@ -8,6 +8,7 @@
 mod assets;
 mod encryption;
 mod external;
+mod feed;
 mod final_reads;
 mod membership;
 mod native;
@@ -151,6 +152,7 @@ async fn run_workload(plan: ClientsPlan, phase: watch::Receiver<RunPhase>) -> Re
     };
     encryption::wait_for_key_packages(&shared).await?;
     wait_until_connected(&devices).await?;
+    let feed_task = feed::start(&shared).await?;
     create_conversations(&shared, &devices).await?;
     encryption::encrypt_conversations(&shared, &devices.native_clients).await?;
     let mut tasks = start_workload(&shared, &devices);
@@ -159,7 +161,8 @@ async fn run_workload(plan: ClientsPlan, phase: watch::Receiver<RunPhase>) -> Re
     shared.rate_limiter.stop();
     while tasks.join_next().await.is_some() {}
     report(&ProgressReport::Stopped);
-    let missing = final_reads::run(&shared, &devices).await;
+    let mut missing = final_reads::run(&shared, &devices).await;
+    missing.extend(feed::finish(&shared, feed_task).await.err());
     // The writer flushes once more after the stop signal, which completes the history.
     let _ = writer.0.send(());
     writer.1.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;

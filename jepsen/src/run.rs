@@ -179,11 +179,15 @@ impl RunContext<'_> {
         plan
     }
 
-    fn clients_plan(&self, cluster: &Cluster) -> Result<ClientsPlan, RunError> {
+    fn clients_plan(&self, cluster: &mut Cluster) -> Result<ClientsPlan, RunError> {
         let ca = self.dir.join("ca.pem");
         std::fs::write(&ca, cluster.ca_pem()).map_err(harness_error)?;
         let scenario = &self.config.scenario;
+        let created = cluster.admin(&["api-key", "create", "feed", "--scope", "events"]);
+        let api_key =
+            created.map_err(harness_error)?["key"].as_str().unwrap_or_default().to_owned();
         Ok(ClientsPlan {
+            api_key,
             nodes: cluster
                 .plan()
                 .all_planned_nodes()

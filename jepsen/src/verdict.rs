@@ -35,8 +35,17 @@ pub fn expectations(faults: usize, ok_min: u64) -> Expectations {
 /// Returns the checkers that must have had something to check, given the workload.
 #[must_use]
 pub fn required_checkers(workload: &Workload) -> Vec<&'static str> {
-    let always =
-        ["delivery", "exactly_once", "inbox", "live", "order", "prefix", "receipts", "session"];
+    let always = [
+        "delivery",
+        "exactly_once",
+        "feed",
+        "inbox",
+        "live",
+        "order",
+        "prefix",
+        "receipts",
+        "session",
+    ];
     let sometimes = [
         (workload.membership_changes > 0, "authz"),
         (workload.reactions > 0, "changes"),
@@ -225,7 +234,7 @@ mod tests {
             .collect();
         let required = required_checkers(&workload);
         assert!(required.iter().all(|name| all.contains(name)), "{required:?}");
-        assert_eq!(required.len(), 12);
+        assert_eq!(required.len(), 13);
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod conversations;
 mod cors;
 mod display_name;
 mod encryption;
+mod events;
 pub(crate) mod extract;
 #[cfg(test)]
 pub(crate) mod fake;
@@ -60,6 +61,7 @@ use crate::auth::passwords::PasswordService;
 use crate::auth::rate_limits::{RateLimits, RequestClass};
 use crate::auth::tokens::TokenService;
 use crate::delivery::fanout::SessionRegistry;
+use crate::delivery::feed::EventFeed;
 use crate::delivery::presence::Presence;
 use crate::delivery::push::VapidKeySource;
 use crate::delivery::resume::RecentChanges;
@@ -105,6 +107,9 @@ pub(crate) struct ApiState {
     pub(crate) recent_activity: RecentChanges,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
+    pub(crate) feed: EventFeed,
+    /// Changes when this node starts to drain or to stop.
+    pub(crate) drain_period: tokio::sync::watch::Receiver<Option<std::time::Duration>>,
     /// The kinds of push target that this node is configured for.
     pub(crate) push_kinds: SupportedTargets,
     /// The key that identifies the cluster to Web Push services (VAPID).
@@ -184,6 +189,10 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(push_registrations::list)),
         Route::new(routes!(push_registrations::remove)),
         Route::new(routes!(push_registrations::replay)),
+        Route::new(routes!(events::list)).with_scope(ApiScope::Events),
+        Route::new(routes!(events::create_webhook)).with_scope(ApiScope::Events),
+        Route::new(routes!(events::list_webhooks)).with_scope(ApiScope::Events),
+        Route::new(routes!(events::delete_webhook)).with_scope(ApiScope::Events),
         Route::new(routes!(web_transport::show)),
         Route::new(routes!(api_docs::handlers::openapi)),
         Route::new(routes!(api_docs::handlers::asyncapi)),

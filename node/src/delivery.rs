@@ -1,7 +1,8 @@
 //! Delivery of committed messages and signals to users: fan-out to sessions, presence, typing,
-//! session resumption, push notifications and retention.
+//! session resumption, push notifications and retention. Also the event feed for backends.
 
 pub(crate) mod fanout;
+pub(crate) mod feed;
 pub(crate) mod presence;
 pub(crate) mod push;
 pub(crate) mod resume;

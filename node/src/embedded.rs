@@ -277,6 +277,16 @@ impl NodeView {
         })
     }
 
+    /// Proposes to accept `token` as an API key that may read the event feed; see [`Self::propose`].
+    pub fn add_api_key(&self, token: &str) -> BoxFuture<'static, Option<ClusterOutcome>> {
+        self.propose(&Command::AddApiKey(cluster_config::ApiKey {
+            name: "host".to_owned(),
+            secret: crate::auth::api_keys::fingerprint(token),
+            scopes: [cluster_config::ApiScope::Events].into(),
+            created_at_ms: 0,
+        }))
+    }
+
     /// Returns up to `limit` messages of a conversation with a seq above `after`.
     ///
     /// # Errors

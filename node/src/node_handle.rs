@@ -66,6 +66,8 @@ pub(crate) struct NodeHandle {
     pub(crate) push_hints: PushHints,
     /// Recently changed conversations, for resuming connections.
     pub(crate) recent_changes: RecentChanges,
+    /// Signals that a shard has applied entries, for readers of the event feed.
+    pub(crate) applied: watch::Sender<()>,
     /// The presence watch lists of this node's connections.
     pub(crate) watches: WatchRegistry,
     /// Users who may have pending cleanup.
@@ -108,6 +110,7 @@ impl NodeHandle {
             push_hints: PushHints::default(),
             cleanup_schedule: CleanupSchedule::default(),
             retention_schedule: RetentionSchedule::default(),
+            applied: watch::Sender::new(()),
             watches: WatchRegistry::default(),
             recent_changes: RecentChanges::default(),
             backups: Arc::new(OnceLock::new()),

@@ -38,6 +38,7 @@ use crate::control::identity::{self, KnownPeer};
 use crate::control::membership::{AssetInventory, MembershipController};
 use crate::control::shard_supervisor::ShardSupervisor;
 use crate::delivery::fanout::Fanout;
+use crate::delivery::feed::FeedListener;
 use crate::delivery::presence::RemovalListener;
 use crate::delivery::push::{
     ApnsClient, FcmClient, PushHintListener, PushHttpClient, PushServices,
@@ -477,6 +478,7 @@ impl RunningNode {
         let fanout = Fanout::new(self.node.session_registry.clone());
         let schedule = self.node.cleanup_schedule.clone();
         let fanout = CleanupListener { listener: fanout, schedule };
+        let fanout = FeedListener { listener: fanout, applied: self.node.applied.clone() };
         let fanout = RetentionListener::new(fanout, self.node.retention_schedule.clone());
         let fanout = RemovalListener::new(fanout, self.node.watches.clone());
         let fanout = PushHintListener::new(fanout, self.node.push_hints.clone());

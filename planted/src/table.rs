@@ -114,6 +114,8 @@ bugs! {
         "A send rejected by a former leader is proposed again without regard to sender order";
     PredecessorIgnored, "predecessor_ignored", "chat", "session", "client restarts with delayed sends",
         "A send's predecessor is not checked, so an abandoned send can follow a later one";
+    FeedOmitsNewShards, "feed_omits_new_shards", "node", "feed", "shard split",
+        "The event feed never reads a shard that was split off after its cursor was issued";
     EditNotStored, "edit_not_stored", "node", "changes", "none",
         "An edit is acknowledged and published, but the message keeps its old text";
     DeletedContentRetained, "deleted_content_retained", "node", "changes", "none",

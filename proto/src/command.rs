@@ -6,6 +6,7 @@
 
 mod asset;
 mod conversation;
+mod feed;
 mod origin;
 mod push;
 mod user;
@@ -78,6 +79,18 @@ pub enum Command {
     },
     /// Marks the shard's outbox items as done up to and including this number.
     OutboxDone(u64),
+    /// Deletes a bounded number of the shard's oldest feed events.
+    TrimFeed {
+        /// Only events from before this time are deleted.
+        before: chat::Timestamp,
+    },
+    /// A command for a webhook, in [`chat::WEBHOOK_SLOT`].
+    Webhook {
+        /// The webhook.
+        id: u64,
+        /// The command to apply.
+        command: chat::WebhookCommand,
+    },
     /// Transfers slots to another Raft group, starting at this log entry.
     Split {
         /// The group that takes over the slots.
@@ -101,6 +114,8 @@ impl Command {
             Command::RaiseFence { conversation, to } => encode_raise_fence(*conversation, *to),
             Command::ClaimName { name, unused } => encode_claim_name(name, unused.as_ref()),
             Command::OutboxDone(up_to) => encode_outbox_done(*up_to),
+            Command::TrimFeed { before } => feed::encode_trim(*before),
+            Command::Webhook { id, command } => feed::encode_webhook(*id, command),
             Command::Split { to, slots } => encode_split(*to, slots),
         }
     }
@@ -138,6 +153,7 @@ impl Command {
             Command::Storage { command, .. } => matches!(command, StorageCommand::Reserve { .. }),
             Command::Report(command) => matches!(command, ReportCommand::Create(_)),
             Command::ClaimName { .. } => true,
+            Command::TrimFeed { .. } | Command::Webhook { .. } => false,
             Command::RaiseFence { .. } | Command::OutboxDone(_) | Command::Split { .. } => false,
         }
     }
@@ -213,6 +229,10 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
                 .transpose()?,
         }),
         log::command::Command::OutboxDone(done) => Ok(Command::OutboxDone(done.up_to)),
+        log::command::Command::TrimFeed(trim) => {
+            Ok(Command::TrimFeed { before: chat::Timestamp(trim.before_ms) })
+        }
+        log::command::Command::Webhook(command) => feed::webhook_command_from_wire(command),
         log::command::Command::Split(split) => split_from_wire(split),
     }
 }

@@ -34,6 +34,7 @@
 //! [slot u16] 0x90 [conversation 14]                                MLS group info
 //! [slot u16] 0xa0 [conversation 14]                                asset grant fence
 //! [slot u16] 0xa8 [lowercase name] 0x00                            name claim
+//! 0x0000     0xc0                                                  all webhooks of the event feed
 //! [slot u16] 0xc8 [conversation 14] [user]                         departure
 //! [slot u16] 0xc9 [conversation 14] [user]                         ban index
 //! [slot u16] 0xca [conversation 14] [user]                         revoked invitations
@@ -48,6 +49,7 @@
 //! 0xFFFF     0x04 [group u32]                                      snapshot install marker
 //! 0xFFFF     0x05                                                  cluster config (group 0)
 //! 0xFFFF     0x06                                                  scrub progress of this node
+//! 0xFFFF     0x08 [group u32] [number u64]                         feed events of one log entry
 //! ```
 //!
 //! The first two bytes of a 16-byte conversation id are its slot, so only the other 14 follow the
@@ -65,6 +67,7 @@ mod cluster_config;
 mod cursor;
 mod device;
 mod encoding;
+mod feed;
 mod fence;
 mod group_info;
 mod head;
@@ -103,6 +106,7 @@ pub use cleanup::{
 pub use cluster_config::cluster_config;
 pub use cursor::{cursor, cursor_range, decode_cursor};
 pub use device::{decode_device, device, device_range};
+pub use feed::{decode_feed, feed, feed_range, webhooks};
 pub use fence::{decode_fence, fence};
 pub use group_info::{decode_group_info, group_info};
 pub use head::{conversation_states_range, decode_head, head};

@@ -6,6 +6,7 @@
 mod asset;
 mod change;
 mod conversation;
+pub(crate) mod feed;
 mod group;
 mod message;
 mod moderation;
@@ -27,6 +28,7 @@ pub use conversation::{
     decode_producer, decode_retention, encode_cursor, encode_ended_devices, encode_group_info,
     encode_head, encode_member, encode_producer, encode_retention,
 };
+pub use feed::{FeedRow, decode_feed, decode_webhooks, encode_feed, encode_webhooks};
 pub use group::{
     decode_applied, decode_outbox_item, encode_applied, encode_outbox_item, owned_slots,
 };

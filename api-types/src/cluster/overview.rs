@@ -47,6 +47,8 @@ pub struct ClusterSettings {
     pub refresh_token_ttl: u64,
     /// How long a node may be unreachable before its replicas are replaced.
     pub repair_after: u64,
+    /// How long the event feed keeps an event.
+    pub event_retention: u64,
     /// Whether anyone may create an account.
     pub open_registration: bool,
     /// Whether planned moves start automatically.
@@ -74,6 +76,11 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub repair_after: Option<u64>,
+    /// How long the event feed keeps an event.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub event_retention: Option<u64>,
     /// Whether anyone may create an account.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -75,6 +75,10 @@ pub(crate) struct BenchSendArgs {
     /// Choose which receivers are connected; delivery latency is measured at those
     #[arg(long, value_name = "MODE", default_value = "sample")]
     pub(crate) readers: ReaderMode,
+    /// Also follow the event feed with the API key or operator token in this file, and measure the
+    /// consumer's rate and lag
+    #[arg(long, value_name = "KEY-FILE")]
+    pub(crate) feed: Option<std::path::PathBuf>,
 }
 
 /// Which receivers of a benchmark are connected.

@@ -11,6 +11,7 @@ mod asset;
 mod connect;
 mod driver;
 mod fanout;
+mod feed;
 mod history;
 mod login;
 mod pacer;

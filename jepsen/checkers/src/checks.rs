@@ -10,6 +10,7 @@ mod cluster;
 mod delivery;
 mod epoch;
 mod exactly_once;
+mod feed;
 mod inbox;
 mod liveness;
 mod order;
@@ -33,6 +34,7 @@ pub fn all(expectations: &Expectations) -> Vec<Box<dyn Checker>> {
         Box::new(delivery::DeliveryChecker),
         Box::new(epoch::EpochChecker),
         Box::new(exactly_once::ExactlyOnceChecker),
+        Box::new(feed::FeedChecker),
         Box::new(inbox::InboxChecker),
         Box::new(liveness::LivenessChecker { recovery_ns: expectations.recovery_ns }),
         Box::new(asset_durability::AssetDurabilityChecker),

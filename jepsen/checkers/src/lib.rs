@@ -9,6 +9,7 @@
 mod analysis;
 mod checks;
 pub mod export;
+mod feed_consumer;
 mod history;
 mod indexes;
 mod int_map;
@@ -18,6 +19,7 @@ mod verdict;
 
 pub use analysis::{Analysis, Checker, Expectations, ExpectedFaults, IndexedHistory, analyze};
 pub use checks::{SecretScanner, all as all_checks};
+pub use feed_consumer::FeedConsumer;
 pub use history::{
     ChangeKind, ConversationRef, DeviceRef, ErrorCodeRef, FaultPhase, History, HistoryError,
     InboxEntry, Interner, MessageEntry, NEMESIS, Op, OpKind, OpTransport, OpValue, ReadLevel,

@@ -1236,3 +1236,27 @@ fn names_are_escaped_as_valid_edn_strings() {
     let append = export_to_string(builder, checkers::export::append);
     assert!(append.contains("e\u{301}\u{7f}\\u0001") && !append.contains("\\u{"));
 }
+
+/// Builds a history in which the feed's consumer reads `seqs` of six messages, and then the end.
+fn feed_history(seqs: &[u64]) -> HistoryBuilder {
+    let mut builder = basic_history();
+    builder.observe(OpValue::FeedPoll);
+    seqs.iter()
+        .for_each(|&seq| builder.observe(OpValue::FeedMessage { conv: builder.conv("c"), seq }));
+    builder.observe(OpValue::FeedPoll);
+    // A message that is acknowledged while the request is under way may be left for the next one.
+    builder.send_ok("alice/1", "c", 4);
+    builder.observe(OpValue::FeedEnd);
+    builder.final_reads("c");
+    builder
+}
+
+#[test]
+fn detects_feed_that_skips_repeats_reorders_or_ends_early() {
+    let valid = analyze(&feed_history(&[1, 2, 3, 4, 5, 6]).finish(), &Expectations::default());
+    assert_eq!(valid.checks["feed"], checkers::Verdict::Valid { checked: 12 });
+    assert_anomaly(feed_history(&[1, 2, 4, 5, 6]), "feed", "feed-skip");
+    assert_anomaly(feed_history(&[1, 2, 3, 3, 4, 5, 6]), "feed", "feed-repeat");
+    assert_anomaly(feed_history(&[1, 3, 2, 4, 5, 6]), "feed", "feed-repeat");
+    assert_anomaly(feed_history(&[1, 2, 3, 4, 5]), "feed", "feed-missing");
+}

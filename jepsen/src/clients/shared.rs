@@ -30,6 +30,8 @@ pub struct ClientsPlan {
     pub nodes: Vec<SocketAddr>,
     /// The path of the CA certificate that signs the nodes' certificates.
     pub ca: PathBuf,
+    /// An API key with which to read the event feed.
+    pub api_key: String,
     /// The seed for the population and all random choices.
     pub seed: u64,
     /// The workload to run.

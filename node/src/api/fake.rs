@@ -6,6 +6,7 @@
 
 mod assets;
 mod events;
+mod feed;
 mod fixtures;
 mod meta;
 mod moderation;
@@ -97,6 +98,8 @@ pub(crate) struct FakeCluster {
     pub(crate) clock: Arc<ManualClock>,
     /// The replicated cluster settings.
     pub(crate) settings: Mutex<Settings>,
+    /// The rows that the event feed reads. It has webhooks, but no events.
+    feed_tables: Arc<dyn store::tables::Tables>,
     /// The state of the metadata group, apart from the settings.
     config: Mutex<Option<ClusterConfig>>,
     /// Conversation, remover and member of a pending removal; see
@@ -163,6 +166,7 @@ fn fake_cluster(session_registry: SessionRegistry) -> Arc<FakeCluster> {
         conversations_read: AtomicU64::new(0),
         clock: Arc::new(ManualClock::at(1_700_000_000_000)),
         settings: Mutex::default(),
+        feed_tables: feed::empty_tables(),
         config: Mutex::new(meta::bootstrapped()),
         pending_removal: Mutex::default(),
         fanout: Fanout::new(session_registry),
@@ -243,6 +247,8 @@ pub(crate) fn api_state(
     let cluster = Arc::clone(fake);
     Arc::new(ApiState {
         api_keys: ApiKeys::new(fake.clone()),
+        feed: feed::event_feed(fake),
+        drain_period: tokio::sync::watch::channel(None).1,
         meta: fake.clone(),
         node: context.node,
         background: context.background,
@@ -508,7 +514,10 @@ impl FakeCluster {
                 let claim = state.name_claims.entry(name.to_lowercase()).or_default();
                 chat::claim_name(claim, self.clock.now(), &name, unused.as_ref())
             }
-            proto::Command::OutboxDone(_) | proto::Command::Split { .. } => {
+            proto::Command::Webhook { id, command } => self.apply_webhook(id, command),
+            proto::Command::OutboxDone(_)
+            | proto::Command::TrimFeed { .. }
+            | proto::Command::Split { .. } => {
                 panic!("sessions never propose this command")
             }
         }

@@ -245,7 +245,7 @@ impl ApiState {
     }
 
     /// Checks a URL against the policy for outgoing requests, without resolving the host name.
-    fn check_push_url(&self, field: &str, url: &str) -> Result<(), Problem> {
+    pub(super) fn check_push_url(&self, field: &str, url: &str) -> Result<(), Problem> {
         match outgoing::check_url(url, self.push_kinds.allow_plain, self.push_kinds.allow_private) {
             Ok(()) => Ok(()),
             Err(outgoing::Error::InvalidUrl(reason)) => Err(invalid_field(field, reason)),

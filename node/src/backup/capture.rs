@@ -407,6 +407,8 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Fence(_)
         | Key::Applied(_)
         | Key::Outbox(..)
+        | Key::Feed(..)
+        | Key::Webhooks
         | Key::Staging(..)
         | Key::Installing(_)
         | Key::ClusterConfig

@@ -259,6 +259,7 @@ impl StateChecker<'_> {
             // A fence may exist before its conversation does.
             Key::Fence(_) => drop(row::decode_fence(value)?),
             Key::NameClaim(_) => drop(row::decode_name_claim(value)?),
+            Key::Webhooks => drop(row::decode_webhooks(value)?),
             Key::StorageUsage(_) => drop(row::decode_storage_usage(value)?),
             Key::StorageCharge(..) => drop(row::decode_storage_charge(value)?),
             // These rows have no value.

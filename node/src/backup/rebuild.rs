@@ -143,7 +143,11 @@ impl BackupReader<'_> {
                 rows += 1;
                 let parsed = keys::parse(&key).map_err(|error| self.damaged(error))?;
                 let value = match parsed {
-                    Key::Applied(owner) | Key::Outbox(owner, _) if owner == id => value,
+                    Key::Applied(owner) | Key::Outbox(owner, _) | Key::Feed(owner, _)
+                        if owner == id =>
+                    {
+                        value
+                    }
                     Key::Asset(_) => self.with_holders(&value, holders)?,
                     _ if is_in_group_slots(&key, section) => value,
                     _ => {

@@ -298,6 +298,8 @@ impl ReplayBounds {
             Command::Conversation { .. }
             | Command::Report(_)
             | Command::RaiseFence { .. }
+            | Command::TrimFeed { .. }
+            | Command::Webhook { .. }
             | Command::OutboxDone(_) => {
                 let in_range = self.base.conversations < index && index <= self.last.conversations;
                 let is_outbox_done = matches!(command, Command::OutboxDone(_));

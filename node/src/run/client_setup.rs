@@ -30,6 +30,7 @@ use crate::auth::tokens::{self, KeySet, SigningSeed, TokenKeySource, TokenServic
 use crate::cleanup::CleanupWorker;
 use crate::control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, TlsEndpoints};
 use crate::control::membership::{self, DRAIN_PERIOD};
+use crate::delivery::feed::{EventFeed, FeedTrimmer, WebhookSender};
 use crate::delivery::presence::{Presence, PresencePoller, RemotePresence};
 use crate::delivery::push::{self, Pusher, VapidKeySource};
 use crate::delivery::retention;
@@ -237,6 +238,7 @@ impl RunningNode {
         let is_leader = self.slot_leader_check(config_rx.clone());
         self.start_pusher(&api_state, Arc::clone(&is_leader));
         self.start_cleanup(&api_state, Arc::clone(&is_leader));
+        self.start_feed_tasks(&api_state.feed, &is_leader);
         self.start_retention(&context, is_leader);
         self.start_presence(&context);
         let (drain_period, stop) = (Arc::clone(&self.drain_period), self.stop.clone());
@@ -328,6 +330,13 @@ impl RunningNode {
                 true => PasswordService::cheap(),
                 false => PasswordService::default(),
             },
+            feed: EventFeed {
+                reader: ShardReader::new(Arc::clone(&self.tables)),
+                router: context.router.clone(),
+                meta: Arc::new(meta.clone()),
+                applied: self.node.applied.subscribe(),
+            },
+            drain_period: self.drain_period.subscribe(),
             push_kinds: self.config.push.supported_targets(),
             push_key: VapidKeySource::new(config_rx.clone()),
             search: self.search.clone(),
@@ -402,6 +411,23 @@ impl RunningNode {
             session_idle_timeout: Arc::new(move || cluster_settings().session_idle_timeout()),
         });
         self.spawn_background("pushes", pusher.run(self.stop.clone()));
+    }
+
+    /// Starts trimming the event feed and delivering it to webhooks, where this node leads.
+    fn start_feed_tasks(&mut self, feed: &EventFeed, is_leader: &push::IsSlotLeader) {
+        let (feed, is_leader, clock) =
+            (feed.clone(), Arc::clone(is_leader), Arc::clone(&self.clock));
+        let sender = WebhookSender {
+            feed: feed.clone(),
+            is_leader: Arc::clone(&is_leader),
+            http: Arc::clone(&self.push_http),
+            clock: Arc::clone(&clock),
+            entropy: Arc::clone(&self.entropy),
+        };
+        let (trimmer, stop) = (FeedTrimmer { feed, is_leader, clock }, self.stop.clone());
+        self.spawn_background("event feed", async move {
+            stop.run_until_cancelled(futures::future::join(trimmer.run(), sender.run())).await;
+        });
     }
 
     /// Starts the tasks that refresh last-seen times and poll presence for watch lists.

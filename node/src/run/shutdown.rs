@@ -27,6 +27,8 @@ impl RunningNode {
     pub(super) async fn hand_off(&self) {
         self.node.serving_state.send_replace(ServingState::Stopping);
         if !self.node.has_reachable_peer() {
+            // Connections have nowhere to go, but requests that wait for events must end.
+            self.drain_period.send_modify(|_| {});
             return;
         }
         self.drain_period.send_replace(Some(SHUTDOWN_DRAIN_PERIOD));

@@ -47,6 +47,9 @@ pub(super) const FENCE: u8 = 0xa0;
 /// The claims on user and group ids.
 pub(super) const NAME_CLAIM: u8 = 0xa8;
 
+/// The webhooks of the event feed.
+pub(super) const WEBHOOKS: u8 = 0xc0;
+
 /// The departures, the index of banned users and the revoked invitations of groups.
 pub(super) const DEPARTURE: u8 = 0xc8;
 pub(super) const BAN: u8 = 0xc9;
@@ -64,6 +67,7 @@ pub(super) const STAGING: u8 = 0x03;
 pub(super) const INSTALLING: u8 = 0x04;
 pub(super) const CLUSTER_CONFIG: u8 = 0x05;
 pub(super) const SCRUB: u8 = 0x06;
+pub(super) const FEED: u8 = 0x08;
 
 /// Subkinds of [`STATE`].
 pub(super) const HEAD: u8 = 0x00;

@@ -11,6 +11,7 @@ use super::encoding::{
     PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER, RESERVED, RETENTION, SCRUB, SETTINGS, STAGING,
     STATE, STORAGE, USAGE, USER,
 };
+use super::encoding::{FEED, WEBHOOKS};
 use super::moderation;
 use crate::DecodeError;
 
@@ -95,6 +96,10 @@ pub enum Key {
     Applied(GroupId),
     /// An item of a Raft group's outbox.
     Outbox(GroupId, u64),
+    /// A row of a Raft group's event feed, with the number of its last event.
+    Feed(GroupId, u64),
+    /// The webhooks of the event feed.
+    Webhooks,
     /// A staged snapshot row, with the key that it will be installed under.
     Staging(GroupId, Vec<u8>),
     /// The marker that a Raft group's snapshot is completely staged.
@@ -118,6 +123,8 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         (RESERVED, OUTBOX) => {
             super::decode_outbox(key).map(|(group, number)| Key::Outbox(group, number))
         }
+        (RESERVED, FEED) => super::decode_feed(key).map(|(group, last)| Key::Feed(group, last)),
+        (chat::WEBHOOK_SLOT, WEBHOOKS) => reader.finish(Key::Webhooks),
         (RESERVED, STAGING) => {
             super::decode_staging(key).map(|(group, key)| Key::Staging(group, key.to_vec()))
         }

@@ -64,6 +64,8 @@ fn sample_keys(
         (Key::NameClaim(user_id.clone()), name_claim(&user_id)),
         (Key::Applied(group), applied(group)),
         (Key::Outbox(group, 9), outbox(group, 9)),
+        (Key::Feed(group, 9), feed(group, 9)),
+        (Key::Webhooks, webhooks()),
         (Key::Staging(group, head(id).to_vec()), staging(group, &head(id))),
         (Key::Installing(group), installing(group)),
         (Key::ClusterConfig, cluster_config()),

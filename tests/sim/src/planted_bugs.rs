@@ -8,7 +8,7 @@
 
 /// Pairs of a bug name from `planted::BUGS` and its signatures. A violation must contain one of
 /// them.
-pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 39] = [
+pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 40] = [
     ("ack_before_fsync", &["exactly_once: lost"]),
     ("failed_fsync_ignored", &["fsync: "]),
     // A segment whose directory entry was lost is missing at startup. The node refuses to start,
@@ -45,6 +45,7 @@ pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 39] = [
     ("receipt_not_sent", &["receipts: undelivered-receipt"]),
     ("outbox_not_drained", &["inbox: inbox-missing"]),
     ("always_online", &["presence: stale-presence"]),
+    ("feed_omits_new_shards", &["feed: feed-missing"]),
     ("stale_epoch_accepted", &["epoch: two-commits"]),
     ("pre_removal_keys_accepted", &["epoch: removed-reads"]),
     ("stale_members_accepted", &["keys: "]),

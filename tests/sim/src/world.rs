@@ -7,6 +7,7 @@
 
 mod changes;
 mod epochs;
+mod feed;
 mod final_queries;
 mod final_read;
 mod monitor;
@@ -69,6 +70,7 @@ pub(crate) struct World {
     pending_crashes: Vec<(Time, usize, CrashKind)>,
     next_heartbeat: Vec<Time>,
     monitor: InvariantMonitor,
+    feed: feed::FeedClient,
     pub(crate) notes: Vec<String>,
     pub(crate) faults_applied: u64,
     /// When a replica was last seen lagging.
@@ -93,6 +95,7 @@ impl World {
         Self {
             next_heartbeat: (0..settings.nodes as u64).map(|node| node * 7 * MS).collect(),
             monitor: InvariantMonitor::default(),
+            feed: feed::FeedClient::default(),
             servers,
             devices,
             run_log,
@@ -129,6 +132,10 @@ impl World {
         if !self.run_until(self.now + STARTUP_TIMEOUT, |world| world.devices.iter().all(is_online))
         {
             self.run_log.record_violation(self.now, "not all devices could sign in");
+            return;
+        }
+        if !self.run_until(self.now + STARTUP_TIMEOUT, |world| world.feed.consumer.has_started()) {
+            self.run_log.record_violation(self.now, "feed: the consumer got no cursor");
             return;
         }
         self.set_up_conversations();
@@ -259,6 +266,7 @@ impl World {
         }
         self.finish_devices(done);
         if done {
+            self.finish_feed();
             self.run_final_queries();
         }
     }
@@ -336,6 +344,7 @@ impl World {
         }
         self.devices = devices;
         self.open_group_lanes();
+        self.poll_feed();
         if !self.workload_active && !self.replicas_caught_up() {
             self.last_lag_at = self.now;
         }

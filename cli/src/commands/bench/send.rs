@@ -10,6 +10,7 @@ use transport::http;
 use super::{
     accounts::{Account, Provisioner},
     driver::{ClientSlot, ConnectionDriver, WorkerState},
+    feed::{FeedConsumer, FeedStats},
     pacer,
     stats::{BenchStats, MeasurementWindow, count_to_f64},
     target::TargetCluster,
@@ -57,6 +58,7 @@ pub(crate) async fn send(args: BenchSendArgs) -> CommandResult {
 struct SendResult {
     stats: BenchStats,
     seconds: f64,
+    feed: Option<FeedStats>,
     server_cpu: Option<f64>,
     client_cpu: Option<f64>,
 }
@@ -68,6 +70,10 @@ async fn measure(
     plan: &Topology,
     groups: &[Option<String>],
 ) -> Result<SendResult, Failure> {
+    let consumer = match &args.feed {
+        Some(key_file) => Some(FeedConsumer::start(target, key_file).await?),
+        None => None,
+    };
     let (tick_senders, tick_receivers) = tick_channels(args, plan.connected);
     let plan = client_slots(accounts, plan, groups, tick_receivers);
     let workers = WorkerPool::start(split_across_threads(args, target, plan))?;
@@ -76,6 +82,7 @@ async fn measure(
         .map_err(Failure::internal)??;
     let window = MeasurementWindow::starting_in(args.load.timing.warmup, args.load.timing.duration);
     workers.start_load(window);
+    let consumer = consumer.map(|consumer| tokio::spawn(consumer.run(window)));
     let pacer = args.rate.map(|rate| {
         // The pacer also runs during the warm-up, so the load is steady when the window starts.
         tokio::task::spawn_blocking(move || {
@@ -93,10 +100,15 @@ async fn measure(
     let mut stats = BenchStats::new();
     per_thread.iter().for_each(|thread_stats| stats.merge(thread_stats));
     stats.errors += missed;
+    let feed = match consumer {
+        Some(consumer) => Some(consumer.await.map_err(Failure::internal)?),
+        None => None,
+    };
     let delta = |(before, after): (Option<f64>, Option<f64>)| Some(after? - before?);
     Ok(SendResult {
         stats,
         seconds: window.seconds(),
+        feed,
         server_cpu: delta((before.0, after.0)),
         client_cpu: delta((before.1, after.1)),
     })
@@ -242,6 +254,9 @@ impl SendResult {
                 output[name] = cpu.into();
             }
         }
+        if let Some(feed) = &self.feed {
+            output["feed"] = feed.to_json();
+        }
         output
     }
 
@@ -258,6 +273,7 @@ impl SendResult {
         }
         outln!("ack       {}", self.stats.acks.summary());
         outln!("delivery  {}", self.stats.deliveries.summary());
+        self.feed.iter().for_each(FeedStats::print);
         for (name, cpu) in [("servers", self.server_cpu), ("load generator", self.client_cpu)] {
             if let Some(cpu) = self.cpu_per_thousand(cpu) {
                 outln!("CPU       {cpu:.3} s per 1,000 messages ({name})");

@@ -73,6 +73,8 @@ fn key_kind(key: &Key) -> &'static str {
         Key::NameClaim(_) => "name-claim",
         Key::Applied(_) => "applied",
         Key::Outbox(..) => "outbox",
+        Key::Feed(..) => "feed",
+        Key::Webhooks => "webhooks",
         Key::Staging(..) => "staging",
         Key::Installing(_) => "installing",
         Key::ClusterConfig => "cluster-config",

@@ -221,6 +221,7 @@ impl IdMapping {
                 self.map_user(user);
             }
             OpValue::Owner { conv, .. }
+            | OpValue::FeedMessage { conv, .. }
             | OpValue::MessageEpoch { conv, .. }
             | OpValue::FinalChange { conv, .. }
             | OpValue::FinalContent { conv, .. } => self.map_conversation(conv),
@@ -230,6 +231,8 @@ impl IdMapping {
             }
             OpValue::Upload { asset, .. } | OpValue::Fetch { asset, .. } => self.asset(asset),
             OpValue::Leader { .. }
+            | OpValue::FeedPoll
+            | OpValue::FeedEnd
             | OpValue::Digest { .. }
             | OpValue::SecretScan { .. }
             | OpValue::Fault { .. } => {}

@@ -350,6 +350,17 @@ pub enum OpValue {
         /// Whether the user is reported as online.
         online: bool,
     },
+    /// The consumer of the event feed is about to ask for its next page.
+    FeedPoll,
+    /// That page has a `message.created` event.
+    FeedMessage {
+        /// The conversation.
+        conv: ConversationRef,
+        /// The message's seq.
+        seq: u64,
+    },
+    /// That page is empty.
+    FeedEnd,
     /// A report of a shard's leader and term.
     Leader {
         /// The shard.

@@ -188,6 +188,7 @@ fn describe_settings(settings: &Settings) -> ClusterSettings {
         access_token_ttl: settings.access_token_ttl().as_secs(),
         refresh_token_ttl: settings.refresh_token_ttl().as_secs(),
         repair_after: settings.repair_after.as_secs(),
+        event_retention: settings.event_retention.as_secs(),
         open_registration: settings.open_registration,
         rebalance: settings.rebalance,
         upgrade_automatic: settings.upgrade_automatic,
@@ -245,6 +246,7 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
         request.rebalance.map(Setting::Rebalance),
         request.refresh_token_ttl.map(Duration::from_secs).map(Setting::refresh_token_ttl),
         request.repair_after.map(Duration::from_secs).map(Setting::RepairAfter),
+        request.event_retention.map(Duration::from_secs).map(Setting::EventRetention),
         request.upgrade_automatic.map(Setting::UpgradeAutomatic),
     ];
     Ok(changes.into_iter().flatten().collect())
@@ -281,7 +283,7 @@ mod tests {
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 6] = [
+    const SETTING_TESTS: [(&str, &str, &str); 7] = [
         (
             "access_token_ttl",
             "node/src/api/tests/cluster_settings.rs",
@@ -291,6 +293,11 @@ mod tests {
             "refresh_token_ttl",
             "node/src/api/tests/cluster_settings.rs",
             "inactive_session_expires_and_active_session_does_not",
+        ),
+        (
+            "event_retention",
+            "node/src/shard/state/tests/feed.rs",
+            "old_events_are_trimmed_and_only_cursors_before_them_expire",
         ),
         (
             "repair_after",

@@ -80,6 +80,7 @@ decide whether to retry.
         (name = "Resumable uploads", description = "Uploads with the tus 1.0 protocol."),
         (name = "Encryption", description = "End-to-end encryption with MLS."),
         (name = "Push notifications", description = "Notifications for users who are offline."),
+        (name = "Events", description = "The event feed and webhooks, for the backend."),
         (name = "Real-time", description = "How to reach the real-time protocol."),
         (name = "Documentation", description = "The API descriptions and their viewer."),
     ),

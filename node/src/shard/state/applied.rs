@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use proto::{row, rows};
-use raft::{AppliedState, FatalError, Position};
+use raft::{AppliedState, FatalError, GroupId, Position};
 
 /// Counters of a shard's outbox. Items are numbered from 1; those in `done + 1 .. next` are
 /// pending.
@@ -25,18 +25,28 @@ impl Default for OutboxCounters {
     }
 }
 
+/// Which events a shard's feed has: those numbered `trimmed + 1 ..= last`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FeedBounds {
+    pub(crate) last: u64,
+    pub(crate) trimmed: u64,
+    /// The shard that this one was split from, and the number of its last event before the split.
+    pub(crate) parent: Option<(GroupId, u64)>,
+}
+
 /// The decoded applied-state row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct AppliedRow {
     pub(super) applied: AppliedState,
     pub(super) counters: OutboxCounters,
+    pub(super) feed: FeedBounds,
     /// The slots that the group owns at the applied position; `None` means its initial slots.
     pub(super) slots: Option<Range<u16>>,
 }
 
 /// Encodes an applied-state row with an empty outbox and no slot range.
 pub(crate) fn encode_applied(applied: &AppliedState) -> Bytes {
-    encode(applied, OutboxCounters::default(), None)
+    encode(applied, OutboxCounters::default(), FeedBounds::default(), None)
 }
 
 /// Decodes the Raft applied state from an applied-state row.
@@ -56,7 +66,7 @@ pub(crate) fn decode_owned_slots(bytes: &[u8]) -> Result<Option<Range<u16>>, Fat
 }
 
 /// Re-encodes an applied-state row with `applied` as its Raft state, for a group that is
-/// bootstrapped from a backup. The outbox counters and the slots are preserved.
+/// bootstrapped from a backup. The outbox counters, feed bounds and slots are preserved.
 ///
 /// # Errors
 /// If the row is corrupt.
@@ -64,13 +74,14 @@ pub(crate) fn rebase_applied_row(
     bytes: &[u8],
     applied: &AppliedState,
 ) -> Result<Bytes, FatalError> {
-    let AppliedRow { counters, slots, .. } = decode(bytes)?;
-    Ok(encode(applied, counters, slots.as_ref()))
+    let AppliedRow { counters, feed, slots, .. } = decode(bytes)?;
+    Ok(encode(applied, counters, feed, slots.as_ref()))
 }
 
 pub(super) fn encode(
     applied: &AppliedState,
     counters: OutboxCounters,
+    feed: FeedBounds,
     slots: Option<&Range<u16>>,
 ) -> Bytes {
     assert!(
@@ -87,6 +98,10 @@ pub(super) fn encode(
         outbox_done: counters.done,
         slots_from: slots.map_or(0, |slots| slots.start.into()),
         slots_end: slots.map_or(0, |slots| slots.end.into()),
+        feed_last: feed.last,
+        feed_trimmed: feed.trimmed,
+        feed_parent: feed.parent.map_or(0, |(group, _)| group.0),
+        feed_parent_last: feed.parent.map_or(0, |(_, last)| last),
     })
 }
 
@@ -106,7 +121,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<AppliedRow, FatalError> {
             "invalid outbox counters in the applied-state row: {counters:?}"
         )));
     }
-    Ok(AppliedRow { applied, counters, slots })
+    let parent = (row.feed_parent != 0).then_some((GroupId(row.feed_parent), row.feed_parent_last));
+    let feed = FeedBounds { last: row.feed_last, trimmed: row.feed_trimmed, parent };
+    Ok(AppliedRow { applied, counters, feed, slots })
 }
 
 #[cfg(test)]
@@ -126,10 +143,11 @@ mod tests {
         ];
         for state in states {
             let counters = OutboxCounters { next: 9, done: 4 };
+            let feed = FeedBounds { last: 8, trimmed: 3, parent: Some((GroupId(2), 5)) };
             for slots in [None, Some(7..9)] {
-                let bytes = encode(&state, counters, slots.as_ref());
+                let bytes = encode(&state, counters, feed, slots.as_ref());
                 assert_eq!(decode_owned_slots(&bytes).expect("no error"), slots);
-                let applied_row = AppliedRow { applied: state.clone(), counters, slots };
+                let applied_row = AppliedRow { applied: state.clone(), counters, feed, slots };
                 assert_eq!(decode(&bytes).expect("the encoding is valid"), applied_row);
             }
             assert_eq!(decode_applied(&encode_applied(&state)).expect("no error"), state);

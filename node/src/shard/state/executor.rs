@@ -15,7 +15,7 @@ use chat::{
 use raft::{FatalError, GroupId};
 use store::tables::Tables;
 
-use super::applied::OutboxCounters;
+use super::applied::{FeedBounds, OutboxCounters};
 use super::cache::{CACHED_ROWS_MAX, CacheWeight, RowCache, scaled_capacity};
 use super::event::{Audience, ShardEvent};
 use super::pending_batch::PendingBatch;
@@ -81,6 +81,7 @@ pub(super) struct CommandExecutor {
     pub(super) conversations: RowCache<ConversationId, CachedConversation>,
     pub(super) users: RowCache<UserId, CachedUser>,
     pub(super) counters: OutboxCounters,
+    pub(super) feed: FeedBounds,
 }
 
 impl CommandExecutor {
@@ -89,17 +90,19 @@ impl CommandExecutor {
         slots: Range<u16>,
         tables: Arc<dyn Tables>,
         counters: OutboxCounters,
+        feed: FeedBounds,
     ) -> Self {
         let rows = scaled_capacity(&slots, CACHED_ROWS_MAX);
         let (conversations, users) = (RowCache::new(rows), RowCache::new(rows));
-        Self { group, slots, tables, conversations, users, counters }
+        Self { group, slots, tables, conversations, users, counters, feed }
     }
 
     /// Clears the caches after a snapshot has replaced the rows.
-    pub(super) fn reset(&mut self, counters: OutboxCounters, slots: Range<u16>) {
+    pub(super) fn reset(&mut self, counters: OutboxCounters, feed: FeedBounds, slots: Range<u16>) {
         self.conversations.clear();
         self.users.clear();
         self.counters = counters;
+        self.feed = feed;
         self.set_slots(slots);
     }
 
@@ -165,12 +168,17 @@ impl CommandExecutor {
                     self.apply_name_claim(at, &name, unused.as_ref(), pending)?
                 }
                 proto::Command::OutboxDone(up_to) => self.apply_outbox_done(at, up_to, pending),
+                proto::Command::TrimFeed { before } => self.apply_trim_feed(at, before, pending)?,
+                proto::Command::Webhook { id, command } => {
+                    self.apply_webhook_command(id, at, command, pending)?
+                }
                 proto::Command::Split { to, slots } => self.apply_split(at, to, &slots, pending)?,
             };
             if wants_outcomes {
                 outcomes.push(proto::encode_outcome(&outcome));
             }
         }
+        self.append_feed_row(at, pending);
         Ok(outcomes)
     }
 
@@ -199,7 +207,11 @@ impl CommandExecutor {
         prefetched.name_taken = name_taken;
         prefetched.blocks = cached.blocks;
         prefetch::for_admission(tables, pending, id, &command, &mut prefetched)?;
+        let existed = cached.state.is_some();
         let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
+        if let Some(state) = &cached.state {
+            chat::conversation_events((id, existed), state, &applied, &mut pending.feed.events);
+        }
         let skip_invalidation = planted::bug(planted::Bug::FanoutToRemovedMember);
         let renamed =
             |recorded: &ChangeWriteSet| matches!(recorded.change.kind, ChangeKind::Renamed { .. });
@@ -263,7 +275,13 @@ impl CommandExecutor {
             _ => false,
         };
         let cached = load_user(&mut self.users, &*self.tables, &id)?;
+        let before = cached.state.as_ref().map(chat::UserSummary::from);
         let applied = chat::apply_user(&mut cached.state, at, command, name_taken);
+        let after = cached.state.as_ref().filter(|_| applied.writes.account);
+        pending
+            .feed
+            .events
+            .extend(after.and_then(|user| chat::user_event(&id, before.as_ref(), user)));
         pending.record_user(&id, &applied.writes);
         if let Some(user) = &cached.state {
             record_cleanup((&id, user), command, &applied, pending);
@@ -352,6 +370,8 @@ fn slot_of(command: &proto::Command) -> Option<u16> {
         proto::Command::Report(_) => Some(chat::REPORTS_SLOT),
         proto::Command::Asset { id, .. } => Some(id.slot()),
         proto::Command::ClaimName { name, .. } => Some(name.to_lowercase().slot()),
+        proto::Command::Webhook { .. } => Some(chat::WEBHOOK_SLOT),
+        proto::Command::TrimFeed { .. } => None,
         proto::Command::OutboxDone(_) | proto::Command::Split { .. } => None,
     }
 }

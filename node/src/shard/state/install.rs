@@ -92,10 +92,10 @@ impl<'a> SnapshotInstaller<'a> {
                 "snapshot has no applied-state row with the outbox counters",
             ));
         };
-        let applied::AppliedRow { counters, slots, .. } = applied::decode(&row)?;
+        let applied::AppliedRow { counters, feed, slots, .. } = applied::decode(&row)?;
         // Use the snapshot's slots, not this replica's: a split may have reduced them.
         let slots = slots.unwrap_or_else(|| self.slots.clone());
-        let marker = applied::encode(applied, counters, Some(&slots));
+        let marker = applied::encode(applied, counters, feed, Some(&slots));
         if !self.is_initial()? {
             let mut batch = Batch::new();
             batch.put(keys::installing(self.group), marker.clone());
@@ -194,6 +194,7 @@ impl<'a> SnapshotInstaller<'a> {
         let within = |range: Range<Bytes>| KeyRange::new(range.start, range.end).contains(key);
         within(keys::slot_range(self.slots.start, self.slots.end))
             || within(keys::outbox_range(self.group))
+            || within(keys::feed_range(self.group))
             || *key == *keys::applied(self.group)
     }
 }

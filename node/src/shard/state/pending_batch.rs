@@ -24,6 +24,7 @@ use super::asset_state::PendingAssetWrites;
 use super::cache::RowCache;
 use super::event::ShardEvent;
 use super::executor::{CachedConversation, CachedUser};
+use super::feed::PendingFeed;
 use super::split::PendingSplit;
 
 /// The effects of the entries applied so far in one batch, not yet written to the tables.
@@ -63,6 +64,7 @@ pub(super) struct PendingBatch {
     pub(super) assets: PendingAssetWrites,
     pushes: BTreeMap<UserId, PushWriteSet>,
     pub(super) events: Vec<ShardEvent>,
+    pub(super) feed: PendingFeed,
     /// Raft groups created by splits in this batch.
     pub(super) splits: Vec<PendingSplit>,
     /// Changed conversations, each with whether its head changed. The caches recount these and

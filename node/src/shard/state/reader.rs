@@ -28,7 +28,7 @@ use super::load::{self, corrupt_row};
 /// or a corrupt row.
 #[derive(Clone)]
 pub(crate) struct ShardReader {
-    tables: Arc<dyn Tables>,
+    pub(super) tables: Arc<dyn Tables>,
 }
 
 impl ShardReader {

@@ -1,6 +1,6 @@
 //! Executes the commands for reports. Reports are rare, so their rows are not cached.
 
-use chat::{CommitInfo, Outcome, ReportCommand, Timestamp};
+use chat::{CommitInfo, EventSubject, EventType, FeedEvent, Outcome, ReportCommand, Timestamp};
 use proto::{keys, row};
 use raft::FatalError;
 use store::tables::Tables;
@@ -22,6 +22,8 @@ pub(super) fn apply(
             let (mut last, mut open) = (last.unwrap_or_default(), open.unwrap_or_default());
             let outcome = chat::create_report(&mut last, &mut open, at, report);
             if let Outcome::Accepted(_) = outcome {
+                let subject = EventSubject::Report(last, report.message, report.reporter.clone());
+                pending.feed.events.push(FeedEvent { kind: EventType::ReportCreated, subject });
                 pending.uncached_rows.extend([
                     (keys::report(last), Some(row::encode_report(report, at))),
                     (last_key, Some(row::encode_last_report(last))),

@@ -1,7 +1,7 @@
 //! A lazy view of a shard's complete state, used to send a Raft snapshot.
 //!
 //! It yields, in key order, the rows of the shard's slots, the applied-state row with the outbox
-//! counters, and the outbox. The three parts are opened one after another but are consistent,
+//! counters, the outbox and the feed. The parts are opened one after another but are consistent,
 //! because the state machine that opens them is their only writer.
 
 use std::collections::VecDeque;
@@ -36,6 +36,7 @@ impl SnapshotView {
                 ViewPart::Range(range(keys::slot_range(slots.start, slots.end))?),
                 ViewPart::Row(counters),
                 ViewPart::Range(range(keys::outbox_range(group))?),
+                ViewPart::Range(range(keys::feed_range(group))?),
             ]),
         })
     }

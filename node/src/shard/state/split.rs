@@ -13,7 +13,7 @@ use proto::{keys, row};
 use raft::{AppliedState, FatalError, GroupId};
 use store::tables::{Direction, KeyRange};
 
-use super::applied::{self, OutboxCounters};
+use super::applied::{self, FeedBounds, OutboxCounters};
 use super::executor::{CommandExecutor, decode_failure};
 use super::pending_batch::PendingBatch;
 
@@ -25,6 +25,7 @@ pub(super) struct PendingSplit {
     pub(super) to: GroupId,
     pub(super) slots: Range<u16>,
     pub(super) counters: OutboxCounters,
+    feed: FeedBounds,
     /// The new group's applied state; set once the whole entry has been applied.
     pub(super) initial_state: Option<AppliedState>,
 }
@@ -36,7 +37,7 @@ impl PendingSplit {
             .initial_state
             .as_ref()
             .expect("the initial state is set before the batch is written");
-        applied::encode(initial_state, self.counters, Some(&self.slots))
+        applied::encode(initial_state, self.counters, self.feed, Some(&self.slots))
     }
 }
 
@@ -54,7 +55,9 @@ impl CommandExecutor {
             let counters = self.transfer_outbox(to, slots, pending)?;
             self.set_slots(remaining);
             let slots = slots.clone();
-            pending.splits.push(PendingSplit { to, slots, counters, initial_state: None });
+            let parent = Some((self.group, self.last_event(pending)));
+            let feed = FeedBounds { parent, ..FeedBounds::default() };
+            pending.splits.push(PendingSplit { to, slots, counters, feed, initial_state: None });
         }
         Ok(Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() }))
     }

@@ -53,14 +53,15 @@ impl ShardStateMachine {
         owners: SlotOwners,
     ) -> Result<Self, FatalError> {
         SnapshotInstaller::new(group, initial_slots.clone(), &*tables).recover()?;
-        let AppliedRow { applied, counters, slots } = read_applied(&*tables, group)?;
+        let AppliedRow { applied, counters, feed, slots } = read_applied(&*tables, group)?;
         let slots = slots.unwrap_or(initial_slots);
         assert!(
             slots.start < slots.end && slots.end <= chat::SLOTS,
             "a shard owns a valid, non-empty slot range"
         );
         owners.hold(group, slots.clone())?;
-        let executor = CommandExecutor::new(group, slots.clone(), Arc::clone(&tables), counters);
+        let executor =
+            CommandExecutor::new(group, slots.clone(), Arc::clone(&tables), counters, feed);
         outbox.update(None, counters);
         listener.on_started(
             group,
@@ -102,8 +103,14 @@ impl ShardStateMachine {
     fn persist(&mut self, mut pending: PendingBatch) -> Result<(), FatalError> {
         let touched = pending.touched_conversations();
         let mut batch = pending.take_writes(&self.executor.conversations, &self.executor.users);
+        std::mem::take(&mut pending.feed).write_rows(self.group, &mut batch);
         let slots = self.executor.slots.clone();
-        let state = applied::encode(&self.applied, self.executor.counters, Some(&slots));
+        let state = applied::encode(
+            &self.applied,
+            self.executor.counters,
+            self.executor.feed,
+            Some(&slots),
+        );
         if planted::bug(planted::Bug::AppliedIndexBeforeRows) {
             let mut separate = store::tables::Batch::new();
             separate.put(keys::applied(self.group), state.clone());
@@ -247,12 +254,12 @@ impl StateMachine for ShardStateMachine {
 
     fn install(&mut self, applied: AppliedState) -> Result<(), FatalError> {
         self.installer().commit(&applied)?;
-        let AppliedRow { applied: stored, counters, slots } =
+        let AppliedRow { applied: stored, counters, feed, slots } =
             read_applied(&*self.tables, self.group)?;
         assert_eq!(stored, applied, "the stored applied state matches the installed snapshot");
         let slots = slots.unwrap_or_else(|| self.executor.slots.clone());
         self.applied = applied;
-        self.executor.reset(counters, slots.clone());
+        self.executor.reset(counters, feed, slots.clone());
         self.owners.hold(self.group, slots.clone())?;
         self.notify_outbox();
         self.listener.on_state_replaced(slots.clone());

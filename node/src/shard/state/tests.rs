@@ -7,6 +7,7 @@ mod batch_visibility;
 mod costs;
 mod crashes;
 mod erasure;
+mod feed;
 mod fences;
 mod moderation;
 mod outbox_delivery;
@@ -280,6 +281,7 @@ impl CommandGenerator {
             13 if self.below(2) == 0 => self.rename(),
             13 => add_member(self.name(), self.name()),
             14 => remove_member(self.name(), self.name()),
+            15 if self.below(2) == 0 => Command::TrimFeed { before: Timestamp(self.below(5000)) },
             15 => Command::OutboxDone(self.below(12)),
             16 => register(self.name()),
             17..20 => self.expire(),

@@ -65,6 +65,8 @@ pub(super) fn key(data: &[u8]) {
         Key::NameClaim(name) => keys::name_claim(name),
         Key::Applied(group) => keys::applied(*group),
         Key::Outbox(group, number) => keys::outbox(*group, *number),
+        Key::Feed(group, number) => keys::feed(*group, *number),
+        Key::Webhooks => keys::webhooks(),
         Key::Staging(group, key) => keys::staging(*group, key),
         Key::Installing(group) => keys::installing(*group),
         Key::ClusterConfig => keys::cluster_config(),

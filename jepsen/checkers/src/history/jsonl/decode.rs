@@ -38,6 +38,12 @@ impl ValueDecoder<'_, '_> {
             "commit" | "message-epoch" | "upload" | "fetch" | "asset-reference" => {
                 self.decode_key_or_asset_op(f)
             }
+            "feed-poll" => Ok(OpValue::FeedPoll),
+            "feed-message" => Ok(OpValue::FeedMessage {
+                conv: self.conv()?,
+                seq: required(self.value.seq, "seq")?,
+            }),
+            "feed-end" => Ok(OpValue::FeedEnd),
             other => Err(format!("unknown op {other:?}")),
         }
     }

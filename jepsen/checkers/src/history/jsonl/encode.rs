@@ -239,6 +239,9 @@ impl<'a> Value<'a> {
                     ..empty
                 }
             }
+            OpValue::FeedMessage { conv: id, seq } => {
+                Value { c: conv_name(id), seq: Some(seq), ..empty }
+            }
             OpValue::Presence { observer, user, online } => Value {
                 observer: device_name(observer),
                 u: text(names.user_name(user)),

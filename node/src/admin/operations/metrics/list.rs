@@ -249,6 +249,14 @@ const BACKGROUND: &[Metric] = &[
         .with_labels(&[("kind", "`put`, `read`")]),
     counter("synod_pushes_total", "Push notification attempts.")
         .with_labels(&[PUSH_KIND_LABEL, ("outcome", "`accepted`, `gone`, `failed`")]),
+    counter("synod_feed_events_served_total", "Events served by `GET /v1/admin/events`."),
+    counter("synod_webhook_requests_total", "Requests to webhooks of the event feed.")
+        .with_labels(&[("outcome", "`accepted`, `failed`")]),
+    counter("synod_webhook_events_total", "Events that webhooks accepted."),
+    counter(
+        "synod_webhook_gaps_total",
+        "Times that a webhook skipped events which the feed no longer had.",
+    ),
     counter("synod_backups_total", "Backups completed by this node."),
     counter("synod_backup_failures_total", "Backups that this node started and did not complete."),
     counter("synod_backup_bytes_total", "Bytes of new chunks written by backups."),

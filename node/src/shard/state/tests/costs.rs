@@ -66,15 +66,15 @@ fn batch_writes_each_row_once() {
     shard.run(&sends);
     let (_, _, mut written) = tables.take_counts();
     // A message row and a deduplication record per send; plus the head, two members, the producer,
-    // two outbox items and the applied state.
-    assert_eq!(written.len(), 2 * 50 + 7);
+    // two outbox items, one feed row and the applied state.
+    assert_eq!(written.len(), 2 * 50 + 8);
     written.sort();
     written.dedup();
-    assert_eq!(written.len(), 2 * 50 + 7);
+    assert_eq!(written.len(), 2 * 50 + 8);
 }
 
 #[test]
-fn message_in_cached_conversation_reads_at_most_one_row_and_writes_five() {
+fn message_in_cached_conversation_reads_at_most_one_row_and_writes_six() {
     let tables = Arc::new(CountingTables::default());
     let mut shard = TestShard::open(tables.clone());
     shard.run(&[create_group("team", "alice", &["bob", "carol", "dave"])]);
@@ -87,13 +87,17 @@ fn message_in_cached_conversation_reads_at_most_one_row_and_writes_five() {
     let (gets, scans, written) = tables.take_counts();
     assert_eq!(
         (gets, scans, written.len()),
-        (0, 0, 5),
+        (0, 0, 6),
         "a device's first message cannot be a duplicate"
     );
     shard.run(&[send(1, "m2")]);
     let (gets, scans, written) = tables.take_counts();
     assert_eq!((gets, scans), (0, 1), "one scan for the greatest deduplication key");
-    assert_eq!(written.len(), 5, "message, deduplication record, head, producer, applied state");
+    assert_eq!(
+        written.len(),
+        6,
+        "message, deduplication record, head, producer, feed, applied state"
+    );
     shard.run(&[send(1, "m3")]);
     assert_eq!(tables.take_counts().0, 0, "an id above the greatest key needs no lookup");
     shard.run(&[send(1, "k"), send(1, "m2"), send(2, "m9"), send(2, "m8"), send(1, "m9")]);

@@ -18,7 +18,7 @@ struct SplitReplica {
     old: ShardStateMachine,
 }
 
-fn open(
+pub(super) fn open(
     group: GroupId,
     initial_slots: Range<u16>,
     tables: &Arc<dyn Tables>,
@@ -37,7 +37,7 @@ fn open(
     )
 }
 
-fn membership() -> Bytes {
+pub(super) fn membership() -> Bytes {
     raft::bootstrap_state(&[1, 2, 3].map(raft::NodeId).into(), 0).expect("three").membership
 }
 

@@ -1,0 +1,123 @@
+//! The event feed and webhooks. The node writes events itself, so that custom data stays unchanged.
+
+use serde::{Deserialize, Serialize};
+use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
+use utoipa::{IntoParams, PartialSchema, ToSchema};
+
+use crate::scalars::DateTime;
+
+const _: () = assert!(chat::WEBHOOKS_MAX == 16);
+
+/// Which events to read.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct EventQuery {
+    /// The `cursor` of the previous page. Without it, the feed starts now.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    pub cursor: Option<String>,
+    /// Most events in the page; defaults to 100. A page also ends once it has 4 MiB.
+    #[serde(default, deserialize_with = "crate::query::limit")]
+    #[param(minimum = 1, maximum = 10000)]
+    pub limit: Option<u32>,
+    /// If there are no new events, how many seconds to wait for one; defaults to 0.
+    #[serde(default, deserialize_with = "crate::query::number")]
+    #[param(maximum = 60)]
+    pub wait: Option<u64>,
+}
+
+/// The name of a [`chat::EventType`]. Deserializing does not check it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventType(pub String);
+
+impl PartialSchema for EventType {
+    fn schema() -> RefOr<Schema> {
+        let names = chat::EventType::ALL.map(chat::EventType::name);
+        let schema = ObjectBuilder::new().schema_type(Type::String).enum_values(Some(names));
+        schema.description(Some("The type of an event.")).into()
+    }
+}
+
+impl ToSchema for EventType {}
+
+/// Something that happened in the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Event {
+    /// Unique, and the same however often and wherever the event is read.
+    pub id: String,
+    /// What happened.
+    #[serde(rename = "type")]
+    pub kind: EventType,
+    /// When it happened.
+    pub time: DateTime,
+    /// The message, membership, conversation, user or report, as it reads now.
+    #[schema(value_type = HashMap<String, Value>)]
+    pub data: serde_json::Value,
+}
+
+/// A page of the event feed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EventPage {
+    /// The events. Empty only if there are no new ones.
+    #[schema(max_items = 10000)]
+    pub events: Vec<Event>,
+    /// The position after these events.
+    pub cursor: String,
+}
+
+/// Creates a webhook.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CreateWebhookRequest {
+    /// Where to post events: an HTTPS URL of at most 1,024 bytes.
+    pub url: String,
+    /// The types of events to deliver; all by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(min_items = 1)]
+    pub types: Option<Vec<EventType>>,
+}
+
+/// A new webhook.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CreatedWebhook {
+    /// The webhook's id.
+    pub id: String,
+    /// The Standard Webhooks secret, `whsec_…`. It is shown only once.
+    pub secret: String,
+}
+
+/// A webhook and the state of its deliveries, which may be a second old.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Webhook {
+    /// The webhook's id.
+    pub id: String,
+    /// Where events are posted.
+    pub url: String,
+    /// The types of events that are delivered.
+    #[schema(max_items = 12)]
+    pub types: Vec<EventType>,
+    /// When the webhook was created.
+    pub created_at: DateTime,
+    /// The feed cursor up to which events were delivered.
+    pub cursor: String,
+    /// When the endpoint last accepted a request; null if never.
+    #[schema(required)]
+    pub last_success_at: Option<DateTime>,
+    /// When a request last failed; null if never.
+    #[schema(required)]
+    pub last_failure_at: Option<DateTime>,
+    /// Why it failed.
+    #[schema(required)]
+    pub last_failure: Option<String>,
+    /// When events may last have been skipped because they had expired or the cluster was restored;
+    /// null if never.
+    #[schema(required)]
+    pub lost_events_at: Option<DateTime>,
+}
+
+/// All webhooks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct WebhookList {
+    /// The webhooks, ordered by id.
+    #[schema(max_items = 16)]
+    pub webhooks: Vec<Webhook>,
+}

@@ -1,0 +1,194 @@
+//! The events that an application's backend can follow, and which commands cause them.
+//!
+//! An event holds only references. What it refers to is read when the event is served, so erased
+//! content does not live on in the feed.
+
+use std::fmt;
+
+use crate::change::ChangeKind;
+use crate::conversation::{Conversation, ConversationKind};
+use crate::event::{ApplyResult, Event};
+use crate::id::UserId;
+use crate::slot::{CanonicalId, ConversationId};
+use crate::user::{AccountState, User};
+
+/// The type of a [`FeedEvent`]. The numbers are stored, so they never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EventType {
+    /// A message was stored.
+    MessageCreated = 1,
+    /// A message was edited.
+    MessageUpdated = 2,
+    /// A message was deleted.
+    MessageDeleted = 3,
+    /// A user set or removed their reaction to a message.
+    ReactionChanged = 4,
+    /// A user became a member of a group.
+    MemberAdded = 5,
+    /// A member left a group or was removed from it.
+    MemberRemoved = 6,
+    /// A group was created, or a direct conversation got its first message.
+    ConversationCreated = 7,
+    /// A group was deleted.
+    ConversationDeleted = 8,
+    /// An account was created.
+    UserCreated = 9,
+    /// A user's profile changed, or the account was suspended or reinstated.
+    UserUpdated = 10,
+    /// An account was deleted.
+    UserDeleted = 11,
+    /// A user reported a message.
+    ReportCreated = 12,
+}
+
+impl EventType {
+    /// All types.
+    pub const ALL: [Self; 12] = [
+        Self::MessageCreated,
+        Self::MessageUpdated,
+        Self::MessageDeleted,
+        Self::ReactionChanged,
+        Self::MemberAdded,
+        Self::MemberRemoved,
+        Self::ConversationCreated,
+        Self::ConversationDeleted,
+        Self::UserCreated,
+        Self::UserUpdated,
+        Self::UserDeleted,
+        Self::ReportCreated,
+    ];
+
+    /// Returns the name that the API uses, such as `message.created`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::MessageCreated => "message.created",
+            Self::MessageUpdated => "message.updated",
+            Self::MessageDeleted => "message.deleted",
+            Self::ReactionChanged => "reaction.changed",
+            Self::MemberAdded => "member.added",
+            Self::MemberRemoved => "member.removed",
+            Self::ConversationCreated => "conversation.created",
+            Self::ConversationDeleted => "conversation.deleted",
+            Self::UserCreated => "user.created",
+            Self::UserUpdated => "user.updated",
+            Self::UserDeleted => "user.deleted",
+            Self::ReportCreated => "report.created",
+        }
+    }
+}
+
+impl fmt::Display for EventType {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(self.name())
+    }
+}
+
+/// An entry of the event feed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeedEvent {
+    /// What happened.
+    pub kind: EventType,
+    /// What it happened to.
+    pub subject: EventSubject,
+}
+
+/// What a [`FeedEvent`] refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EventSubject {
+    /// A message.
+    Message(CanonicalId),
+    /// A user's reaction to a message.
+    Reaction(CanonicalId, UserId),
+    /// A user's membership in a group.
+    Member(ConversationId, UserId),
+    /// A conversation.
+    Conversation(ConversationId),
+    /// An account.
+    User(UserId),
+    /// The report with this number, of a message by a reporter.
+    Report(u64, CanonicalId, UserId),
+}
+
+impl EventSubject {
+    /// Returns the slot that stores the subject.
+    pub fn slot(&self) -> u16 {
+        match self {
+            Self::Message(message) | Self::Reaction(message, _) => message.conversation.slot(),
+            Self::Member(id, _) | Self::Conversation(id) => id.slot(),
+            Self::User(user) => user.slot(),
+            Self::Report(..) => crate::REPORTS_SLOT,
+        }
+    }
+}
+
+/// Appends the events of a conversation command to `events`. `existed` says whether the
+/// conversation existed before the command, and `after` is its state now.
+pub fn conversation_events(
+    (id, existed): (ConversationId, bool),
+    after: &Conversation,
+    ApplyResult { event, writes, .. }: &ApplyResult,
+    events: &mut Vec<FeedEvent>,
+) {
+    let mut push = |kind, subject| events.push(FeedEvent { kind, subject });
+    let member = |user: &UserId| EventSubject::Member(id, user.clone());
+    let message = |seq| CanonicalId { conversation: id, seq };
+    if !existed {
+        push(EventType::ConversationCreated, EventSubject::Conversation(id));
+        if matches!(after.head.kind, ConversationKind::Group { .. }) {
+            after.members.keys().for_each(|user| push(EventType::MemberAdded, member(user)));
+        }
+    }
+    if let Some(Event::GroupDeleted { .. }) = event {
+        push(EventType::ConversationDeleted, EventSubject::Conversation(id));
+    }
+    if let Some(sent) = &writes.message {
+        push(EventType::MessageCreated, EventSubject::Message(message(sent.seq)));
+    }
+    let Some(change) = writes.change.as_ref().map(|written| &written.change) else { return };
+    match &change.kind {
+        ChangeKind::Edited { seq, .. } => {
+            push(EventType::MessageUpdated, EventSubject::Message(message(*seq)));
+        }
+        ChangeKind::Deleted { seq } => {
+            push(EventType::MessageDeleted, EventSubject::Message(message(*seq)));
+        }
+        ChangeKind::Reacted { seq, .. } => {
+            let reaction = EventSubject::Reaction(message(*seq), change.by.clone());
+            push(EventType::ReactionChanged, reaction);
+        }
+        ChangeKind::Added { members } => {
+            members.iter().for_each(|user| push(EventType::MemberAdded, member(user)));
+        }
+        // The removal of a user who has already left is recorded too, but changes no membership.
+        ChangeKind::Removed { member: user, .. } if writes.members.contains(user) => {
+            push(EventType::MemberRemoved, member(user));
+        }
+        _ => {}
+    }
+}
+
+/// The part of an account that user events show. Comparing it before and after a command gives the
+/// command's event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserSummary {
+    display_name: String,
+    state: AccountState,
+}
+
+impl From<&User> for UserSummary {
+    fn from(user: &User) -> Self {
+        Self { display_name: user.display_name.clone(), state: user.state }
+    }
+}
+
+/// Returns the event of a command that changed an account from `before` to `after`, if it has one.
+pub fn user_event(id: &UserId, before: Option<&UserSummary>, after: &User) -> Option<FeedEvent> {
+    let kind = match before {
+        None => EventType::UserCreated,
+        Some(before) if before.state == AccountState::Deleted => return None,
+        Some(_) if after.state == AccountState::Deleted => EventType::UserDeleted,
+        Some(before) if *before == UserSummary::from(after) => return None,
+        Some(_) => EventType::UserUpdated,
+    };
+    Some(FeedEvent { kind, subject: EventSubject::User(id.clone()) })
+}

@@ -1,0 +1,248 @@
+//! The event feed: what happened in the cluster, for an application's backend to follow.
+//!
+//! Each shard records references to what its log entries changed (`shard::state::feed`). Any node
+//! serves a page by catching up with the shards, merging their feeds by time from the positions in
+//! the [`FeedCursor`], and reading what each event refers to. See `docs/reference/events.md`.
+//!
+//! Invariants:
+//! * A cursor moves only over events that were served or filtered out, one at a time, so none is
+//!   skipped or repeated.
+//! * A shard's events are served only after those that its parent recorded before the split, so a
+//!   conversation's events stay in order.
+//! * A shard that cannot confirm a linearizable read is left out, and keeps its position. An empty
+//!   page is returned only if no shard was left out.
+
+mod cursor;
+mod merge;
+mod render;
+mod trimmer;
+mod webhooks;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{ConversationId, EventType};
+use cluster_config::ClusterConfig;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use proto::{Problem, ProblemCode};
+use raft::GroupId;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+pub(crate) use cursor::FeedCursor;
+pub(crate) use trimmer::FeedTrimmer;
+pub(crate) use webhooks::{WebhookSender, format_secret};
+
+use crate::shard::meta::MetaGroup;
+use crate::shard::problems;
+use crate::shard::router::Router;
+use crate::shard::state::{ShardEvent, ShardFeed, ShardListener, ShardReader};
+
+/// How long a page that the other shards can fill waits for a shard that is slow to confirm.
+const SLOW_SHARD_TIMEOUT: Duration = Duration::from_millis(250);
+/// Shortest time between two checks of a waiting reader. Most log entries have no events.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// Delay before a shard without a leader is tried again. It is about one failover.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Which events to read.
+pub(crate) struct PageQuery<'a> {
+    /// The page starts after this position.
+    pub(crate) after: &'a FeedCursor,
+    /// If set, the page does not go beyond this position.
+    pub(crate) until: Option<&'a FeedCursor>,
+    /// The types to serve; empty for all. The cursor also moves over the other events.
+    pub(crate) types: &'a BTreeSet<EventType>,
+    /// Most events to move over.
+    pub(crate) limit: usize,
+    /// The page ends with the event that makes it this long.
+    pub(crate) bytes_max: usize,
+}
+
+/// A page of the feed.
+pub(crate) struct FeedPage {
+    /// The events as JSON objects, separated by commas.
+    pub(crate) events: String,
+    pub(crate) count: usize,
+    /// The position after the page.
+    pub(crate) cursor: FeedCursor,
+}
+
+/// Reads the event feed from this node's replicas. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct EventFeed {
+    pub(crate) reader: ShardReader,
+    pub(crate) router: Router,
+    pub(crate) meta: Arc<dyn MetaGroup>,
+    /// Changes whenever a shard has applied entries; see [`FeedListener`].
+    pub(crate) applied: watch::Receiver<()>,
+}
+
+impl EventFeed {
+    /// Returns the position after every event that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// `unavailable` if a shard has no leader.
+    pub(crate) async fn end(&self) -> Result<FeedCursor, Problem> {
+        let config = self.meta.config();
+        let mut cursor = FeedCursor::start(&config);
+        for feed in self.catch_up_all(&config).await? {
+            cursor.set_position(feed.group, feed.bounds.last);
+        }
+        Ok(cursor)
+    }
+
+    /// Returns the valid position that is nearest to an expired `cursor`.
+    async fn nearest(&self, cursor: &FeedCursor) -> Result<FeedCursor, Problem> {
+        let config = self.meta.config();
+        let mut nearest = FeedCursor::start(&config);
+        for ShardFeed { group, bounds, .. } in self.catch_up_all(&config).await? {
+            nearest
+                .set_position(group, cursor.position(group).min(bounds.last).max(bounds.trimmed));
+        }
+        Ok(nearest)
+    }
+
+    /// Reads a page. If there are no new events, waits for some until `give_up` completes.
+    ///
+    /// # Errors
+    /// `cursor_expired` if events after the cursor are gone, `invalid_request` if the cursor is
+    /// beyond the end, and `unavailable` if there are no events but a shard could not be asked.
+    pub(crate) async fn next_page(
+        &self,
+        query: &PageQuery<'_>,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<FeedPage, Problem> {
+        let mut give_up = std::pin::pin!(give_up);
+        loop {
+            let result = self.read_page(query).await;
+            let is_unavailable = match &result {
+                Ok(page) if page.cursor == *query.after => false,
+                Err(problem) if problem.code == ProblemCode::Unavailable => true,
+                _ => return result,
+            };
+            tokio::select! {
+                biased;
+                () = &mut give_up => return result,
+                () = sleep(RETRY_DELAY), if is_unavailable => {}
+                waited = self.wait_for_events(query.after), if !is_unavailable => waited?,
+            }
+        }
+    }
+
+    async fn read_page(&self, query: &PageQuery<'_>) -> Result<FeedPage, Problem> {
+        let config = self.meta.config();
+        query.after.check_history(&config)?;
+        let fills_page = |feeds: &[ShardFeed]| query.after.backlog(feeds) >= query.limit as u64;
+        let feeds = self.catch_up(&config, fills_page).await?;
+        let is_complete = covers_all_slots(&feeds);
+        query.after.check_positions(&feeds, is_complete)?;
+        let events = merge::next_events(&self.reader, &feeds, query)?;
+        if events.is_empty() && !is_complete {
+            return Err(unavailable());
+        }
+        let page = render::page(&self.reader, config.history_epoch, query, &events);
+        page.map_err(|error| problems::from_store(&error))
+    }
+
+    /// Waits until this node has applied an event after `cursor`.
+    async fn wait_for_events(&self, cursor: &FeedCursor) -> Result<(), Problem> {
+        let mut applied = self.applied.clone();
+        loop {
+            sleep(CHECK_INTERVAL_MIN).await;
+            applied.mark_unchanged();
+            let feeds = self.reader.feeds().map_err(|error| problems::from_store(&error))?;
+            if cursor.backlog(&feeds) > 0 {
+                return Ok(());
+            }
+            applied.changed().await.map_err(|_| unavailable())?;
+        }
+    }
+
+    async fn catch_up_all(&self, config: &ClusterConfig) -> Result<Vec<ShardFeed>, Problem> {
+        let feeds = self.catch_up(config, |_| false).await?;
+        if covers_all_slots(&feeds) { Ok(feeds) } else { Err(unavailable()) }
+    }
+
+    /// Returns the feeds of the shards that confirmed a linearizable read, ordered by group. Does
+    /// not wait long for the rest once the feeds so far are `enough`.
+    async fn catch_up(
+        &self,
+        config: &ClusterConfig,
+        enough: impl Fn(&[ShardFeed]) -> bool,
+    ) -> Result<Vec<ShardFeed>, Problem> {
+        let mut pending = FuturesUnordered::new();
+        for (group, shard) in &config.shards {
+            pending.push(self.catch_up_slots(*group, shard.slots.clone()));
+        }
+        let (mut feeds, deadline) = (Vec::new(), Instant::now() + SLOW_SHARD_TIMEOUT);
+        loop {
+            let next = match enough(&feeds) {
+                true => timeout_at(deadline, pending.next()).await.unwrap_or(None),
+                false => pending.next().await,
+            };
+            let Some(confirmed) = next else { break };
+            feeds.extend(confirmed?);
+        }
+        feeds.sort_by_key(|feed| feed.group);
+        Ok(feeds)
+    }
+
+    /// Catches up with the shards that hold `slots`. There are several if `group` was split and
+    /// this node's cluster config does not say so yet.
+    async fn catch_up_slots(
+        &self,
+        group: GroupId,
+        mut slots: Range<u16>,
+    ) -> Result<Vec<ShardFeed>, Problem> {
+        let mut feeds = Vec::new();
+        while !slots.is_empty() && self.router.linearize(slots.start).await.is_ok() {
+            let feed = self.reader.feed_of_slot(slots.start, group);
+            let Some(feed) = feed.map_err(|error| problems::from_store(&error))? else { break };
+            slots.start = feed.slots.end;
+            feeds.push(feed);
+        }
+        Ok(feeds)
+    }
+}
+
+fn covers_all_slots(feeds: &[ShardFeed]) -> bool {
+    feeds.iter().map(|feed| feed.slots.len()).sum::<usize>() == usize::from(chat::SLOTS)
+}
+
+fn unavailable() -> Problem {
+    let detail = "a shard has no leader, so its events cannot be read; retry the same request";
+    Problem::new(ProblemCode::Unavailable, detail).with_retry_after(RETRY_DELAY)
+}
+
+/// Wraps a shard listener and wakes the readers that wait for events.
+pub(crate) struct FeedListener<P> {
+    pub(crate) listener: P,
+    pub(crate) applied: watch::Sender<()>,
+}
+
+impl<P: ShardListener> ShardListener for FeedListener<P> {
+    fn on_events(&self, events: Vec<ShardEvent>) {
+        self.listener.on_events(events);
+    }
+
+    fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
+        self.listener.on_applied(group, index, conversations);
+        self.applied.send_replace(());
+    }
+
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        self.listener.on_started(group, slots, index);
+        self.applied.send_replace(());
+    }
+
+    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
+        self.listener.on_slots_reduced(group, slots);
+    }
+
+    fn on_state_replaced(&self, slots: Range<u16>) {
+        self.listener.on_state_replaced(slots);
+    }
+}

@@ -1,0 +1,234 @@
+//! Reads what events refer to, and writes them as JSON.
+//!
+//! A conversation is loaded once per page, and its new messages are read in ranges.
+
+use std::collections::{BTreeMap, btree_map};
+use std::fmt::Write as _;
+
+use chat::{
+    CanonicalId, ChangeNumber, ConversationId, ConversationKind, EventSubject, EventType,
+    FeedEvent, Message, Overlay, Seq, UserId,
+};
+use proto::Destination;
+use proto::spec_json::{self, MessageDetail, MessageView, rfc3339};
+use serde_json::{Value, json};
+use store::StoreError;
+
+use super::merge::NumberedEvent;
+use super::{FeedPage, PageQuery};
+use crate::shard::history::DeliveryStatuses;
+use crate::shard::state::ShardReader;
+
+/// Messages per range read.
+const READ_AHEAD_MAX: u64 = 64;
+/// Messages are read one by one while this many bytes of them have been read ahead.
+const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
+/// A page ends once its conversations have this many members and cursors, which bounds its memory.
+const LOADED_ROWS_MAX: usize = 100_000;
+
+/// Renders as many of `events` as fit a page, but at least one.
+pub(super) fn page(
+    reader: &ShardReader,
+    history_epoch: u64,
+    query: &PageQuery<'_>,
+    events: &[NumberedEvent],
+) -> Result<FeedPage, StoreError> {
+    let mut renderer = Renderer::new(reader, events);
+    let mut page = FeedPage { events: String::new(), count: 0, cursor: query.after.clone() };
+    for NumberedEvent { group, number, at, event } in events {
+        if page.events.len() >= query.bytes_max || renderer.loaded_rows >= LOADED_ROWS_MAX {
+            break;
+        }
+        page.cursor.set_position(*group, *number);
+        if !query.types.is_empty() && !query.types.contains(&event.kind) {
+            continue;
+        }
+        let separator = if page.count == 0 { "" } else { "," };
+        let (group, kind, time, data) = (group.0, event.kind, rfc3339(*at), renderer.data(event)?);
+        write!(
+            page.events,
+            r#"{separator}{{"id":"evt_{history_epoch}_{group}_{number}","type":"{kind}","time":"{time}","data":{data}}}"#
+        )
+        .expect("writing to a String cannot fail");
+        page.count += 1;
+    }
+    Ok(page)
+}
+
+/// What the events of a conversation need of its state.
+struct LoadedConversation {
+    kind: ConversationKind,
+    /// The messages up to this one have expired, or are about to because their group was deleted.
+    expired: Seq,
+    has_changes: bool,
+    statuses: DeliveryStatuses,
+}
+
+struct Renderer<'a> {
+    reader: &'a ShardReader,
+    conversations: BTreeMap<ConversationId, Option<LoadedConversation>>,
+    loaded_rows: usize,
+    /// The last new message of each conversation in the page.
+    last_created: BTreeMap<ConversationId, Seq>,
+    read_ahead: BTreeMap<CanonicalId, (Message, Option<Overlay>)>,
+    read_ahead_bytes: usize,
+}
+
+impl<'a> Renderer<'a> {
+    fn new(reader: &'a ShardReader, events: &[NumberedEvent]) -> Self {
+        let created = events.iter().filter_map(|numbered| match &numbered.event {
+            FeedEvent { kind: EventType::MessageCreated, subject: EventSubject::Message(id) } => {
+                Some((id.conversation, id.seq))
+            }
+            _ => None,
+        });
+        let mut last_created = BTreeMap::new();
+        last_created.extend(created);
+        Self {
+            reader,
+            conversations: BTreeMap::new(),
+            loaded_rows: 0,
+            last_created,
+            read_ahead: BTreeMap::new(),
+            read_ahead_bytes: 0,
+        }
+    }
+
+    /// Returns the `data` of an event as a JSON object.
+    fn data(&mut self, event: &FeedEvent) -> Result<String, StoreError> {
+        Ok(match &event.subject {
+            EventSubject::Message(id) => self.message(*id, event.kind)?,
+            EventSubject::Reaction(id, user) => {
+                with_field(self.message(*id, event.kind)?, "userId", &json!(user.as_str()))
+            }
+            EventSubject::Member(id, user) => {
+                let mut data = json!({ "conversationId": id.to_string(), "userId": user.as_str() });
+                if let Some(ConversationKind::Group { group, .. }) = self.kind(*id)? {
+                    data["groupId"] = json!(group.as_str());
+                }
+                data.to_string()
+            }
+            EventSubject::Conversation(id) => self.conversation(*id)?,
+            EventSubject::User(user) => self.user(user)?,
+            EventSubject::Report(number, message, reporter) => json!({
+                "id": number.to_string(),
+                "reporterId": reporter.as_str(),
+                "canonicalId": message.to_string(),
+                "reason": self.reader.report_reason(*number)?.unwrap_or_default(),
+            })
+            .to_string(),
+        })
+    }
+
+    fn conversation(&mut self, id: ConversationId) -> Result<String, StoreError> {
+        let mut data = match self.kind(id)? {
+            Some(ConversationKind::Direct { low, high }) => {
+                json!({ "kind": "direct", "members": [low.as_str(), high.as_str()] })
+            }
+            Some(ConversationKind::Group { group, name, .. }) => {
+                json!({ "kind": "group", "groupId": group.as_str(), "name": name })
+            }
+            None => json!({}),
+        };
+        data["conversationId"] = json!(id.to_string());
+        Ok(data.to_string())
+    }
+
+    fn user(&self, user: &UserId) -> Result<String, StoreError> {
+        let name = self.reader.user(user)?.map(|account| account.display_name);
+        Ok(json!({ "userId": user.as_str(), "displayName": name.unwrap_or_default() }).to_string())
+    }
+
+    /// Returns the message entity, or only its ids if the message has expired.
+    fn message(&mut self, id: CanonicalId, kind: EventType) -> Result<String, StoreError> {
+        let state = self.load(id.conversation)?.map(|state| (state.expired, state.has_changes));
+        let found = match state {
+            Some((expired, has_changes)) if id.seq > expired => {
+                self.read_message(id, kind, has_changes)?
+            }
+            _ => None,
+        };
+        let (Some((message, overlay)), Some(state)) = (found, self.load(id.conversation)?) else {
+            let data = json!({
+                "conversationId": id.conversation.to_string(),
+                "sequence": id.seq.0,
+                "canonicalId": id.to_string(),
+                "messageText": "",
+                "deleted": true,
+            });
+            return Ok(data.to_string());
+        };
+        let view = MessageView {
+            message: &message,
+            overlay: overlay.as_ref(),
+            to: Destination::for_sender(&state.kind, &message.sender),
+            status: state.statuses.status_of(&message),
+        };
+        Ok(spec_json::message_detail(&MessageDetail { view, trail: None, receipts: None }))
+    }
+
+    /// Reads a message with its overlay and, for a new one, those that follow it in the page.
+    fn read_message(
+        &mut self,
+        id: CanonicalId,
+        kind: EventType,
+        has_changes: bool,
+    ) -> Result<Option<(Message, Option<Overlay>)>, StoreError> {
+        let CanonicalId { conversation, seq } = id;
+        if !self.read_ahead.contains_key(&id) {
+            let may_read_ahead =
+                kind == EventType::MessageCreated && self.read_ahead_bytes < READ_AHEAD_BYTES_MAX;
+            let last = self.last_created.get(&conversation).filter(|_| may_read_ahead);
+            let last = last.map_or(seq, |last| Seq(seq.0 + READ_AHEAD_MAX - 1).min(*last).max(seq));
+            let (after, limit) = (Seq(seq.0.saturating_sub(1)), READ_AHEAD_MAX as usize);
+            let messages =
+                self.reader.messages(conversation, after, Some(last.next()), limit, false)?;
+            let mut overlays = match has_changes {
+                true => self.reader.overlays(conversation, seq, last)?,
+                false => BTreeMap::new(),
+            };
+            for message in messages {
+                self.read_ahead_bytes += message.body.byte_len();
+                let overlay = overlays.remove(&message.seq);
+                self.read_ahead_bytes += overlay.as_ref().map_or(0, Overlay::byte_len);
+                self.read_ahead.insert(message.canonical_id(), (message, overlay));
+            }
+        }
+        Ok(self.read_ahead.remove(&id).inspect(|(message, overlay)| {
+            self.read_ahead_bytes -=
+                message.body.byte_len() + overlay.as_ref().map_or(0, Overlay::byte_len);
+        }))
+    }
+
+    fn kind(&mut self, id: ConversationId) -> Result<Option<&ConversationKind>, StoreError> {
+        Ok(self.load(id)?.map(|state| &state.kind))
+    }
+
+    fn load(&mut self, id: ConversationId) -> Result<Option<&LoadedConversation>, StoreError> {
+        let vacant = match self.conversations.entry(id) {
+            btree_map::Entry::Occupied(loaded) => return Ok(loaded.into_mut().as_ref()),
+            btree_map::Entry::Vacant(vacant) => vacant,
+        };
+        let loaded = self.reader.conversation(id)?.map(|conversation| {
+            self.loaded_rows += conversation.members.len() + conversation.cursors.len();
+            LoadedConversation {
+                kind: conversation.head.kind.clone(),
+                expired: if conversation.head.deleted {
+                    Seq(u64::MAX)
+                } else {
+                    conversation.head.expired
+                },
+                has_changes: conversation.head.last_change > ChangeNumber(0),
+                statuses: DeliveryStatuses::new(Some(conversation)),
+            }
+        });
+        Ok(vacant.insert(loaded).as_ref())
+    }
+}
+
+/// Adds a field to the text of a JSON object that has at least one. The object is not parsed, so
+/// custom data stays unchanged.
+fn with_field(mut object: String, name: &str, value: &Value) -> String {
+    object.pop();
+    format!("{object},\"{name}\":{value}}}")
+}

@@ -1,0 +1,263 @@
+//! Delivers the event feed to webhooks: in order, at least once, and signed as
+//! [Standard Webhooks](https://www.standardwebhooks.com) prescribes.
+//!
+//! The leader of [`WEBHOOK_SLOT`] runs one task for each webhook. A task holds nothing but a cursor.
+//! It reads a batch again for every attempt, so its memory is flat while the endpoint is down, and
+//! a message that is deleted meanwhile is sent without its content. The cursor is replicated after
+//! the endpoint has accepted a batch; the next leader resumes from there.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chat::{Timestamp, WEBHOOK_SLOT, Webhook, WebhookCommand, WebhookProgress};
+use proto::{Command, Problem, ProblemCode};
+use ring::digest::{SHA256, digest};
+use ring::hmac;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use transport::outgoing::Request;
+
+use super::{EventFeed, FeedCursor, FeedPage, PageQuery};
+use crate::delivery::push::{IsSlotLeader, PushHttpClient};
+use crate::runtime::backoff;
+use crate::runtime::clock::{Clock, Entropy};
+use crate::shard::problems;
+
+/// How often to look for new webhooks and for a change of leader.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Shortest time between two log entries of one webhook. A new leader repeats about this much.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Most events in one request.
+const BATCH_EVENTS_MAX: usize = 1000;
+/// A batch ends with the event that makes it this long.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+/// The delay after the first failure, and the longest one.
+const RETRY_DELAY_MS: RangeInclusive<u64> = 500..=30_000;
+/// Longest stored reason for a failure.
+const REASON_CHARS_MAX: usize = 200;
+
+/// Formats a webhook's secret as the Standard Webhooks libraries expect it.
+pub(crate) fn format_secret(secret: &[u8]) -> String {
+    format!("whsec_{}", STANDARD.encode(secret))
+}
+
+/// Runs the webhooks' tasks while this node leads their shard. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct WebhookSender {
+    pub(crate) feed: EventFeed,
+    pub(crate) is_leader: IsSlotLeader,
+    pub(crate) http: Arc<dyn PushHttpClient>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+}
+
+impl WebhookSender {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            while let Some(ended) = tasks.try_join_next() {
+                match ended {
+                    Ok(id) => drop(running.remove(&id)),
+                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(_) => {}
+                }
+            }
+            for id in self.own_webhooks().into_keys().filter(|id| running.insert(*id)) {
+                let sender = self.clone();
+                tasks.spawn(async move {
+                    if let Err(problem) = sender.deliver(id).await {
+                        tracing::debug!(?problem, "cannot read events for a webhook; will retry");
+                    }
+                    id
+                });
+            }
+        }
+    }
+
+    /// Returns the webhooks to which this node should deliver.
+    fn own_webhooks(&self) -> chat::Webhooks {
+        if !(self.is_leader)(WEBHOOK_SLOT) {
+            return chat::Webhooks::new();
+        }
+        self.feed.reader.webhooks().unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot read the webhooks from the local replica");
+            chat::Webhooks::new()
+        })
+    }
+
+    /// Delivers to one webhook until it is deleted or another node takes over.
+    async fn deliver(&self, id: u64) -> Result<(), Problem> {
+        let caught_up = self.feed.router.linearize(WEBHOOK_SLOT).await;
+        caught_up.map_err(|error| problems::from_route(&error))?;
+        let Some(webhook) = self.own_webhooks().remove(&id) else { return Ok(()) };
+        let mut delivery = Delivery {
+            sender: self,
+            id,
+            cursor: FeedCursor::parse(&webhook.progress.cursor)?,
+            saved: (webhook.progress.clone(), Instant::now()),
+            webhook,
+            retry_until: None,
+            failures: 0,
+            limit: BATCH_EVENTS_MAX,
+        };
+        while delivery.is_current() {
+            delivery.step().await?;
+        }
+        Ok(())
+    }
+}
+
+/// The state of one webhook's task.
+struct Delivery<'a> {
+    sender: &'a WebhookSender,
+    id: u64,
+    webhook: Webhook,
+    cursor: FeedCursor,
+    /// The progress that was last replicated, and when that was last tried.
+    saved: (WebhookProgress, Instant),
+    /// The end of the batch that failed, so that a retry has the same events and id.
+    retry_until: Option<FeedCursor>,
+    /// Failures since the last success.
+    failures: u32,
+    /// Most events in a batch. It is halved when the endpoint finds a request too large.
+    limit: usize,
+}
+
+impl Delivery<'_> {
+    fn is_current(&self) -> bool {
+        self.sender.own_webhooks().contains_key(&self.id)
+    }
+
+    /// Makes one attempt at the next batch, if one turns up within [`SAVE_INTERVAL`].
+    async fn step(&mut self) -> Result<(), Problem> {
+        let query = PageQuery {
+            after: &self.cursor,
+            until: self.retry_until.as_ref(),
+            types: &self.webhook.types,
+            limit: self.limit,
+            bytes_max: BATCH_BYTES_MAX,
+        };
+        let mut delay = None;
+        match self.sender.feed.next_page(&query, sleep(SAVE_INTERVAL)).await {
+            Ok(page) if page.count == 0 => self.advance(page.cursor),
+            Ok(page) if self.is_current() => delay = self.post(page).await,
+            Ok(_) => return Ok(()),
+            // The rest of the failed batch may be in the shard without a leader. Do not let it hold
+            // up the others.
+            Err(problem) if problem.code == ProblemCode::Unavailable => self.retry_until = None,
+            Err(problem) if problem.code == ProblemCode::CursorExpired => {
+                self.advance(self.sender.feed.nearest(&self.cursor).await?);
+                self.webhook.progress.lost_at = Some(self.sender.clock.now());
+                metrics::counter!("synod_webhook_gaps_total").increment(1);
+                let webhook = format!("{:016x}", self.id);
+                tracing::warn!(%webhook, "a webhook skips events that the feed no longer has");
+            }
+            Err(problem) => return Err(problem),
+        }
+        self.save(delay.is_some()).await;
+        if let Some(delay) = delay {
+            sleep(delay).await;
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, cursor: FeedCursor) {
+        self.webhook.progress.cursor = cursor.to_string();
+        (self.cursor, self.retry_until) = (cursor, None);
+    }
+
+    /// Posts a batch. If that fails, returns how long to wait before the next attempt.
+    async fn post(&mut self, page: FeedPage) -> Option<Duration> {
+        let WebhookSender { http, clock, entropy, .. } = self.sender;
+        let range = format!("{} {} {}", self.id, self.cursor, page.cursor);
+        let id = format!("msg_{}", hex::encode(&digest(&SHA256, range.as_bytes()).as_ref()[..16]));
+        let body = format!(r#"{{"events":[{}]}}"#, page.events);
+        drop(page.events);
+        let request =
+            signed_request((&self.webhook.url, &self.webhook.secret), id, clock.now(), body);
+        let (reason, retry_after, is_too_large) = match http.send(request).await {
+            Ok(response) if (200..300).contains(&response.status) => {
+                metrics::counter!("synod_webhook_requests_total", "outcome" => "accepted")
+                    .increment(1);
+                metrics::counter!("synod_webhook_events_total").increment(page.count as u64);
+                self.advance(page.cursor);
+                (self.webhook.progress.succeeded_at, self.failures) = (Some(clock.now()), 0);
+                return None;
+            }
+            Ok(response) => {
+                let status = response.status;
+                (format!("HTTP status {status}"), response.retry_after, status == 413)
+            }
+            Err(error) => (error.to_string().chars().take(REASON_CHARS_MAX).collect(), None, false),
+        };
+        metrics::counter!("synod_webhook_requests_total", "outcome" => "failed").increment(1);
+        if self.failures == 0 {
+            let webhook = format!("{:016x}", self.id);
+            tracing::warn!(%webhook, %reason, "cannot deliver events to a webhook; will retry");
+        }
+        self.webhook.progress.failure = Some((clock.now(), reason));
+        self.failures = self.failures.saturating_add(1);
+        self.retry_until = (!is_too_large).then_some(page.cursor);
+        if is_too_large {
+            self.limit = page.count.div_ceil(2);
+        }
+        Some(backoff::delay(RETRY_DELAY_MS, self.failures, retry_after, &**entropy))
+    }
+
+    /// Replicates the progress if it has changed and, unless `at_once`, was not saved recently.
+    async fn save(&mut self, at_once: bool) {
+        let (saved, tried_at) = &mut self.saved;
+        if *saved == self.webhook.progress || !at_once && tried_at.elapsed() < SAVE_INTERVAL {
+            return;
+        }
+        let command = WebhookCommand::SetProgress(self.webhook.progress.clone());
+        let command = Command::Webhook { id: self.id, command }.encode();
+        if self.sender.feed.router.submit(WEBHOOK_SLOT, command).await.is_ok() {
+            saved.clone_from(&self.webhook.progress);
+        }
+        *tried_at = Instant::now();
+    }
+}
+
+/// Builds a request whose signature is the HMAC-SHA256 of `<id>.<timestamp>.<body>`.
+fn signed_request(
+    (url, secret): (&str, &[u8]),
+    id: String,
+    now: Timestamp,
+    body: String,
+) -> Request {
+    let timestamp = (now.0 / 1000).to_string();
+    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
+    [&id, ".", &timestamp, ".", &body].iter().for_each(|part| mac.update(part.as_bytes()));
+    let headers = vec![
+        ("content-type", "application/json".to_owned()),
+        ("user-agent", "synod-webhook/1".to_owned()),
+        ("webhook-id", id),
+        ("webhook-timestamp", timestamp),
+        ("webhook-signature", format!("v1,{}", STANDARD.encode(mac.sign()))),
+    ];
+    Request { url: url.to_owned(), headers, body: body.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The example that the reference libraries of Standard Webhooks test with.
+    #[test]
+    fn signature_matches_the_reference_example() {
+        let secret = STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("base64");
+        assert_eq!(format_secret(&secret), "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
+        let (id, body) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", r#"{"test": 2432232314}"#);
+        let now = Timestamp(1_614_265_330_000);
+        let request = signed_request(("", &secret), id.to_owned(), now, body.to_owned());
+        let signature = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=".to_owned();
+        assert!(request.headers.contains(&("webhook-signature", signature)));
+    }
+}
