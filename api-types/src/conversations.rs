@@ -5,7 +5,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::messages::Message;
 use crate::retention::Retention;
-use crate::scalars::{ConversationId, DateTime, Name};
+use crate::scalars::{ConversationId, Custom, DateTime, Name};
 
 /// Whether a conversation is between two users or in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -37,6 +37,10 @@ pub struct Conversation {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 256, nullable = false)]
     pub name: Option<String>,
+    /// The application's data of the group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub custom: Option<Custom>,
     /// The number of members of the group.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]

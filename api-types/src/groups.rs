@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::retention::Retention;
-use crate::scalars::{ConversationId, DateTime, InvitationToken, Name};
+use crate::scalars::{ConversationId, Custom, DateTime, InvitationToken, Name};
 
 /// A member's role in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -84,6 +84,9 @@ pub struct CreateGroupRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(default, deserialize_with = "crate::scalars::optional_variant_name")]
     pub history: Option<HistoryVisibility>,
+    /// The application's own data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub custom: Option<Custom>,
 }
 
 /// Identifies a group.
@@ -107,6 +110,10 @@ pub struct Group {
     /// The display name.
     #[schema(max_length = 256)]
     pub name: String,
+    /// The application's own data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub custom: Option<Custom>,
     /// Which messages new members can read.
     pub history: HistoryVisibility,
     /// The current members.
@@ -137,24 +144,33 @@ pub struct AddMembersRequest {
     pub members: Vec<Name>,
 }
 
-/// Renames a group.
+/// Changes a group. At least one field is required.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RenameGroupRequest {
+pub struct UpdateGroupRequest {
     /// The new display name. At most 256 bytes.
-    pub name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// Replaces the application's data as a whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub custom: Option<Custom>,
 }
 
-/// A group after it was renamed.
+/// A group's ids, and the fields that a request set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct RenamedGroup {
+pub struct UpdatedGroup {
     /// The group.
     pub group_id: Name,
     /// The group's conversation.
     pub conversation_id: ConversationId,
     /// The new display name.
-    #[schema(max_length = 256)]
-    pub name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 256, nullable = false)]
+    pub name: Option<String>,
+    /// The new data of the application.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub custom: Option<Custom>,
 }
 
 /// Changes a member's role.

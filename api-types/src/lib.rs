@@ -11,6 +11,7 @@ pub mod encryption;
 pub mod erasure;
 pub mod events;
 pub mod groups;
+pub mod hooks;
 pub mod messages;
 pub mod moderation;
 pub mod problem;
@@ -19,6 +20,7 @@ pub mod query;
 pub mod reads;
 pub mod retention;
 pub mod scalars;
+pub mod sends;
 pub mod users;
 pub mod web_transport;
 

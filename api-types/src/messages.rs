@@ -7,7 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 use crate::assets::Attachment;
 use crate::changes::Change;
 use crate::encryption::EncryptedContent;
-use crate::scalars::{CanonicalId, ConversationId, DateTime, Name};
+use crate::scalars::{CanonicalId, ConversationId, Custom, DateTime, Name};
 
 /// A message as returned to clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -44,6 +44,14 @@ pub struct Message {
     /// The current text.
     #[schema(max_length = 65536)]
     pub message_text: String,
+    /// The application's own data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub custom: Option<Custom>,
+    /// True for a notice that the application sent with an API key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub system: Option<bool>,
     /// End-to-end encrypted content; `messageText` is then empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]

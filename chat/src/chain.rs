@@ -16,6 +16,9 @@
 //! hash(body)   = SHA-256( "synod/body/3" common(body) u64(epoch) u8(2) str(commit) str(welcome)
 //!                         str(group info) u64(change) )
 //!                                                      if it is a handshake
+//! hash(body)   = SHA-256( "synod/body/4" common(body) u64(reply to) u64(thread)
+//!                         u64(number of mentions) str(mention)* u8(system) str(custom) )
+//!                                                      if it has custom data or is a system message
 //! digest(body) = SHA-256( "synod/salted/1" salt[16] hash(body)[32] )
 //! chain(0)     = 32 bytes of zero
 //! chain(seq)   = SHA-256( "synod/chain/2" chain(seq - 1) conversation[16] u64(seq) str(sender)
@@ -98,9 +101,11 @@ impl Digest {
     pub fn from_body(body: &Body) -> Self {
         let has_references =
             body.reply_to.is_some() || body.thread.is_some() || !body.mentions.is_empty();
+        let has_extensions = body.custom.is_some() || body.system;
         let mut hash = Sha256::new();
         hash.update(match (&body.encrypted, has_references) {
             (Some(_), _) => b"synod/body/3",
+            (None, _) if has_extensions => b"synod/body/4",
             (None, true) => b"synod/body/2",
             (None, false) => b"synod/body/1",
         });
@@ -112,11 +117,15 @@ impl Digest {
         }
         if let Some(payload) = &body.encrypted {
             hash_encrypted(&mut hash, payload);
-        } else if has_references {
+        } else if has_references || has_extensions {
             hash.update(body.reply_to.unwrap_or_default().0.to_be_bytes());
             hash.update(body.thread.unwrap_or_default().0.to_be_bytes());
             hash.update((body.mentions.len() as u64).to_be_bytes());
             body.mentions.iter().for_each(|mention| hash_str(&mut hash, mention.as_str()));
+            if has_extensions {
+                hash.update([u8::from(body.system)]);
+                hash_str(&mut hash, body.custom.as_ref().map_or("", |custom| custom.as_str()));
+            }
         }
         Self(hash.finalize().into())
     }
@@ -248,6 +257,16 @@ mod tests {
     }
 
     #[test]
+    fn custom_canonical_form_matches_golden_value() {
+        let custom = crate::CustomData::parse(r#"{"a":1}"#).ok();
+        let body = Body { custom, system: true, ..Body::default() };
+        assert_eq!(
+            body.digest().to_string(),
+            "b06ea220f7d712d5db89c1d34522922fc5c0e237cff7d118ab4750ad01e0d1b5"
+        );
+    }
+
+    #[test]
     fn body_digest_ignores_client_timestamp_and_salt() {
         let mut retry = message().body;
         retry.client_timestamp = "10:01".to_owned();
@@ -269,7 +288,7 @@ mod tests {
     #[test]
     fn chain_covers_every_field() {
         let chain = Chain::default().extend(&message());
-        let changes: [fn(&mut Message); 18] = [
+        let changes: [fn(&mut Message); 20] = [
             |m| m.conversation = ConversationId::direct(&m.sender, &m.sender),
             |m| m.seq = Seq(2),
             |m| m.sender = UserId::parse("bob").expect("valid"),
@@ -285,6 +304,8 @@ mod tests {
             |m| m.body.attachment_uris = vec!["/a".to_owned(), "/".to_owned(), "b".to_owned()],
             |m| m.body.reply_to = Some(Seq(1)),
             |m| m.body.thread = Some(Seq(1)),
+            |m| m.body.system = true,
+            |m| m.body.custom = crate::CustomData::parse("{}").ok(),
             |m| m.body.mentions = [m.sender.clone()].into(),
             |m| {
                 let content = MlsContent::Message(Vec::new());

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::CustomData;
 use crate::chain::Digest;
 use crate::change::{ChangeDedupRecord, ChangeMessage, MessageWithOverlay};
 use crate::conversation::{
@@ -30,6 +31,8 @@ pub enum Command {
         history: HistoryVisibility,
         /// Whether the members other than the owner start as [passive](crate::Member::passive).
         passive: bool,
+        /// The application's own data.
+        custom: Option<CustomData>,
     },
     /// Adds users to a group. Existing members are unaffected.
     AddMembers {
@@ -95,12 +98,14 @@ pub enum Command {
     Change(ChangeMessage),
     /// Deletes content or rows on the cluster's own authority.
     Cleanup(CleanupCommand),
-    /// Renames a group.
-    RenameGroup {
+    /// Renames a group, replaces its custom data, or both.
+    UpdateGroup {
         /// The requesting user, who must be an owner or admin.
         by: UserId,
-        /// The new display name.
-        name: String,
+        /// The new display name, if it changes.
+        name: Option<String>,
+        /// The new custom data, if it changes.
+        custom: Option<CustomData>,
     },
     /// Sets the role of a group member.
     SetRole {

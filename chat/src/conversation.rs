@@ -369,9 +369,10 @@ pub fn apply(
 ) -> ApplyResult {
     let before = state.as_ref().map(|conversation| HeadBefore::from_head(&conversation.head));
     let applied = match command {
-        Command::CreateGroup { group, name, owner, members, history, passive } => {
+        Command::CreateGroup { group, name, owner, members, history, passive, custom } => {
             let (group, name, owner, members) = (&group, &name, &owner, &members);
-            let new = membership::NewGroup { group, name, owner, members, history, passive };
+            let new =
+                membership::NewGroup { group, name, owner, members, history, passive, custom };
             membership::create_group(state, id, at, &new, prefetched)
         }
         Command::AddMembers { by, members, passive } => if_exists(state, |group| {
@@ -395,8 +396,8 @@ pub fn apply(
         Command::SetBlock { by, user, blocked } => {
             blocks::set(id, at, (by, user), blocked, prefetched.blocks)
         }
-        Command::RenameGroup { by, name } => match state {
-            Some(conversation) => membership::rename(conversation, id, at, &by, &name),
+        Command::UpdateGroup { by, name, custom } => match state {
+            Some(conversation) => membership::update(conversation, id, at, &by, (name, custom)),
             None => refused(Refusal::NoSuchConversation),
         },
         Command::SetRole { by, member, role } => match state {

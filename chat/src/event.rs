@@ -95,6 +95,8 @@ pub struct WriteSet {
     pub change: Option<Box<ChangeWriteSet>>,
     /// The rows to erase because messages expired.
     pub expired: Option<Box<ExpiryWriteSet>>,
+    /// The new custom data of a group. It has a row of its own, which messages do not rewrite.
+    pub group_custom: Option<crate::CustomData>,
     /// Whether the retention period changed.
     pub retention: bool,
     /// The users whose membership changed. The row of a user who is no longer a member must be

@@ -155,6 +155,7 @@ pub const ENDED_DEVICES_MAX: usize = 64;
 const _: () = assert!(
     TEXT_BYTES_MAX
         + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX
+        + CUSTOM_BYTES_MAX
         + CLIENT_TIMESTAMP_BYTES_MAX
         + MESSAGE_ID_BYTES_MAX
         + (MENTIONS_MAX + 2) * ID_BYTES_MAX

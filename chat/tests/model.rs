@@ -232,9 +232,11 @@ impl Harness {
                 change: ChangeNumber(*change),
             },
             Step::Change(step_op) => Command::Change(step_op.command()),
-            Step::Rename { by, name } => {
-                Command::RenameGroup { by: user(*by), name: TEXTS[*name].to_owned() }
-            }
+            Step::Rename { by, name } => Command::UpdateGroup {
+                by: user(*by),
+                name: Some(TEXTS[*name].to_owned()),
+                custom: None,
+            },
             Step::Add { by, members } => Command::AddMembers {
                 by: user(*by),
                 members: members.iter().map(|member| user(*member)).collect(),
@@ -420,7 +422,7 @@ proptest! {
             name: "Team".to_owned(),
             owner: user(0),
             members: [user(1), user(2)].into(),
-            history: if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin }, passive: false };
+            history: if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin }, passive: false, custom: None };
         apply(&mut harness.machine, id, Timestamp(1000), create, &PrefetchedRows::default());
         for (at, step) in &steps {
             harness.step(*at, step, false);

@@ -325,7 +325,7 @@ pub(crate) struct ClientArgs {
     #[arg(long, value_name = "FILE", help_heading = CONNECTION_HEADING)]
     pub(crate) token_file: Option<PathBuf>,
     /// Connect over QUIC, WebSocket or WebTransport; by default QUIC, falling back to WebSocket if
-    /// UDP is blocked (`bench` does not fall back)
+    /// UDP is blocked (`bench` does not fall back); `rest` is for `bench send` only
     #[arg(long, value_enum, help_heading = CONNECTION_HEADING)]
     pub(crate) transport: Option<TransportArg>,
 }
@@ -336,14 +336,20 @@ pub(crate) enum TransportArg {
     Quic,
     Ws,
     WebTransport,
+    Rest,
 }
 
-impl From<TransportArg> for client::Transport {
-    fn from(transport: TransportArg) -> Self {
+impl TryFrom<TransportArg> for client::Transport {
+    type Error = crate::exit::Failure;
+
+    fn try_from(transport: TransportArg) -> Result<Self, Self::Error> {
         match transport {
-            TransportArg::Quic => Self::Quic,
-            TransportArg::Ws => Self::WebSocket,
-            TransportArg::WebTransport => Self::WebTransport,
+            TransportArg::Quic => Ok(Self::Quic),
+            TransportArg::Ws => Ok(Self::WebSocket),
+            TransportArg::WebTransport => Ok(Self::WebTransport),
+            TransportArg::Rest => {
+                Err(Self::Error::usage("only `synod bench send` takes --transport rest"))
+            }
         }
     }
 }
@@ -354,6 +360,7 @@ impl TransportArg {
             TransportArg::Quic => "quic",
             TransportArg::Ws => "ws",
             TransportArg::WebTransport => "web-transport",
+            TransportArg::Rest => "rest",
         }
     }
 }

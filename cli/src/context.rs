@@ -106,7 +106,7 @@ impl ClientProfile {
     pub(crate) fn from_args(args: &ClientArgs) -> Result<ClientProfile, Failure> {
         let (profile, context) = resolve(&args.cluster)?;
         let mut config = profile.client_config()?;
-        config.transport = args.transport.map(Into::into).unwrap_or_default();
+        config.transport = args.transport.map(TryInto::try_into).transpose()?.unwrap_or_default();
         Ok(ClientProfile {
             config,
             context,

@@ -29,6 +29,7 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
         | ClientEvent::Left { .. }
         | ClientEvent::DeliveryStatus { .. }
         | ClientEvent::Presence { .. }
+        | ClientEvent::Partial(_)
         | ClientEvent::WatchRefused { .. }
         | ClientEvent::HistoryRewritten { .. }
         | ClientEvent::StoreFailed { .. }

@@ -52,6 +52,7 @@ mod operator_races;
 mod pasted_input;
 mod recover;
 mod repair;
+mod rest_messages;
 mod sender_order;
 mod shard_explain;
 mod shard_split;

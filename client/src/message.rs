@@ -100,6 +100,10 @@ pub enum ClientEvent {
     /// An edit, a deletion, a reaction, or a change to the group. Changes arrive exactly once, in
     /// order within their conversation, and after the messages that preceded them.
     Change(frames::Change),
+    /// The whole text so far of a message that is still being written. It is not stored, and some
+    /// may be skipped. The message with this sender and id replaces it. Drop it if that message has
+    /// already arrived, or after 30 s without an update.
+    Partial(frames::Partial),
     /// This user left a conversation or was removed from it. No further events follow for it.
     Left {
         /// The conversation that the user is no longer a member of.

@@ -164,6 +164,7 @@ impl RestClient {
         full_history: bool,
     ) -> Result<crate::GroupIds, RestError> {
         let body = CreateGroupRequest {
+            custom: None,
             group_id: group.map(Into::into),
             name: Some(name.to_owned()),
             members: Some(user_ids(members)),

@@ -99,6 +99,7 @@ fn bootstrap(command: &Command) -> Result<ClusterConfig, Refusal> {
         settings: Settings::default(),
         keys: vec![token_key.clone()],
         push_key: None,
+        before_send_hook: None,
         admission: admission.clone(),
         api_keys: Vec::new(),
         acme: AcmeState::default(),
@@ -160,6 +161,7 @@ fn apply_to_config(
             config.push_key = Some(key.clone());
             Ok(Some(Event::PushKeySet))
         }
+        Command::SetBeforeSendHook(hook) => crate::hook::set(config, hook.as_ref()),
         Command::AddJoinToken(token) => admission::add_join_token(config, at_ms, token),
         Command::Admit { secret, identity, node, max_level } => {
             admission::admit(config, at_ms, (*secret, *identity), node, *max_level)
@@ -290,6 +292,8 @@ fn describe(event: &Event, config: &ClusterConfig) -> String {
         Event::TokenKeyAdded(id) => format!("token key {id} added"),
         Event::TokenKeyRetired(id) => format!("token key {id} retired"),
         Event::PushKeySet => "push key set".to_owned(),
+        Event::BeforeSendHookChanged { is_set: true } => "before-send hook set".to_owned(),
+        Event::BeforeSendHookChanged { is_set: false } => "before-send hook removed".to_owned(),
         Event::JoinTokenAdded { uses, replaces: None } => {
             format!("join token created for {uses} nodes")
         }

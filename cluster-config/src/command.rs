@@ -68,6 +68,8 @@ pub enum Command {
     },
     /// Sets the cluster's VAPID key for Web Push. Only the first such command has an effect.
     SetPushKey(PushKey),
+    /// Sets or removes the before-send hook. An existing hook keeps its secret.
+    SetBeforeSendHook(Option<crate::BeforeSendHook>),
     /// Adds a join token.
     AddJoinToken(JoinToken),
     /// Admits a node under the next id, which
@@ -276,6 +278,11 @@ pub enum Event {
     TokenKeyRetired(u64),
     /// The VAPID key was set.
     PushKeySet,
+    /// The before-send hook was set, changed or removed.
+    BeforeSendHookChanged {
+        /// Whether there is one now.
+        is_set: bool,
+    },
     /// A join token was added.
     JoinTokenAdded {
         /// The number of nodes that it admits.

@@ -152,6 +152,9 @@ pub struct ClusterConfig {
     /// The VAPID key for Web Push; `None` until a node has generated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub push_key: Option<PushKey>,
+    /// The endpoint that approves messages and edits, if the application has set one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_send_hook: Option<crate::BeforeSendHook>,
     /// The CA, join tokens, claims and operators.
     #[serde(rename = "door", default, skip_serializing_if = "AdmissionState::is_empty")]
     pub admission: AdmissionState,

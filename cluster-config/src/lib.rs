@@ -14,6 +14,7 @@ mod apply;
 mod backup_key;
 mod command;
 mod config;
+mod hook;
 mod ids;
 mod level;
 mod node;
@@ -39,6 +40,7 @@ pub use config::{
     AUDIT_RECORDS_MAX, AuditRecord, ClusterConfig, META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX,
     SHARDS_MAX, Shard, Split, TOKEN_KEYS_MAX,
 };
+pub use hook::BeforeSendHook;
 pub use ids::{CLUSTER_ID_BYTES_MAX, ClusterId, ClusterIdError, GroupId, NodeId, SLOTS, Slot};
 pub use level::{FeatureLevel, RELEASE_BYTES_MAX, RaisedLevel, UnsupportedLevel};
 pub use node::{Addresses, Node, NodeState};

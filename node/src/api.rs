@@ -21,6 +21,7 @@ pub(crate) mod extract;
 #[cfg(test)]
 pub(crate) mod fake;
 mod groups;
+mod hooks;
 mod invitations;
 mod messages;
 mod mute;
@@ -31,6 +32,7 @@ mod reports;
 mod retention;
 mod route;
 mod search;
+mod sends;
 mod sessions;
 mod settings;
 pub(crate) mod throttle;
@@ -62,6 +64,7 @@ use crate::auth::rate_limits::{RateLimits, RequestClass};
 use crate::auth::tokens::TokenService;
 use crate::delivery::fanout::SessionRegistry;
 use crate::delivery::feed::EventFeed;
+use crate::delivery::partial::PartialBroadcaster;
 use crate::delivery::presence::Presence;
 use crate::delivery::push::VapidKeySource;
 use crate::delivery::resume::RecentChanges;
@@ -70,11 +73,13 @@ use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::SupportedTargets;
 use crate::runtime::stats::EndpointMetrics;
 use crate::search::Search;
+use crate::send::SendPipeline;
 use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::meta::MetaGroup;
 use crate::shard::router;
+use crate::shard::trace::MessageTracer;
 
 /// Returns the replicated cluster settings as currently known to this node.
 pub(crate) type SettingsSource = Arc<dyn Fn() -> Settings + Send + Sync>;
@@ -92,6 +97,11 @@ pub(crate) struct ApiState {
     pub(crate) history: HistoryReader,
     pub(crate) lists: Arc<ConversationLists>,
     pub(crate) assets: AssetService,
+    /// Checks and submits messages, edits and confirmations.
+    pub(crate) pipeline: Arc<SendPipeline>,
+    pub(crate) partials: PartialBroadcaster,
+    /// Records when messages passed each stage on this node.
+    pub(crate) trace: MessageTracer,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) api_keys: ApiKeys,
     /// Reads and changes the cluster config.
@@ -143,7 +153,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(settings::show)),
         Route::new(routes!(settings::set)),
         Route::new(routes!(groups::show)),
-        Route::new(routes!(groups::rename)),
+        Route::new(routes!(groups::update)),
         Route::new(routes!(groups::set_role)),
         Route::new(routes!(groups::add)),
         Route::new(routes!(groups::remove)),
@@ -168,6 +178,13 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(encryption::group_info)),
         Route::new(routes!(messages::list)),
         Route::new(routes!(messages::show)),
+        Route::new(routes!(messages::list_by_conversation)),
+        Route::new(routes!(sends::send)).inline(),
+        Route::new(routes!(sends::send_partial)).inline(),
+        Route::new(routes!(sends::mark_read)),
+        Route::new(routes!(hooks::set)).with_scope(cluster_config::ApiScope::Moderation),
+        Route::new(routes!(hooks::show)).with_scope(cluster_config::ApiScope::Moderation),
+        Route::new(routes!(hooks::remove)).with_scope(cluster_config::ApiScope::Moderation),
         Route::new(routes!(changes::edit)),
         Route::new(routes!(changes::delete)),
         Route::new(routes!(changes::react)),
@@ -217,10 +234,11 @@ pub(crate) fn router(state: Arc<ApiState>) -> Router {
         let throttle_state = (Arc::clone(&state), route.class, Arc::new(metrics));
         let throttle_layer =
             middleware::from_fn_with_state(throttle_state, throttle::limit_request);
-        router.route(
-            &route.path,
-            route.handler.clone().route_layer(in_background.clone()).route_layer(throttle_layer),
-        )
+        let handler = match route.is_inline {
+            true => route.handler.clone(),
+            false => route.handler.clone().route_layer(in_background.clone()),
+        };
+        router.route(&route.path, handler.route_layer(throttle_layer))
     });
     // All static files are counted as one endpoint.
     let throttle_state =

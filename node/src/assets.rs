@@ -40,7 +40,6 @@ use proto::Problem;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use access::GrantedAssets;
 pub(crate) use local::LocalBlobs;
 pub(crate) use media_type::{DEFAULT_MEDIA_TYPE, is_safe_inline};
 pub(crate) use resumable::{UploadProgress, UploadStep};

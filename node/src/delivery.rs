@@ -3,6 +3,7 @@
 
 pub(crate) mod fanout;
 pub(crate) mod feed;
+pub(crate) mod partial;
 pub(crate) mod presence;
 pub(crate) mod push;
 pub(crate) mod resume;

@@ -18,8 +18,9 @@
 //! | `search` | the full-text index | |
 //! | `delivery` | fan-out, presence, typing, push, retention | `auth` |
 //! | `backup` | backup, log archive and restore | `control`, `assets` |
-//! | `session` | the protocol of a client connection | `auth`, `assets`, `delivery` |
-//! | `api` | the REST API | `auth`, `assets`, `search`, `delivery` |
+//! | `send` | what precedes and follows a send, on every path | `auth`, `assets`, `delivery` |
+//! | `session` | the protocol of a client connection | `auth`, `assets`, `delivery`, `send` |
+//! | `api` | the REST API | `auth`, `assets`, `search`, `delivery`, `send` |
 //! | `admin` | cluster API, operations port | `auth`, `control`, `delivery`, `backup`, `api` |
 //!
 //! The remaining modules assemble the parts, and no part may use them: [`run`] starts a node and
@@ -42,6 +43,7 @@ mod peer_server;
 mod run;
 mod runtime;
 mod search;
+mod send;
 mod session;
 mod shard;
 mod systemd;

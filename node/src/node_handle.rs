@@ -20,12 +20,12 @@ use crate::cleanup::CleanupSchedule;
 use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::control::membership;
-use crate::delivery::fanout::{SessionRegistry, TypingEvent};
+use crate::delivery::fanout::{PartialMessage, SessionRegistry, TypingEvent};
 use crate::delivery::presence::{RemotePresence, WatchRegistry};
 use crate::delivery::push::PushHints;
 use crate::delivery::resume::RecentChanges;
 use crate::delivery::retention::RetentionSchedule;
-use crate::peer_server::encode_typing;
+use crate::peer_server::{encode_partial, encode_typing};
 use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::runtime::config::Config;
 use crate::runtime::corruption::{CorruptionReports, describe_possible_log_loss};
@@ -310,6 +310,17 @@ impl RemotePresence for NodeHandle {
         let (peers, others, typing) = (self.peers.clone(), self.peer_ids(), encode_typing(typing));
         Box::pin(async move {
             join_all(others.into_iter().map(|node| peers.send_typing(node, typing.clone()))).await;
+        })
+    }
+
+    fn broadcast_partial(&self, partial: &PartialMessage) -> BoxFuture<'static, ()> {
+        let (peers, others, partial) =
+            (self.peers.clone(), self.peer_ids(), encode_partial(partial));
+        Box::pin(async move {
+            let alive = others.into_iter().filter(|node| peers.is_alive(*node));
+            let sends: Vec<_> =
+                alive.map(|node| peers.send_partial(node, partial.clone())).collect();
+            join_all(sends).await;
         })
     }
 

@@ -16,7 +16,7 @@ use transport::peer::{Lane, PeerError, PeerHandler};
 
 use crate::assets::{LocalBlobs, WeakAssetService};
 use crate::control::digest::DigestService;
-use crate::delivery::fanout::TypingEvent;
+use crate::delivery::fanout::{PartialMessage, TypingEvent};
 use crate::delivery::presence::LocalPresence;
 use crate::delivery::typing::TypingNotifier;
 use crate::runtime::wake_batcher::WakeBatcher;
@@ -137,6 +137,12 @@ impl PeerServer {
                 }
                 empty_response()
             }
+            forward_request::Request::Partial(partial) => {
+                if let Some(partial) = decode_partial(partial) {
+                    self.typing.notify_partial(partial);
+                }
+                empty_response()
+            }
             forward_request::Request::AssetRead(AssetRead { asset, offset, length }) => {
                 let assets = self.assets.clone();
                 Box::pin(async move {
@@ -192,6 +198,25 @@ fn decode_typing(typing: &proto::peer::Typing) -> Option<TypingEvent> {
         conversation: chat::ConversationId::from_bytes(&typing.conversation).ok()?,
         user: chat::UserId::parse(&typing.user).ok()?,
         is_typing: typing.on,
+    })
+}
+
+/// Converts a partial message to its wire form.
+pub(crate) fn encode_partial(partial: &PartialMessage) -> proto::peer::Partial {
+    proto::peer::Partial {
+        conversation: Bytes::copy_from_slice(partial.conversation.as_bytes()),
+        user: partial.user.as_str().to_owned(),
+        message_id: partial.message_id.as_str().to_owned(),
+        text: partial.text.clone(),
+    }
+}
+
+fn decode_partial(partial: proto::peer::Partial) -> Option<PartialMessage> {
+    Some(PartialMessage {
+        conversation: chat::ConversationId::from_bytes(&partial.conversation).ok()?,
+        user: chat::UserId::parse(&partial.user).ok()?,
+        message_id: chat::MessageId::parse(&partial.message_id).ok()?,
+        text: partial.text,
     })
 }
 

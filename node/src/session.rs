@@ -14,6 +14,7 @@
 //! * A conversation's *floors* are the seqs up to which all other members have received and read
 //!   it. They determine the delivery status of the user's own messages.
 
+mod approval_queue;
 mod codec;
 mod confirmations;
 mod context;
@@ -22,8 +23,6 @@ mod deliveries;
 mod drain_timer;
 mod driver;
 mod freshness;
-mod grant_queue;
-mod mls_validation;
 pub(crate) mod protocol;
 mod sends;
 mod setup;

@@ -137,8 +137,12 @@ pub(crate) fn body() -> impl Strategy<Value = Body> {
         },
     );
     let attached = (any::<bool>(), uris, proptest::collection::vec(file, 0..3));
-    (text(300), text(30), attached, reference(), reference(), mentions, sealed).prop_map(
-        |(text, client_timestamp, attached, reply_to, thread, mentions, sealed)| Body {
+    let custom = any::<u64>().prop_map(|number| {
+        chat::CustomData::parse(&format!(r#"{{"n":{number}}}"#)).expect("a small object")
+    });
+    let extras = (proptest::option::of(custom), any::<bool>());
+    (text(300), text(30), attached, reference(), reference(), mentions, sealed, extras).prop_map(
+        |(text, client_timestamp, attached, reply_to, thread, mentions, sealed, extras)| Body {
             text,
             client_timestamp,
             attachment: attached.0,
@@ -147,6 +151,8 @@ pub(crate) fn body() -> impl Strategy<Value = Body> {
             reply_to,
             thread,
             mentions,
+            custom: extras.0,
+            system: extras.1,
             encrypted: sealed,
             salt: chat::Salt::default(),
         },

@@ -137,7 +137,7 @@ impl Command {
                 | chat::Command::SetBan { .. }
                 | chat::Command::DeleteGroup { .. }
                 | chat::Command::SetBlock { .. }
-                | chat::Command::RenameGroup { .. }
+                | chat::Command::UpdateGroup { .. }
                 | chat::Command::SetRole { .. }
                 | chat::Command::SetRetention { .. }
                 | chat::Command::Cleanup(_)

@@ -86,9 +86,25 @@ pub(crate) fn body(
         attachments: body.attachments.into_iter().map(attachment).collect::<Result<_, _>>()?,
         reply_to: optional_seq(body.reply_to),
         thread: optional_seq(body.thread),
+        custom: custom_field("body.custom", &body.custom)?,
+        system: body.system,
         encrypted: body.sealed.map(sealed::from_wire).transpose()?,
         salt: Salt::default(),
     })
+}
+
+/// Parses the application's data. An empty field means `None`.
+pub(crate) fn custom_field(
+    field: &'static str,
+    text: &str,
+) -> Result<Option<chat::CustomData>, DecodeError> {
+    let custom = (!text.is_empty()).then(|| chat::CustomData::parse(text));
+    custom.transpose().map_err(DecodeError::for_field(field))
+}
+
+/// Returns the field that [`custom_field`] parses.
+pub(crate) fn custom_text(custom: Option<&chat::CustomData>) -> &str {
+    custom.map_or("", chat::CustomData::as_str)
 }
 
 fn attachment(file: frames::Attachment) -> Result<chat::Attachment, DecodeError> {
@@ -168,6 +184,8 @@ impl From<Body> for frames::MessageBody {
             reply_to: body.reply_to.unwrap_or_default().0,
             thread: body.thread.unwrap_or_default().0,
             mentions: body.mentions.iter().map(|user| user.as_str().to_owned()).collect(),
+            custom: custom_text(body.custom.as_ref()).to_owned(),
+            system: body.system,
             sealed: body.encrypted.map(|sealed| Arc::unwrap_or_clone(sealed).into()),
         }
     }

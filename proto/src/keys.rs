@@ -34,6 +34,7 @@
 //! [slot u16] 0x90 [conversation 14]                                MLS group info
 //! [slot u16] 0xa0 [conversation 14]                                asset grant fence
 //! [slot u16] 0xa8 [lowercase name] 0x00                            name claim
+//! [slot u16] 0xb8 [conversation 14]                                custom data of a group
 //! 0x0000     0xc0                                                  all webhooks of the event feed
 //! [slot u16] 0xc8 [conversation 14] [user]                         departure
 //! [slot u16] 0xc9 [conversation 14] [user]                         ban index
@@ -69,6 +70,7 @@ mod device;
 mod encoding;
 mod feed;
 mod fence;
+mod group_custom;
 mod group_info;
 mod head;
 mod installing;
@@ -108,6 +110,7 @@ pub use cursor::{cursor, cursor_range, decode_cursor};
 pub use device::{decode_device, device, device_range};
 pub use feed::{decode_feed, feed, feed_range, webhooks};
 pub use fence::{decode_fence, fence};
+pub use group_custom::{decode_group_custom, group_custom};
 pub use group_info::{decode_group_info, group_info};
 pub use head::{conversation_states_range, decode_head, head};
 pub use installing::{decode_installing, installing};

@@ -8,6 +8,7 @@ mod change;
 mod conversation;
 pub(crate) mod feed;
 mod group;
+mod group_custom;
 mod message;
 mod moderation;
 mod push;
@@ -32,6 +33,7 @@ pub use feed::{FeedRow, decode_feed, decode_webhooks, encode_feed, encode_webhoo
 pub use group::{
     decode_applied, decode_outbox_item, encode_applied, encode_outbox_item, owned_slots,
 };
+pub use group_custom::{decode_group_custom, encode_group_custom};
 pub use message::{decode_message, decode_message_ref, encode_message, encode_message_ref};
 pub use moderation::{
     decode_block_list_entry, decode_blocks, decode_departure, decode_last_report,

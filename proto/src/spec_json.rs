@@ -21,11 +21,12 @@ pub use change::{
 };
 pub use inbound::{InboundFrame, TypingRequest, TypingTarget, parse};
 pub use item::{
-    ConfirmItem, InvalidItem, JsonError, MessageItem, PayloadItem, Recipient, whole_number,
+    ConfirmItem, InvalidItem, JsonError, MessageItem, PayloadItem, Recipient, parse_message_item,
+    whole_number,
 };
 pub use outbound::{
     DeliveryStatus, MessageDetail, MessageEcho, MessageView, NextPage, PayloadBuilder,
-    connected_frame, history_page, message_detail,
+    connected_frame, history_page, message_detail, partial_frame, stored_item,
 };
 pub use presence::{PresenceItem, presence_frame};
 pub use time::{parse_rfc3339, rfc3339};

@@ -97,6 +97,8 @@ pub(crate) fn body(out: &mut Vec<u8>, body: &chat::Body) {
     for mention in &body.mentions {
         bytes_always(out, 12, mention.as_str().as_bytes());
     }
+    string(out, 13, crate::convert::custom_text(body.custom.as_ref()));
+    boolean(out, 14, body.system);
     if let Some(sealed) = &body.encrypted {
         nested(out, 20, |out| crate::sealed::write(out, sealed));
     }
@@ -106,7 +108,8 @@ pub(crate) fn body(out: &mut Vec<u8>, body: &chat::Body) {
 pub(crate) fn body_capacity(body: &chat::Body) -> usize {
     let uris: usize = body.attachment_uris.iter().map(|uri| uri.len() + 4).sum();
     let sealed = body.encrypted.as_ref().map_or(0, |sealed| sealed.byte_len());
-    body.text.len() + body.client_timestamp.len() + uris + sealed + 256
+    let custom = crate::convert::custom_text(body.custom.as_ref()).len();
+    body.text.len() + body.client_timestamp.len() + uris + custom + sealed + 256
 }
 
 #[cfg(test)]

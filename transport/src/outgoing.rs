@@ -32,6 +32,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Response bytes that are read for a POST. Only short error messages are of interest.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// How long [`Client::send_pooled`] keeps an idle connection. A request that races with the server
+/// closing one is lost, and common servers do that after two seconds.
+const SHARED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum pooled HTTP/2 connections, several times the number of push services.
 const POOLED_CONNECTIONS_MAX: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 
@@ -108,6 +111,8 @@ struct Inner {
     /// One client for each recently used HTTP/2 server. A single `reqwest` client would keep
     /// connections to any number of hosts, and users choose the hosts.
     pool: Mutex<LruCache<Origin, reqwest::Client>>,
+    /// The client of [`Client::send_pooled`], once it has been used.
+    shared: Mutex<Option<reqwest::Client>>,
 }
 
 /// Checks that a URL is allowed, as far as possible without resolving its host.
@@ -153,7 +158,13 @@ impl Client {
         let tls = trust::client_config(config.ca_pem.as_deref())?;
         let Config { allow_plain, allow_private, .. } = *config;
         let pool = Mutex::new(LruCache::new(POOLED_CONNECTIONS_MAX));
-        Ok(Self(Arc::new(Inner { tls, allow_plain, allow_private, pool })))
+        Ok(Self(Arc::new(Inner {
+            tls,
+            allow_plain,
+            allow_private,
+            pool,
+            shared: Mutex::default(),
+        })))
     }
 
     /// Sends a POST request and reads the response, within 10 s.
@@ -162,6 +173,29 @@ impl Client {
     /// See [`Error`]. HTTP error statuses are returned as responses, not errors.
     pub async fn send(&self, request: Request) -> Result<Response, Error> {
         self.execute(Method::POST, request, RESPONSE_BYTES_MAX).await
+    }
+
+    /// Like [`Client::send`], but also reuses HTTP/1.1 connections. Only for hosts that the operator
+    /// or the application's backend chose, because connections stay open to each.
+    ///
+    /// # Errors
+    /// As for [`Client::send`].
+    pub async fn send_pooled(&self, request: Request) -> Result<Response, Error> {
+        let url = parse_url(&request.url, self.0.allow_plain, self.0.allow_private)?;
+        let client = match &mut *self.0.shared.lock() {
+            Some(client) => client.clone(),
+            none => {
+                let builder = self.builder().pool_idle_timeout(SHARED_IDLE_TIMEOUT);
+                none.insert(builder.build()?).clone()
+            }
+        };
+        let exchange = async {
+            let response = with_content(client.post(url), request).send().await?;
+            Ok(read_response(response, RESPONSE_BYTES_MAX).await)
+        };
+        timeout(REQUEST_TIMEOUT, exchange)
+            .await
+            .map_err(|_| Error::Interrupted("request timed out".to_owned()))?
     }
 
     /// Sends a GET request and reads the response, within 10 s.
@@ -187,10 +221,7 @@ impl Client {
         let url = parse_url(&request.url, self.0.allow_plain, self.0.allow_private)?;
         let origin = url.origin();
         let client = self.client_for(&origin)?;
-        let mut builder = client.request(method, url).body(request.body);
-        for (name, value) in request.headers {
-            builder = builder.header(name, value);
-        }
+        let builder = with_content(client.request(method, url), request);
         let exchange = async {
             let response = builder.send().await?;
             if response.version() == Version::HTTP_2 {
@@ -208,13 +239,20 @@ impl Client {
         if let Some(pooled) = self.0.pool.lock().get(origin) {
             return Ok(pooled.clone());
         }
+        self.builder().pool_max_idle_per_host(1).pool_idle_timeout(None).build()
+    }
+
+    fn builder(&self) -> reqwest::ClientBuilder {
         client_builder(&self.0.tls)
             .dns_resolver(ssrf::CheckedResolver { allow_private: self.0.allow_private })
             .connect_timeout(CONNECT_TIMEOUT)
-            .pool_max_idle_per_host(1)
-            .pool_idle_timeout(None)
-            .build()
     }
+}
+
+/// Adds the headers and the body of `request`.
+fn with_content(builder: reqwest::RequestBuilder, request: Request) -> reqwest::RequestBuilder {
+    let headers = request.headers.into_iter();
+    headers.fold(builder.body(request.body), |builder, (name, value)| builder.header(name, value))
 }
 
 /// Reads up to `bytes_max` bytes of the body. An oversized or broken body is truncated rather than

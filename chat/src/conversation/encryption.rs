@@ -85,6 +85,8 @@ fn has_plaintext(body: &Body) -> bool {
         || !attachment_uris.iter().all(|uri| matches!(AssetId::from_path(uri), Some(Ok(_))))
         || reply_to.or(*thread).is_some()
         || !mentions.is_empty()
+        || body.custom.is_some()
+        || body.system
 }
 
 fn check_message_epoch(encryption: &EncryptionState, epoch: Epoch) -> Result<(), Refusal> {

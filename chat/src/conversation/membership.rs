@@ -12,6 +12,7 @@ use super::{
     Conversation, ConversationHead, ConversationKind, Departure, HistoryVisibility, Member, Role,
     encryption, head_info, outcome_only, refused,
 };
+use crate::CustomData;
 use crate::chain::Chain;
 use crate::change::{Change, ChangeKind, ChangeWriteSet};
 use crate::command::PrefetchedRows;
@@ -30,6 +31,7 @@ pub(super) struct NewGroup<'a> {
     pub(super) members: &'a BTreeSet<UserId>,
     pub(super) history: HistoryVisibility,
     pub(super) passive: bool,
+    pub(super) custom: Option<CustomData>,
 }
 
 pub(super) fn create_group(
@@ -86,7 +88,12 @@ pub(super) fn create_group(
     ApplyResult {
         outcome,
         event: Some(Event::GroupCreated),
-        writes: WriteSet { head: true, members: member_ids, ..WriteSet::default() },
+        writes: WriteSet {
+            head: true,
+            members: member_ids,
+            group_custom: new.custom.clone(),
+            ..WriteSet::default()
+        },
         outbox,
     }
 }
@@ -215,33 +222,43 @@ pub(super) fn delete_group(
         outcome: Outcome::Accepted(head_info(&conversation.head)),
         outbox: members.iter().map(unlink).collect(),
         event: Some(Event::GroupDeleted { members: members.clone() }),
-        writes: WriteSet { head: true, retention: true, members, ..WriteSet::default() },
+        writes: WriteSet {
+            head: true,
+            retention: true,
+            members,
+            group_custom: CustomData::parse("{}").ok(),
+            ..WriteSet::default()
+        },
     }
 }
 
-pub(super) fn rename(
+/// Sets a group's name and custom data. Only a new name is recorded in the change log.
+pub(super) fn update(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    name: &str,
+    (name, custom): (Option<String>, Option<CustomData>),
 ) -> ApplyResult {
     if let Err(refusal) = authorize(conversation, by, Role::Admin) {
         return refused(refusal);
     }
-    if name.len() > NAME_BYTES_MAX {
+    if name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
         return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
     }
     let ConversationKind::Group { name: current, .. } = &mut conversation.head.kind else {
         unreachable!("authorize only passes for groups")
     };
-    if current == name {
-        return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
-    }
-    name.clone_into(current);
-    let change =
-        append_change(conversation, id, at, by, ChangeKind::Renamed { name: name.to_owned() });
-    group_changed(change, BTreeSet::new(), Vec::new())
+    let mut applied = match name.filter(|name| *name != *current) {
+        Some(name) => {
+            current.clone_from(&name);
+            let change = append_change(conversation, id, at, by, ChangeKind::Renamed { name });
+            group_changed(change, BTreeSet::new(), Vec::new())
+        }
+        None => outcome_only(Outcome::Accepted(head_info(&conversation.head))),
+    };
+    applied.writes.group_custom = custom;
+    applied
 }
 
 /// Sets a member's role. The last owner cannot be demoted, because the group could no longer be

@@ -41,6 +41,7 @@ fn create(others: usize) -> Command {
         members: users(others),
         history: HistoryVisibility::All,
         passive: false,
+        custom: None,
     }
 }
 

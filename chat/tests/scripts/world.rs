@@ -70,7 +70,10 @@ impl World {
             "edits" | "deletes" | "reacts" => self.run_message_op(user, device, &verb, &mut words),
             "renames" => {
                 let id = group_id(&words.word());
-                self.apply(id, Command::RenameGroup { by: user, name: words.word() })
+                self.apply(
+                    id,
+                    Command::UpdateGroup { by: user, name: Some(words.word()), custom: None },
+                )
             }
             "makes" => {
                 let member = self::user(&words.word());
@@ -288,7 +291,15 @@ impl World {
         let members = users(members);
         self.apply(
             id,
-            Command::CreateGroup { group, name, owner, members, history, passive: false },
+            Command::CreateGroup {
+                group,
+                name,
+                owner,
+                members,
+                history,
+                passive: false,
+                custom: None,
+            },
         )
     }
 

@@ -15,6 +15,7 @@ mod feed;
 mod history;
 mod login;
 mod pacer;
+mod rest;
 mod send;
 mod stats;
 mod target;

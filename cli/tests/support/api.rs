@@ -19,9 +19,17 @@ use crate::synod::{TEST_TIMEOUT, TestHome, eventually};
 pub(crate) fn start_default_cluster<const N: usize>(
     home: &TestHome,
 ) -> (TestCluster<'_>, [RestClient; N]) {
+    start_cluster_with(home, "")
+}
+
+/// Like [`start_default_cluster`], with `sections` added to each node's configuration file.
+pub(crate) fn start_cluster_with<'a, const N: usize>(
+    home: &'a TestHome,
+    sections: &str,
+) -> (TestCluster<'a>, [RestClient; N]) {
     let clients = [(); N].map(|()| RestClient { node: free(), host: 1 });
     let mut nodes = clients.iter().zip(1..).map(|(client, number)| {
-        TestNode::with_defaults(home, number, &format!("plain = \"{}\"\n", client.node))
+        TestNode::with_defaults(home, number, &format!("plain = \"{}\"\n{sections}", client.node))
     });
     let mut cluster = TestCluster::bootstrap(home, nodes.next().expect("N is not 0"), N);
     let join_token = cluster.join_token.clone();

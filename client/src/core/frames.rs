@@ -124,6 +124,7 @@ impl Core {
                     self.incoming.push_back(ClientEvent::Left { conversation });
                 }
             }
+            ServerFrame::Partial(partial) => self.incoming.push_back(ClientEvent::Partial(partial)),
             ServerFrame::Resume(resume) => {
                 self.set_resume_token(resume.token);
                 if resume.reset {

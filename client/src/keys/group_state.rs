@@ -642,8 +642,9 @@ impl MlsGroupState {
             return Err(UnreadableReason::AuthenticationFailed);
         }
         let body = proto::frame::decode_body(Bytes::from(decrypted.content));
-        // Encrypted content nested inside the decrypted body is ignored.
-        body.map(|body| Body { encrypted: None, ..body })
+        // Encrypted content nested inside the decrypted body is ignored, and so is the system flag,
+        // which the cluster could not check.
+        body.map(|body| Body { encrypted: None, system: false, ..body })
             .map_err(|_| UnreadableReason::AuthenticationFailed)
     }
 

@@ -212,6 +212,7 @@ impl NativeClient {
             ClientEvent::Change(_)
             | ClientEvent::Left { .. }
             | ClientEvent::Presence { .. }
+            | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::HistoryRewritten { .. }
             | ClientEvent::StoreFailed { .. } => {}

@@ -26,6 +26,7 @@ use super::messages::{parse_consistency, parse_limit};
 use super::problems::ApiError;
 use super::proposals::require_accepted;
 use crate::auth::tokens::Identity;
+use crate::send::Proposal;
 
 /// Edit a message.
 #[utoipa::path(
@@ -52,6 +53,7 @@ use crate::auth::tokens::Identity;
         "not_allowed",
         "too_large",
         "too_many_edits",
+        "message_rejected",
         "encrypted_only",
         "blocked",
         "conflict",
@@ -249,7 +251,10 @@ impl ApiState {
             seq: message.seq,
             op,
         });
-        let proposed = self.propose_to_conversation(message.conversation, &command).await?;
+        let mut proposal = Proposal::new(message.conversation, command);
+        self.pipeline.prepare(&mut proposal).await?;
+        let proposed =
+            self.propose_to_conversation(message.conversation, &proposal.command).await?;
         require_accepted(&proposed.outcome)?;
         let (Outcome::Accepted(position) | Outcome::Duplicate(position)) = proposed.outcome else {
             unreachable!("all other outcomes returned an error above")

@@ -133,12 +133,15 @@ impl ApiState {
             }
         };
         let is_group = kind == api::ConversationKind::Group;
+        let custom = is_group.then(|| self.replica.group_custom(id));
+        let custom = custom.transpose().map_err(store_error)?.flatten();
         let mut entry = api::Conversation {
             conversation_id: id.into(),
             kind,
             user_id: conversation.peer_of(user).filter(|_| !is_group).map(Into::into),
             group_id,
             name,
+            custom: custom.as_ref().map(Into::into),
             member_count: is_group.then_some(conversation.members.len()),
             last_sequence: head.last_seq.0,
             last_change: head.last_change.0,

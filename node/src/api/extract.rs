@@ -45,6 +45,11 @@ pub(crate) fn parse_group_id(field: &str, text: &str) -> Result<GroupId, Problem
 pub(crate) struct JsonObject(Map<String, Value>);
 
 impl JsonObject {
+    /// Returns the fields, for a body that has a parser of its own.
+    pub(crate) fn into_fields(self) -> Map<String, Value> {
+        self.0
+    }
+
     /// Deserializes the body into `T`, as [`ApiJson`] does.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         deserialize_fields(self.0.clone())

@@ -45,6 +45,7 @@ use crate::auth::passwords::PasswordService;
 use crate::auth::rate_limits::RateLimits;
 use crate::auth::tokens::{Identity, KeySet, SigningSeed, TokenService};
 use crate::delivery::fanout::{Fanout, SessionRegistry, TypingEvent};
+use crate::delivery::partial::PartialBroadcaster;
 use crate::delivery::presence::{Presence, RemotePresence, WatchRegistry};
 use crate::delivery::push::VapidKeySource;
 use crate::delivery::resume::{RecentChanges, RecentChangesListener};
@@ -52,6 +53,7 @@ use crate::delivery::typing::TypingNotifier;
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::{Clock as _, ManualClock, SeededEntropy};
 use crate::runtime::config::SupportedTargets;
+use crate::send::{HookClient, SendPipeline};
 use crate::session::SessionContext;
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::peers::PeerClient;
@@ -73,6 +75,7 @@ struct FakeState {
     storages: BTreeMap<UserId, StorageUsage>,
     charges: BTreeMap<(UserId, AssetId), AssetCharge>,
     fences: BTreeMap<ConversationId, Fence>,
+    group_customs: BTreeMap<ConversationId, chat::CustomData>,
     name_claims: BTreeMap<UserId, Option<NameClaim>>,
     moderation: moderation::ModerationRows,
 }
@@ -124,6 +127,13 @@ impl RemotePresence for NoOtherNodes {
         _users: Arc<[UserId]>,
     ) -> BoxFuture<'static, Vec<(u64, Option<Vec<bool>>)>> {
         Box::pin(async { Vec::new() })
+    }
+
+    fn broadcast_partial(
+        &self,
+        _partial: &crate::delivery::fanout::PartialMessage,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
     }
 
     fn broadcast_typing(&self, _typing: &TypingEvent) -> BoxFuture<'static, ()> {
@@ -213,18 +223,31 @@ pub(crate) fn session_context(
         router.clone(),
         Arc::clone(&clock),
     );
+    let assets = assets(fake);
+    let entropy: Arc<dyn crate::runtime::clock::Entropy> = Arc::new(SeededEntropy::new(42));
+    let no_config = tokio::sync::watch::channel(None).1;
+    let pipeline = SendPipeline {
+        router: router.clone(),
+        replica: Arc::clone(&replica),
+        lists: Arc::clone(&authenticator.lists),
+        assets: assets.clone(),
+        hook: HookClient::new(no_config, Arc::new(crate::NoPushHttpClient), Arc::clone(&clock)),
+        feature_level: Arc::new(|| FeatureLevel::MAX),
+        entropy: Arc::clone(&entropy),
+    };
     SessionContext {
+        pipeline: Arc::new(pipeline),
         history: HistoryReader::new(Arc::clone(&replica), router.clone()),
         typing: TypingNotifier::new(session_registry.clone(), Arc::clone(&replica)),
         node: 1,
         background: BackgroundRuntime::default(),
-        assets: assets(fake),
+        assets,
         limits: Arc::new(RateLimits::default()),
         watches: WatchRegistry::default(),
         recent_activity: fake.recent.clone(),
         trace: MessageTracer::default(),
         feature_level: Arc::new(|| FeatureLevel::MAX),
-        entropy: Arc::new(SeededEntropy::new(42)),
+        entropy,
         router,
         replica,
         lists: Arc::clone(&authenticator.lists),
@@ -256,6 +279,9 @@ pub(crate) fn api_state(
         replica: context.replica,
         history: context.history,
         assets: context.assets,
+        pipeline: context.pipeline,
+        partials: PartialBroadcaster::new(context.typing, context.other_nodes),
+        trace: context.trace,
         authenticator: context.authenticator,
         tokens: context.tokens,
         limits: context.limits,
@@ -426,6 +452,7 @@ impl FakeCluster {
             );
             state.conversations.insert(id, conversation);
         }
+        state.group_customs.extend(applied.writes.group_custom.map(|custom| (id, custom)));
         if let Some(message) = applied.writes.message {
             state.store_message(&message);
         }

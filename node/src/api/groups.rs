@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_types::groups::{
-    AddMembersRequest, CreateGroupRequest, Group, GroupIds, Member, Membership, RenameGroupRequest,
-    RenamedGroup, SetRoleRequest,
+    AddMembersRequest, CreateGroupRequest, Group, GroupIds, Member, Membership, SetRoleRequest,
+    UpdateGroupRequest, UpdatedGroup,
 };
 use api_types::scalars;
 use axum::Json;
@@ -59,6 +59,7 @@ pub(super) async fn create(
     };
     let name = display_name::normalize(&request.name.unwrap_or_default());
     let history = request.history.map_or(HistoryVisibility::SinceJoin, Into::into);
+    let custom = parse_custom(request.custom.as_ref())?;
     let members = state.parse_members(&request.members.unwrap_or_default()).await?;
     let id = ConversationId::group(&group);
     state.check_not_blocked_by(&members, &caller.user, id).await?;
@@ -74,6 +75,7 @@ pub(super) async fn create(
         members,
         history,
         passive: !caller.is_backend(),
+        custom,
     };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let by = &caller.user;
@@ -115,10 +117,12 @@ pub(super) async fn show(
         .members
         .iter()
         .map(|(user, member)| Member { user_id: user.into(), role: member.role.into() });
+    let custom = state.replica.group_custom(id).map_err(|error| problems::from_store(&error))?;
     Ok(Json(Group {
         group_id: (&group).into(),
         conversation_id: id.into(),
         name: name.clone(),
+        custom: custom.as_ref().map(Into::into),
         history: (*history).into(),
         members: members.collect(),
         created_at: conversation.head.created_at.into(),
@@ -175,17 +179,17 @@ pub(super) async fn add(
     Ok(Json(group_ids(&group, id)))
 }
 
-/// Rename a group.
+/// Change a group's name or custom data.
 ///
 /// Owners and admins only.
 #[utoipa::path(
     patch,
     path = "/v1/groups/{group}",
-    operation_id = "renameGroup",
+    operation_id = "updateGroup",
     tag = "Groups",
     params(("group" = scalars::Name, Path, description = "The group id.")),
-    request_body = RenameGroupRequest,
-    responses((status = 200, description = "The renamed group.", body = RenamedGroup)),
+    request_body = UpdateGroupRequest,
+    responses((status = 200, description = "The group is changed.", body = UpdatedGroup)),
     extensions(("x-problem-codes" = json!([
         "no_such_conversation",
         "not_a_member",
@@ -193,19 +197,27 @@ pub(super) async fn add(
         "too_large",
     ]))),
 )]
-pub(super) async fn rename(
+pub(super) async fn update(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
     PathParam(group): PathParam,
-    ApiJson(request): ApiJson<RenameGroupRequest>,
-) -> Result<Json<RenamedGroup>, ApiError> {
+    ApiJson(request): ApiJson<UpdateGroupRequest>,
+) -> Result<Json<UpdatedGroup>, ApiError> {
     let group = extract::parse_group_id("group", &group)?;
     let id = ConversationId::group(&group);
-    let name = display_name::normalize(&request.name);
-    let command = Command::RenameGroup { by: caller.user, name: name.clone() };
+    let UpdateGroupRequest { name, custom } = request;
+    if name.is_none() && custom.is_none() {
+        return Err(invalid_field("name", "or custom is required").into());
+    }
+    let name = name.as_deref().map(display_name::normalize);
+    let data = parse_custom(custom.as_ref())?;
+    let command = Command::UpdateGroup { by: caller.user, name: name.clone(), custom: data };
     let proposed = state.propose_to_conversation(id, &command).await?;
-    state.check_applied(id, &proposed, |conversation| has_name(conversation, &name)).await?;
-    Ok(Json(RenamedGroup { group_id: (&group).into(), conversation_id: id.into(), name }))
+    let is_renamed = |conversation: &Conversation| {
+        name.as_ref().is_some_and(|name| has_name(conversation, name))
+    };
+    state.check_applied(id, &proposed, is_renamed).await?;
+    Ok(Json(UpdatedGroup { group_id: (&group).into(), conversation_id: id.into(), name, custom }))
 }
 
 /// Set a member's role.
@@ -315,6 +327,10 @@ pub(super) async fn delete(
     let proposed = state.propose_to_conversation(id, &command).await?;
     state.check_applied(id, &proposed, |conversation| conversation.head.deleted).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn parse_custom(custom: Option<&scalars::Custom>) -> Result<Option<chat::CustomData>, Problem> {
+    Ok(custom.map(|custom| chat::CustomData::parse(&custom.0)).transpose()?)
 }
 
 fn has_name(conversation: &Conversation, name: &str) -> bool {

@@ -30,6 +30,7 @@ use crate::shard::history::{
 const PAGE_BYTES_MAX: usize = 32 << 20;
 /// Size of the largest possible message, with the maximum number of reactions.
 const MESSAGE_BYTES_MAX: usize = TEXT_BYTES_MAX
+    + chat::limits::CUSTOM_BYTES_MAX
     + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX
     + REACTIONS_MAX * (ID_BYTES_MAX + REACTION_BYTES_MAX);
 
@@ -79,14 +80,61 @@ pub(super) async fn list(
     ApiQuery(limit): ApiQuery<LimitQuery>,
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Response, ApiError> {
+    let target = HistoryScope::Name(extract::parse_user_id("userId", &name)?);
+    history_response(&state, &caller.user, target, (&cursor, &limit, &consistency)).await
+}
+
+/// List the messages of a conversation.
+///
+/// The same as `GET /messages/{name}`, by conversation id.
+#[utoipa::path(
+    get,
+    path = "/v1/conversations/{conversation}/messages",
+    operation_id = "listConversationMessages",
+    tag = "Messages",
+    params(
+        ("conversation" = scalars::ConversationId, Path, description = "The conversation id."),
+        HistoryCursorQuery,
+        LimitQuery,
+        ConsistencyQuery,
+    ),
+    responses((status = 200, description = "A page of messages.", body = HistoryPage)),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "not_a_member",
+        "limit_out_of_range",
+        "ambiguous_id",
+        "message_expired",
+        "not_found",
+    ]))),
+)]
+pub(super) async fn list_by_conversation(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+    ApiQuery(cursor): ApiQuery<HistoryCursorQuery>,
+    ApiQuery(limit): ApiQuery<LimitQuery>,
+    ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
+) -> Result<Response, ApiError> {
+    let id = id.parse().map_err(|error| invalid_field("conversationId", error))?;
+    let target = HistoryScope::Conversation(id);
+    history_response(&state, &caller.user, target, (&cursor, &limit, &consistency)).await
+}
+
+async fn history_response(
+    state: &ApiState,
+    user: &UserId,
+    target: HistoryScope,
+    (cursor, limit, consistency): (&HistoryCursorQuery, &LimitQuery, &ConsistencyQuery),
+) -> Result<Response, ApiError> {
     let query = HistoryQuery {
-        target: HistoryScope::Name(extract::parse_user_id("userId", &name)?),
-        position: parse_position(&cursor)?,
-        limit: parse_limit(&limit)?,
-        consistency: parse_consistency(&consistency),
+        target,
+        position: parse_position(cursor)?,
+        limit: parse_limit(limit)?,
+        consistency: parse_consistency(consistency),
         bytes_max: Some(PAGE_BYTES_MAX),
     };
-    let page = state.history.page(&caller.user, &query).await?;
+    let page = state.history.page(user, &query).await?;
     let paging = match query.position {
         PagePosition::After(_) => NextPage::After(page.next_after()),
         PagePosition::Before(_) => NextPage::Before(page.next_before()),
@@ -170,14 +218,16 @@ pub(super) async fn show(
 /// message looks the same everywhere.
 pub(super) fn message_response(view: MessageView<'_>) -> messages::Message {
     let text = spec_json::message_detail(&MessageDetail { view, trail: None, receipts: None });
-    serde_json::from_str(&text).expect("`spec_json` writes messages as they are documented")
+    let message = serde_json::from_str(&text).expect("`spec_json` writes messages as documented");
+    // Parsing has sorted its keys.
+    messages::Message { custom: view.message.body.custom.as_ref().map(Into::into), ..message }
 }
 
 fn without_sender<'a>(users: Vec<&'a UserId>, message: &Message) -> Vec<&'a UserId> {
     users.into_iter().filter(|user| **user != message.sender).collect()
 }
 
-fn json_response(text: String) -> Response {
+pub(super) fn json_response(text: String) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 

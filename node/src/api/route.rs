@@ -22,6 +22,8 @@ pub(super) struct Route {
     /// The scope that an API key needs. Every route under `/v1/admin` has one; on the others,
     /// `None` means `messages`.
     pub(super) scope: Option<ApiScope>,
+    /// The handler runs on its connection's task instead of moving to the background runtime.
+    pub(super) is_inline: bool,
     pub(super) handler: MethodRouter<Arc<ApiState>>,
     /// The description of this one operation.
     pub(super) description: Paths,
@@ -45,7 +47,16 @@ impl Route {
         ];
         let found = methods.into_iter().find(|(_, operation, _)| operation.is_some());
         let (method, _, class) = found.expect("a handler has a method");
-        Self { method, path: path.clone(), class, scope: None, handler, description, schemas }
+        Self {
+            method,
+            path: path.clone(),
+            class,
+            scope: None,
+            is_inline: false,
+            handler,
+            description,
+            schemas,
+        }
     }
 
     /// Sets the scope that an API key needs.
@@ -56,6 +67,12 @@ impl Route {
     /// Returns whether the route is for the application's backend and operators, not for users.
     pub(super) fn is_admin(&self) -> bool {
         self.path.starts_with("/v1/admin/")
+    }
+
+    /// Runs the handler on its connection's task. For requests that cost no more than a frame of a
+    /// session, where the move to another thread would dominate.
+    pub(super) fn inline(self) -> Self {
+        Self { is_inline: true, ..self }
     }
 
     /// Sets the rate limit class, regardless of the HTTP method.

@@ -493,6 +493,7 @@ async fn invitation_respects_member_limit_of_plain_and_encrypted_groups() {
             members: (1..limit).map(|n| user(&format!("member-{n}"))).collect(),
             history: chat::HistoryVisibility::All,
             passive: false,
+            custom: None,
         };
         fake.apply(id, &create);
         if name == "encrypted" {

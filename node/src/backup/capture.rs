@@ -404,6 +404,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::ChangeRef(..)
         | Key::Retention(_)
         | Key::GroupInfo(_)
+        | Key::GroupCustom(_)
         | Key::Fence(_)
         | Key::Applied(_)
         | Key::Outbox(..)

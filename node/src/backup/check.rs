@@ -147,6 +147,7 @@ impl StateChecker<'_> {
             | Key::Overlay(..)
             | Key::ChangeRef(..)
             | Key::Retention(_)
+            | Key::GroupCustom(_)
             | Key::GroupInfo(_) => self.check_conversation_row(parsed, value),
             Key::Member(id, user) => {
                 let decoded = row::decode_member(value).map(drop);
@@ -227,6 +228,10 @@ impl StateChecker<'_> {
             Key::Retention(id) => {
                 row::decode_retention(value)?;
                 self.require_conversation(id, "a retention entry");
+            }
+            Key::GroupCustom(id) => {
+                row::decode_group_custom(value)?;
+                self.require_conversation(id, "custom data");
             }
             Key::GroupInfo(id) => {
                 let seq = row::decode_group_info(value)?.seq;

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::LazyLock;
 
-use chat::{Change, ConversationId, UserEvent, UserId};
+use chat::{Change, ConversationId, MessageId, UserEvent, UserId};
 use metrics::{Counter, counter};
 
 pub(crate) use cursor_update::CursorUpdate;
@@ -37,6 +37,8 @@ pub(crate) enum Hint {
     Change(Arc<Change>),
     /// A user started or stopped typing.
     Typing(Arc<TypingEvent>),
+    /// A user has written more of an unfinished message.
+    Partial(Arc<PartialMessage>),
     /// A member's delivered or read cursor advanced.
     Cursor(Arc<CursorUpdate>),
     /// The user's membership in this conversation may have changed: they were added, or their
@@ -52,8 +54,8 @@ impl Hint {
         match self {
             Self::Message(delivery) => Some(delivery.message().conversation),
             Self::Change(change) => Some(change.conversation),
-            // A lost typing hint needs no recovery.
-            Self::Typing(_) => None,
+            // These are not stored, so there is nothing to recover.
+            Self::Typing(_) | Self::Partial(_) => None,
             Self::Cursor(update) => Some(update.conversation),
             Self::MembershipChanged(conversation) | Self::Removed(conversation) => {
                 Some(*conversation)
@@ -68,6 +70,15 @@ pub(crate) struct TypingEvent {
     pub(crate) conversation: ConversationId,
     pub(crate) user: UserId,
     pub(crate) is_typing: bool,
+}
+
+/// The whole text so far of a message that a user is still writing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PartialMessage {
+    pub(crate) conversation: ConversationId,
+    pub(crate) user: UserId,
+    pub(crate) message_id: MessageId,
+    pub(crate) text: String,
 }
 
 /// Turns shard events into hints for the local sessions.

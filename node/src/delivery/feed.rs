@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) use cursor::FeedCursor;
 pub(crate) use trimmer::FeedTrimmer;
-pub(crate) use webhooks::{WebhookSender, format_secret};
+pub(crate) use webhooks::{WebhookSender, format_secret, signed_request};
 
 use crate::shard::meta::MetaGroup;
 use crate::shard::problems;

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::tokens::Identity;
-use crate::delivery::fanout::{SessionRegistry, TypingEvent};
+use crate::delivery::fanout::{PartialMessage, SessionRegistry, TypingEvent};
 use crate::runtime::clock::Clock;
 use crate::shard::history::Replica;
 use crate::shard::router::Router;
@@ -82,6 +82,8 @@ pub(crate) trait RemotePresence: Send + Sync + 'static {
     ) -> BoxFuture<'static, Vec<(u64, Option<Vec<bool>>)>>;
     /// Sends a typing indicator to all other nodes, without retries.
     fn broadcast_typing(&self, typing: &TypingEvent) -> BoxFuture<'static, ()>;
+    /// Sends a partial message to all other nodes that are reachable, without retries.
+    fn broadcast_partial(&self, partial: &PartialMessage) -> BoxFuture<'static, ()>;
 }
 
 /// A user's presence.

@@ -1,5 +1,6 @@
-//! Delivers typing indicators, from local clients or from other nodes, to the members' sessions on
-//! this node. Indicators are never stored or retried, and are dropped when a queue is full.
+//! Delivers typing indicators and partial messages, from local clients or from other nodes, to the
+//! members' sessions on this node. They are never stored or retried, and are dropped when a queue
+//! is full.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -8,7 +9,7 @@ use chat::{ConversationId, Member, UserId};
 use store::StoreError;
 use store::tables::Tables;
 
-use crate::delivery::fanout::{Hint, SessionRegistry, TypingEvent};
+use crate::delivery::fanout::{Hint, PartialMessage, SessionRegistry, TypingEvent};
 use crate::shard::history::Replica;
 use crate::shard::state::ShardReader;
 
@@ -81,16 +82,26 @@ impl TypingNotifier {
     /// Posts the indicator to all local sessions of the conversation's members, provided that the
     /// typing user is a member.
     pub(crate) fn notify(&self, typing: &TypingEvent) {
+        self.post(typing.conversation, &typing.user, &Hint::Typing(Arc::new(typing.clone())));
+    }
+
+    /// Like [`Self::notify`], for the text of an unfinished message.
+    pub(crate) fn notify_partial(&self, partial: PartialMessage) {
+        let partial = Arc::new(partial);
+        self.post(partial.conversation, &partial.user, &Hint::Partial(Arc::clone(&partial)));
+    }
+
+    fn post(&self, conversation: ConversationId, from: &UserId, hint: &Hint) {
         if self.session_registry.is_empty() {
             return;
         }
-        match self.members.members(typing.conversation) {
-            Ok(members) if members.contains_key(&typing.user) => {
-                self.session_registry.post_all(&members, &Hint::Typing(Arc::new(typing.clone())));
+        match self.members.members(conversation) {
+            Ok(members) if members.contains_key(from) => {
+                self.session_registry.post_all(&members, hint);
             }
             Ok(_) => {}
             Err(error) => {
-                tracing::error!(%error, "dropping a typing indicator: cannot read the members from the local replica")
+                tracing::error!(%error, "dropping a typing indicator or partial message: cannot read the members from the local replica")
             }
         }
     }

@@ -31,11 +31,13 @@ use crate::cleanup::CleanupWorker;
 use crate::control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, TlsEndpoints};
 use crate::control::membership::{self, DRAIN_PERIOD};
 use crate::delivery::feed::{EventFeed, FeedTrimmer, WebhookSender};
+use crate::delivery::partial::PartialBroadcaster;
 use crate::delivery::presence::{Presence, PresencePoller, RemotePresence};
 use crate::delivery::push::{self, Pusher, VapidKeySource};
 use crate::delivery::retention;
 use crate::delivery::typing::TypingNotifier;
 use crate::node_handle::NodeHandle;
+use crate::send::{HookClient, SendPipeline};
 use crate::session::{NodeAddresses, SessionContext, Sessions};
 use crate::shard::config_watch::{ClusterConfigWatch, feature_level_source};
 use crate::shard::history::{HistoryReader, Replica};
@@ -274,7 +276,21 @@ impl RunningNode {
             router.clone(),
             Arc::clone(&clock),
         );
+        let pipeline = SendPipeline {
+            router: router.clone(),
+            replica: Arc::clone(&replica),
+            lists: Arc::clone(&authenticator.lists),
+            assets: assets.clone(),
+            hook: HookClient::new(
+                config_rx.clone(),
+                Arc::clone(&self.push_http),
+                Arc::clone(&clock),
+            ),
+            feature_level: feature_level_source(config_rx.clone()),
+            entropy: Arc::clone(&self.entropy),
+        };
         SessionContext {
+            pipeline: Arc::new(pipeline),
             history: HistoryReader::new(Arc::clone(&replica), router.clone()),
             typing: TypingNotifier::new(session_registry.clone(), Arc::clone(&replica)),
             node: self.config.node,
@@ -317,6 +333,12 @@ impl RunningNode {
             history: context.history.clone(),
             lists: Arc::clone(&context.lists),
             assets: context.assets.clone(),
+            pipeline: Arc::clone(&context.pipeline),
+            partials: PartialBroadcaster::new(
+                context.typing.clone(),
+                Arc::clone(&context.other_nodes),
+            ),
+            trace: context.trace.clone(),
             authenticator: Arc::clone(&context.authenticator),
             tokens: context.tokens.clone(),
             limits: Arc::clone(&context.limits),

@@ -41,6 +41,7 @@ const JSON_ESCAPE_BYTES_MAX: usize = 6;
 
 const _: () = assert!(
     BATCH_BYTES_MAX
+        + chat::limits::CUSTOM_BYTES_MAX
         + JSON_ESCAPE_BYTES_MAX * (TEXT_BYTES_MAX + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX)
         < FRAME_BYTES_MAX
 );

@@ -12,6 +12,7 @@ use crate::delivery::resume::RecentChanges;
 use crate::delivery::typing::TypingNotifier;
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::{Clock, Entropy};
+use crate::send::SendPipeline;
 use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{HistoryReader, Replica};
@@ -32,6 +33,8 @@ pub(crate) struct SessionContext {
     pub(crate) lists: Arc<ConversationLists>,
     /// Grants a conversation access to the assets that a message refers to.
     pub(crate) assets: AssetService,
+    /// Checks and submits proposals.
+    pub(crate) pipeline: Arc<SendPipeline>,
     pub(crate) authenticator: Arc<Authenticator>,
     /// Signs and verifies resume tokens.
     pub(crate) tokens: TokenService,

@@ -30,7 +30,6 @@ use super::typing::TypingTracker;
 use crate::auth::rate_limits::TokenBucket;
 use crate::auth::tokens::Identity;
 use crate::shard::history::SeqRanges;
-use crate::shard::router::RouteError;
 
 /// How long a new connection may take to send its access token.
 pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,15 +44,6 @@ pub(crate) struct AuthenticatedClient {
     pub(crate) resume: String,
     /// The client presented a resume token that cannot be used.
     pub(crate) reset: bool,
-}
-
-/// Why a command has no outcome.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ProposalError {
-    /// The router failed to get it committed.
-    Route(RouteError),
-    /// It was rejected before being proposed.
-    NotProposed(Problem),
 }
 
 #[derive(Debug)]

@@ -33,19 +33,19 @@ use transport::{
     TransportError,
 };
 
+use super::approval_queue::{ApprovalQueues, QueuedProposal};
 use super::codec::{Codec, FrameBuffer};
-use super::core::{Credentials, ProposalError, Session, TokenExpiry};
+use super::core::{Credentials, Session, TokenExpiry};
 use super::drain_timer::{DrainStep, DrainTimer, DrainWindow};
-use super::grant_queue::GrantQueues;
 use super::protocol::{Action, ClientRequest, Ticket};
 use super::setup::{self, LoadedPositions, SessionSetup};
 use super::{AddressProvider, NodeAddresses};
-use crate::assets::GrantedAssets;
 use crate::auth::rate_limits::Throttle;
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
 use crate::delivery::presence::{PresenceUpdate, WatchHandle};
 use crate::delivery::resume::{AppliedIndexes, ResumeToken};
+use crate::send::ProposalError;
 use crate::session::SessionContext;
 use crate::shard::history::{HistoryPage, SeqRanges};
 use crate::shard::problems;
@@ -73,8 +73,8 @@ enum Completion {
     PositionsLoaded(Result<LoadedPositions, StoreError>),
     /// The local replica has caught up with this slot.
     Fresh(u16),
-    /// Granting the attachments of the conversation's first queued message has succeeded or failed.
-    Granted(ConversationId, Result<GrantedAssets, Problem>),
+    /// The approval of this proposal has succeeded or failed.
+    Approved(Box<QueuedProposal>, Result<(), Problem>),
     History(Ticket, Result<HistoryPage, Problem>),
     /// The node is stopping.
     Stop,
@@ -153,8 +153,8 @@ struct Driver {
     outcomes: FuturesUnordered<PendingProposal>,
     /// Infrequent operations and signals that the connection waits for.
     background: FuturesUnordered<BoxFuture<'static, Completion>>,
-    /// Messages that wait for their attachments to be granted.
-    grant_queues: GrantQueues,
+    /// Proposals that wait for the approval of an earlier one.
+    approval_queues: ApprovalQueues,
     /// Keeps this connection's proposals in order across leader changes.
     proposal_order: CommandOrder,
     throttle: ThrottleState,
@@ -277,7 +277,7 @@ impl Driver {
             node_addresses: binary.then_some(node_addresses),
             outcomes: FuturesUnordered::new(),
             background,
-            grant_queues: GrantQueues::default(),
+            approval_queues: ApprovalQueues::default(),
             proposal_order: CommandOrder::default(),
             throttle: ThrottleState::Unthrottled,
             out: FrameBuffer::default(),
@@ -472,7 +472,7 @@ impl Driver {
             Completion::Reauthenticated(verified) => self.session.handle_token(verified),
             Completion::PositionsLoaded(Ok(loaded)) => self.handle_positions_loaded(loaded),
             Completion::PositionsLoaded(Err(error)) => self.fail_on_store_error(&error),
-            Completion::Granted(id, result) => self.handle_granted(id, result),
+            Completion::Approved(queued, result) => self.handle_approved(*queued, result),
             Completion::Fresh(slot) => self.session.handle_fresh(&[slot].into()),
             Completion::History(ticket, result) => self.session.handle_history(ticket, result),
             Completion::DrainChanged(mut drain) => {

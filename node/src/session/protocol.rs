@@ -9,16 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{
-    Change, ChangeNumber, Command, ConversationId, ConversationKind, Message, MessageId, Order,
-    Overlay, Seq, Timestamp, UserId,
+    Change, ChangeNumber, ConversationId, ConversationKind, Message, MessageId, Order, Overlay,
+    Seq, Timestamp, UserId,
 };
 use proto::Problem;
-use proto::frame::{ChangeRequest, SendRequest};
+use proto::frame::ChangeRequest;
 use transport::CloseReason;
 
 use crate::auth::tokens::Identity;
-use crate::delivery::fanout::{SharedMessage, TypingEvent};
+use crate::delivery::fanout::{PartialMessage, SharedMessage, TypingEvent};
 use crate::delivery::presence::PresenceUpdate;
+use crate::send::{Proposal, SubmittedMessage};
 use crate::shard::history::{HistoryPage, HistoryQuery, SeqRanges};
 
 /// Identifies a pending proposal or history read. Unique within a session.
@@ -56,16 +57,6 @@ pub(crate) enum ClientRequest {
     Ping { tag: u64 },
     /// A request that failed validation, with the error response to send.
     Invalid(Box<SessionOutput>),
-}
-
-/// A message as submitted by the client.
-#[derive(Debug)]
-pub(crate) struct SubmittedMessage {
-    /// The sender that the client specified, if any. It must be the authenticated user.
-    pub(crate) sender: Option<String>,
-    /// The conversations of the messages that it refers to. All must be its own conversation.
-    pub(crate) referenced: BTreeSet<ConversationId>,
-    pub(crate) request: SendRequest,
 }
 
 /// A response or notification for the client.
@@ -108,6 +99,8 @@ pub(crate) enum SessionOutput {
     },
     /// Another user started or stopped typing.
     Typing(TypingEvent),
+    /// The text so far of an unfinished message.
+    Partial(Arc<PartialMessage>),
     /// Presence updates of watched users.
     Presence(Vec<(UserId, PresenceUpdate)>),
     /// A presence watch list was invalid.
@@ -235,14 +228,4 @@ pub(crate) enum Action {
     Emit(SessionOutput),
     /// Close the connection.
     Close(CloseReason),
-}
-
-/// A command for a conversation's shard.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Proposal {
-    pub(crate) conversation: ConversationId,
-    pub(crate) command: Command,
-    /// The other user, if this message may start a direct conversation. The driver checks first
-    /// that this is allowed, because the conversation's shard cannot know.
-    pub(crate) new_direct_peer: Option<UserId>,
 }

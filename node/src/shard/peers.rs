@@ -181,6 +181,12 @@ impl PeerClient {
         let _ = self.send_request(node, typing, QUERY_TIMEOUT).await;
     }
 
+    /// Sends the text of an unfinished message to `node`, best effort.
+    pub(crate) async fn send_partial(&self, node: u64, partial: peer::Partial) {
+        let partial = forward_request::Request::Partial(partial);
+        let _ = self.send_request(node, partial, QUERY_TIMEOUT).await;
+    }
+
     /// Asks `node` whether `user` is connected to it.
     ///
     /// A slow or briefly disconnected peer still serves its clients, so the query is retried. The

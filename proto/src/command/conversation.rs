@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use chat::{
     ChangeMessage, ChangeNumber, CleanupCommand, Command, ConversationId, Fence, Fingerprint,
-    GroupId, HistoryVisibility, InvitationId, MessageOp, SendMessage, Seq, UserId,
+    HistoryVisibility, InvitationId, MessageOp, SendMessage, Seq, UserId,
 };
 use prost::Message as _;
 
@@ -19,8 +19,16 @@ use crate::{DecodeError, change, convert, frames, row, wire};
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
     let wire = match command {
         Command::Send(send) => return encode_send(id, send),
-        Command::CreateGroup { group, name, owner, members, history, passive } => {
-            Wire::CreateGroup(create_group_to_wire(group, name, owner, members, *history, *passive))
+        Command::CreateGroup { group, name, owner, members, history, passive, custom } => {
+            Wire::CreateGroup(log::CreateGroup {
+                group: group.as_str().to_owned(),
+                name: name.clone(),
+                owner: owner.as_str().to_owned(),
+                members: users_to_wire(members),
+                history_all: *history == HistoryVisibility::All,
+                passive: *passive,
+                custom: convert::custom_text(custom.as_ref()).to_owned(),
+            })
         }
         Command::AddMembers { by, members, passive } => Wire::AddMembers(log::AddMembers {
             by: by.as_str().to_owned(),
@@ -45,9 +53,11 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
         }
         Command::DeleteGroup { by } => Wire::DeleteGroup(log::DeleteGroup { by: by.to_string() }),
         Command::Change(change) => Wire::ChangeMessage(change_message_to_wire(change)),
-        Command::RenameGroup { by, name } => {
-            Wire::RenameGroup(log::RenameGroup { by: by.as_str().to_owned(), name: name.clone() })
-        }
+        Command::UpdateGroup { by, name, custom } => Wire::UpdateGroup(log::UpdateGroup {
+            by: by.as_str().to_owned(),
+            name: name.clone(),
+            custom: convert::custom_text(custom.as_ref()).to_owned(),
+        }),
         Command::SetRole { by, member, role } => Wire::SetRole(log::SetRole {
             by: by.as_str().to_owned(),
             member: member.as_str().to_owned(),
@@ -145,24 +155,6 @@ fn cleanup_to_wire(command: &CleanupCommand) -> Wire {
     }
 }
 
-fn create_group_to_wire(
-    group: &GroupId,
-    name: &str,
-    owner: &UserId,
-    members: &BTreeSet<UserId>,
-    history: HistoryVisibility,
-    passive: bool,
-) -> log::CreateGroup {
-    log::CreateGroup {
-        group: group.as_str().to_owned(),
-        name: name.to_owned(),
-        owner: owner.as_str().to_owned(),
-        members: users_to_wire(members),
-        history_all: history == HistoryVisibility::All,
-        passive,
-    }
-}
-
 fn restriction_to_wire(by: &UserId, user: &UserId, imposed: bool) -> log::SetRestriction {
     log::SetRestriction { by: by.to_string(), user: user.to_string(), imposed }
 }
@@ -204,6 +196,7 @@ pub(super) fn from_wire(
             },
             name: create.name,
             passive: create.passive,
+            custom: convert::custom_field("create_group.custom", &create.custom)?,
         },
         Wire::AddMembers(add) => Command::AddMembers {
             by: convert::user("add_members.by", &add.by)?,
@@ -244,9 +237,10 @@ pub(super) fn from_wire(
             hidden: confirm.hidden,
         },
         Wire::ChangeMessage(change) => Command::Change(change_message_from_wire(change)?),
-        Wire::RenameGroup(rename) => Command::RenameGroup {
-            by: convert::user("rename_group.by", &rename.by)?,
-            name: rename.name,
+        Wire::UpdateGroup(update) => Command::UpdateGroup {
+            by: convert::user("update_group.by", &update.by)?,
+            name: update.name,
+            custom: convert::custom_field("update_group.custom", &update.custom)?,
         },
         Wire::SetRole(set) => Command::SetRole {
             by: convert::user("set_role.by", &set.by)?,

@@ -23,7 +23,7 @@ fn chat_command() -> impl Strategy<Value = Chat> {
     let create = (group(), text(20), user(), users(), any::<bool>()).prop_map(
         |(group, name, owner, members, all)| {
             let history = if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin };
-            Chat::CreateGroup { group, name, owner, members, history, passive: false }
+            Chat::CreateGroup { group, name, owner, members, history, passive: false, custom: None }
         },
     );
     let numbers = (0..5_u64, 0..3_u64, proptest::option::of(0..3_u64));
@@ -62,7 +62,8 @@ fn chat_command() -> impl Strategy<Value = Chat> {
             device,
             change: ChangeNumber(change.0),
         }),
-        (user(), text(20)).prop_map(|(by, name)| Chat::RenameGroup { by, name }),
+        (user(), proptest::option::of(text(20)), salted_body())
+            .prop_map(|(by, name, body)| Chat::UpdateGroup { by, name, custom: body.custom }),
         (user(), user(), role()).prop_map(|(by, member, role)| Chat::SetRole { by, member, role }),
         (user(), retention()).prop_map(|(by, retention)| Chat::SetRetention {
             by,

@@ -88,6 +88,8 @@ pub enum Key {
     Retention(ConversationId),
     /// The MLS group info of an encrypted conversation.
     GroupInfo(ConversationId),
+    /// The application's data of a group.
+    GroupCustom(ConversationId),
     /// A conversation's fence, which rules out older asset grants.
     Fence(ConversationId),
     /// The claim on all spellings of this lowercase user or group id.
@@ -150,6 +152,7 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         (_, PENDING_CLEANUP) => super::decode_pending_cleanup(key).map(Key::PendingCleanup),
         (_, RETENTION) => super::decode_retention(key).map(Key::Retention),
         (_, GROUP_INFO) => super::decode_group_info(key).map(Key::GroupInfo),
+        (_, super::encoding::GROUP_CUSTOM) => super::decode_group_custom(key).map(Key::GroupCustom),
         (_, FENCE) => super::decode_fence(key).map(Key::Fence),
         (_, NAME_CLAIM) => super::decode_name_claim(key).map(Key::NameClaim),
         _ => Err(reader.error("unknown kind")),

@@ -60,6 +60,7 @@ fn sample_keys(
         (Key::DeadLetter(user_id.clone(), PUSH, 9), dead_letter(&user_id, PUSH, 9)),
         (Key::Retention(id), retention(id)),
         (Key::GroupInfo(id), group_info(id)),
+        (Key::GroupCustom(id), group_custom(id)),
         (Key::Fence(id), fence(id)),
         (Key::NameClaim(user_id.clone()), name_claim(&user_id)),
         (Key::Applied(group), applied(group)),

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use chat::{ConversationId, GroupId, UserId};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::PAYLOAD_ITEMS_MAX;
 use super::change::{self, ChangeItem, InvalidChange};
 use super::item::{self, InvalidItem, JsonError, PayloadItem, Recipient};
 use super::presence;
+use crate::json::raw_field;
 
 /// A parsed text frame from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +71,7 @@ pub fn parse(text: &str) -> Result<InboundFrame, JsonError> {
     let Some(mut fields) = item::fields(value) else {
         return Err(JsonError::new("", "the frame must be a JSON object"));
     };
+    keep_custom_text(text, &mut fields);
     let Some(token) = item::take_string(&mut fields, "token")? else {
         return parse_content(fields);
     };
@@ -77,6 +80,23 @@ pub fn parse(text: &str) -> Result<InboundFrame, JsonError> {
     let has_content = content_keys.iter().any(|key| fields.contains_key(*key));
     let content = has_content.then(|| parse_content(fields).map(Box::new));
     Ok(InboundFrame::Token { token, resume, content })
+}
+
+/// Replaces the `custom` field of each payload item with its text in `frame`, because a [`Value`]
+/// sorts keys and rounds large numbers. Only a frame that has such a field is parsed again.
+fn keep_custom_text(frame: &str, fields: &mut Map<String, Value>) {
+    let Some(Value::Array(items)) = fields.get_mut("payload") else { return };
+    if items.len() > PAYLOAD_ITEMS_MAX || items.iter().all(|item| item["custom"].is_null()) {
+        return;
+    }
+    let payload = raw_field(frame.as_bytes(), "payload").unwrap_or_default();
+    let texts: Vec<&RawValue> = serde_json::from_str(&payload).unwrap_or_default();
+    for (index, item) in items.iter_mut().enumerate() {
+        if let Some(custom) = item.get_mut("custom").filter(|custom| !custom.is_null()) {
+            let text = texts.get(index).and_then(|item| raw_field(item.get().as_bytes(), "custom"));
+            *custom = text.unwrap_or_default().into();
+        }
+    }
 }
 
 /// Parses the fields of a frame other than its token.

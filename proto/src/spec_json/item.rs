@@ -7,7 +7,7 @@ use chat::{
 };
 use serde_json::{Map, Value};
 
-use crate::{Problem, ProblemCode};
+use crate::{Destination, Problem, ProblemCode};
 
 /// A JSON frame or field is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +70,16 @@ pub enum Recipient {
     Receiver(UserId),
     /// `groupId`.
     Group(GroupId),
+}
+
+impl Recipient {
+    /// Returns the recipient as a response repeats it.
+    pub fn destination(&self) -> Destination<'_> {
+        match self {
+            Self::Receiver(user) => Destination::Receiver(user.as_str()),
+            Self::Group(group) => Destination::Group(group.as_str()),
+        }
+    }
 }
 
 /// A message that a client wants to send.
@@ -138,7 +148,7 @@ pub(super) fn parse_item(index: usize, value: Value) -> Result<PayloadItem, Box<
     let result = match is_confirm {
         true if fields.contains_key("change") => parse_confirm_changes(&mut fields),
         true => parse_confirm(&mut fields),
-        false => parse_message(&mut fields),
+        false => parse_message(&mut fields).map(PayloadItem::Message),
     };
     result.map_err(|error| Box::new(InvalidItem { is_confirm, id_fields, error }))
 }
@@ -164,10 +174,20 @@ fn is_confirmation(fields: &Map<String, Value>) -> bool {
         return true;
     }
     let has_position_field = has("sequence") || has("conversationId") || has("change");
-    has_position_field && !has("messageText") && !has("attachmentURI")
+    has_position_field && !has("messageText") && !has("attachmentURI") && !has("custom")
 }
 
-fn parse_message(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonError> {
+/// Parses the fields of a payload item that must be a message, as in `POST /v1/messages`. `custom`
+/// must hold its JSON text as a string, from [`raw_field`](crate::json::raw_field).
+///
+/// # Errors
+/// [`JsonError`] naming the invalid field.
+pub fn parse_message_item(mut fields: Map<String, Value>) -> Result<MessageItem, JsonError> {
+    fields.retain(|_, value| !value.is_null());
+    parse_message(&mut fields)
+}
+
+fn parse_message(fields: &mut Map<String, Value>) -> Result<MessageItem, JsonError> {
     if fields.contains_key("sealed") {
         return Err(JsonError::new("sealed", SEALED_UNSUPPORTED));
     }
@@ -183,7 +203,8 @@ fn parse_message(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonErr
     let thread = take_reference(fields, "threadId", &mut referenced_conversations)?;
     let mentions = take_mentions(fields)?;
     let message_text = take_string(fields, "messageText")?;
-    if message_text.is_none() && uris.is_empty() {
+    let custom = take_custom(fields)?;
+    if message_text.is_none() && uris.is_empty() && custom.is_none() {
         return Err(JsonError::new("messageText", "missing"));
     }
     let to = match (receiver, group) {
@@ -201,7 +222,7 @@ fn parse_message(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonErr
     if order == Some(0) {
         return Err(JsonError::new("orderNumber", "must be 1 or more"));
     }
-    Ok(PayloadItem::Message(MessageItem {
+    Ok(MessageItem {
         sender: sender.map(|id| valid_id("senderId", UserId::parse(&id))).transpose()?,
         to,
         message_id: valid_id("messageId", MessageId::parse(&message_id))?,
@@ -216,10 +237,12 @@ fn parse_message(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonErr
             reply_to,
             thread,
             mentions,
+            custom,
+            system: take_bool(fields, "system")?.unwrap_or(false),
             encrypted: None,
         },
         referenced_conversations,
-    }))
+    })
 }
 
 /// Takes a reference to a message, given as a seq or a canonical id. The conversation of a
@@ -244,6 +267,13 @@ fn take_reference(
         }
         Some(_) => Err(invalid()),
     }
+}
+
+/// Takes `custom`, whose value was replaced with its original JSON text when the frame or request
+/// was parsed.
+fn take_custom(fields: &mut Map<String, Value>) -> Result<Option<chat::CustomData>, JsonError> {
+    let custom = take_string(fields, "custom")?.map(|text| chat::CustomData::parse(&text));
+    custom.transpose().map_err(|error| JsonError::new("custom", error.to_string()))
 }
 
 fn take_mentions(fields: &mut Map<String, Value>) -> Result<BTreeSet<UserId>, JsonError> {

@@ -2,8 +2,8 @@
 //! pages.
 
 use chat::{
-    CanonicalId, Change, ChangeNumber, ConversationId, Message, Order, Overlay, Seq, Timestamp,
-    UserId,
+    CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, Order, Overlay, Seq,
+    Timestamp, UserId,
 };
 
 use super::change::{write_change, write_state};
@@ -131,14 +131,7 @@ impl PayloadBuilder {
         status: DeliveryStatus,
     ) {
         self.items += 1;
-        let out = &mut self.out;
-        out.open(b'{');
-        write_echo(out, echo);
-        out.key("timestamp");
-        out.timestamp(at);
-        write_status(out, status);
-        write_position(out, canonical_id, order);
-        out.close(b'}');
+        write_stored(&mut self.out, echo, canonical_id, order, at, status);
     }
 
     /// Adds the response to a send that failed or whose outcome is unknown.
@@ -240,6 +233,65 @@ impl PayloadBuilder {
         self.out.close(b'}');
         self.out.finish()
     }
+}
+
+/// Returns the body of `POST /v1/messages`: the item that [`PayloadBuilder::add_stored`] adds.
+pub fn stored_item(
+    echo: MessageEcho<'_>,
+    canonical_id: CanonicalId,
+    order: Order,
+    at: Timestamp,
+    status: DeliveryStatus,
+) -> String {
+    let mut out = JsonWriter::with_capacity(ITEM_BYTES);
+    write_stored(&mut out, echo, canonical_id, order, at, status);
+    out.finish()
+}
+
+fn write_stored(
+    out: &mut JsonWriter,
+    echo: MessageEcho<'_>,
+    canonical_id: CanonicalId,
+    order: Order,
+    at: Timestamp,
+    status: DeliveryStatus,
+) {
+    out.open(b'{');
+    write_echo(out, echo);
+    out.key("timestamp");
+    out.timestamp(at);
+    write_status(out, status);
+    write_position(out, canonical_id, order);
+    out.close(b'}');
+}
+
+/// Returns the frame with the text so far of an unfinished message,
+/// `{"connection_id","payload":[],"partial":{…}}`.
+pub fn partial_frame(
+    connection_id: &str,
+    conversation: ConversationId,
+    sender: &UserId,
+    message_id: &MessageId,
+    text: &str,
+) -> String {
+    let mut out = JsonWriter::with_capacity(ITEM_BYTES + text.len());
+    out.open(b'{');
+    out.key("connection_id");
+    out.string(connection_id);
+    out.empty_payload();
+    out.key("partial");
+    out.open(b'{');
+    out.key("conversationId");
+    out.unescaped_string(conversation);
+    out.key("senderId");
+    out.string(sender.as_str());
+    out.key("messageId");
+    out.string(message_id.as_str());
+    out.key("messageText");
+    out.string(text);
+    out.close(b'}');
+    out.close(b'}');
+    out.finish()
 }
 
 /// A message with everything needed to render it for a client.
@@ -380,6 +432,14 @@ fn write_message_fields(out: &mut JsonWriter, view: MessageView<'_>) {
     }
     out.key("messageText");
     out.string(overlay.and_then(|overlay| overlay.text.as_ref()).unwrap_or(&body.text));
+    if let Some(custom) = &body.custom {
+        out.key("custom");
+        out.raw(custom.as_str());
+    }
+    if body.system {
+        out.key("system");
+        out.boolean(true);
+    }
     if let Some(sealed) = &body.encrypted {
         write_sealed(out, sealed);
     }

@@ -84,6 +84,12 @@ impl JsonWriter {
         self.close(b']');
     }
 
+    /// Writes text that is known to be valid JSON.
+    pub(super) fn raw(&mut self, json: &str) {
+        self.write_separator();
+        self.out.extend_from_slice(json.as_bytes());
+    }
+
     /// Writes an existing JSON value.
     pub(super) fn json(&mut self, value: &serde_json::Value) {
         self.write_separator();

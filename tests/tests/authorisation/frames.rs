@@ -322,6 +322,7 @@ impl BinaryConnection {
                 | server_frame::Frame::Nodes(_)
                 | server_frame::Frame::Changes(_)
                 | server_frame::Frame::Typing(_)
+                | server_frame::Frame::Partial(_)
                 | server_frame::Frame::Resume(_)
                 | server_frame::Frame::CaughtUp(_) => continue,
             };

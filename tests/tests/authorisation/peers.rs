@@ -206,6 +206,7 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
                 on: true,
             }),
         ),
+        ("partial", forward_request::Request::Partial(wire::Partial::default())),
         ("asset_read", forward_request::Request::AssetRead(asset_read)),
         ("upload", forward_request::Request::Upload(upload)),
         ("node_info", forward_request::Request::NodeInfo(wire::NodeInfoRequest {})),

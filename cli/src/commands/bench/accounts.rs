@@ -121,6 +121,7 @@ impl<'a> Provisioner<'a> {
         let group = format!("{}-g{number}", self.prefix);
         let members = conversation.members.iter().map(|user| Name(accounts[*user].user.clone()));
         let body = CreateGroupRequest {
+            custom: None,
             group_id: Some(Name(group.clone())),
             name: Some("bench".to_owned()),
             members: Some(members.collect()),

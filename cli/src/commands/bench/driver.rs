@@ -37,7 +37,7 @@ const UNACKED_MAX: usize = 256;
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout from dialling to the `Welcome` frame.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Upper bound on the retry delay that a node can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
 
@@ -49,6 +49,8 @@ pub(super) struct WorkerState {
     pub(super) clock: RunClock,
     pub(super) size: usize,
     pub(super) confirm: bool,
+    /// Senders use `POST /v1/messages` instead of their connection.
+    pub(super) rest: bool,
     pub(super) stats: RefCell<BenchStats>,
     /// Set by the history benchmark.
     pub(super) pages: Option<HistoryParams>,
@@ -75,6 +77,7 @@ impl WorkerState {
             clock: RunClock::new(),
             size: 0,
             confirm: false,
+            rest: false,
             stats: RefCell::new(BenchStats::new()),
             pages: None,
             arrivals: None,
@@ -420,7 +423,7 @@ impl ConnectionDriver {
 
 /// Waits for the pacer's next tick. Never completes in a closed loop or after the pacer has
 /// stopped.
-async fn next_tick(ticks: &mut Option<mpsc::Receiver<Instant>>) -> Instant {
+pub(super) async fn next_tick(ticks: &mut Option<mpsc::Receiver<Instant>>) -> Instant {
     match ticks {
         Some(receiver) => match receiver.recv().await {
             Some(tick) => tick,

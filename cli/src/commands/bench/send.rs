@@ -11,7 +11,7 @@ use super::{
     accounts::{Account, Provisioner},
     driver::{ClientSlot, ConnectionDriver, WorkerState},
     feed::{FeedConsumer, FeedStats},
-    pacer,
+    pacer, rest,
     stats::{BenchStats, MeasurementWindow, count_to_f64},
     target::TargetCluster,
     topology::Topology,
@@ -19,7 +19,7 @@ use super::{
     workers::{WorkerPool, Workload},
 };
 use crate::{
-    args::{BenchSendArgs, ReaderMode},
+    args::{BenchSendArgs, ReaderMode, TransportArg},
     exit::{CommandResult, Exit, Failure},
     operations,
 };
@@ -31,7 +31,12 @@ const THREADS_MAX: usize = 2;
 
 /// Runs the benchmark and prints the result.
 pub(crate) async fn send(args: BenchSendArgs) -> CommandResult {
-    let target = TargetCluster::discover(&args.load.client, &args.load.operations).await?;
+    let mut client = args.load.client.clone();
+    if client.transport == Some(TransportArg::Rest) {
+        // Receivers need a connection.
+        client.transport = Some(TransportArg::Ws);
+    }
+    let target = TargetCluster::discover(&client, &args.load.operations).await?;
     let tls = target.config.tls().map_err(Failure::usage)?;
     let clients = args.load.clients as usize;
     let conversations = args.conversations.unwrap_or(args.load.clients) as usize;
@@ -176,6 +181,7 @@ fn split_across_threads(
         clock,
         size: args.size as usize,
         confirm: args.confirm,
+        rest: args.load.client.transport == Some(TransportArg::Rest),
     };
     let mut parts: Vec<_> = (0..threads).map(|_| (workload(), Vec::new())).collect();
     for (number, slot) in slots.into_iter().enumerate() {
@@ -189,6 +195,7 @@ struct SendWorkload {
     clock: RunClock,
     size: usize,
     confirm: bool,
+    rest: bool,
 }
 
 impl Workload for SendWorkload {
@@ -199,6 +206,7 @@ impl Workload for SendWorkload {
             clock: self.clock,
             size: self.size,
             confirm: self.confirm,
+            rest: self.rest,
             ..WorkerState::new(&self.config)
         }
     }
@@ -209,6 +217,11 @@ impl Workload for SendWorkload {
         conn: transport::FramedConnection,
         window: MeasurementWindow,
     ) {
+        if state.rest && !slot.targets.is_empty() {
+            // The node would deliver the sender's own messages on it.
+            drop(conn);
+            return rest::send_messages(&state, slot, window).await;
+        }
         ConnectionDriver::new(state, slot, conn, window).run().await;
     }
 

@@ -39,7 +39,7 @@ impl TargetCluster {
     ) -> Result<TargetCluster, Failure> {
         let (profile, _) = context::resolve(&args.cluster)?;
         let mut config = profile.client_config()?;
-        config.transport = args.transport.unwrap_or_default().into();
+        config.transport = args.transport.unwrap_or_default().try_into()?;
         let mut unreachable = remove_unreachable(&mut config).await;
         let mut operations = if operations_ports.is_empty() {
             profile.operations

@@ -34,12 +34,12 @@ impl RunClock {
 
     /// Returns the message ID for a device's `tag`. IDs ascend like those of the real client, but
     /// need no system call.
-    fn message_id(self, tag: u64) -> String {
+    pub(super) fn message_id(self, tag: u64) -> String {
         format!("{:032x}", (self.started_ms << 80) | u128::from(tag))
     }
 
     /// Returns a text of `size` bytes that starts with the scheduled send time `at`.
-    fn stamped_text(self, at: Instant, size: usize) -> String {
+    pub(super) fn stamped_text(self, at: Instant, size: usize) -> String {
         let nanos = u64::try_from((at - self.started).as_nanos()).unwrap_or(u64::MAX);
         let mut text = String::with_capacity(size.max(TIMESTAMP_DIGITS));
         write!(text, "{nanos:0TIMESTAMP_DIGITS$x}").expect("writing to memory cannot fail");

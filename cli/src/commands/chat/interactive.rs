@@ -291,6 +291,7 @@ impl<'a> ChatApp<'a> {
             // in order were confirmed.
             ClientEvent::CaughtUp => self.confirmed_read = Seq(0),
             ClientEvent::Change(_)
+            | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::StoreFailed { .. }
             | ClientEvent::SessionEnded { .. } => {}

@@ -233,6 +233,7 @@ async fn receive_loop(shared: Arc<SharedBotState>, bot: BotIndex, mut inbox: Inb
             | ClientEvent::Change(_)
             | ClientEvent::Left { .. }
             | ClientEvent::Presence { .. }
+            | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::HistoryRewritten { .. }
             | ClientEvent::StoreFailed { .. }

@@ -69,6 +69,7 @@ fn key_kind(key: &Key) -> &'static str {
         Key::DeadLetter(..) => "dead-letter",
         Key::Retention(_) => "retained",
         Key::GroupInfo(_) => "group-info",
+        Key::GroupCustom(_) => "group-custom",
         Key::Fence(_) => "fence",
         Key::NameClaim(_) => "name-claim",
         Key::Applied(_) => "applied",

@@ -46,6 +46,7 @@ fn server_frames() -> Vec<FrameSpec> {
         FrameSpec::of::<frames::ItemsFrame>("items"),
         FrameSpec::of::<frames::ChangesFrame>("changes"),
         FrameSpec::of::<frames::TypingFrame>("typing"),
+        FrameSpec::of::<frames::PartialFrame>("partial"),
         FrameSpec::of::<frames::ReadFrame>("read"),
         FrameSpec::of::<frames::PresenceFrame>("presence"),
         FrameSpec::of::<frames::ErrorFrame>("error"),

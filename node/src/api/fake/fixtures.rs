@@ -38,7 +38,15 @@ impl FakeCluster {
         let (name, history) = (String::new(), HistoryVisibility::All);
         self.apply(
             id,
-            &Command::CreateGroup { group, name, owner, members, history, passive: false },
+            &Command::CreateGroup {
+                group,
+                name,
+                owner,
+                members,
+                history,
+                passive: false,
+                custom: None,
+            },
         );
         id
     }
@@ -53,7 +61,10 @@ impl FakeCluster {
         let Some((id, owner, member)) = self.pending_removal.lock().take() else { return };
         let by = || owner.user.clone();
         self.apply(id, &Command::RemoveMember { by: by(), member });
-        self.apply(id, &Command::RenameGroup { by: by(), name: "secret".to_owned() });
+        self.apply(
+            id,
+            &Command::UpdateGroup { by: by(), name: Some("secret".to_owned()), custom: None },
+        );
         self.send_in(id, &owner, None, "secret");
     }
 

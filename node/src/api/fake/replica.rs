@@ -89,6 +89,19 @@ impl Replica for FakeCluster {
         Ok(found.take(limit).map(|(_, change)| change.clone()).collect())
     }
 
+    fn has_change(
+        &self,
+        id: ConversationId,
+        change: &MessageId,
+        device: DeviceId,
+    ) -> Result<bool, StoreError> {
+        Ok(self.state.lock().earlier_changes.contains_key(&(id, change.clone(), device)))
+    }
+
+    fn group_custom(&self, id: ConversationId) -> Result<Option<chat::CustomData>, StoreError> {
+        Ok(self.state.lock().group_customs.get(&id).cloned())
+    }
+
     fn group_info(&self, id: ConversationId) -> Result<Option<GroupInfo>, StoreError> {
         let state = self.state.lock();
         let messages = state.messages.range((id, Seq(0))..=(id, Seq(u64::MAX)));

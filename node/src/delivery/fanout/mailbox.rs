@@ -4,20 +4,23 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
 use chat::{ConversationId, DeviceId, Seq, UserId};
 use parking_lot::Mutex;
 
-use super::Hint;
 use super::registry::MailboxConfig;
+use super::{Hint, PartialMessage};
 use crate::auth::tokens::Identity;
 use crate::runtime::stats;
 
 /// Maximum number of lagging conversations tracked individually. Beyond it, the session rechecks
 /// all of its conversations.
 const LAGGING_MAX: usize = 128;
+/// Most partial messages queued for one session, which take up to 1 MiB.
+pub(super) const PARTIALS_MAX: usize = 16;
 /// An emptied queue keeps its buffer only up to this capacity.
 const RETAINED_CAPACITY_MAX: usize = 32;
 
@@ -93,6 +96,8 @@ impl HintQueue {
                 if state.hints.len() < capacity / 2 {
                     state.hints.push(hint.clone());
                 }
+            } else if let Hint::Partial(partial) = hint {
+                state.push_partial(partial, capacity / 2);
             } else if !state.should_drop(self.config.drop_every) && state.hints.len() < capacity {
                 state.hints.push(hint.clone());
             } else if !planted::bug(planted::Bug::LagNotRecorded) {
@@ -175,6 +180,27 @@ impl QueueState {
         let Hint::Message(shared) = hint else { return false };
         let message = shared.message();
         self.skipped_up_to.is_some_and(|(id, seq)| message.conversation == id && message.seq <= seq)
+    }
+
+    /// Queues a partial message in place of an earlier text of the same message. Drops it if the
+    /// queue has `hints_max` hints or [`PARTIALS_MAX`] other partial messages.
+    fn push_partial(&mut self, partial: &Arc<PartialMessage>, hints_max: usize) {
+        let mut others = 0;
+        for hint in &mut self.hints {
+            let Hint::Partial(queued) = hint else { continue };
+            if (queued.conversation, &queued.user, &queued.message_id)
+                == (partial.conversation, &partial.user, &partial.message_id)
+            {
+                *queued = Arc::clone(partial);
+                return;
+            }
+            others += 1;
+        }
+        if others < PARTIALS_MAX && self.hints.len() < hints_max {
+            self.hints.push(Hint::Partial(Arc::clone(partial)));
+        } else {
+            metrics::counter!("synod_partials_dropped_total").increment(1);
+        }
     }
 
     /// Counts a hint and returns whether the simulation setting `drop_every` drops it.

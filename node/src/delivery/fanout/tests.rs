@@ -204,3 +204,27 @@ fn removed_member_receives_removal_hint() {
         matches!(try_receive(&mailbox).as_deref(), Some([Hint::Removed(id)]) if *id == group().0)
     );
 }
+
+#[test]
+fn partial_messages_are_coalesced_and_bounded() {
+    let alice = UserId::parse("alice").expect("valid");
+    let registry = SessionRegistry::default();
+    let identity = crate::auth::tokens::Identity { user: alice.clone(), device: chat::DeviceId(1) };
+    let session = registry.register(&identity);
+    for text in ["old", "new"] {
+        for number in 0..=mailbox::PARTIALS_MAX {
+            let partial = PartialMessage {
+                conversation: ConversationId::direct(&alice, &alice),
+                user: alice.clone(),
+                message_id: MessageId::parse(&number.to_string()).expect("valid"),
+                text: text.to_owned(),
+            };
+            registry.post(&alice, &Hint::Partial(Arc::new(partial)));
+        }
+    }
+    let mut hints = Vec::new();
+    session.take_all(&mut hints);
+    assert_eq!(hints.len(), mailbox::PARTIALS_MAX);
+    assert!(hints.iter().all(|hint| matches!(hint, Hint::Partial(one) if one.text == "new")));
+    assert_eq!(session.take_lag(), None, "a dropped one needs no catch-up");
+}

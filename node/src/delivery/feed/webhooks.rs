@@ -226,7 +226,7 @@ impl Delivery<'_> {
 }
 
 /// Builds a request whose signature is the HMAC-SHA256 of `<id>.<timestamp>.<body>`.
-fn signed_request(
+pub(crate) fn signed_request(
     (url, secret): (&str, &[u8]),
     id: String,
     now: Timestamp,

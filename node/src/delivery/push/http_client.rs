@@ -8,12 +8,22 @@ use transport::outgoing::{Client, Error, Request, Response};
 pub trait PushHttpClient: Send + Sync + 'static {
     /// Sends one request. See [`Client::send`].
     fn send(&self, request: Request) -> BoxFuture<'static, Result<Response, Error>>;
+
+    /// Sends one request to a server that is called very often. See [`Client::send_pooled`].
+    fn send_pooled(&self, request: Request) -> BoxFuture<'static, Result<Response, Error>> {
+        self.send(request)
+    }
 }
 
 impl PushHttpClient for Client {
     fn send(&self, request: Request) -> BoxFuture<'static, Result<Response, Error>> {
         let client = self.clone();
         Box::pin(async move { Client::send(&client, request).await })
+    }
+
+    fn send_pooled(&self, request: Request) -> BoxFuture<'static, Result<Response, Error>> {
+        let client = self.clone();
+        Box::pin(async move { Client::send_pooled(&client, request).await })
     }
 }
 

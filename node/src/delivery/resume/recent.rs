@@ -277,7 +277,15 @@ mod tests {
         let (name, history) = (String::new(), HistoryVisibility::All);
         fake.apply(
             id,
-            &Command::CreateGroup { group, name, owner, members, history, passive: false },
+            &Command::CreateGroup {
+                group,
+                name,
+                owner,
+                members,
+                history,
+                passive: false,
+                custom: None,
+            },
         );
         let read = |reader: &Identity, seq: u64| {
             let (user, device, seq) = (reader.user.clone(), reader.device, Seq(seq));

@@ -15,10 +15,9 @@ use proto::{DecodeError, Destination, Problem, ProblemCode, frames};
 use super::{BATCH_BYTES_MAX, FrameBuffer, PAGE_BYTES_MAX, check_watch_limit};
 use crate::delivery::presence::PresenceUpdate;
 use crate::runtime::clock::Clock;
+use crate::send::SubmittedMessage;
 use crate::session::AddressProvider;
-use crate::session::protocol::{
-    ChangeAck, ClientRequest, SendAck, SessionOutput, SubmittedMessage, Watermarks,
-};
+use crate::session::protocol::{ChangeAck, ClientRequest, SendAck, SessionOutput, Watermarks};
 use crate::shard::history::{
     Consistency, HistoryPage, HistoryQuery, HistoryScope, MessageRef, PagePosition,
 };
@@ -137,6 +136,12 @@ impl BinaryCodec {
                 conversation: id_bytes(typing.conversation),
                 user: typing.user.as_str().to_owned(),
                 on: typing.is_typing,
+            }),
+            SessionOutput::Partial(partial) => ServerFrame::Partial(frames::Partial {
+                conversation: id_bytes(partial.conversation),
+                user: partial.user.as_str().to_owned(),
+                message_id: partial.message_id.as_str().to_owned(),
+                text: partial.text.clone(),
             }),
             SessionOutput::Presence(update) => presence_frame(update),
             SessionOutput::WatchRejected { tag, problem } => {

@@ -13,10 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{CanonicalId, ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
-use proto::frame::{SendRequest, SendTarget};
 use proto::spec_json::{
-    self, InboundFrame, InvalidItem, JsonError, MessageEcho, MessageItem, PayloadBuilder,
-    PayloadItem, Recipient,
+    self, InboundFrame, InvalidItem, JsonError, MessageEcho, PayloadBuilder, PayloadItem, Recipient,
 };
 use proto::{Destination, Problem};
 use serde_json::json;
@@ -25,9 +23,10 @@ use tokio::time::Instant;
 use self::responses::{PendingItem, ReadyResponse, ResponseBatcher};
 use self::statuses::StatusQueue;
 use super::{BATCH_BYTES_MAX, FrameBuffer, check_watch_limit};
-use crate::delivery::fanout::SharedMessage;
-use crate::session::protocol::{ClientRequest, SendAck, SessionOutput, SubmittedMessage};
-use crate::shard::history::{DeliveryStatuses, MessageRange, Replica};
+use crate::delivery::fanout::{PartialMessage, SharedMessage};
+use crate::send::{SubmittedMessage, acknowledged_status};
+use crate::session::protocol::{ClientRequest, SendAck, SessionOutput};
+use crate::shard::history::{DeliveryStatuses, Replica};
 use crate::shard::state::Audience;
 
 /// The closing bytes of a payload frame.
@@ -118,7 +117,7 @@ impl JsonCodec {
                         to: item.to.clone(),
                         message_id: item.message_id.clone(),
                     });
-                    send_request(tag, item)
+                    ClientRequest::Send(SubmittedMessage::from_item(tag, item))
                 }
                 Ok(PayloadItem::Confirm(item)) => {
                     // A confirmation is answered only if it fails, and then in its own frame.
@@ -182,6 +181,13 @@ impl JsonCodec {
                 let (id, user) = (typing.conversation, &typing.user);
                 out.push(
                     spec_json::typing_frame(&self.connection_id, id, user, typing.is_typing).into(),
+                );
+            }
+            SessionOutput::Partial(partial) => {
+                let PartialMessage { conversation, user, message_id, text } = &*partial;
+                let id = &self.connection_id;
+                out.push(
+                    spec_json::partial_frame(id, *conversation, user, message_id, text).into(),
                 );
             }
             SessionOutput::SendResult { tag, conversation, result, .. } => {
@@ -340,7 +346,7 @@ impl JsonCodec {
                 (PendingItem::Message { sender, to, message_id }, result) => {
                     let echo = MessageEcho {
                         sender: sender.as_deref().unwrap_or(&self.user),
-                        to: destination(to),
+                        to: to.destination(),
                         message_id: message_id.as_str(),
                     };
                     match result {
@@ -375,15 +381,7 @@ impl JsonCodec {
         if !(ack.duplicate || ack.delivered || status_changed) {
             return initial;
         }
-        let span = MessageRange::single(id.seq);
-        let message = self.replica.messages(id.conversation, span).unwrap_or_default().pop();
-        let Some(message) = message else { return initial };
-        let current = self.load_statuses(Some(&message)).status_of(&message);
-        spec_json::DeliveryStatus {
-            delivered: current.delivered || ack.delivered,
-            read: current.read || ack.read,
-            counts: current.counts,
-        }
+        acknowledged_status(&*self.replica, id, initial)
     }
 
     fn load_statuses(&self, sample: Option<&Message>) -> DeliveryStatuses {
@@ -405,31 +403,6 @@ fn push_payload(payload: PayloadBuilder, out: &mut FrameBuffer) {
     if !payload.is_empty() {
         out.push(payload.finish().into());
     }
-}
-
-fn destination(to: &Recipient) -> Destination<'_> {
-    match to {
-        Recipient::Receiver(user) => Destination::Receiver(user.as_str()),
-        Recipient::Group(group) => Destination::Group(group.as_str()),
-    }
-}
-
-fn send_request(tag: u64, item: MessageItem) -> ClientRequest {
-    ClientRequest::Send(SubmittedMessage {
-        sender: item.sender.map(|id| id.as_str().to_owned()),
-        referenced: item.referenced_conversations,
-        request: SendRequest {
-            tag,
-            to: match item.to {
-                Recipient::Receiver(user) => SendTarget::Receiver(user),
-                Recipient::Group(group) => SendTarget::Group(group),
-            },
-            order: item.order,
-            predecessor: None,
-            message_id: item.message_id,
-            body: item.body,
-        },
-    })
 }
 
 /// Encodes a live message as a bare payload item, which all recipients share.

@@ -4,13 +4,13 @@ use chat::{Change, ChangeMessage, ChangeNumber, Command, ConversationId, Outcome
 use proto::frame::ChangeRequest;
 use tokio::time::Instant;
 
-use super::requests::commit_or_problem;
-use super::{ProposalError, Session};
+use super::Session;
 use crate::auth::rate_limits::TokenBucket;
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::TypingEvent;
 use crate::delivery::presence::PresenceUpdate;
-use crate::session::protocol::{Action, ChangeAck, PendingChange, Proposal, SessionOutput};
+use crate::send::{Proposal, ProposalError, commit_or_problem};
+use crate::session::protocol::{Action, ChangeAck, PendingChange, SessionOutput};
 
 /// Limit on a session's unanswered message operations and change confirmations. At the limit, no
 /// further frames are read.
@@ -55,7 +55,7 @@ impl Session {
         let ticket = self.allocate_ticket();
         let conversation = pending.conversation;
         self.pending_changes.insert(ticket, pending);
-        let proposal = Proposal { conversation, command, new_direct_peer: None };
+        let proposal = Proposal::new(conversation, command);
         self.actions.push_back(Action::Propose { ticket, proposal });
     }
 

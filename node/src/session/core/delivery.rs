@@ -149,6 +149,9 @@ impl Session {
             Hint::MembershipChanged(conversation) => self.deliveries.request_refresh(*conversation),
             // Typing hints go to `handle_typing`, which is given the time.
             Hint::Typing(_) => HintAction::Nothing,
+            Hint::Partial(partial) => {
+                return self.emit(SessionOutput::Partial(Arc::clone(partial)));
+            }
             Hint::Removed(conversation) => {
                 // Sent even if this connection does not track the conversation, because the client
                 // may know it.

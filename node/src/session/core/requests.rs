@@ -3,31 +3,24 @@
 
 use std::time::Duration;
 
-use chat::{Command, CommitInfo, ConversationId, Fence, Outcome, Refusal, Seq};
-use proto::frame::{SendRequest, SendTarget};
+use chat::{Command, CommitInfo, ConversationId, Outcome, Seq};
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
-use super::{ProposalError, Session};
-use crate::assets::normalize_asset_uris;
+use super::Session;
 use crate::auth::rate_limits::TokenBucket;
 use crate::auth::tokens::Identity;
+use crate::send::{Proposal, ProposalError, SubmittedMessage, commit_or_problem};
 use crate::session::confirmations::{ConfirmBatch, Confirmation, covers};
-use crate::session::protocol::{
-    Action, Proposal, SendAck, SessionOutput, SubmittedMessage, Ticket, Watermarks,
-};
+use crate::session::protocol::{Action, SendAck, SessionOutput, Ticket, Watermarks};
 use crate::session::sends::PendingSend;
 use crate::shard::history::{HistoryPage, HistoryQuery, SeqRanges};
-use crate::shard::problems;
 use crate::shard::router::Certainty;
 
 /// Limit on a session's history requests in flight.
 const HISTORY_REQUESTS_MAX: usize = 8;
 /// Retry delay suggested at that limit. A page takes milliseconds.
 const HISTORY_RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Retry delay suggested after a stale grant. By then this node has seen the conversation's new
-/// fence.
-const STALE_GRANT_RETRY_AFTER: Duration = Duration::from_millis(200);
 
 impl Session {
     pub(super) fn send_message(
@@ -37,23 +30,18 @@ impl Session {
         rate_limiter: &TokenBucket,
         message: SubmittedMessage,
     ) {
-        let SubmittedMessage { sender, referenced, request } = message;
-        let (tag, message_id) = (request.tag, request.message_id.clone());
+        let (tag, message_id) = (message.request.tag, message.request.message_id.clone());
         let refuse = |conversation, problem| {
             let message_id = message_id.as_str().to_owned();
             SessionOutput::SendResult { tag, conversation, message_id, result: Err(problem) }
         };
-        if sender.as_deref().is_some_and(|sender| sender != identity.user.as_str()) {
-            let detail = "senderId is not the authenticated user";
-            let problem = Problem::new(ProblemCode::NotAllowed, detail).with_field("senderId");
-            return self.emit(refuse(None, problem));
-        }
-        let proposal = self.build_proposal(identity, request);
+        let mut proposal = match message.into_proposal(identity) {
+            Ok(proposal) => proposal,
+            Err(problem) => return self.emit(refuse(None, problem)),
+        };
         let conversation = proposal.conversation;
-        if referenced.iter().any(|id| *id != conversation) {
-            let detail = "a message can only refer to messages of its own conversation";
-            let problem = Problem::new(ProblemCode::NoSuchMessage, detail);
-            return self.emit(refuse(Some(conversation), problem));
+        if self.deliveries.kind(conversation).is_some() {
+            proposal.new_direct_peer = None;
         }
         if let Err(rate_limited) = rate_limiter.take(now) {
             return self.emit(refuse(Some(conversation), rate_limited.into()));
@@ -61,30 +49,6 @@ impl Session {
         let ticket = self.allocate_ticket();
         self.sends.start(ticket, PendingSend { tag, conversation, message_id, received_at: now });
         self.actions.push_back(Action::Propose { ticket, proposal });
-    }
-
-    fn build_proposal(&self, identity: &Identity, request: SendRequest) -> Proposal {
-        let (conversation, receiver) = match request.to {
-            SendTarget::Receiver(user) => {
-                (ConversationId::direct(&identity.user, &user), Some(user))
-            }
-            SendTarget::Group(group) => (ConversationId::group(&group), None),
-            SendTarget::Conversation(id) => (id, None),
-        };
-        let known = self.deliveries.kind(conversation).is_some();
-        let new_direct_peer = receiver.clone().filter(|_| !known);
-        let message = chat::SendMessage {
-            sender: identity.user.clone(),
-            device: identity.device,
-            receiver,
-            order: request.order.filter(|_| !planted::bug(planted::Bug::DedupeSkipped)),
-            predecessor: request.predecessor,
-            message_id: request.message_id,
-            body: normalize_asset_uris(request.body),
-            // Set by the driver once the attachments are granted.
-            fence: Fence::default(),
-        };
-        Proposal { conversation, command: Command::Send(message), new_direct_peer }
     }
 
     pub(super) fn confirm(
@@ -113,11 +77,10 @@ impl Session {
             device: identity.device,
             seq: batch.seq,
             read: batch.read,
-            // Set by the driver if the user hides read receipts.
+            // Set by the send pipeline if the user hides read receipts.
             hidden: false,
         };
-        let proposal =
-            Proposal { conversation: batch.conversation, command, new_direct_peer: None };
+        let proposal = Proposal::new(batch.conversation, command);
         let ticket = self.allocate_ticket();
         self.confirmations.start(ticket, batch);
         self.actions.push_back(Action::Propose { ticket, proposal });
@@ -238,35 +201,4 @@ impl Session {
             self.propose_confirm_batch(&identity, batch);
         }
     }
-}
-
-impl ProposalError {
-    fn certainty(&self) -> Certainty {
-        match self {
-            Self::Route(error) => error.certainty(),
-            Self::NotProposed(_) => Certainty::Definite,
-        }
-    }
-}
-
-/// Converts a proposal's result into its commit information, or into the problem to send to the
-/// client.
-pub(super) fn commit_or_problem(
-    result: Result<Outcome, ProposalError>,
-) -> Result<CommitInfo, Problem> {
-    match result {
-        Ok(Outcome::Accepted(commit) | Outcome::Duplicate(commit)) => Ok(commit),
-        Ok(Outcome::Refused(Refusal::StaleGrant)) => Err(stale_grant_problem()),
-        Ok(Outcome::Refused(refusal)) => Err(Problem::from(&refusal)),
-        Ok(Outcome::Conflict(conflict)) => Err(Problem::from(&conflict)),
-        Err(ProposalError::Route(error)) => Err(problems::from_route(&error)),
-        Err(ProposalError::NotProposed(problem)) => Err(problem),
-    }
-}
-
-/// A retryable problem: the message is valid, but its conversation's fence was raised while it was
-/// in flight, because a grant was being revoked.
-fn stale_grant_problem() -> Problem {
-    let detail = "the attachments must be granted again: resend the message";
-    Problem::new(ProblemCode::Unavailable, detail).with_retry_after(STALE_GRANT_RETRY_AFTER)
 }

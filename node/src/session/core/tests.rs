@@ -11,9 +11,11 @@ use proto::frame::{SendRequest, SendTarget};
 use super::*;
 use crate::api::fake::user;
 use crate::delivery::fanout::{Hint, MailboxLag, SharedMessage};
+use crate::send::{ProposalError, SubmittedMessage};
 use crate::session::deliveries::DevicePosition;
-use crate::session::protocol::{SendAck, SubmittedMessage, Watermarks};
+use crate::session::protocol::{SendAck, Watermarks};
 use crate::shard::history::{Consistency, HistoryQuery, HistoryScope, PagePosition};
+use crate::shard::router::RouteError;
 use crate::shard::state::Audience;
 
 const DEVICE: DeviceId = DeviceId(1);

@@ -26,6 +26,7 @@ async fn removed_member_gets_nothing_more_and_new_one_starts_at_join() {
             members: [bob.user.clone()].into(),
             history: HistoryVisibility::SinceJoin,
             passive: false,
+            custom: None,
         },
     );
     fake.send_in(id, &alice, None, "one");
@@ -55,6 +56,7 @@ async fn rejoined_member_does_not_get_messages_sent_in_between() {
         members: members.clone(),
         history,
         passive: false,
+        custom: None,
     };
     fake.apply(id, &create);
     let (mut bob_conn, _) = connect_caught_up(&context, &bob).await;
@@ -80,7 +82,18 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
     let id = ConversationId::group(&group);
     let members = [bob.user.clone(), carol.user.clone()].into();
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
+    fake.apply(
+        id,
+        &Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members,
+            history,
+            passive: false,
+            custom: None,
+        },
+    );
     fake.send_in(id, &alice, None, "one");
     let (user, device, seq) = (bob.user.clone(), bob.device, Seq(1));
     fake.apply(id, &Command::Confirm { user, device, seq, read: false, hidden: false });
@@ -109,7 +122,7 @@ async fn member_removed_during_read_gets_nothing_after_removal() {
         let produce = |text: &str| match changes {
             true => {
                 let (by, name) = (alice.user.clone(), text.to_owned());
-                fake.apply(id, &Command::RenameGroup { by, name });
+                fake.apply(id, &Command::UpdateGroup { by, name: Some(name), custom: None });
             }
             false => {
                 fake.send_in(id, &alice, None, text);
@@ -142,7 +155,18 @@ async fn binary_session_stays_idle_until_last_member_confirms() {
     let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
     let members = [bob.user.clone(), carol.user.clone()].into();
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
+    fake.apply(
+        id,
+        &Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members,
+            history,
+            passive: false,
+            custom: None,
+        },
+    );
     let seq = fake.send_in(id, &alice, None, "one");
     assert_eq!(alice_conn.expect_texts(1).await, ["one"]);
     let confirm = |Identity { user, device }| {

@@ -95,6 +95,15 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
         id: ConversationId,
         message: &MessageId,
     ) -> Result<Vec<MessageLocation>, StoreError>;
+    /// Returns whether `device` has made a change with this client change id.
+    fn has_change(
+        &self,
+        id: ConversationId,
+        change: &MessageId,
+        device: DeviceId,
+    ) -> Result<bool, StoreError>;
+    /// Returns the application's data of a group.
+    fn group_custom(&self, id: ConversationId) -> Result<Option<chat::CustomData>, StoreError>;
     /// Returns the claim on all spellings of a lowercase user or group id.
     fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError>;
     /// Returns a user's account.
@@ -250,6 +259,19 @@ impl Replica for ShardReader {
             .into_iter()
             .map(|(device, record)| MessageLocation { device, seq: record.seq })
             .collect())
+    }
+
+    fn has_change(
+        &self,
+        id: ConversationId,
+        change: &MessageId,
+        device: DeviceId,
+    ) -> Result<bool, StoreError> {
+        Self::has_change(self, id, change, device)
+    }
+
+    fn group_custom(&self, id: ConversationId) -> Result<Option<chat::CustomData>, StoreError> {
+        Self::group_custom(self, id)
     }
 
     fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError> {

@@ -107,6 +107,7 @@ async fn non_members_and_removed_members_cannot_read() {
             members: [user("bob")].into(),
             history: HistoryVisibility::All,
             passive: false,
+            custom: None,
         },
     );
     fake.send_in(id, &alice, None, "hello");
@@ -135,6 +136,7 @@ async fn new_member_sees_only_messages_since_joining() {
             members: Default::default(),
             history: HistoryVisibility::SinceJoin,
             passive: false,
+            custom: None,
         },
     );
     fake.send_in(id, &alice, None, "before");

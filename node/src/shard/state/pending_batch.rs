@@ -152,6 +152,9 @@ impl PendingBatch {
             self.record_expiry(id, expired);
         }
         self.record_moderation(id, changed);
+        if let Some(custom) = &changed.group_custom {
+            self.encoded.put(keys::group_custom(id), row::encode_group_custom(custom));
+        }
         self.retention_changed.extend(changed.retention.then_some(id));
         self.members.extend(changed.members.iter().map(|user| (id, user.clone())));
         self.producers.extend(changed.producer.map(|device| (id, device)));

@@ -145,6 +145,24 @@ impl ShardReader {
             .collect()
     }
 
+    /// Returns whether `device` has made a change with this client change id.
+    pub(crate) fn has_change(
+        &self,
+        id: ConversationId,
+        change: &MessageId,
+        device: DeviceId,
+    ) -> Result<bool, StoreError> {
+        Ok(self.read_row(&keys::change_ref(id, change, device), row::decode_change_ref)?.is_some())
+    }
+
+    /// Returns the application's data of a group.
+    pub(crate) fn group_custom(
+        &self,
+        id: ConversationId,
+    ) -> Result<Option<chat::CustomData>, StoreError> {
+        self.read_row(&keys::group_custom(id), row::decode_group_custom)
+    }
+
     /// Returns the MLS group info that a device needs to join an encrypted conversation.
     pub(crate) fn group_info(&self, id: ConversationId) -> Result<Option<GroupInfo>, StoreError> {
         self.read_row(&keys::group_info(id), row::decode_group_info)

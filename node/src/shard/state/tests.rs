@@ -224,6 +224,7 @@ fn create_group(group: &str, owner: &str, members: &[&str]) -> Command {
             members: members.iter().map(|name| user(name)).collect(),
             history: HistoryVisibility::SinceJoin,
             passive: false,
+            custom: None,
         },
     }
 }
@@ -334,7 +335,10 @@ impl CommandGenerator {
 
     fn rename(&self) -> Command {
         let (by, name) = (user(self.name()), format!("name {}", self.below(3)));
-        Command::Conversation { id: team(), command: chat::Command::RenameGroup { by, name } }
+        Command::Conversation {
+            id: team(),
+            command: chat::Command::UpdateGroup { by, name: Some(name), custom: None },
+        }
     }
 
     fn confirm(&self) -> Command {

@@ -40,6 +40,7 @@ pub(super) fn samples() -> Vec<Sample> {
         members: members.clone(),
         history: HistoryVisibility::All,
         passive: false,
+        custom: None,
     };
     let open = UserCommand::OpenSession {
         password_hash: "$argon2id$".into(),
@@ -183,7 +184,11 @@ pub(super) fn samples() -> Vec<Sample> {
         ("change_react", conversation(change(MessageOp::React("+1".into())))),
         (
             "rename_group",
-            conversation(chat::Command::RenameGroup { by: user("alice"), name: "The crew".into() }),
+            conversation(chat::Command::UpdateGroup {
+                by: user("alice"),
+                name: Some("The crew".into()),
+                custom: None,
+            }),
         ),
         (
             "set_role",

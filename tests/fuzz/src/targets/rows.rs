@@ -61,6 +61,7 @@ pub(super) fn key(data: &[u8]) {
         Key::DeadLetter(user, push, number) => keys::dead_letter(user, *push, *number),
         Key::Retention(id) => keys::retention(*id),
         Key::GroupInfo(id) => keys::group_info(*id),
+        Key::GroupCustom(id) => keys::group_custom(*id),
         Key::Fence(id) => keys::fence(*id),
         Key::NameClaim(name) => keys::name_claim(name),
         Key::Applied(group) => keys::applied(*group),

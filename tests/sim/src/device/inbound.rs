@@ -60,6 +60,7 @@ impl Device {
             | ServerFrame::Presence(_)
             | ServerFrame::Resume(_)
             | ServerFrame::Nodes(_)
+            | ServerFrame::Partial(_)
             | ServerFrame::Typing(_) => {}
         }
     }

@@ -130,6 +130,9 @@ const SESSIONS: &[Metric] = &[
         "Delivery hints dropped because a session's mailbox was full; the session reads \
          history instead.",
     ),
+    counter("synod_partials_dropped_total", "Partial messages dropped because a session's mailbox was full."),
+    counter("synod_hook_calls_total", "Messages and edits that needed the before-send hook, by outcome.")
+        .with_labels(&[("outcome", "`allowed`, `rejected`, `failed`, `overloaded`")]),
     counter(
         "synod_conversations_unlisted_total",
         "Conversations that did not fit into a member's conversation list; the member is not \

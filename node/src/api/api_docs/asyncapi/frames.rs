@@ -6,6 +6,7 @@
 use api_types::changes::Change;
 use api_types::messages::Message;
 use api_types::scalars::{CanonicalId, ChangeId, ConversationId, DateTime, Name};
+use api_types::sends::OutgoingMessage;
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -132,6 +133,30 @@ pub(super) struct TypingFrame {
     typing: Typing,
 }
 
+/// The text so far of a message that is still being written. The stored message with this sender
+/// and `messageId` replaces it. Drop it if you have that message, or after 30 s without an update.
+#[derive(Serialize, ToSchema)]
+pub(super) struct PartialFrame {
+    #[schema(max_length = 64)]
+    connection_id: String,
+    /// Always empty.
+    #[schema(max_items = 0)]
+    payload: Vec<Value>,
+    partial: PartialMessage,
+}
+
+/// An unfinished message.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PartialMessage {
+    conversation_id: ConversationId,
+    sender_id: Name,
+    #[schema(max_length = 128)]
+    message_id: String,
+    #[schema(max_length = 65536)]
+    message_text: String,
+}
+
 /// The user has read the conversation up to this sequence on another device.
 #[derive(Serialize, ToSchema)]
 pub(super) struct ReadFrame {
@@ -206,27 +231,6 @@ pub(super) enum ChangeItem {
     Result(ChangeResult),
 }
 
-/// A message in the same conversation: its `canonicalId` or its sequence.
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-pub(super) enum MessageRef {
-    Id(CanonicalId),
-    Sequence(Sequence),
-}
-
-/// The position of a message in its conversation.
-#[derive(Serialize, ToSchema)]
-#[schema(minimum = 1)]
-pub(super) struct Sequence(u64);
-
-/// One URI or a list of up to 32, each of at most 1024 bytes.
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-pub(super) enum AttachmentUris {
-    One(String),
-    Many(Vec<String>),
-}
-
 /// What to do to a message.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -240,43 +244,6 @@ pub(super) enum ChangeRequestKind {
 #[derive(Serialize, ToSchema)]
 pub(super) struct ServerItemBatch {
     payload: Vec<ServerItem>,
-}
-
-/// A message to send.
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct OutgoingMessage {
-    /// Must be the authenticated user, if present.
-    #[schema(nullable = false)]
-    sender_id: Option<Name>,
-    /// Set either this or `groupId`.
-    #[schema(nullable = false)]
-    receiver_id: Option<Name>,
-    #[schema(nullable = false)]
-    group_id: Option<Name>,
-    #[schema(max_length = 128)]
-    message_id: String,
-    /// The client's timestamp, stored verbatim.
-    #[schema(max_length = 128, nullable = false)]
-    timestamp: Option<String>,
-    #[schema(minimum = 1, nullable = false)]
-    order_number: Option<u64>,
-    #[schema(nullable = false)]
-    attachment: Option<bool>,
-    #[serde(rename = "attachmentURI")]
-    #[schema(nullable = false)]
-    attachment_uri: Option<AttachmentUris>,
-    #[schema(max_length = 65536, nullable = false)]
-    message_text: Option<String>,
-    /// The message that this one replies to.
-    #[schema(nullable = false)]
-    reply_to: Option<MessageRef>,
-    /// The first message of the thread.
-    #[schema(nullable = false)]
-    thread_id: Option<MessageRef>,
-    /// Non-members are dropped.
-    #[schema(max_items = 64, nullable = false)]
-    mentions: Option<Vec<Name>>,
 }
 
 /// The acknowledgement of a sent message, with its delivery status.

@@ -223,6 +223,7 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
         members: [user("bob")].into(),
         history: chat::HistoryVisibility::All,
         passive: false,
+        custom: None,
     };
     fake.apply(id, &create);
     fake.send_in(id, &alice, None, "two");

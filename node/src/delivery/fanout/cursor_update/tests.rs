@@ -33,7 +33,15 @@ impl TestGroup {
         let (name, history) = (String::new(), HistoryVisibility::All);
         fake.apply(
             id,
-            &Command::CreateGroup { group, name, owner, members, history, passive: false },
+            &Command::CreateGroup {
+                group,
+                name,
+                owner,
+                members,
+                history,
+                passive: false,
+                custom: None,
+            },
         );
         for number in 0..MESSAGE_COUNT {
             fake.send_in(id, &identity(0), None, &number.to_string());

@@ -42,6 +42,13 @@ impl RemotePresence for FakeRemotePresence {
         Box::pin(async move { vec![(2, response)] })
     }
 
+    fn broadcast_partial(
+        &self,
+        _partial: &crate::delivery::fanout::PartialMessage,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
     fn broadcast_typing(&self, _typing: &TypingEvent) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
@@ -167,6 +174,7 @@ async fn watch_is_refused_after_the_contact_is_removed() {
         members: [user("carol")].into(),
         history: HistoryVisibility::All,
         passive: false,
+        custom: None,
     };
     fixture.fake.apply(id, &create);
     fixture.set(&["bob", "carol"]);
@@ -250,7 +258,15 @@ fn create_group(fake: &FakeCluster, name: &str, owner: &str, members: BTreeSet<U
     let (name, owner, history) = (String::new(), user(owner), HistoryVisibility::All);
     fake.apply(
         id,
-        &chat::Command::CreateGroup { group, name, owner, members, history, passive: false },
+        &chat::Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members,
+            history,
+            passive: false,
+            custom: None,
+        },
     );
 }
 

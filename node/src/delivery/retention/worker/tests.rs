@@ -138,7 +138,18 @@ async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() 
     let (id, by) = (ConversationId::group(&group), carol.user.clone());
     let (name, history) = (String::new(), chat::HistoryVisibility::All);
     let (owner, members) = (by.clone(), BTreeSet::new());
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
+    fake.apply(
+        id,
+        &Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members,
+            history,
+            passive: false,
+            custom: None,
+        },
+    );
     (0..=EXPIRE_MAX).for_each(|number| _ = fake.send_in(id, &carol, None, &format!("m{number}")));
     fake.apply(id, &Command::DeleteGroup { by });
     fake.clock.advance(1000);

@@ -216,7 +216,18 @@ async fn message_without_other_members_is_read_at_once() {
     let id = ConversationId::group(&group);
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
     let members = BTreeSet::new();
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
+    fake.apply(
+        id,
+        &Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members,
+            history,
+            passive: false,
+            custom: None,
+        },
+    );
     let mut conn = JsonClient::connect(&context, &alice).await;
     let (mut note, mut solo) = (to_bob("n1"), to_bob("g1"));
     note["receiverId"] = json!("alice");
@@ -455,7 +466,15 @@ async fn group_status_includes_delivered_count() {
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::SinceJoin);
     fake.apply(
         id,
-        &chat::Command::CreateGroup { group: team, name, owner, members, history, passive: false },
+        &chat::Command::CreateGroup {
+            group: team,
+            name,
+            owner,
+            members,
+            history,
+            passive: false,
+            custom: None,
+        },
     );
     let mut sender = JsonClient::connect(&context, &alice).await;
     let mut item = to_bob("g1");
@@ -620,6 +639,7 @@ async fn no_status_for_own_messages_hidden_by_rejoining() {
             members: members.clone(),
             history,
             passive: false,
+            custom: None,
         },
     );
     fake.send_in(id, &alice, None, "before");
@@ -715,7 +735,18 @@ async fn status_advances_when_slowest_member_leaves() {
     let id = ConversationId::group(&group);
     let members = [&bob, &carol, &dave].map(|identity| identity.user.clone()).into();
     let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
-    fake.apply(id, &Command::CreateGroup { group, name, owner, members, history, passive: false });
+    fake.apply(
+        id,
+        &Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members,
+            history,
+            passive: false,
+            custom: None,
+        },
+    );
     for text in ["m1", "m2", "m3"] {
         fake.send_in(id, &alice, None, text);
     }

@@ -1,0 +1,149 @@
+//! Sending messages over HTTP. The node reads [`OutgoingMessage`] and writes [`SentMessage`] with
+//! `proto::spec_json`, as it does on a connection.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::scalars::{CanonicalId, ConversationId, Custom, DateTime, Name};
+
+/// A message to send.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OutgoingMessage {
+    /// Must be the authenticated user, if present.
+    #[schema(nullable = false)]
+    pub sender_id: Option<Name>,
+    /// Set either this or `groupId`.
+    #[schema(nullable = false)]
+    pub receiver_id: Option<Name>,
+    /// The group to send to.
+    #[schema(nullable = false)]
+    pub group_id: Option<Name>,
+    /// Chosen by the client. A device's message is stored once per id.
+    #[schema(max_length = 128)]
+    pub message_id: String,
+    /// The client's timestamp, stored verbatim.
+    #[schema(max_length = 128, nullable = false)]
+    pub timestamp: Option<String>,
+    /// 1, 2, 3 … per device and conversation. Without it, messages are numbered as they arrive.
+    #[schema(minimum = 1, nullable = false)]
+    pub order_number: Option<u64>,
+    /// Defaults to whether `attachmentURI` is set.
+    #[schema(nullable = false)]
+    pub attachment: Option<bool>,
+    /// The attachments.
+    #[serde(rename = "attachmentURI")]
+    #[schema(nullable = false)]
+    pub attachment_uri: Option<AttachmentUris>,
+    /// The text. Required unless there is an attachment or `custom`.
+    #[schema(max_length = 65536, nullable = false)]
+    pub message_text: Option<String>,
+    /// The message that this one replies to.
+    #[schema(nullable = false)]
+    pub reply_to: Option<MessageRef>,
+    /// The first message of the thread.
+    #[schema(nullable = false)]
+    pub thread_id: Option<MessageRef>,
+    /// Non-members are dropped.
+    #[schema(max_items = 64, nullable = false)]
+    pub mentions: Option<Vec<Name>>,
+    /// The application's own data.
+    #[schema(nullable = false)]
+    pub custom: Option<Custom>,
+    /// Marks a notice from the application. Only an API key may set it.
+    #[schema(nullable = false)]
+    pub system: Option<bool>,
+}
+
+/// A message in the same conversation: its `canonicalId` or its sequence.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(untagged)]
+pub enum MessageRef {
+    /// The permanent id.
+    Id(CanonicalId),
+    /// The position.
+    Sequence(Sequence),
+}
+
+/// The position of a message in its conversation.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[schema(minimum = 1)]
+pub struct Sequence(pub u64);
+
+/// One URI or a list of up to 32, each of at most 1024 bytes.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(untagged)]
+pub enum AttachmentUris {
+    /// One URI.
+    One(String),
+    /// A list of URIs.
+    Many(Vec<String>),
+}
+
+/// The acknowledgement of a stored message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SentMessage {
+    /// The sender.
+    pub sender_id: Name,
+    /// The recipient; direct conversations only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub receiver_id: Option<Name>,
+    /// Group conversations only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub group_id: Option<Name>,
+    /// The id assigned by the sender.
+    #[schema(max_length = 128)]
+    pub message_id: String,
+    /// When the server accepted the message.
+    pub timestamp: DateTime,
+    /// Always true: the message is durable on a quorum.
+    pub received_server: bool,
+    /// True once every other member has received the message.
+    pub delivered: bool,
+    /// True once every other member has read the message.
+    pub read: bool,
+    /// In a group, how many members have received the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub delivered_count: Option<u64>,
+    /// In a group, how many members have read it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub read_count: Option<u64>,
+    /// The conversation.
+    pub conversation_id: ConversationId,
+    /// The position in the conversation.
+    #[schema(minimum = 1)]
+    pub sequence: u64,
+    /// The permanent id.
+    pub canonical_id: CanonicalId,
+    /// The position among this device's messages in the conversation.
+    pub order_number: u64,
+}
+
+/// The text so far of a message that is still being written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PartialMessageRequest {
+    /// Set either this or `groupId`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receiver_id: Option<Name>,
+    /// The group to send to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_id: Option<Name>,
+    /// The id with which the finished message will be sent.
+    #[schema(min_length = 1, max_length = 128)]
+    pub message_id: String,
+    /// The whole text so far. At most 65,536 bytes.
+    pub message_text: String,
+}
+
+/// Marks messages as read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MarkReadRequest {
+    /// The last message that was read.
+    pub sequence: u64,
+}

@@ -1,0 +1,245 @@
+//! The path from a client's request to a conversation's shard, shared by sessions and the REST API.
+//!
+//! A [`Proposal`] passes three stages of the [`SendPipeline`]:
+//!
+//! 1. `check` runs the checks that are quick. A session awaits it in frame order.
+//! 2. `approve` runs those that wait for another server: the application's before-send hook, and
+//!    granting the conversation access to the attachments. A session keeps working meanwhile, and
+//!    holds back only that conversation's later proposals. Most proposals skip this stage.
+//! 3. `submit` hands it to the router.
+//!
+//! The rules that depend on the conversation's state are applied by `chat` when the command commits.
+
+mod hook;
+mod mls_validation;
+mod outcome;
+mod proposal;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chat::limits::ATTACHMENTS_MAX;
+use chat::{
+    AssetId, Command, ConversationHead, ConversationId, ConversationKind, LinkTarget, Outcome,
+    SendMessage, Seq, UserId,
+};
+use proto::{Destination, Problem, ProblemCode};
+
+pub(crate) use self::hook::HookClient;
+pub(crate) use self::outcome::{
+    ProposalError, acknowledged_status, catch_up_for_duplicate, commit_or_problem, record_stored,
+    send_counter,
+};
+pub(crate) use self::proposal::{Proposal, SubmittedMessage};
+use crate::assets::{AssetService, referenced_assets};
+use crate::runtime::clock::Entropy;
+use crate::shard::config_watch::{FeatureLevelSource, require_encryption_support};
+use crate::shard::conversation_lists::ConversationLists;
+use crate::shard::history::Replica;
+use crate::shard::problems::{from_route, from_store};
+use crate::shard::router::{CommandOrder, OutcomeFuture, RouteError, Router};
+
+/// Checks and submits the commands that users send to conversations.
+pub(crate) struct SendPipeline {
+    pub(crate) router: Router,
+    pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) lists: Arc<ConversationLists>,
+    pub(crate) assets: AssetService,
+    pub(crate) hook: HookClient,
+    pub(crate) feature_level: FeatureLevelSource,
+    pub(crate) entropy: Arc<dyn Entropy>,
+}
+
+impl SendPipeline {
+    /// Runs both stages that precede submission, for a caller that has a single proposal.
+    ///
+    /// # Errors
+    /// As for [`Self::check`] and [`Self::approve`].
+    pub(crate) async fn prepare(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        self.check(proposal).await?;
+        if self.needs_approval(proposal) {
+            Box::pin(self.approve(proposal)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the quick checks, and completes the command with what its shard cannot know. Only a
+    /// message that starts a direct conversation may wait for other nodes.
+    ///
+    /// # Errors
+    /// The problem to answer with. Nothing was proposed.
+    pub(crate) async fn check(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        let id = proposal.conversation;
+        if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
+            // Uses this node's copy of the user's record. If that cannot be read, the receipt is
+            // hidden.
+            *hidden = self.replica.settings(user).map_or(true, |settings| settings.hide_read);
+        }
+        let Command::Send(message) = &proposal.command else { return Ok(()) };
+        if let Some(encrypted) = &message.body.encrypted {
+            require_encryption_support((self.feature_level)())?;
+            mls_validation::validate_handshake(id, encrypted)?;
+        }
+        if let Some(receiver) = &proposal.new_direct_peer {
+            Box::pin(self.lists.check_direct_conversation(id, &message.sender, receiver)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether [`Self::approve`] must run before the proposal is submitted.
+    pub(crate) fn needs_approval(&self, proposal: &Proposal) -> bool {
+        required_assets(proposal).is_none_or(|assets| !assets.is_empty())
+            || (hook::author(proposal).is_some() && self.hook.is_set())
+    }
+
+    /// Asks the before-send hook, then grants the conversation access to the attachments.
+    ///
+    /// # Errors
+    /// The problem to answer with. The proposal must not be submitted.
+    pub(crate) async fn approve(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        if let Err(problem) = self.ask_hook(proposal).await {
+            return self.unless_stored(proposal, problem).await;
+        }
+        match self.grant_assets(proposal).await {
+            // The assets may be gone only because the stored message has since been deleted.
+            Err(problem) if problem.code == ProblemCode::AssetNotAccessible => {
+                self.unless_stored(proposal, problem.with_field("attachmentURI")).await
+            }
+            granted => granted,
+        }
+    }
+
+    async fn ask_hook(&self, proposal: &Proposal) -> Result<(), Problem> {
+        let Some(author) = hook::author(proposal) else { return Ok(()) };
+        if !self.hook.is_set() || self.is_stored(proposal)? {
+            return Ok(());
+        }
+        // A sender is a member of the direct conversation that its receiver implies.
+        if let Command::Send(SendMessage { receiver: Some(receiver), .. }) = &proposal.command {
+            let to = Destination::Receiver(receiver.as_str());
+            return self.hook.call(&hook::describe(proposal, author, to)).await;
+        }
+        let head = self.require_member(proposal.conversation, author).await?;
+        let to = Destination::for_sender(&head.kind, author);
+        self.hook.call(&hook::describe(proposal, author, to)).await
+    }
+
+    /// The grant may commit in another Raft group, so it yields a fencing token that the message
+    /// carries. The conversation refuses the message if the grant may have been revoked since.
+    async fn grant_assets(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        let assets = required_assets(proposal)
+            .ok_or_else(|| Problem::from_code(ProblemCode::AssetNotAccessible))?;
+        let id = proposal.conversation;
+        if let Command::Send(message) = &mut proposal.command
+            && !assets.is_empty()
+        {
+            self.assets
+                .grant_to_conversation(&message.sender, &assets, id)
+                .await?
+                .apply_to(message);
+        }
+        Ok(())
+    }
+
+    /// Fails with `problem`, unless the device has already used this message or change id. Then the
+    /// shard stores nothing new and answers with a duplicate or a conflict, whereas a refusal would
+    /// wrongly promise that nothing was written.
+    async fn unless_stored(&self, proposal: &Proposal, problem: Problem) -> Result<(), Problem> {
+        let slot = proposal.conversation.slot();
+        self.router.linearize(slot).await.map_err(|error| from_route(&error))?;
+        if self.is_stored(proposal)? { Ok(()) } else { Err(problem) }
+    }
+
+    /// Returns whether the local replica has a message or change with the proposal's device and id.
+    fn is_stored(&self, proposal: &Proposal) -> Result<bool, Problem> {
+        let id = proposal.conversation;
+        let is_stored = match &proposal.command {
+            Command::Send(message) => self
+                .replica
+                .locate_message(id, &message.message_id)
+                .map(|sends| sends.iter().any(|send| send.device == message.device)),
+            Command::Change(change) => {
+                self.replica.has_change(id, &change.change_id, change.device)
+            }
+            _ => Ok(false),
+        };
+        is_stored.map_err(|error| from_store(&error))
+    }
+
+    /// Checks that `user` is a member on this node, and returns the conversation's head. Only a
+    /// refusal is linearizable.
+    ///
+    /// # Errors
+    /// `not_a_member` for a group and otherwise `no_such_conversation`, as the shard would answer.
+    pub(crate) async fn require_member(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<ConversationHead, Problem> {
+        let member = || self.replica.member(id, user).map_err(|error| from_store(&error));
+        let mut is_member = member()?.is_some();
+        if !is_member {
+            self.router.linearize(id.slot()).await.map_err(|error| from_route(&error))?;
+            is_member = member()?.is_some();
+        }
+        match self.replica.head(id).map_err(|error| from_store(&error))? {
+            Some(head) if is_member => Ok(head),
+            Some(ConversationHead {
+                kind: ConversationKind::Group { .. }, deleted: false, ..
+            }) => Err(Problem::from_code(ProblemCode::NotAMember)),
+            _ => Err(Problem::from_code(ProblemCode::NoSuchConversation)),
+        }
+    }
+
+    /// Submits a prepared proposal. It is enqueued, after the earlier ones of `order`, before this
+    /// returns.
+    pub(crate) fn submit(&self, order: &CommandOrder, mut proposal: Proposal) -> OutcomeFuture {
+        if let Command::Send(message) = &mut proposal.command {
+            self.entropy.fill(&mut message.body.salt.0);
+        }
+        let id = proposal.conversation;
+        let command = proto::encode_conversation_command(id, &proposal.command);
+        let _span = tracing::debug_span!("route", slot = id.slot()).entered();
+        let routed = self.router.submit_ordered(order, id.slot(), command);
+        match (proposal.new_direct_peer, proposal.command) {
+            (Some(receiver), Command::Send(message)) => {
+                let (lists, members) = (Arc::clone(&self.lists), [message.sender, receiver]);
+                Box::pin(await_and_add_to_lists(lists, id, members, routed))
+            }
+            _ => routed,
+        }
+    }
+}
+
+/// Returns the assets to grant, or `None` if a reference is invalid. A message with too many
+/// attachments gets none: the conversation refuses it anyway, and each grant would cost a log entry.
+fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
+    match &proposal.command {
+        Command::Send(message) if message.body.attachment_uris.len() <= ATTACHMENTS_MAX => {
+            referenced_assets(&message.body)
+        }
+        _ => Some(BTreeSet::new()),
+    }
+}
+
+/// Awaits the outcome of a message that may start a direct conversation. If it does, adds the
+/// conversation to both users' lists before returning.
+async fn await_and_add_to_lists(
+    lists: Arc<ConversationLists>,
+    id: ConversationId,
+    [sender, receiver]: [UserId; 2],
+    routed: OutcomeFuture,
+) -> Result<Outcome, RouteError> {
+    let result = routed.await;
+    if let Ok(Outcome::Accepted(commit) | Outcome::Duplicate(commit)) = &result
+        && commit.seq == Seq(1)
+    {
+        let peer_link = |user: &UserId| LinkTarget::Peer(user.clone());
+        let (sender_link, receiver_link) = (peer_link(&receiver), peer_link(&sender));
+        lists.add_to_lists(id, &[(sender, sender_link), (receiver, receiver_link)]).await;
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests;
