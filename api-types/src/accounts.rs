@@ -3,14 +3,14 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::scalars::{DateTime, DeviceId, Name};
+use crate::scalars::{ChosenName, DateTime, DeviceId, Name};
 
 /// Creates an account.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RegisterRequest {
     /// The id of the new user.
-    pub user_id: Name,
+    pub user_id: ChosenName,
     /// The new password: at least 8 characters and at most 1024 bytes.
     #[schema(format = Password, min_length = 8)]
     pub password: String,

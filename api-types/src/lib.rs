@@ -3,6 +3,7 @@
 //! The doc comments of these types become the descriptions in the OpenAPI document.
 
 pub mod accounts;
+pub mod admin_users;
 pub mod assets;
 pub mod changes;
 pub mod cluster;
@@ -29,7 +30,8 @@ pub mod web_transport;
 const _: () = {
     use chat::limits;
 
-    assert!(limits::ID_BYTES_MAX == 64 && limits::NAME_BYTES_MAX == 256);
+    assert!(limits::ID_BYTES_MAX == 255 && limits::CHOSEN_ID_BYTES_MAX == 64);
+    assert!(limits::NAME_BYTES_MAX == 256);
     assert!(limits::MEMBERS_MAX == 1024 && limits::DEVICES_MAX == 10);
     assert!(limits::TEXT_BYTES_MAX == 65_536 && limits::MESSAGE_ID_BYTES_MAX == 128);
     assert!(limits::ATTACHMENTS_MAX == 32 && limits::URI_BYTES_MAX == 1024);

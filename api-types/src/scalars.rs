@@ -32,6 +32,7 @@ macro_rules! string_conversions {
 
 string_conversions! {
     Name: [&chat::UserId, &chat::GroupId],
+    ChosenName: [&chat::UserId],
     ConversationId: [chat::ConversationId],
     CanonicalId: [chat::CanonicalId],
     DeviceId: [chat::DeviceId],
@@ -45,10 +46,15 @@ string_conversions! {
     Custom: [&chat::CustomData],
 }
 
-/// A user or group id: up to 64 letters, digits and `._=+/-`, but not `.` or `..`.
+/// A user or group id: up to 255 printable ASCII characters without spaces, but not `.` or `..`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(pattern = "^(?![.][.]?$)[!-~]{1,255}$", examples("alice"))]
+pub struct Name(pub String);
+
+/// An id that a person chooses: up to 64 letters, digits and `._=+/-`, but not `.` or `..`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(pattern = "^([A-Za-z0-9_=+/-]|[.](?![.]?$))[A-Za-z0-9._=+/-]{0,63}$", examples("alice"))]
-pub struct Name(pub String);
+pub struct ChosenName(pub String);
 
 /// A conversation id. It starts with the slot number, which is below 0x4000.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

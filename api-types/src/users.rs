@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::scalars::{DateTime, Name};
+use crate::scalars::{Custom, DateTime, Name};
 
 /// A user's public profile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -14,6 +14,9 @@ pub struct Profile {
     /// Empty if the user has not set one.
     #[schema(max_length = 256)]
     pub display_name: String,
+    /// The application's data about the user; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub custom: Option<Custom>,
     /// When the account was created.
     pub created_at: DateTime,
 }

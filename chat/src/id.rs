@@ -8,7 +8,7 @@ use std::sync::Arc;
 use sha2::{Digest as _, Sha256};
 
 use crate::hex;
-use crate::limits::{ID_BYTES_MAX, MESSAGE_ID_BYTES_MAX};
+use crate::limits::{CHOSEN_ID_BYTES_MAX, ID_BYTES_MAX, MESSAGE_ID_BYTES_MAX};
 
 /// The reason why an id is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +19,10 @@ pub enum IdError {
     TooLong(usize),
     /// A character outside the id's alphabet.
     BadCharacter,
+    /// A user or group id has a space or a character that is not printable ASCII.
+    NotPrintable,
+    /// An id that a person chose has a character outside `A-Z a-z 0-9 . _ - = + /`.
+    NotChoosable,
     /// The id is reserved: `.` and `..` have a special meaning in paths, and 0 encodes "none".
     Reserved,
     /// Not the fixed length or not lowercase hexadecimal.
@@ -33,6 +37,10 @@ impl fmt::Display for IdError {
             Self::Empty => out.write_str("is empty"),
             Self::TooLong(limit) => write!(out, "is longer than {limit} bytes"),
             Self::BadCharacter => out.write_str("contains a character that is not allowed"),
+            Self::NotPrintable => {
+                out.write_str("may contain only printable ASCII characters without spaces")
+            }
+            Self::NotChoosable => out.write_str("may contain only A-Z a-z 0-9 . _ - = + /"),
             Self::Reserved => out.write_str("is reserved"),
             Self::NotHex => out.write_str("is not lowercase hexadecimal of the right length"),
             Self::BadSlot => out.write_str("does not start with a valid slot"),
@@ -84,8 +92,8 @@ macro_rules! name {
 }
 
 name! {
-    /// A user id: 1 to 64 characters of `A-Z a-z 0-9 . _ - = + /`, but not `.` or `..`. Users and
-    /// groups share one namespace.
+    /// A user id: 1 to 255 printable ASCII characters without spaces, but not `.` or `..`. It is
+    /// case-sensitive. Users and groups share one namespace.
     UserId, check_name
 }
 name! {
@@ -97,11 +105,20 @@ name! {
     MessageId, check_message_id
 }
 
+impl UserId {
+    /// Parses a user or group id that a person chose, rather than the application: 1 to 64
+    /// characters of `A-Z a-z 0-9 . _ - = + /`.
+    pub fn parse_chosen(text: &str) -> Result<Self, IdError> {
+        check_length(text, CHOSEN_ID_BYTES_MAX)?;
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-=+/".contains(&byte);
+        if text.bytes().all(is_allowed) { Self::parse(text) } else { Err(IdError::NotChoosable) }
+    }
+}
+
 fn check_name(text: &str) -> Result<(), IdError> {
     check_length(text, ID_BYTES_MAX)?;
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-=+/".contains(&byte);
-    if !text.bytes().all(is_allowed) {
-        return Err(IdError::BadCharacter);
+    if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(IdError::NotPrintable);
     }
     if text == "." || text == ".." {
         return Err(IdError::Reserved);
@@ -171,8 +188,19 @@ mod tests {
     fn valid_names_are_accepted() {
         for name in ["alice", "a", "AZaz09._-=+/", "Zm9v+/==", "...", &"x".repeat(64)] {
             assert_eq!(UserId::parse(name).expect("valid").as_str(), name);
-            assert!(GroupId::parse(name).is_ok());
+            assert!(GroupId::parse(name).is_ok() && UserId::parse_chosen(name).is_ok());
         }
+    }
+
+    #[test]
+    fn only_the_application_may_use_long_ids_and_all_of_ascii() {
+        for name in ["ann@example.com", "auth0|123", "a%2f:\"\\#?"] {
+            assert_eq!(UserId::parse(name).expect("valid").as_str(), name);
+            assert_eq!(UserId::parse_chosen(name), Err(IdError::NotChoosable));
+        }
+        assert!(UserId::parse(&"x".repeat(255)).is_ok());
+        assert_eq!(UserId::parse_chosen(&"x".repeat(65)), Err(IdError::TooLong(64)));
+        assert_eq!(UserId::parse_chosen(".."), Err(IdError::Reserved));
     }
 
     #[test]
@@ -184,11 +212,11 @@ mod tests {
     #[test]
     fn invalid_names_are_rejected_with_the_reason() {
         assert_eq!(UserId::parse(""), Err(IdError::Empty));
-        assert_eq!(UserId::parse(&"x".repeat(65)), Err(IdError::TooLong(64)));
+        assert_eq!(UserId::parse(&"x".repeat(256)), Err(IdError::TooLong(255)));
         assert_eq!(UserId::parse("."), Err(IdError::Reserved));
         assert_eq!(UserId::parse(".."), Err(IdError::Reserved));
-        for name in ["a b", "a\0", "ä", "a%2f", "a:b", "a\n"] {
-            assert_eq!(UserId::parse(name), Err(IdError::BadCharacter), "{name:?}");
+        for name in ["a b", "a\0", "ä", "a\x7f", "a\n"] {
+            assert_eq!(UserId::parse(name), Err(IdError::NotPrintable), "{name:?}");
         }
     }
 

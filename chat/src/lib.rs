@@ -78,8 +78,9 @@ pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistrati
 pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, create_report};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use user::{
-    AccountOrigin, AccountState, AddressDigest, BlockListEntry, Cleanup, ConversationListEntry,
-    Device, PushWriteSet, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user,
+    AccountOrigin, AccountState, AccountUpdate, AddressDigest, BlockListEntry, Cleanup,
+    ConversationListEntry, Device, IssuerName, PushWriteSet, User, UserApplyResult, UserCommand,
+    UserEvent, UserWriteSet, apply_user,
 };
 pub use webhook::{
     WEBHOOK_SLOT, WEBHOOKS_MAX, Webhook, WebhookCommand, WebhookProgress, Webhooks, apply_webhook,

@@ -14,7 +14,7 @@ pub const CUSTOM_DEPTH_MAX: usize = 48;
 
 /// Maximum size of a handshake. The largest one adds 255 devices to a group of one. The commit,
 /// welcome and ratchet tree were measured to grow by about 290, 340 and 265 bytes per device, plus
-/// a name in each.
+/// a user id in each. With ids of more than 190 bytes, fewer devices fit.
 pub const HANDSHAKE_BYTES_MAX: usize = 384 * 1024;
 
 /// Maximum number of members of an encrypted group. Each device is a leaf of the ratchet tree,
@@ -37,11 +37,17 @@ pub const MEMBERS_MAX: usize = 1024;
 /// takes part in.
 pub const DEVICES_MAX: usize = 10;
 
+/// Maximum age of the last-seen time of a connected device, in milliseconds.
+pub const LAST_SEEN_AGE_MAX_MS: u64 = 10 * 60 * 1000;
+
 /// Number of sign-in addresses stored per user: more than one per device.
 pub const KNOWN_ADDRESSES_MAX: usize = 16;
 
-/// Maximum length of a user or group id. Ids are part of storage keys, so they must be short.
-pub const ID_BYTES_MAX: usize = 64;
+/// Maximum length of a user or group id: that of an OpenID Connect subject (Core 1.0, section 2).
+pub const ID_BYTES_MAX: usize = 255;
+
+/// Maximum length of a user or group id that a person chooses.
+pub const CHOSEN_ID_BYTES_MAX: usize = 64;
 
 /// Maximum length of a client-chosen message id. It is part of a storage key, and twice as long as
 /// any UUID or ULID needs.
@@ -146,7 +152,7 @@ pub const CHARGE_BYTES_MIN: u64 = 4096;
 
 /// Upper bound on all client-chosen data of one message other than a handshake. Frame and log entry
 /// limits are derived from this and [`HANDSHAKE_BYTES_MAX`].
-pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
+pub const MESSAGE_BYTES_MAX: usize = 160 * 1024;
 
 /// Most ended devices that a user's [`Cleanup`](crate::Cleanup) lists. The rows of further ones are
 /// removed too, but without waiting for their commands in flight.
@@ -163,8 +169,8 @@ const _: () = assert!(
     "a message at all its limits must fit the message limit"
 );
 const _: () = assert!(
-    MEMBERS_MAX * (ID_BYTES_MAX + 4) <= MESSAGE_BYTES_MAX,
-    "the creation of the largest group must be no larger than the largest message"
+    MEMBERS_MAX * (ID_BYTES_MAX + 4) <= HANDSHAKE_BYTES_MAX,
+    "the creation of the largest group must be no larger than the largest handshake"
 );
 const _: () = assert!(
     TEXT_BYTES_MAX + REACTIONS_MAX * (REACTION_BYTES_MAX + ID_BYTES_MAX + 16) + EDITS_MAX * 10

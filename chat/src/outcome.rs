@@ -122,8 +122,6 @@ refusals! {
     TooManyAttachments { limit: u64 } = "too_many_attachments",
     /// A group has at most `limit` members.
     TooManyMembers { limit: u64 } = "too_many_members",
-    /// A user has at most `limit` devices.
-    TooManyDevices { limit: u64 } = "too_many_devices",
     /// A user takes part in at most `limit` conversations.
     TooManyConversations { limit: u64 } = "too_many_conversations",
     /// A user has at most `limit` push registrations.
@@ -134,6 +132,8 @@ refusals! {
     NoSuchUser = "no_such_user",
     /// The user, or the other user of the direct conversation, was deleted.
     UserDeleted = "user_deleted",
+    /// The user's account is suspended.
+    Suspended = "suspended",
     /// The user has no such device.
     NoSuchDevice = "no_such_device",
     /// The refresh token was exchanged for a newer one.

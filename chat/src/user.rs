@@ -4,15 +4,17 @@
 
 mod cleanup;
 mod lists;
+mod profile;
 mod push;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::chain::Digest;
+use crate::custom::CustomData;
 use crate::event::LinkTarget;
 use crate::id::{DeviceId, UserId};
-use crate::limits::{CONVERSATIONS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX};
+use crate::limits::{CONVERSATIONS_MAX, PASSWORD_HASH_BYTES_MAX};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::push::{PushCommand, PushId, PushRegistration};
@@ -20,9 +22,11 @@ use crate::slot::ConversationId;
 
 pub use cleanup::Cleanup;
 pub use lists::BlockListEntry;
+pub use profile::{AccountUpdate, IssuerName};
 pub use push::PushWriteSet;
 use session::{
-    NO_REFRESH_TOKEN, end_session, open_session, record_address, refresh_session, set_key_package,
+    admit_device, end_all_sessions, end_session, open_session, record_address, refresh_session,
+    set_key_package,
 };
 
 /// How an account was created. It never changes, and a credential of another origin does not open
@@ -31,14 +35,27 @@ use session::{
 pub enum AccountOrigin {
     /// A person registered it with a password.
     Password,
+    /// The application's backend provisioned it.
+    Backend,
     /// The first token of the issuer with this `iss` claim created it. Never empty.
     Issuer(String),
 }
 
 impl AccountOrigin {
-    /// Whether tokens of `issuer` open an account of this origin.
-    pub fn is_issuer(&self, issuer: &str) -> bool {
-        matches!(self, Self::Issuer(own) if own == issuer)
+    /// Whether tokens of `issuer` open an account of this origin. `is_application` says that it is
+    /// the issuer of the application whose backend provisions accounts.
+    pub fn admits_issuer(&self, issuer: &str, is_application: bool) -> bool {
+        match self {
+            Self::Password => false,
+            Self::Backend => is_application,
+            Self::Issuer(own) => own == issuer,
+        }
+    }
+
+    /// Whether the account belongs to the application, whose issuer is `application_issuer`.
+    pub fn is_application(&self, application_issuer: Option<&str>) -> bool {
+        *self == Self::Backend
+            || application_issuer.is_some_and(|issuer| self.admits_issuer(issuer, true))
     }
 }
 
@@ -80,6 +97,13 @@ pub struct User {
     pub hide_presence: bool,
     /// The display name; empty if none is set.
     pub display_name: String,
+    /// The application's own data about the user.
+    pub custom: Option<CustomData>,
+    /// The newest `name` claim of an issuer's token that was applied.
+    pub issuer_name: Option<IssuerName>,
+    /// The latest devices of an issuer that were replaced at the device limit, and when; at most
+    /// [`DEVICES_MAX`](crate::limits::DEVICES_MAX).
+    pub evicted_devices: BTreeMap<DeviceId, Timestamp>,
     /// When the password was last changed or a session without a refresh token last ended. Older
     /// issuer tokens can no longer open a session, so a signed-out device cannot return with its
     /// old token.
@@ -120,6 +144,22 @@ pub struct Device {
 }
 
 impl Device {
+    fn new(
+        name: &str,
+        created_at: Timestamp,
+        refresh_digest: Digest,
+        start_seqs: &BTreeMap<ConversationId, Seq>,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            created_at,
+            refresh_digest,
+            start_seqs: start_seqs.clone(),
+            key_package: Vec::new(),
+            tokens_revoked_at: Timestamp(0),
+        }
+    }
+
     /// Whether an issuer's token made at `issued_at` belongs to an earlier session of this device.
     pub fn is_revoked(&self, issued_at: Timestamp) -> bool {
         self.tokens_revoked_at > Timestamp(0) && issued_at <= self.tokens_revoked_at
@@ -149,6 +189,38 @@ pub enum UserCommand {
         /// How the account is created.
         origin: AccountOrigin,
     },
+    /// Creates or updates an account of the application. Refused with [`Refusal::NameTaken`] if the
+    /// id belongs to a group or to an account of another origin.
+    /// [`CommitInfo::order`] is 1 if the account was created.
+    Provision {
+        /// The application's issuer, if it has one. Its accounts may be updated too.
+        application_issuer: Option<String>,
+        /// The fields to set.
+        update: AccountUpdate,
+    },
+    /// Opens a session without a password, at the request of the application or an operator.
+    MintSession {
+        /// The new device's id, which must be unused.
+        device: DeviceId,
+        /// The device's display name.
+        name: String,
+        /// The digest of its refresh token.
+        refresh_digest: Digest,
+        /// The seq after which delivery starts in each existing conversation.
+        start_seqs: BTreeMap<ConversationId, Seq>,
+    },
+    /// Ends all sessions and revokes all tokens that an issuer has made so far.
+    SignOut {
+        /// The hash of a new password; `None` keeps the password.
+        password_hash: Option<String>,
+    },
+    /// Suspends the account or lifts its suspension. Its sessions are kept.
+    Suspend {
+        /// Whether the account is suspended afterwards.
+        suspended: bool,
+    },
+    /// Applies the `name` claim of an issuer's token; see [`IssuerName::is_news`].
+    SetIssuerName(IssuerName),
     /// Signs a device in with the password.
     OpenSession {
         /// The hash that the password was verified against. The command is refused
@@ -250,6 +322,8 @@ pub enum UserCommand {
         /// The token's issuer. The command is refused ([`Refusal::NotAllowed`]) unless this issuer
         /// is the account's origin.
         issuer: String,
+        /// Whether it is the application's issuer, which also opens provisioned accounts.
+        is_application: bool,
         /// The device id, which is the same for the same token.
         device: DeviceId,
         /// The device's display name.
@@ -326,10 +400,24 @@ pub enum UserEvent {
     Created,
     /// The set of users who may see this user's presence changed.
     VisibilityChanged,
+    /// The display name or the custom data changed.
+    ProfileChanged,
+    /// The account was suspended, or its suspension was lifted.
+    StateChanged {
+        /// The new state.
+        state: AccountState,
+    },
     /// A device signed in.
     SessionOpened {
         /// The device.
         device: DeviceId,
+        /// The device whose session ended to make room for it.
+        evicted: Option<DeviceId>,
+    },
+    /// All sessions were ended.
+    SignedOut {
+        /// The devices that had one.
+        ended: BTreeSet<DeviceId>,
     },
     /// A device's session ended, so its tokens are no longer valid.
     SessionEnded {
@@ -388,6 +476,9 @@ pub fn apply_user(
             let taken = user.is_some() || name_taken;
             create(state, at, password_hash, origin, taken)
         }
+        (None, UserCommand::Provision { update, .. }) => {
+            profile::create(state, at, update, name_taken)
+        }
         (None, _) => refused(Refusal::NoSuchUser),
         (Some(user), command) if user.state == AccountState::Deleted => {
             cleanup::apply_to_deleted(user, at, command)
@@ -431,6 +522,9 @@ fn create(
         hide_read: false,
         hide_presence: false,
         display_name: String::new(),
+        custom: None,
+        issuer_name: None,
+        evicted_devices: BTreeMap::new(),
         signed_out_at: Timestamp(0),
         device_last_seen: BTreeMap::new(),
         devices: BTreeMap::new(),
@@ -455,6 +549,15 @@ fn hide_presence(user: &mut User, at: Timestamp, hidden: bool) -> UserApplyResul
 fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> UserApplyResult {
     match command {
         UserCommand::Create { .. } => refused(Refusal::NameTaken),
+        UserCommand::Provision { application_issuer, update } => {
+            profile::provision(user, at, application_issuer.as_deref(), update)
+        }
+        UserCommand::MintSession { device, name, refresh_digest, start_seqs } => {
+            open_session(user, at, *device, Device::new(name, at, *refresh_digest, start_seqs))
+        }
+        UserCommand::SignOut { password_hash } => sign_out(user, at, password_hash.as_deref()),
+        UserCommand::Suspend { suspended } => suspend(user, at, *suspended),
+        UserCommand::SetIssuerName(claim) => profile::set_issuer_name(user, at, claim),
         UserCommand::OpenSession {
             password_hash,
             address,
@@ -467,14 +570,7 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             if *password_hash != user.password_hash {
                 return refused(Refusal::NotAllowed);
             }
-            let new = Device {
-                name: name.clone(),
-                created_at: at,
-                refresh_digest: *refresh_digest,
-                start_seqs: start_seqs.clone(),
-                key_package: Vec::new(),
-                tokens_revoked_at: Timestamp(0),
-            };
+            let new = Device::new(name, at, *refresh_digest, start_seqs);
             let mut applied = open_session(user, at, *device, new);
             if matches!(applied.outcome, Outcome::Accepted(_)) {
                 applied.writes.account |= record_address(user, *address);
@@ -503,23 +599,22 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::ChangePassword { old, new, keep } => {
             change_password(user, at, (old, new), *keep)
         }
-        UserCommand::SetProfile { display_name } => set_profile(user, at, display_name),
-        UserCommand::AdmitDevice { issuer, device, name, issued_at, start_seqs } => {
-            if !user.origin.is_issuer(issuer) {
+        UserCommand::SetProfile { display_name } => {
+            let display_name = Some(display_name.clone());
+            profile::update(user, at, &AccountUpdate { display_name, ..AccountUpdate::default() })
+        }
+        UserCommand::AdmitDevice {
+            issuer,
+            is_application,
+            device,
+            name,
+            issued_at,
+            start_seqs,
+        } => {
+            if !user.origin.admits_issuer(issuer, *is_application) {
                 return refused(Refusal::NotAllowed);
             }
-            let new = Device {
-                name: name.clone(),
-                created_at: at,
-                refresh_digest: NO_REFRESH_TOKEN,
-                start_seqs: start_seqs.clone(),
-                key_package: Vec::new(),
-                tokens_revoked_at: user.signed_out_at,
-            };
-            if user.devices.get(device).unwrap_or(&new).is_revoked(*issued_at) {
-                return refused(Refusal::NoSuchDevice);
-            }
-            open_session(user, at, *device, new)
+            admit_device(user, at, (*device, name), *issued_at, start_seqs)
         }
         UserCommand::SetKeyPackage { device, key_package } => {
             set_key_package(user, at, *device, key_package)
@@ -578,28 +673,34 @@ fn change_password(
     if new.len() > PASSWORD_HASH_BYTES_MAX {
         return refused(Refusal::TooLarge { limit: PASSWORD_HASH_BYTES_MAX as u64 });
     }
-    let ended: BTreeSet<DeviceId> =
-        user.devices.keys().copied().filter(|device| *device != keep).collect();
     user.password_hash = new.to_owned();
-    user.devices.retain(|device, _| *device == keep);
-    user.device_last_seen.retain(|device, _| *device == keep);
-    user.signed_out_at = user.signed_out_at.max(at);
-    assert_eq!(user.devices.len(), 1, "exactly one session remains");
-    let push = push::remove_for_devices(user, &ended);
-    let devices = ended.clone();
-    let writes = UserWriteSet { account: true, devices, push, ..UserWriteSet::default() };
-    accepted(at, Some(UserEvent::PasswordChanged { ended }), writes)
+    let writes = end_all_sessions(user, at, Some(keep));
+    accepted(at, Some(UserEvent::PasswordChanged { ended: writes.devices.clone() }), writes)
 }
 
-fn set_profile(user: &mut User, at: Timestamp, display_name: &str) -> UserApplyResult {
-    if display_name.len() > NAME_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
+fn sign_out(user: &mut User, at: Timestamp, password_hash: Option<&str>) -> UserApplyResult {
+    if let Some(hash) = password_hash {
+        // Hashes are salted, so this is a retry. It must not end sessions opened since.
+        if user.password_hash == hash {
+            return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
+        }
+        if hash.len() > PASSWORD_HASH_BYTES_MAX {
+            return refused(Refusal::TooLarge { limit: PASSWORD_HASH_BYTES_MAX as u64 });
+        }
+        user.password_hash = hash.to_owned();
     }
-    if user.display_name == display_name {
+    let writes = end_all_sessions(user, at, None);
+    accepted(at, Some(UserEvent::SignedOut { ended: writes.devices.clone() }), writes)
+}
+
+fn suspend(user: &mut User, at: Timestamp, suspended: bool) -> UserApplyResult {
+    let state = if suspended { AccountState::Suspended } else { AccountState::Active };
+    if user.state == state {
         return no_op(at);
     }
-    user.display_name = display_name.to_owned();
-    accepted(at, None, UserWriteSet { account: true, ..UserWriteSet::default() })
+    user.state = state;
+    let writes = UserWriteSet { account: true, ..UserWriteSet::default() };
+    accepted(at, Some(UserEvent::StateChanged { state }), writes)
 }
 
 fn link(

@@ -19,6 +19,7 @@ mod help;
 mod placement;
 mod recover;
 mod upgrade;
+mod user;
 
 pub(crate) use admin::{
     AdminArgs, AuditCommand, ClusterArgs, InitArgs, JoinTokenArgs, OperationsArgs, OperatorCommand,
@@ -49,6 +50,7 @@ pub(crate) use placement::{
 };
 pub(crate) use recover::{AcceptLossArgs, ApplyRecoveryArgs, PlanRecoveryArgs, RecoverCommand};
 pub(crate) use upgrade::{FinishUpgradeArgs, UpgradeCommand};
+pub(crate) use user::{UserArgs, UserCommand};
 
 /// The help section of the options that locate a cluster and authenticate to it.
 const CONNECTION_HEADING: &str = "Connection options";
@@ -130,6 +132,9 @@ pub(crate) enum ClusterGroup {
     /// Manage the API keys of your application's backend
     #[command(subcommand)]
     ApiKey(ApiKeyCommand),
+    /// Create, list, sign out and suspend users
+    #[command(subcommand)]
+    User(UserCommand),
     /// List or rotate certificates, the CA and token signing keys
     #[command(subcommand)]
     Cert(CertCommand),

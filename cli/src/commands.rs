@@ -33,3 +33,4 @@ pub(crate) mod tail;
 pub(crate) mod top;
 pub(crate) mod trace;
 pub(crate) mod upgrade;
+pub(crate) mod user;

@@ -125,6 +125,7 @@ fn dispatch_cluster(command: ClusterGroup) -> CommandResult {
         ClusterGroup::Settings(args) => block_on(commands::settings::run(args)),
         ClusterGroup::Operator(args) => block_on(commands::operator::run(args)),
         ClusterGroup::ApiKey(args) => block_on(commands::api_key::run(args)),
+        ClusterGroup::User(args) => block_on(commands::user::run(args)),
         ClusterGroup::Cert(args) => block_on(commands::cert::cert(args)),
         ClusterGroup::Upgrade(args) => block_on(commands::upgrade::run(args)),
         ClusterGroup::Audit(args) => block_on(commands::audit::run(args)),

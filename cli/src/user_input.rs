@@ -33,9 +33,9 @@ pub(crate) fn normalize_text(text: &str) -> String {
     text.trim_start_matches('\u{feff}').replace("\r\n", "\n")
 }
 
-/// Reads a password from the first line of `file`, or of stdin.
+/// Reads a password from the first line of `file`, or of stdin if there is none or it is `-`.
 pub(crate) fn read_password(file: Option<&Path>) -> Result<String, Failure> {
-    let text = match file {
+    let text = match file.filter(|path| *path != Path::new("-")) {
         Some(path) => std::fs::read_to_string(path)
             .map_err(|e| Failure::new(Exit::NotFound, format!("{}: {e}", path.display())))?,
         None => {

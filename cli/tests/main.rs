@@ -59,3 +59,4 @@ mod shard_split;
 mod slow_link;
 mod trace;
 mod upgrade;
+mod users;

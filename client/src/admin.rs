@@ -4,6 +4,7 @@
 //! endpoints, select the node with [`AdminClient::for_node`].
 
 mod endpoints;
+mod users;
 
 use std::net::SocketAddr;
 

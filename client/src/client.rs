@@ -14,7 +14,6 @@ use proto::frames::{self, read_history};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::config::DEFAULT_REQUEST_TIMEOUT;
 use crate::connector::{Connector, NetworkConnector};
 use crate::core::{COMMANDS_MAX, Confirmation, Core, WATCHED_USERS_MAX};
 use crate::entropy;
@@ -171,7 +170,8 @@ impl Client {
     ///
     /// Call it before the previous token expires. Otherwise the node closes the connection and the
     /// client stops with [`ClientEvent::SessionEnded`](crate::ClientEvent::SessionEnded). A session
-    /// that was opened with a password renews its own tokens.
+    /// that was opened with a password renews its own tokens, and so does a client with a
+    /// [`Config::token_callback`].
     pub async fn present_token(&self, access_token: String) {
         // A client that has stopped has already reported why.
         let _ = self.commands.send(Command::PresentToken(access_token)).await;
@@ -331,8 +331,10 @@ impl Client {
         members: &[UserId],
         newcomers_see_all: bool,
     ) -> Result<GroupIds, RestError> {
-        let access_token = self.credentials().access_token;
-        self.rest()?.create_group(&access_token, group, name, members, newcomers_see_all).await
+        self.with_token(|rest, token| async move {
+            rest.create_group(&token, group, name, members, newcomers_see_all).await
+        })
+        .await
     }
 
     /// Adds users to a group. If the group is encrypted, their devices are also given its keys.
@@ -340,7 +342,10 @@ impl Client {
     /// # Errors
     /// A [`RestError`] if the request fails.
     pub async fn add_members(&self, group: &GroupId, members: &[UserId]) -> Result<(), RestError> {
-        self.rest()?.add_members(&self.credentials().access_token, group, members).await?;
+        self.with_token(
+            |rest, token| async move { rest.add_members(&token, group, members).await },
+        )
+        .await?;
         #[cfg(feature = "mls")]
         self.share_keys(ConversationId::group(group), members).await;
         Ok(())
@@ -351,7 +356,10 @@ impl Client {
     /// # Errors
     /// A [`RestError`] if the request fails.
     pub async fn remove_member(&self, group: &GroupId, member: &UserId) -> Result<(), RestError> {
-        self.rest()?.remove_member(&self.credentials().access_token, group, member).await
+        self.with_token(
+            |rest, token| async move { rest.remove_member(&token, group, member).await },
+        )
+        .await
     }
 
     /// Hides this user's presence from everyone, or shows it to contacts again.
@@ -359,7 +367,7 @@ impl Client {
     /// # Errors
     /// A [`RestError`]. Repeating the call is safe.
     pub async fn hide_presence(&self, hidden: bool) -> Result<(), RestError> {
-        self.rest()?.hide_presence(&self.credentials().access_token, hidden).await
+        self.with_token(|rest, token| async move { rest.hide_presence(&token, hidden).await }).await
     }
 
     /// Creates an invitation to a group: a token that can be shared, for example in a URL. Any user
@@ -374,7 +382,7 @@ impl Client {
         group: &GroupId,
         ttl: Option<Duration>,
     ) -> Result<String, RestError> {
-        self.rest()?.invite(&self.credentials().access_token, group, ttl).await
+        self.with_token(|rest, token| async move { rest.invite(&token, group, ttl).await }).await
     }
 
     /// Joins a group by an invitation from [`Client::create_invitation`].
@@ -383,8 +391,11 @@ impl Client {
     /// A [`RestError`], with the code `no_such_invitation`, `invitation_expired`, or
     /// `inviter_not_allowed` if the inviter may no longer add members.
     pub async fn accept_invitation(&self, invitation: &str) -> Result<GroupIds, RestError> {
-        let group =
-            self.rest()?.accept_invitation(&self.credentials().access_token, invitation).await?;
+        let group = self
+            .with_token(
+                |rest, token| async move { rest.accept_invitation(&token, invitation).await },
+            )
+            .await?;
         #[cfg(feature = "mls")]
         self.join_if_encrypted(&group.group).await;
         Ok(group)
@@ -427,21 +438,29 @@ impl Client {
         self.fetch_json(&format!("/v1/groups/{}", rest::encode_segment(group.as_str()))).await
     }
 
-    /// Sends a GET request to the REST API. After a 401, waits for a new token and retries once.
+    /// Sends a GET request to the REST API.
     pub(crate) async fn fetch_json<T: DeserializeOwned + Send>(
         &self,
         path: &str,
     ) -> Result<T, RestError> {
-        let (rest, access_token) = (self.rest()?, self.credentials().access_token);
-        match rest.fetch_json(&access_token, path).await {
+        self.with_token(|rest, token| async move { rest.fetch_json(&token, path).await }).await
+    }
+
+    /// Makes a REST request with the access token. After a 401, renews the token and retries once.
+    pub(crate) async fn with_token<'a, T, F: Future<Output = Result<T, RestError>>>(
+        &'a self,
+        request: impl Fn(&'a RestClient, String) -> F,
+    ) -> Result<T, RestError> {
+        let (rest, mut credentials) = (self.rest()?, self.credentials.clone());
+        let token = credentials.borrow_and_update().access_token.clone();
+        match request(rest, token.clone()).await {
             Err(RestError::Refused { status: 401, .. }) => {}
             other => return other,
         }
-        // The client's task also notices that the token has expired, and refreshes it.
-        let mut credentials = self.credentials.clone();
-        let renewed = credentials.wait_for(|current| current.access_token != access_token);
-        let _ = tokio::time::timeout(DEFAULT_REQUEST_TIMEOUT, renewed).await;
-        rest.fetch_json(&self.credentials().access_token, path).await
+        // If the client has stopped or gets no new token, the retry reports the refusal.
+        let _ = self.commands.send(Command::TokenRejected(token)).await;
+        let _ = tokio::time::timeout(rest.timeout(), credentials.changed()).await;
+        request(rest, self.credentials().access_token).await
     }
 
     /// Stops this client and ends its session on all nodes.

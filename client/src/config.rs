@@ -8,7 +8,7 @@ use std::time::Duration;
 use chat::{DeviceId, Timestamp, UserId};
 use transport::ClientTls;
 
-use crate::RestError;
+use crate::{RestError, TokenCallback};
 
 /// The default for [`Config::send_timeout`].
 pub const DEFAULT_SEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,6 +61,10 @@ pub struct Config {
     /// messages and pipelines them. If off, it keeps one message per conversation in flight, so
     /// that another process's messages cannot take their numbers. On by default.
     pub exclusive_sender: bool,
+    /// Supplies JWTs of the application's issuer in place of a refresh token. It is called by
+    /// [`login_with_token`](crate::login_with_token), before a token expires, and after the cluster
+    /// has rejected one. The connection stays open across renewals.
+    pub token_callback: Option<TokenCallback>,
 }
 
 impl Config {
@@ -77,6 +81,7 @@ impl Config {
             request_timeout: DEFAULT_REQUEST_TIMEOUT,
             auto_confirm: true,
             exclusive_sender: true,
+            token_callback: None,
         }
     }
 
@@ -105,6 +110,17 @@ pub struct Credentials {
     pub refresh_token: String,
     /// When the access token expires by the cluster's clock, if known.
     pub expires_at: Option<Timestamp>,
+}
+
+impl Credentials {
+    /// Parses a session that the application's backend opened with
+    /// `POST /v1/admin/users/{id}/sessions`. The client refreshes its tokens itself.
+    ///
+    /// # Errors
+    /// [`RestError::InvalidResponse`] if `json` is not such a response.
+    pub fn from_json(json: &[u8]) -> Result<Credentials, RestError> {
+        crate::rest::parse_credentials(json, None)
+    }
 }
 
 impl fmt::Debug for Credentials {

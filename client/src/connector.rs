@@ -16,7 +16,7 @@ use transport::web_transport_cert::CertificateHash;
 use transport::{DialError, Encoding, FramedConnection};
 
 use crate::rest::RestClient;
-use crate::{Config, Credentials, RestError, Transport};
+use crate::{Config, Credentials, RestError, TokenCallback, Transport};
 
 /// Timeout for one DNS lookup.
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,12 +56,14 @@ pub trait Connector: Send + Sync + 'static {
 pub(crate) struct NetworkConnector {
     transport: Transport,
     rest: RestClient,
+    token_callback: Option<TokenCallback>,
 }
 
 impl NetworkConnector {
     /// Shares its TLS settings and node list with `rest`, so that both follow address changes.
     pub(crate) fn new(config: &Config, rest: &RestClient) -> NetworkConnector {
-        NetworkConnector { transport: config.transport, rest: rest.clone() }
+        let token_callback = config.token_callback.clone();
+        NetworkConnector { transport: config.transport, rest: rest.clone(), token_callback }
     }
 }
 
@@ -72,8 +74,13 @@ impl Connector for NetworkConnector {
     }
 
     fn refresh(&self, old: Credentials) -> BoxFuture<'static, Result<Credentials, RestError>> {
-        let rest = self.rest.clone();
-        Box::pin(async move { rest.refresh(&old).await })
+        let (rest, callback) = (self.rest.clone(), self.token_callback.clone());
+        Box::pin(async move {
+            match callback {
+                Some(callback) => callback.credentials(&rest, Some(&old)).await,
+                None => rest.refresh(&old).await,
+            }
+        })
     }
 
     fn resolve(&self, addresses: Vec<String>) -> BoxFuture<'static, Vec<SocketAddr>> {

@@ -19,6 +19,7 @@
 //! performs the actions that it returns.
 
 mod admin;
+mod changes;
 mod client;
 mod config;
 mod connector;
@@ -38,6 +39,7 @@ mod persistence;
 mod rest;
 pub mod store;
 mod task;
+mod token_callback;
 
 pub use admin::AdminClient;
 pub use client::{Client, SendFuture, login, register};
@@ -52,3 +54,4 @@ pub use message::{
     Recipient, SendReceipt,
 };
 pub use persistence::StartError;
+pub use token_callback::{TokenCallback, login_with_token};

@@ -73,6 +73,13 @@ pub struct SendReceipt {
     pub order: Order,
 }
 
+impl SendReceipt {
+    /// Returns the message's permanent id, with which it is edited, deleted or reacted to.
+    pub fn canonical_id(&self) -> chat::CanonicalId {
+        chat::CanonicalId { conversation: self.conversation, seq: self.seq }
+    }
+}
+
 /// This device's delivery and read cursors in one conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cursors {

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use transport::http::{Client, Method, Response};
 use transport::{Certainty, DialError};
 
+pub(crate) use self::response::parse_credentials;
 use crate::{Config, Credentials, RestError};
 
 /// Delay after the first round over all nodes. Doubles up to [`BACKOFF_MAX`].
@@ -83,6 +84,10 @@ impl RestClient {
         &self.http
     }
 
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     pub(crate) fn nodes(&self) -> &[SocketAddr] {
         &self.nodes
     }
@@ -134,13 +139,13 @@ impl RestClient {
         };
         // A retry opens a second session and leaves the first unused.
         let response_body = self.execute(post("/v1/sessions", None, body, true)).await?;
-        response::parse_credentials(&response_body, None)
+        parse_credentials(&response_body, None)
     }
 
     pub(crate) async fn refresh(&self, old: &Credentials) -> Result<Credentials, RestError> {
         let body = RefreshRequest { refresh_token: old.refresh_token.clone() };
         let response_body = self.execute(post("/v1/sessions/refresh", None, body, true)).await?;
-        response::parse_credentials(&response_body, Some(old))
+        parse_credentials(&response_body, Some(old))
     }
 
     pub(crate) async fn logout(&self, access: &str) -> Result<(), RestError> {

@@ -65,6 +65,8 @@ pub(crate) enum Command {
     Watch(Vec<UserId>),
     /// Replace the access token.
     PresentToken(String),
+    /// The REST API has rejected this access token.
+    TokenRejected(String),
     #[cfg(feature = "mls")]
     Keys(KeysCommand),
     ReadHistory {
@@ -251,6 +253,7 @@ impl ClientTask {
                 self.core.confirm_changes(now, conversation, number);
             }
             Command::Watch(users) => self.core.watch_presence(users),
+            Command::TokenRejected(token) => self.core.on_rest_token_rejected(&token),
             Command::PresentToken(access) => {
                 let mut credentials = self.core.credentials().clone();
                 (credentials.access_token, credentials.expires_at) = (access, None);

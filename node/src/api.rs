@@ -6,6 +6,7 @@
 //! `chat` crate.
 
 mod accounts;
+mod admin_users;
 mod api_docs;
 mod assets;
 mod bans;
@@ -14,7 +15,6 @@ pub(crate) mod caller;
 mod changes;
 mod conversations;
 mod cors;
-mod display_name;
 mod encryption;
 mod events;
 pub(crate) mod extract;
@@ -59,6 +59,7 @@ use self::web_transport::WebTransportInfo;
 use crate::assets::AssetService;
 use crate::auth::api_keys::ApiKeys;
 use crate::auth::authenticator::Authenticator;
+use crate::auth::display_name;
 use crate::auth::passwords::PasswordService;
 use crate::auth::rate_limits::{RateLimits, RequestClass};
 use crate::auth::tokens::TokenService;
@@ -146,6 +147,14 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(encryption::upload_key_package)),
         Route::new(routes!(sessions::revoke)),
         Route::new(routes!(sessions::change_password)).with_class(RequestClass::SignIn),
+        Route::new(routes!(admin_users::list)).with_scope(ApiScope::Users),
+        Route::new(routes!(admin_users::put)).with_scope(ApiScope::Users),
+        Route::new(routes!(admin_users::show)).with_scope(ApiScope::Users),
+        Route::new(routes!(admin_users::reset_password)).with_scope(ApiScope::Users),
+        Route::new(routes!(admin_users::mint_session)).with_scope(ApiScope::Users),
+        Route::new(routes!(admin_users::sign_out)).with_scope(ApiScope::Users),
+        Route::new(routes!(admin_users::suspend)).with_scope(ApiScope::Users),
+        Route::new(routes!(admin_users::unsuspend)).with_scope(ApiScope::Users),
         Route::new(routes!(users::set_profile)),
         Route::new(routes!(users::profile)),
         Route::new(routes!(encryption::list_key_packages)),

@@ -3,6 +3,7 @@
 
 pub(crate) mod api_keys;
 pub(crate) mod authenticator;
+pub(crate) mod display_name;
 pub(crate) mod issuers;
 pub(crate) mod passwords;
 pub(crate) mod problems;

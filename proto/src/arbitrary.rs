@@ -11,7 +11,7 @@ use chat::{
 use proptest::prelude::*;
 
 pub(crate) fn user() -> impl Strategy<Value = UserId> {
-    proptest::collection::vec(proptest::sample::select(b"AZaz09._-=+/".to_vec()), 1..=64)
+    proptest::collection::vec(b'!'..=b'~', 1..=chat::limits::ID_BYTES_MAX)
         .prop_map(|bytes| String::from_utf8(bytes).expect("ASCII"))
         .prop_filter_map("reserved", |text| UserId::parse(&text).ok())
 }

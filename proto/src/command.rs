@@ -146,7 +146,9 @@ impl Command {
                 | chat::Command::ConfirmChanges { .. }
                 | chat::Command::Confirm { .. } => false,
             },
-            Command::User { command, .. } => matches!(command, UserCommand::Create { .. }),
+            Command::User { command, .. } => {
+                matches!(command, UserCommand::Create { .. } | UserCommand::Provision { .. })
+            }
             Command::Asset { command, .. } => {
                 matches!(command, AssetCommand::Create { .. } | AssetCommand::Grant { .. })
             }

@@ -191,17 +191,44 @@ impl From<Body> for frames::MessageBody {
     }
 }
 
-/// Returns the `issuer` field for an account's origin. It is empty for a password account.
+/// Returns the `custom` field of a user, which is empty if there is no data.
+pub(crate) fn user_custom_field(custom: Option<&chat::CustomData>) -> String {
+    custom.map(ToString::to_string).unwrap_or_default()
+}
+
+/// The inverse of [`user_custom_field`].
+pub(crate) fn user_custom(
+    field: &'static str,
+    text: &str,
+) -> Result<Option<chat::CustomData>, DecodeError> {
+    let custom = (!text.is_empty()).then(|| chat::CustomData::parse(text));
+    custom.transpose().map_err(DecodeError::for_field(field))
+}
+
+/// Returns the `issuer` field for an account's origin. It is empty unless an issuer created it.
 pub(crate) fn issuer_field(origin: &chat::AccountOrigin) -> String {
     match origin {
-        chat::AccountOrigin::Password => String::new(),
+        chat::AccountOrigin::Password | chat::AccountOrigin::Backend => String::new(),
         chat::AccountOrigin::Issuer(issuer) => issuer.clone(),
     }
 }
 
-/// The inverse of [`issuer_field`].
-pub(crate) fn account_origin(issuer: String) -> chat::AccountOrigin {
+impl From<&chat::IssuerName> for crate::rows::IssuerName {
+    fn from(claim: &chat::IssuerName) -> Self {
+        Self { name: claim.name.clone(), issued_at_ms: claim.issued_at.0 }
+    }
+}
+
+impl From<crate::rows::IssuerName> for chat::IssuerName {
+    fn from(claim: crate::rows::IssuerName) -> Self {
+        Self { name: claim.name, issued_at: chat::Timestamp(claim.issued_at_ms) }
+    }
+}
+
+/// Returns the origin with these `issuer` and `provisioned` fields.
+pub(crate) fn account_origin(issuer: String, provisioned: bool) -> chat::AccountOrigin {
     match issuer.is_empty() {
+        true if provisioned => chat::AccountOrigin::Backend,
         true => chat::AccountOrigin::Password,
         false => chat::AccountOrigin::Issuer(issuer),
     }

@@ -95,7 +95,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-pub use account::{decode_user, user, user_range};
+pub use account::{decode_user, user, user_range, users_from};
 pub use applied::{applied, applied_range, decode_applied};
 pub use asset::{asset, asset_range, decode_asset};
 pub use attachment::{attachment, attachment_range, decode_attachment};

@@ -151,7 +151,7 @@ async fn signed_out_device_cannot_reuse_an_older_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn external_device_over_the_limit_is_refused_without_evicting_another() {
+async fn external_device_over_the_limit_replaces_the_oldest() {
     let cluster = start_cluster_with_issuer().await;
     let device = |node: u64, n: usize| {
         let token = sign_token(1, &claims("app-fay", &format!("device {n}")));
@@ -161,9 +161,9 @@ async fn external_device_over_the_limit_is_refused_without_evicting_another() {
         device(1, n).request_ok("GET", "/v1/conversations", None).await;
     }
     let over_limit = device(2, DEVICES_MAX + 1);
-    let (status, error) = over_limit.request_err("GET", "/v1/conversations", None).await;
-    let actual = (status, &error["code"], &error["expected"]);
-    assert_eq!(actual, (422, &json!("too_many_devices"), &json!(DEVICES_MAX)), "{error}");
+    let list = over_limit.request_ok("GET", "/v1/sessions", None).await;
+    let sessions = list["sessions"].as_array().expect("a list");
+    assert_eq!((sessions.len(), &sessions[0]["deviceName"]), (DEVICES_MAX, &json!("device 2")));
     device(3, 1).request_ok("GET", "/v1/conversations", None).await;
     cluster.stop().await;
 }

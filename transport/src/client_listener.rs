@@ -40,6 +40,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::handshake_limiter::HandshakeLimiter;
 pub use self::proxy::{InvalidRange, TrustedProxies};
+pub use self::requests::REQUEST_BODY_BYTES_MAX;
 pub use self::responses::BODY_CHUNK_BYTES_MAX;
 pub(crate) use self::udp::{bind as quic_socket, transport_config as quic_transport};
 pub use crate::admission::address_bucket;

@@ -57,6 +57,8 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     user.cleanup = Cleanup { requested: 1, erase, ..Cleanup::default() };
     user.password_hash.clear();
     user.display_name.clear();
+    (user.custom, user.issuer_name) = (None, None);
+    user.evicted_devices.clear();
     user.known_addresses.clear();
     user.device_last_seen.clear();
     (user.last_seen, user.hide_read, user.hide_presence) = (Timestamp(0), false, false);

@@ -1,39 +1,119 @@
 //! Applies session commands for a user's devices: sign-in, sign-out, token refresh and key
 //! packages.
 
-use super::{AddressDigest, Device, User, UserApplyResult, UserEvent};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{AccountState, AddressDigest, Device, User, UserApplyResult, UserEvent, UserWriteSet};
 use super::{accepted, device_changed, no_op, outcome_only, push, refused};
 use crate::chain::Digest;
 use crate::id::DeviceId;
 use crate::limits::{
-    CONVERSATIONS_MAX, DEVICES_MAX, KEY_PACKAGE_BYTES_MAX, KNOWN_ADDRESSES_MAX, NAME_BYTES_MAX,
+    CONVERSATIONS_MAX, DEVICES_MAX, KEY_PACKAGE_BYTES_MAX, KNOWN_ADDRESSES_MAX,
+    LAST_SEEN_AGE_MAX_MS, NAME_BYTES_MAX,
 };
-use crate::number::Timestamp;
+use crate::number::{Seq, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
+use crate::slot::ConversationId;
 
 /// The placeholder digest of a session that has no refresh token.
-pub(super) const NO_REFRESH_TOKEN: Digest = Digest([0; 32]);
+const NO_REFRESH_TOKEN: Digest = Digest([0; 32]);
 
 pub(super) fn end_session(user: &mut User, at: Timestamp, device: DeviceId) -> UserApplyResult {
-    let Some(ended) = user.devices.remove(&device) else {
+    let Some(session) = user.devices.get(&device) else {
         return refused(Refusal::NoSuchDevice);
     };
-    let mut writes = device_changed(device);
-    writes.push = push::remove_for_devices(user, &[device].into());
-    writes.account = user.device_last_seen.remove(&device).is_some();
-    if ended.refresh_digest == NO_REFRESH_TOKEN {
+    let revokes_tokens = session.refresh_digest == NO_REFRESH_TOKEN;
+    let mut writes = remove_devices(user, [device].into());
+    if revokes_tokens {
         user.signed_out_at = user.signed_out_at.max(at);
         writes.account = true;
     }
     accepted(at, Some(UserEvent::SessionEnded { device }), writes)
 }
 
+/// Ends every session but that of `keep`, and revokes the tokens that an issuer has made so far.
+pub(super) fn end_all_sessions(
+    user: &mut User,
+    at: Timestamp,
+    keep: Option<DeviceId>,
+) -> UserWriteSet {
+    let ended = user.devices.keys().copied().filter(|device| Some(*device) != keep).collect();
+    user.signed_out_at = user.signed_out_at.max(at);
+    UserWriteSet { account: true, ..remove_devices(user, ended) }
+}
+
+/// Removes devices with their last-seen times and push registrations.
+fn remove_devices(user: &mut User, devices: BTreeSet<DeviceId>) -> UserWriteSet {
+    let account = devices.iter().any(|device| user.device_last_seen.contains_key(device));
+    user.devices.retain(|device, _| !devices.contains(device));
+    user.device_last_seen.retain(|device, _| !devices.contains(device));
+    let push = push::remove_for_devices(user, &devices);
+    UserWriteSet { account, devices, push, ..UserWriteSet::default() }
+}
+
+/// Removes the least recently seen device. One that appears to be connected is chosen only if all
+/// do. No other device's tokens are revoked.
+fn evict_device(user: &mut User, at: Timestamp) -> UserWriteSet {
+    let (&device, session) = user
+        .devices
+        .iter()
+        .min_by_key(|(device, session)| {
+            let seen = user.device_last_seen.get(*device).copied();
+            let is_connected =
+                seen.is_some_and(|seen| at.0.saturating_sub(seen.0) <= LAST_SEEN_AGE_MAX_MS);
+            (is_connected, seen.unwrap_or_default().max(session.created_at))
+        })
+        .expect("a user at the device limit has devices");
+    let is_of_issuer = session.refresh_digest == NO_REFRESH_TOKEN;
+    let mut writes = remove_devices(user, [device].into());
+    if is_of_issuer {
+        let evicted = &mut user.evicted_devices;
+        evicted.insert(device, at);
+        if evicted.len() > DEVICES_MAX
+            && let Some((&oldest, _)) = evicted.iter().min_by_key(|(_, at)| **at)
+        {
+            evicted.remove(&oldest);
+        }
+        writes.account = true;
+    }
+    writes
+}
+
+/// Opens the session of a device that presented an issuer's token made at `issued_at`.
+pub(super) fn admit_device(
+    user: &mut User,
+    at: Timestamp,
+    (device, name): (DeviceId, &str),
+    issued_at: Timestamp,
+    start_seqs: &BTreeMap<ConversationId, Seq>,
+) -> UserApplyResult {
+    let new = Device {
+        tokens_revoked_at: user.signed_out_at,
+        ..Device::new(name, at, NO_REFRESH_TOKEN, start_seqs)
+    };
+    // An eviction only makes room, so a token is accepted if it may be newer: one from the same
+    // second, or one without a time.
+    let evicted_at = user.evicted_devices.get(&device);
+    let predates_eviction =
+        evicted_at.is_some_and(|evicted| (1..evicted.0 / 1000).contains(&(issued_at.0 / 1000)));
+    let is_stale = match user.devices.get(&device) {
+        Some(existing) => existing.is_revoked(issued_at),
+        None => new.is_revoked(issued_at) || predates_eviction,
+    };
+    if is_stale { refused(Refusal::NoSuchDevice) } else { open_session(user, at, device, new) }
+}
+
+/// Opens a session. At the device limit it replaces another one; otherwise a user who lost their
+/// tokens could never sign in again.
 pub(super) fn open_session(
     user: &mut User,
     at: Timestamp,
     device: DeviceId,
     new: Device,
 ) -> UserApplyResult {
+    if user.state == AccountState::Suspended {
+        return refused(Refusal::Suspended);
+    }
     if let Some(existing) = user.devices.get(&device) {
         let same = existing.refresh_digest == new.refresh_digest && existing.name == new.name;
         let info = CommitInfo { at: existing.created_at, ..CommitInfo::default() };
@@ -48,12 +128,13 @@ pub(super) fn open_session(
     if new.start_seqs.len() > CONVERSATIONS_MAX {
         return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
     }
-    if user.devices.len() >= DEVICES_MAX {
-        return refused(Refusal::TooManyDevices { limit: DEVICES_MAX as u64 });
-    }
+    let is_full = user.devices.len() >= DEVICES_MAX;
+    let mut writes = if is_full { evict_device(user, at) } else { UserWriteSet::default() };
+    let evicted = writes.devices.first().copied();
     user.devices.insert(device, new);
+    writes.devices.insert(device);
     assert!(user.devices.len() <= DEVICES_MAX, "devices are bounded");
-    accepted(at, Some(UserEvent::SessionOpened { device }), device_changed(device))
+    accepted(at, Some(UserEvent::SessionOpened { device, evicted }), writes)
 }
 
 /// Makes `address` the newest known address. Returns whether the list changed.
@@ -77,6 +158,9 @@ pub(super) fn refresh_session(
     old: &Digest,
     new: &Digest,
 ) -> UserApplyResult {
+    if user.state == AccountState::Suspended {
+        return refused(Refusal::Suspended);
+    }
     let Some(session) = user.devices.get_mut(&device) else {
         return refused(Refusal::NoSuchDevice);
     };

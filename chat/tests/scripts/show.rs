@@ -170,7 +170,13 @@ fn user_event(event: &UserEvent) -> String {
     match event {
         UserEvent::VisibilityChanged => "  event: visibility changed".to_owned(),
         UserEvent::Created => "  event: created".to_owned(),
-        UserEvent::SessionOpened { device } => format!("  event: session {} opened", device.0),
+        UserEvent::ProfileChanged => "  event: profile changed".to_owned(),
+        UserEvent::StateChanged { state } => format!("  event: state is {state:?}"),
+        UserEvent::SessionOpened { device, evicted } => {
+            let evicted = evicted.map(|evicted| format!(", session {} evicted", evicted.0));
+            format!("  event: session {} opened{}", device.0, evicted.unwrap_or_default())
+        }
+        UserEvent::SignedOut { ended } => format!("  event: {} sessions ended", ended.len()),
         UserEvent::SessionEnded { device } => format!("  event: session {} ended", device.0),
         UserEvent::PasswordChanged { ended } => {
             let ended: Vec<String> = ended.iter().map(|device| device.0.to_string()).collect();

@@ -488,13 +488,14 @@ impl World {
                 words.expect("by");
                 UserCommand::AdmitDevice {
                     issuer: words.word(),
+                    is_application: words.skip_if("as-application"),
                     device,
                     name,
                     issued_at,
                     start_seqs: BTreeMap::new(),
                 }
             }
-            other => panic!("unknown verb: {other}"),
+            other => backend_command(device, other, words),
         };
         let group = GroupId::parse(id.as_str()).expect("a user id is a valid group id");
         let taken = self.conversations.contains_key(&ConversationId::group(&group));
@@ -542,6 +543,37 @@ impl World {
             true => group,
             false => ConversationId::direct(user, &self::user(name)),
         }
+    }
+}
+
+/// Parses a command of the application's backend or of its issuer.
+fn backend_command(device: DeviceId, verb: &str, words: &mut Tokenizer) -> UserCommand {
+    let mut optional = |key: &str| words.skip_if(key).then(|| words.word());
+    match verb {
+        "is-provisioned" => UserCommand::Provision {
+            update: chat::AccountUpdate {
+                display_name: optional("name"),
+                custom: optional("custom").map(|text| chat::CustomData::parse(&text).ok()),
+                password_hash: optional("password"),
+            },
+            application_issuer: optional("issuer"),
+        },
+        "is-minted" => UserCommand::MintSession {
+            device,
+            name: String::new(),
+            refresh_digest: digest(&words.word()),
+            start_seqs: BTreeMap::new(),
+        },
+        "is-signed-out" => UserCommand::SignOut { password_hash: optional("password") },
+        "is-suspended" => UserCommand::Suspend { suspended: true },
+        "is-unsuspended" => UserCommand::Suspend { suspended: false },
+        "claims-name" => {
+            let name = words.word();
+            words.expect("issued");
+            let issued_at = Timestamp(number(&words.word()));
+            UserCommand::SetIssuerName(chat::IssuerName { name, issued_at })
+        }
+        other => panic!("unknown verb: {other}"),
     }
 }
 

@@ -58,6 +58,13 @@ impl Core {
         }
     }
 
+    /// Refreshes the tokens because the REST API has rejected `token`, unless it was replaced since.
+    pub(crate) fn on_rest_token_rejected(&mut self, token: &str) {
+        if !self.stopped && self.session.start_refresh_of(token) {
+            self.actions.push_back(Action::RefreshToken(self.session.credentials().clone()));
+        }
+    }
+
     /// Handles the result of a token refresh.
     pub(crate) fn on_token_refreshed(
         &mut self,
@@ -75,7 +82,9 @@ impl Core {
                 }
                 self.tick_connections(now);
             }
-            Err(error) if error.ends_session() => self.end_session(error.to_string()),
+            Err(error) if error.ends_session() || matches!(error, RestError::InvalidConfig(_)) => {
+                self.end_session(error.to_string())
+            }
             Err(_) => self.session.on_refresh_failed(now),
         }
     }

@@ -122,6 +122,17 @@ impl Session {
         }
     }
 
+    /// Returns true if `token` is the current one and no refresh is under way, and marks one as in
+    /// flight.
+    pub(super) fn start_refresh_of(&mut self, token: &str) -> bool {
+        let starts =
+            self.refresh_state == RefreshState::Idle && self.credentials.access_token == token;
+        if starts {
+            self.refresh_state = RefreshState::InFlight;
+        }
+        starts
+    }
+
     /// Returns true, once, when a refresh is due, and marks it as in flight.
     pub(super) fn start_refresh_if_due(&mut self, now: Duration) -> bool {
         let due = self.timeout().is_some_and(|at| at <= now);

@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn identity_round_trips_even_with_slashes_in_the_user_id() {
-        for name in ["anna", "a/b=", "x+/", "////"] {
+        for name in ["anna", "a/b=", "x+/", "////", "auth0|1/a@b"] {
             let user = UserId::parse(name).expect("valid");
             let member = DeviceIdentity { user, device: DeviceId(0xff) };
             assert_eq!(DeviceIdentity::parse(&member.to_bytes()), Some(member));

@@ -72,7 +72,7 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RestError> {
 
 /// Parses the response to a login or refresh. A refresh may omit the user and device, which are
 /// then taken from `old`.
-pub(super) fn parse_credentials(
+pub(crate) fn parse_credentials(
     body: &[u8],
     old: Option<&Credentials>,
 ) -> Result<Credentials, RestError> {

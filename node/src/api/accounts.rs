@@ -1,5 +1,6 @@
 //! Account endpoints: registration, sign-in, token refresh and sign-out.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 use super::ApiState;
 use super::caller::{Caller, ClientIp};
 use super::display_name;
-use super::extract::{ApiJson, invalid_field, parse_user_id};
+use super::extract::{ApiJson, invalid_field, parse_chosen_id};
 use super::problems::{self, ApiError};
 use super::proposals::require_accepted;
 use super::sessions::last_seen;
@@ -43,7 +44,7 @@ pub(super) async fn register(
     ClientIp(address): ClientIp,
     ApiJson(request): ApiJson<RegisterRequest>,
 ) -> Result<(StatusCode, Json<RegisteredUser>), ApiError> {
-    let user = parse_user_id("userId", &request.user_id)?;
+    let user = parse_chosen_id("userId", &request.user_id)?;
     let password = parse_new_password("password", &request.password)?;
     if !(state.settings)().open_registration {
         let detail = "registration is closed; contact the operators of this cluster";
@@ -54,10 +55,7 @@ pub(super) async fn register(
     if state.replica.user(&user).map_err(|error| problems::from_store(&error))?.is_some() {
         return Err(Problem::from_code(ProblemCode::NameTaken).into());
     }
-    let mut salt = [0; 16];
-    state.entropy.fill(&mut salt);
-    let hashed = state.passwords.hash(address, password, salt).await;
-    let password_hash = hashed.map_err(Problem::from)?;
+    let password_hash = state.hash_password(address, password).await?;
     state.authenticator.names.claim(&user).await?;
     let command = UserCommand::Create {
         password_hash: password_hash.clone(),
@@ -132,7 +130,13 @@ pub(super) async fn login(
         refresh_digest: refresh.digest(),
         start_seqs: state.lists.initial_cursors(&identity.user).await?,
     };
-    state.open_session(&identity.user, &command).await?;
+    match state.propose_to_user(&identity.user, &command).await?.outcome {
+        // The password was changed, or the account deleted, after this sign-in verified it.
+        Outcome::Refused(Refusal::NotAllowed | Refusal::UserDeleted) => {
+            return Err(wrong_credentials().into());
+        }
+        outcome => require_accepted(&outcome)?,
+    }
     Ok((StatusCode::CREATED, Json(state.session_tokens(&refresh)?)))
 }
 
@@ -249,8 +253,19 @@ pub(super) fn parse_password(field: &str, password: &str) -> Result<String, Prob
 }
 
 impl ApiState {
+    /// Hashes a new password with a random salt.
+    pub(super) async fn hash_password(
+        &self,
+        address: Option<IpAddr>,
+        password: String,
+    ) -> Result<String, Problem> {
+        let mut salt = [0; 16];
+        self.entropy.fill(&mut salt);
+        self.passwords.hash(address, password, salt).await.map_err(Problem::from)
+    }
+
     /// Generates a random 64-bit device id. Never returns 0, which means "no device".
-    fn generate_device_id(&self) -> DeviceId {
+    pub(super) fn generate_device_id(&self) -> DeviceId {
         DeviceId(self.entropy.next_u64().max(1))
     }
 
@@ -315,7 +330,7 @@ impl ApiState {
         self.tokens.issue(self.clock.now(), identity, ttl)
     }
 
-    fn session_tokens(&self, refresh: &RefreshToken) -> Result<SessionTokens, Problem> {
+    pub(super) fn session_tokens(&self, refresh: &RefreshToken) -> Result<SessionTokens, Problem> {
         let identity = &refresh.identity;
         let access = self.issue_access_token(identity).map_err(problems::from_token)?;
         Ok(SessionTokens {

@@ -12,19 +12,13 @@ use proto::{Problem, ProblemCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use serde_path_to_error::Segment;
-use transport::client_listener::BODY_CHUNK_BYTES_MAX;
+use transport::client_listener::REQUEST_BODY_BYTES_MAX as BODY_BYTES_MAX;
 
 use super::problems::ApiError;
 
-/// Largest JSON request body: at least twice the size of a maximal group with the longest member
-/// names.
-const BODY_BYTES_MAX: usize = 256 << 10;
-
-const _: () =
-    assert!(BODY_BYTES_MAX > chat::limits::MEMBERS_MAX * (chat::limits::ID_BYTES_MAX + 4));
 const _: () = assert!(
-    BODY_BYTES_MAX <= BODY_CHUNK_BYTES_MAX,
-    "a body must fit the memory budgeted per request"
+    BODY_BYTES_MAX > chat::limits::MEMBERS_MAX * (chat::limits::ID_BYTES_MAX + 4) + (16 << 10),
+    "the largest group must fit in one request, with room for its other fields"
 );
 
 /// Builds an `invalid_request` problem for `field`, with the detail `"{field} {reason}"`.
@@ -34,6 +28,11 @@ pub(crate) fn invalid_field(field: &str, reason: impl std::fmt::Display) -> Prob
 
 pub(crate) fn parse_user_id(field: &str, text: &str) -> Result<UserId, Problem> {
     UserId::parse(text).map_err(|error| invalid_field(field, error))
+}
+
+/// Parses an id that a person chose for a new user or group.
+pub(crate) fn parse_chosen_id(field: &str, text: &str) -> Result<UserId, Problem> {
+    UserId::parse_chosen(text).map_err(|error| invalid_field(field, error))
 }
 
 pub(crate) fn parse_group_id(field: &str, text: &str) -> Result<GroupId, Problem> {

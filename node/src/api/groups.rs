@@ -54,7 +54,8 @@ pub(super) async fn create(
     ApiJson(request): ApiJson<CreateGroupRequest>,
 ) -> Result<(StatusCode, Json<GroupIds>), ApiError> {
     let group = match &request.group_id {
-        Some(id) => extract::parse_group_id("groupId", id)?,
+        Some(id) if caller.is_backend() => extract::parse_group_id("groupId", id)?,
+        Some(id) => (&extract::parse_chosen_id("groupId", id)?).into(),
         None => state.generate_group_id(),
     };
     let name = display_name::normalize(&request.name.unwrap_or_default());
@@ -65,8 +66,11 @@ pub(super) async fn create(
     state.check_not_blocked_by(&members, &caller.user, id).await?;
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
     let all_members = members.iter().chain([&caller.user]).cloned().collect();
-    if request.group_id.is_some() {
-        state.authenticator.names.claim(&(&group).into()).await?;
+    let names = &state.authenticator.names;
+    match request.group_id {
+        Some(_) if caller.is_backend() => names.reserve(&(&group).into()).await?,
+        Some(_) => names.claim(&(&group).into()).await?,
+        None => {}
     }
     let command = Command::CreateGroup {
         group: group.clone(),

@@ -27,7 +27,7 @@ use crate::shard::history::{
 };
 
 /// Most message bytes in one page. Only a page with many MLS handshakes reaches this limit.
-const PAGE_BYTES_MAX: usize = 32 << 20;
+const PAGE_BYTES_MAX: usize = 48 << 20;
 /// Size of the largest possible message, with the maximum number of reactions.
 const MESSAGE_BYTES_MAX: usize = TEXT_BYTES_MAX
     + chat::limits::CUSTOM_BYTES_MAX

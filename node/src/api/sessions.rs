@@ -1,16 +1,14 @@
-//! Session management: lists and revokes a user's sessions, evicts one when the device limit is
-//! reached, and ends all others on a password change.
+//! Session management: lists and revokes a user's sessions, and ends all others on a password
+//! change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use api_types::accounts::{ChangePasswordRequest, Session, SessionList};
 use api_types::scalars;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use chat::limits::DEVICES_MAX;
 use chat::{Device, DeviceId, Outcome, Refusal, Timestamp, UserCommand, UserId};
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
@@ -22,14 +20,6 @@ use super::extract::{ApiJson, PathParam, invalid_field};
 use super::problems::{self, ApiError};
 use super::proposals::require_accepted;
 use crate::auth::rate_limits::AttemptOrigin;
-use crate::auth::tokens::Identity;
-use crate::delivery::presence::LAST_SEEN_AGE_MAX_MS;
-
-/// Most attempts to open a session. Concurrent sign-ins of the same user may take the place that an
-/// eviction freed.
-const OPEN_ATTEMPTS_MAX: usize = 8;
-/// Retry delay suggested when all attempts failed.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// List your sessions.
 #[utoipa::path(
@@ -75,61 +65,6 @@ pub(super) fn last_seen(
 }
 
 impl ApiState {
-    /// Opens a session. If the user is at the device limit, evicts another session; otherwise a
-    /// user who lost their tokens could never sign in again.
-    ///
-    /// # Errors
-    /// The command's refusal, or `rate_limited` if concurrent sign-ins won every attempt.
-    pub(super) async fn open_session(
-        &self,
-        user: &UserId,
-        command: &UserCommand,
-    ) -> Result<(), Problem> {
-        for _ in 0..OPEN_ATTEMPTS_MAX {
-            match self.propose_to_user(user, command).await?.outcome {
-                Outcome::Refused(Refusal::TooManyDevices { .. }) => {
-                    self.evict_session(user).await?
-                }
-                // The password was changed after this sign-in verified it.
-                Outcome::Refused(Refusal::NotAllowed) => {
-                    return Err(Problem::from_code(ProblemCode::WrongCredentials));
-                }
-                outcome => return require_accepted(&outcome),
-            }
-        }
-        let detail = "too many concurrent sign-ins for this user";
-        Err(Problem::new(ProblemCode::RateLimited, detail).with_retry_after(RETRY_AFTER))
-    }
-
-    /// Ends the least recently seen session of `user`. A session that appears to be connected is
-    /// evicted only if all are.
-    async fn evict_session(&self, user: &UserId) -> Result<(), Problem> {
-        let store_error = |error| problems::from_store(&error);
-        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
-        let account = self.replica.user(user).map_err(store_error)?;
-        let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
-        let sessions = self.replica.devices(user).map_err(store_error)?;
-        // A password change may have ended the other sessions meanwhile; the one it left must stay.
-        if sessions.len() < DEVICES_MAX {
-            return Ok(());
-        }
-        let now = self.clock.now();
-        let eviction_key = |(device, session): &(DeviceId, Device)| {
-            let identity = Identity { user: user.clone(), device: *device };
-            // A connection to another node shows up as a recent last-seen time.
-            let recently_seen =
-                seen.get(device).is_some_and(|at| now.0 <= at.0 + LAST_SEEN_AGE_MAX_MS);
-            (
-                recently_seen || self.session_registry.is_device_connected(&identity),
-                last_seen(&seen, *device, session),
-                *device,
-            )
-        };
-        let Some((_, _, device)) = sessions.iter().map(eviction_key).min() else { return Ok(()) };
-        tracing::info!(%user, %device, "device limit reached; ending the least recently seen session");
-        self.end_session(user, device).await
-    }
-
     /// Ends a session. Succeeds if it has already ended.
     pub(super) async fn end_session(&self, user: &UserId, device: DeviceId) -> Result<(), Problem> {
         let proposed = self.propose_to_user(user, &UserCommand::EndSession { device }).await?;
@@ -210,9 +145,7 @@ pub(super) async fn change_password(
     if !verified.map_err(Problem::from)? {
         return Err(wrong_credentials().into());
     }
-    let mut salt = [0; 16];
-    state.entropy.fill(&mut salt);
-    let new = state.passwords.hash(address, new, salt).await.map_err(Problem::from)?;
+    let new = state.hash_password(address, new).await?;
     let command = UserCommand::ChangePassword {
         old: stored_hash.unwrap_or_default(),
         new,

@@ -312,14 +312,12 @@ async fn eleventh_session_evicts_the_least_recently_seen() {
         fake.clock.advance(1000);
         sessions.push(sign_in(&state).await);
     }
-    // The first session is connected to this node. The second is connected to another node, which
-    // recorded it as seen.
-    let _connection = state.session_registry.register(&sessions[0]);
-    let mark_seen = chat::UserCommand::MarkSeen {
-        at: chat::Timestamp(super::fake::start_time().0 + 2000),
-        device: Some(sessions[1].device),
-    };
-    fake.apply_user(&user("alice"), &mark_seen);
+    // The first two sessions have connected, the first one later.
+    for (session, after_ms) in sessions.iter().zip([2500, 2000]) {
+        let at = chat::Timestamp(super::fake::start_time().0 + after_ms);
+        let mark_seen = chat::UserCommand::MarkSeen { at, device: Some(session.device) };
+        fake.apply_user(&user("alice"), &mark_seen);
+    }
     let mut assert_evicts = async |index: usize| {
         sessions.push(sign_in(&state).await);
         let ended = sessions.remove(index).device;

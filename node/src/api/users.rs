@@ -60,6 +60,7 @@ pub(super) async fn profile(
     Ok(Json(Profile {
         user_id: (&user).into(),
         display_name: account.display_name,
+        custom: account.custom.as_ref().map(Into::into),
         created_at: account.created_at.into(),
     }))
 }

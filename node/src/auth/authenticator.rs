@@ -3,7 +3,8 @@
 //! A cluster token refers to a session that the user opened by signing in. For an external token,
 //! the account and the device are created through the log on first use. A device that was signed
 //! out cannot return with a token issued before the sign-out. An issuer can only sign in to
-//! accounts that its own tokens created (decision 0048).
+//! accounts that its own tokens created, and the application's issuer also to those that an API key
+//! provisioned (decision 0048).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,9 +103,31 @@ impl Authenticator {
         let is_ended = |problem: &Problem| problem.code == ProblemCode::SessionEnded;
         match verified {
             VerifiedToken::External(external) if checked.as_ref().is_err_and(is_ended) => {
-                self.open_external_session(external).await
+                self.open_external_session(external).await?;
             }
-            _ => checked.and_then(|()| self.check_not_revoked(verified)),
+            _ => checked.and_then(|()| self.check_not_revoked(verified))?,
+        }
+        self.apply_name_claim(verified).await;
+        Ok(())
+    }
+
+    /// Applies the `name` claim of an accepted external token, if it changes the account. A failure
+    /// does not fail the request; the next one tries again.
+    pub(crate) async fn apply_name_claim(&self, verified: &VerifiedToken) {
+        let VerifiedToken::External(ExternalToken { identity, name: Some(claim), .. }) = verified
+        else {
+            return;
+        };
+        let user = &identity.user;
+        // An account that was just created may not have reached the local replica.
+        if let Ok(Some(account)) = self.replica.user(user)
+            && !claim.is_news(&account.display_name, account.issuer_name.as_ref())
+        {
+            return;
+        }
+        let command = UserCommand::SetIssuerName(claim.clone());
+        if let Err(problem) = propose_to_user(&self.router, user, &command).await {
+            tracing::debug!(%user, detail = %problem.detail, "cannot apply a token's name claim");
         }
     }
 
@@ -138,6 +161,7 @@ impl Authenticator {
     /// [`Self::ensure_session`] has already caught up with the user's shard.
     async fn open_external_session(&self, external: &ExternalToken) -> Result<(), Problem> {
         let ExternalToken { identity, device_name, issued_at, issuer, .. } = external;
+        let is_application = self.issuers.application() == Some(issuer.as_str());
         let other_origin = || {
             let detail = "the account with this name was not created by the token's issuer";
             Problem::new(ProblemCode::Unauthenticated, detail)
@@ -145,19 +169,17 @@ impl Authenticator {
         let account =
             self.replica.user(&identity.user).map_err(|error| problems::from_store(&error))?;
         // The shard checks this too; refusing here keeps such requests out of the log.
-        if account.as_ref().is_some_and(|account| !account.origin.is_issuer(issuer)) {
+        if account
+            .as_ref()
+            .is_some_and(|account| !account.origin.admits_issuer(issuer, is_application))
+        {
             return Err(other_origin());
         }
         if account.as_ref().is_some_and(|account| account.state == AccountState::Deleted) {
             return Err(Problem::from_code(ProblemCode::SessionEnded));
         }
         if account.is_none() {
-            // An issuer's ids are case-sensitive. The claim only keeps people from registering
-            // another spelling.
-            match self.names.claim(&identity.user).await {
-                Err(problem) if problem.code != ProblemCode::NameTaken => return Err(problem),
-                _ => {}
-            }
+            self.names.reserve(&identity.user).await?;
             let origin = AccountOrigin::Issuer(issuer.clone());
             // No password matches an empty hash.
             let create = UserCommand::Create { password_hash: String::new(), origin };
@@ -170,13 +192,14 @@ impl Authenticator {
         }
         let admit = UserCommand::AdmitDevice {
             issuer: issuer.clone(),
+            is_application,
             device: identity.device,
             name: device_name.clone(),
             issued_at: *issued_at,
             start_seqs: self.lists.initial_cursors(&identity.user).await?,
         };
         match propose_to_user(&self.router, &identity.user, &admit).await?.outcome {
-            Outcome::Refused(Refusal::NoSuchDevice) => {
+            Outcome::Refused(Refusal::NoSuchDevice | Refusal::UserDeleted) => {
                 Err(Problem::from_code(ProblemCode::SessionEnded))
             }
             Outcome::Refused(Refusal::NotAllowed) => Err(other_origin()),

@@ -14,16 +14,18 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::limits::NAME_BYTES_MAX;
-use chat::{DeviceId, Timestamp, UserId};
+use chat::{DeviceId, IssuerName, Timestamp, UserId};
 use futures::future::join_all;
 use jsonwebtoken::Validation;
 use parking_lot::RwLock;
 use ring::digest::{Context, SHA256};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use self::keys::IssuerKey;
 use self::source::KeySource;
+use super::display_name;
 use super::tokens::{CLOCK_SKEW_MAX, Identity, TokenError};
 use crate::runtime::config::IssuerConfig;
 
@@ -43,6 +45,8 @@ pub(crate) struct Issuers(Arc<[TrustedIssuer]>);
 struct TrustedIssuer {
     issuer: String,
     audience: String,
+    /// Whether it shares its accounts with API keys.
+    is_application: bool,
     source: KeySource,
     /// `None` until the first successful load.
     keys: RwLock<Option<Arc<Vec<IssuerKey>>>>,
@@ -62,6 +66,8 @@ pub(crate) struct ExternalToken {
     pub(crate) issuer: String,
     /// The claim `exp`.
     pub(crate) expires_at: Timestamp,
+    /// The claim `name`, unless it is absent, blank or not a string.
+    pub(crate) name: Option<IssuerName>,
 }
 
 impl ExternalToken {
@@ -77,7 +83,8 @@ impl ExternalToken {
 
 #[derive(Debug, Deserialize)]
 struct Claims {
-    sub: String,
+    sub: Option<Value>,
+    name: Option<Value>,
     aud: Option<Audience>,
     /// Seconds since the Unix epoch (RFC 7519); may be fractional.
     exp: f64,
@@ -123,11 +130,17 @@ impl Issuers {
             all.push(TrustedIssuer {
                 issuer: issuer.issuer.clone(),
                 audience: issuer.audience.clone(),
+                is_application: issuer.application || issuers.len() == 1,
                 source,
                 keys: RwLock::new(keys),
             });
         }
         Ok(Self(all.into()))
+    }
+
+    /// Returns the `iss` of the application's issuer: the only one, or the one that is marked.
+    pub(crate) fn application(&self) -> Option<&str> {
+        self.0.iter().find(|trusted| trusted.is_application).map(|trusted| &*trusted.issuer)
     }
 
     /// Reloads each issuer's keys periodically and independently until `stop` is cancelled.
@@ -233,7 +246,7 @@ impl TrustedIssuer {
     fn validate_claims(&self, now: Timestamp, claims: Claims) -> Result<ExternalToken, TokenError> {
         let skew = CLOCK_SKEW_MAX.as_secs_f64();
         let now = Duration::from_millis(now.0).as_secs_f64();
-        let Claims { sub, aud, exp, nbf, iat, device } = claims;
+        let Claims { sub, name, aud, exp, nbf, iat, device } = claims;
         if !aud.is_some_and(|aud| aud.contains(&self.audience)) {
             return Err(TokenError::Malformed);
         }
@@ -243,14 +256,22 @@ impl TrustedIssuer {
         if is_expired || is_premature {
             return Err(TokenError::Expired);
         }
-        let user = UserId::parse(&sub).map_err(|_| TokenError::Malformed)?;
+        let sub = sub.as_ref().and_then(Value::as_str).ok_or(TokenError::NoSubject)?;
+        let user = UserId::parse(sub).map_err(TokenError::BadSubject)?;
         let device_name = device.unwrap_or_else(|| self.issuer.clone());
         if device_name.len() > NAME_BYTES_MAX {
             return Err(TokenError::Malformed);
         }
         let device = self.device_id(&user, &device_name);
         let timestamp = |seconds: f64| Timestamp((seconds.max(0.0) * 1000.0) as u64);
+        let name = name.as_ref().and_then(Value::as_str).map(|name| {
+            let mut name = display_name::normalize(name);
+            // The user cannot shorten the claim, so a long name must not lock them out.
+            name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
+            IssuerName { name, issued_at: timestamp(iat.or(nbf).unwrap_or(exp)) }
+        });
         Ok(ExternalToken {
+            name: name.filter(|claim| !claim.name.is_empty()),
             identity: Identity { user, device },
             device_name,
             issued_at: iat.or(nbf).map_or(Timestamp(0), timestamp),
@@ -291,7 +312,7 @@ fn validation(key: &IssuerKey) -> Validation {
     let mut validation = Validation::new(key.algorithm);
     validation.validate_exp = false;
     validation.validate_aud = false;
-    validation.set_required_spec_claims(&["exp", "sub"]);
+    validation.set_required_spec_claims(&["exp"]);
     validation
 }
 

@@ -8,8 +8,7 @@ use super::passwords::HashQueueFull;
 use super::rate_limits::RateLimitError;
 use super::tokens::TokenError;
 
-/// Converts a token error. The client learns only whether the token expired or whether to retry,
-/// not why it is invalid.
+/// Converts a token error. The client learns why a token is invalid only if its signature is valid.
 pub(crate) fn from_token(error: TokenError) -> Problem {
     match error {
         TokenError::NoKey => {
@@ -29,6 +28,9 @@ pub(crate) fn from_token(error: TokenError) -> Problem {
         .with_retry_after(Duration::from_secs(1)),
         TokenError::Expired => {
             Problem::new(ProblemCode::Unauthenticated, "the access token has expired")
+        }
+        TokenError::NoSubject | TokenError::BadSubject(_) => {
+            Problem::new(ProblemCode::Unauthenticated, error.to_string()).with_field("sub")
         }
         TokenError::Malformed | TokenError::UnknownKey | TokenError::BadSignature => {
             Problem::from_code(ProblemCode::Unauthenticated)

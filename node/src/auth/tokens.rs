@@ -29,10 +29,10 @@ use crate::runtime::clock::Entropy;
 
 /// Clock skew between nodes that is tolerated when checking a token's validity period.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
-/// Longest access token that is parsed. A 64-byte user name needs fewer than 400 characters.
+/// Longest access token that is parsed. The longest user id needs fewer than 1,100 characters.
 const ACCESS_TOKEN_BYTES_MAX: usize = 2048;
-/// Longest refresh token that is parsed.
-const REFRESH_TOKEN_BYTES_MAX: usize = 256;
+/// Longest refresh token that is parsed. The longest user id needs 445 characters.
+const REFRESH_TOKEN_BYTES_MAX: usize = 512;
 /// Label for deriving the MAC key of refresh tokens from a signing seed.
 const REFRESH_MAC_DOMAIN: &[u8] = b"synod/refresh/1";
 /// Label for deriving a refresh token's successor.
@@ -193,6 +193,12 @@ pub(crate) enum TokenError {
     /// The keys of the external issuer have not been loaded yet.
     #[error("the issuer's keys have not been loaded yet")]
     NoIssuerKeys,
+    /// An issuer's token has a valid signature, but no subject.
+    #[error("the token needs a `sub` claim with the user id as a string")]
+    NoSubject,
+    /// An issuer's token has a valid signature, but its subject is not a user id.
+    #[error("the token's `sub` claim {0}")]
+    BadSubject(chat::IdError),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

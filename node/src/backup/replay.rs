@@ -313,7 +313,9 @@ impl ReplayBounds {
 /// Returns whether a command with an earlier timestamp may depend on this one.
 fn is_dependency(command: &Command) -> bool {
     match command {
-        Command::User { command, .. } => matches!(command, UserCommand::Create { .. }),
+        Command::User { command, .. } => {
+            matches!(command, UserCommand::Create { .. } | UserCommand::Provision { .. })
+        }
         Command::Asset { command, .. } => {
             matches!(command, AssetCommand::Create { .. } | AssetCommand::Grant { .. })
         }

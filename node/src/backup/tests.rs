@@ -67,6 +67,9 @@ fn valid_tables() -> Arc<MemoryTables> {
             created_at: Timestamp(1),
             last_seen: Timestamp(0),
             display_name: String::new(),
+            custom: None,
+            issuer_name: None,
+            evicted_devices: [].into(),
             signed_out_at: Timestamp(0),
             devices_last_seen: [].into(),
         };

@@ -17,6 +17,7 @@ use std::sync::LazyLock;
 
 use chat::{Change, ConversationId, MessageId, UserEvent, UserId};
 use metrics::{Counter, counter};
+use proto::ProblemCode;
 
 pub(crate) use cursor_update::CursorUpdate;
 pub(crate) use delivery::SharedMessage;
@@ -153,15 +154,25 @@ impl Fanout {
 
     fn publish_user_event(&self, user: &UserId, event: &UserEvent) {
         match event {
-            UserEvent::SessionEnded { device } => self.registry.end_device_sessions(user, *device),
-            UserEvent::PasswordChanged { ended } | UserEvent::Deleted { ended } => {
+            UserEvent::SessionEnded { device }
+            | UserEvent::SessionOpened { evicted: Some(device), .. } => {
+                self.registry.end_device_sessions(user, *device)
+            }
+            UserEvent::PasswordChanged { ended }
+            | UserEvent::SignedOut { ended }
+            | UserEvent::Deleted { ended } => {
                 ended.iter().for_each(|device| self.registry.end_device_sessions(user, *device));
+            }
+            UserEvent::StateChanged { state: chat::AccountState::Suspended } => {
+                self.registry.end_user_sessions(user, ProblemCode::Suspended);
             }
             UserEvent::Unlinked { .. } if planted::bug(planted::Bug::FanoutToRemovedMember) => {}
             UserEvent::Linked { conversation, .. } | UserEvent::Unlinked { conversation } => {
                 self.registry.post(user, &Hint::MembershipChanged(*conversation));
             }
             UserEvent::Created
+            | UserEvent::ProfileChanged
+            | UserEvent::StateChanged { .. }
             | UserEvent::VisibilityChanged
             | UserEvent::CleanupPending
             | UserEvent::SessionOpened { .. }

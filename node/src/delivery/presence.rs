@@ -39,8 +39,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
 const UPDATE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of devices whose last update time is tracked.
 const TRACKED_DEVICES_MAX: usize = 65_536;
-/// Maximum age of the last-seen time of a connected device, in milliseconds.
-pub(crate) const LAST_SEEN_AGE_MAX_MS: u64 = 10 * 60 * 1000;
 /// The last-seen time of a connected device is refreshed after this long. Together with a full
 /// scan, this stays within the ten minutes that `docs/reference/protocol.md` promises. It costs a
 /// full node about fifty small commands per second.
@@ -53,7 +51,7 @@ const SCAN_BATCH_MAX: usize = 2048;
 const _: () = assert!(
     REFRESH_AFTER.as_secs()
         + SCAN_INTERVAL.as_secs() * (TRACKED_DEVICES_MAX / SCAN_BATCH_MAX) as u64
-        <= LAST_SEEN_AGE_MAX_MS / 1000,
+        <= chat::limits::LAST_SEEN_AGE_MAX_MS / 1000,
     "a connected device's last-seen time must be at most ten minutes old"
 );
 

@@ -12,7 +12,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::UserId;
-use chat::limits::{ATTACHMENT_BYTES_MAX, ATTACHMENTS_MAX, TEXT_BYTES_MAX};
+use chat::limits::{
+    ATTACHMENT_BYTES_MAX, ATTACHMENTS_MAX, ID_BYTES_MAX, MEMBERS_MAX, MENTIONS_MAX,
+    REACTION_BYTES_MAX, REACTIONS_MAX, TEXT_BYTES_MAX,
+};
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 use transport::Encoding;
@@ -38,13 +41,18 @@ const _: () = assert!(PAGE_BYTES_MAX + chat::limits::MESSAGE_BYTES_MAX < FRAME_B
 
 /// The most that JSON escaping expands one byte: a control character is written as `\u0001`.
 const JSON_ESCAPE_BYTES_MAX: usize = 6;
+/// The longest user id in a JSON list: every character is an escaped quote.
+const JSON_ID_BYTES_MAX: usize = 2 * ID_BYTES_MAX + 3;
 
 const _: () = assert!(
     BATCH_BYTES_MAX
         + chat::limits::CUSTOM_BYTES_MAX
         + JSON_ESCAPE_BYTES_MAX * (TEXT_BYTES_MAX + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX)
+        + (MENTIONS_MAX + 2 + REACTIONS_MAX) * JSON_ID_BYTES_MAX
+        + JSON_ESCAPE_BYTES_MAX * REACTIONS_MAX * REACTION_BYTES_MAX
         < FRAME_BYTES_MAX
 );
+const _: () = assert!(BATCH_BYTES_MAX + MEMBERS_MAX * JSON_ID_BYTES_MAX < FRAME_BYTES_MAX);
 
 /// Encoded frames that wait to be written to the connection.
 #[derive(Debug, Default)]

@@ -272,9 +272,10 @@ impl Session {
         self.fail(problem, reason);
     }
 
-    /// Closes the connection because the device's session was ended, on this node or another.
-    pub(crate) fn handle_session_ended(&mut self) {
-        self.fail(Problem::from_code(ProblemCode::SessionEnded), CloseReason::Unauthenticated);
+    /// Closes the connection because the device's session was ended or the user was suspended, on
+    /// this node or another.
+    pub(crate) fn handle_session_ended(&mut self, reason: ProblemCode) {
+        self.fail(Problem::from_code(reason), CloseReason::Unauthenticated);
     }
 
     /// Sends `GoAway`, with the other nodes' `addresses` and a resume token, and closes the

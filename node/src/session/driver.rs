@@ -82,8 +82,8 @@ enum Completion {
     DrainChanged(DrainWindow),
     /// The other nodes' addresses changed.
     NodesChanged(NodeAddresses),
-    /// The device's session was ended.
-    SessionEnded,
+    /// The device's session was ended, or the user suspended.
+    SessionEnded(proto::ProblemCode),
     /// A throttling delay has elapsed. The user's turn may still be ahead.
     ThrottleElapsed(Throttle),
     Nothing,
@@ -484,7 +484,7 @@ impl Driver {
                 self.session.handle_nodes_changed();
                 self.background.push(signals::nodes_changed(node_addresses));
             }
-            Completion::SessionEnded => self.session.handle_session_ended(),
+            Completion::SessionEnded(reason) => self.session.handle_session_ended(reason),
             Completion::ThrottleElapsed(next_turn) => self.wait_for_turn(next_turn),
             Completion::Stop | Completion::Nothing => {}
         }

@@ -112,7 +112,11 @@ pub(super) async fn reauthenticate(
     let claimed = context.authenticator.verify_token(&token).await?;
     context.authenticator.check_not_revoked(&claimed)?;
     match claimed.lifetime(context.clock.now()).filter(|_| *claimed.identity() == identity) {
-        Some(lifetime) => Ok(TokenExpiry { token, at: Instant::now() + lifetime }),
+        Some(lifetime) => {
+            let at = Instant::now() + lifetime;
+            context.authenticator.apply_name_claim(&claimed).await;
+            Ok(TokenExpiry { token, at })
+        }
         None => {
             let detail = "a fresh token must name this connection's issuer, user and device";
             Err(Problem::new(ProblemCode::Unauthenticated, detail))
@@ -360,13 +364,19 @@ pub(super) async fn wait_until_fresh(context: Arc<SessionContext>, slot: u16) {
     }
 }
 
-/// Returns whether the device's session has ended, retrying until that can be determined.
-pub(super) async fn session_has_ended(context: &SessionContext, identity: &Identity) -> bool {
+/// Returns why the connection must end, if it must, retrying until that can be determined.
+pub(super) async fn end_reason(
+    context: &SessionContext,
+    identity: &Identity,
+) -> Option<ProblemCode> {
     loop {
         match context.authenticator.check_session_active(identity).await {
-            Ok(()) => return false,
-            Err(Problem { code: ProblemCode::SessionEnded | ProblemCode::Suspended, .. }) => {
-                return true;
+            Ok(()) => return None,
+            Err(Problem {
+                code: code @ (ProblemCode::SessionEnded | ProblemCode::Suspended),
+                ..
+            }) => {
+                return Some(code);
             }
             Err(_) => sleep(RETRY_INTERVAL).await,
         }

@@ -50,6 +50,21 @@ impl NameRegistry {
         }
     }
 
+    /// Keeps people from choosing another spelling of an id that the application is about to use.
+    /// The application's ids are case-sensitive, so another spelling may exist already.
+    ///
+    /// # Errors
+    /// A routing or storage failure.
+    pub(crate) async fn reserve(&self, name: &UserId) -> Result<(), Problem> {
+        if UserId::parse_chosen(name.as_str()).is_err() {
+            return Ok(());
+        }
+        match self.claim(name).await {
+            Err(problem) if problem.code == ProblemCode::NameTaken => Ok(()),
+            result => result,
+        }
+    }
+
     /// Returns whether a user or group has exactly this id. `false` is linearizable, because
     /// [`find_account`] catches up with the slot that both would be in.
     async fn exists(&self, name: &UserId) -> Result<bool, Problem> {

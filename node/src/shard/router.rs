@@ -102,6 +102,13 @@ pub(crate) trait RouterBackend: Send + Sync + 'static {
     /// acknowledged before the call.
     fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>>;
 
+    /// Returns the slot after the last one of the shard that owns `slot`. Called after a read
+    /// barrier on `slot`, it bounds the slots that the barrier covered, even across a split.
+    fn shard_end(&self, slot: u16) -> u16 {
+        let _ = slot;
+        chat::SLOTS
+    }
+
     /// Returns the latest time at which this node is known to have applied all acknowledged writes
     /// to `slot`, if any.
     fn fresh_at(&self, slot: u16) -> Option<Instant> {
@@ -137,6 +144,11 @@ impl Router {
     /// See [`RouterBackend::linearize`].
     pub(crate) async fn linearize(&self, slot: u16) -> Result<(), RouteError> {
         self.0.linearize(slot).await
+    }
+
+    /// See [`RouterBackend::shard_end`].
+    pub(crate) fn shard_end(&self, slot: u16) -> u16 {
+        self.0.shard_end(slot)
     }
 
     /// Returns whether this node had applied all acknowledged writes to `slot` at most `age` ago.

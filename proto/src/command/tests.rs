@@ -116,12 +116,36 @@ fn starts() -> impl Strategy<Value = BTreeMap<ConversationId, chat::Seq>> {
     starts.prop_map(|starts| starts.into_iter().collect::<BTreeMap<_, _>>())
 }
 
+fn backend_command() -> impl Strategy<Value = UserCommand> {
+    use proptest::option::of;
+    let custom = Just(chat::CustomData::parse(r#"{"a":1.0}"#).expect("an object"));
+    prop_oneof![
+        (of(text(20)), of(text(20)), of(of(custom)), of(text(60))).prop_map(
+            |(application_issuer, display_name, custom, password_hash)| {
+                let update = chat::AccountUpdate { display_name, custom, password_hash };
+                UserCommand::Provision { application_issuer, update }
+            }
+        ),
+        (device(), text(20), digest(), starts()).prop_map(
+            |(device, name, refresh_digest, start_seqs)| {
+                UserCommand::MintSession { device, name, refresh_digest, start_seqs }
+            }
+        ),
+        of(text(60)).prop_map(|password_hash| UserCommand::SignOut { password_hash }),
+        any::<bool>().prop_map(|suspended| UserCommand::Suspend { suspended }),
+        (text(20), timestamp()).prop_map(|(name, issued_at)| {
+            UserCommand::SetIssuerName(chat::IssuerName { name, issued_at })
+        }),
+    ]
+}
+
 fn user_command() -> impl Strategy<Value = UserCommand> {
     prop_oneof![
-        (text(60), text(20)).prop_map(|(password_hash, issuer)| UserCommand::Create {
-            password_hash,
-            origin: crate::convert::account_origin(issuer)
+        (text(60), text(20), any::<bool>()).prop_map(|(password_hash, issuer, provisioned)| {
+            let origin = crate::convert::account_origin(issuer, provisioned);
+            UserCommand::Create { password_hash, origin }
         }),
+        backend_command(),
         (device(), text(20), digest(), starts(), text(60), any::<u64>()).prop_map(
             |(device, name, refresh, starts, password_hash, address)| {
                 let address = chat::AddressDigest(address);
@@ -166,7 +190,15 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
         text(20).prop_map(|display_name| UserCommand::SetProfile { display_name }),
         (device(), text(20), timestamp(), starts(), text(20)).prop_map(
             |(device, name, issued_at, starts, issuer)| {
-                UserCommand::AdmitDevice { issuer, device, name, issued_at, start_seqs: starts }
+                let is_application = issued_at.0 % 2 == 0;
+                UserCommand::AdmitDevice {
+                    issuer,
+                    is_application,
+                    device,
+                    name,
+                    issued_at,
+                    start_seqs: starts,
+                }
             }
         ),
         (device(), digest()).prop_map(|(device, package)| UserCommand::SetKeyPackage {

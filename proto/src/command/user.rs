@@ -27,7 +27,32 @@ fn to_wire(command: &UserCommand) -> Wire {
         UserCommand::Create { password_hash, origin } => Wire::Create(log::CreateUser {
             password_hash: password_hash.clone(),
             issuer: convert::issuer_field(origin),
+            provisioned: *origin == chat::AccountOrigin::Backend,
         }),
+        UserCommand::Provision { application_issuer, update } => {
+            Wire::Provision(log::ProvisionUser {
+                application_issuer: application_issuer.clone(),
+                display_name: update.display_name.clone(),
+                custom: update
+                    .custom
+                    .as_ref()
+                    .map(|custom| convert::user_custom_field(custom.as_ref())),
+                password_hash: update.password_hash.clone(),
+            })
+        }
+        UserCommand::MintSession { device, name, refresh_digest, start_seqs } => {
+            Wire::MintSession(log::MintSession {
+                device: device.0,
+                device_name: name.clone(),
+                refresh_digest: Bytes::copy_from_slice(&refresh_digest.0),
+                starts: starts_to_wire(start_seqs),
+            })
+        }
+        UserCommand::SignOut { password_hash } => {
+            Wire::SignOut(log::SignOut { password_hash: password_hash.clone() })
+        }
+        UserCommand::Suspend { suspended } => Wire::Suspend(log::Suspend { suspended: *suspended }),
+        UserCommand::SetIssuerName(claim) => Wire::SetIssuerName(claim.into()),
         UserCommand::OpenSession {
             password_hash,
             address,
@@ -91,15 +116,21 @@ fn to_wire(command: &UserCommand) -> Wire {
         UserCommand::SetProfile { display_name } => {
             Wire::SetProfile(log::SetProfile { display_name: display_name.clone() })
         }
-        UserCommand::AdmitDevice { issuer, device, name, issued_at, start_seqs: starts } => {
-            Wire::AdmitDevice(log::AdmitDevice {
-                issuer: issuer.clone(),
-                device: device.0,
-                device_name: name.clone(),
-                issued_at_ms: issued_at.0,
-                starts: starts_to_wire(starts),
-            })
-        }
+        UserCommand::AdmitDevice {
+            issuer,
+            is_application,
+            device,
+            name,
+            issued_at,
+            start_seqs: starts,
+        } => Wire::AdmitDevice(log::AdmitDevice {
+            issuer: issuer.clone(),
+            is_application: *is_application,
+            device: device.0,
+            device_name: name.clone(),
+            issued_at_ms: issued_at.0,
+            starts: starts_to_wire(starts),
+        }),
         UserCommand::SetKeyPackage { device, key_package } => {
             let key_package = Bytes::copy_from_slice(key_package);
             Wire::SetKeyPackage(log::SetKeyPackage { device: device.0, key_package })
@@ -118,8 +149,13 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
     let decoded = match command.command.ok_or_else(|| DecodeError::missing("command.command"))? {
         Wire::Create(create) => UserCommand::Create {
             password_hash: create.password_hash,
-            origin: convert::account_origin(create.issuer),
+            origin: convert::account_origin(create.issuer, create.provisioned),
         },
+        Wire::Provision(provision) => provision_from_wire(provision)?,
+        Wire::MintSession(mint) => mint_session_from_wire(mint)?,
+        Wire::SignOut(log::SignOut { password_hash }) => UserCommand::SignOut { password_hash },
+        Wire::Suspend(log::Suspend { suspended }) => UserCommand::Suspend { suspended },
+        Wire::SetIssuerName(claim) => UserCommand::SetIssuerName(claim.into()),
         Wire::OpenSession(open) => open_session_from_wire(open)?,
         Wire::RefreshSession(refresh) => UserCommand::RefreshSession {
             device: convert::device("refresh_session.device", refresh.device)?,
@@ -165,6 +201,7 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             start_seqs: starts_from_wire("admit_device.starts", &admit.starts)?,
             name: admit.device_name,
             issuer: admit.issuer,
+            is_application: admit.is_application,
         },
         Wire::SetKeyPackage(set) => UserCommand::SetKeyPackage {
             device: convert::device("set_key_package.device", set.device)?,
@@ -209,6 +246,22 @@ fn open_session_from_wire(open: log::OpenSession) -> Result<UserCommand, DecodeE
         name: open.device_name,
         password_hash: open.password_hash,
         address: AddressDigest(open.address_digest),
+    })
+}
+
+fn provision_from_wire(provision: log::ProvisionUser) -> Result<UserCommand, DecodeError> {
+    let log::ProvisionUser { application_issuer, display_name, custom, password_hash } = provision;
+    let custom = custom.map(|text| convert::user_custom("provision.custom", &text)).transpose()?;
+    let update = chat::AccountUpdate { display_name, custom, password_hash };
+    Ok(UserCommand::Provision { application_issuer, update })
+}
+
+fn mint_session_from_wire(mint: log::MintSession) -> Result<UserCommand, DecodeError> {
+    Ok(UserCommand::MintSession {
+        device: convert::device("mint_session.device", mint.device)?,
+        refresh_digest: convert::digest("mint_session.refresh_digest", &mint.refresh_digest)?,
+        start_seqs: starts_from_wire("mint_session.starts", &mint.starts)?,
+        name: mint.device_name,
     })
 }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use chat::UserId;
 
-use super::encoding::{ACCOUNT, KeyBuilder, KeyReader};
+use super::encoding::{ACCOUNT, KeyBuilder, KeyReader, USER};
 use crate::DecodeError;
 
 /// Returns the key of a user's account.
@@ -18,6 +18,13 @@ pub fn user(user: &UserId) -> Bytes {
 /// registrations.
 pub fn user_range(user: &UserId) -> Range<Bytes> {
     KeyBuilder::user(user).prefix_range()
+}
+
+/// Returns the key range of the rows of those users in `slot` whose id is `from` or sorts after it.
+/// The first row in the range is an account.
+pub fn users_from(slot: u16, from: &str) -> Range<Bytes> {
+    let users = || KeyBuilder::slot(slot, USER);
+    users().bytes(from.as_bytes()).finish()..users().prefix_range().end
 }
 
 /// Decodes an account key.

@@ -145,8 +145,6 @@ codes! {
     TooManyAttachments = "too_many_attachments", 422, false, "Too many attachments";
     /// The group would exceed the member limit, which is `expected`.
     TooManyMembers = "too_many_members", 422, false, "Too many members";
-    /// The user has reached the device limit, which is `expected`.
-    TooManyDevices = "too_many_devices", 422, false, "Too many devices";
     /// The user has reached the limit on push registrations, which is `expected`.
     TooManyRegistrations = "too_many_registrations", 422, false, "Too many registrations";
     /// The user has reached the conversation limit, which is `expected`.

@@ -27,7 +27,6 @@ impl From<&Refusal> for ProblemCode {
             Refusal::TooLarge { .. } => ProblemCode::TooLarge,
             Refusal::TooManyAttachments { .. } => ProblemCode::TooManyAttachments,
             Refusal::TooManyMembers { .. } => ProblemCode::TooManyMembers,
-            Refusal::TooManyDevices { .. } => ProblemCode::TooManyDevices,
             Refusal::TooManyConversations { .. } => ProblemCode::TooManyConversations,
             Refusal::NoSuchMessage => ProblemCode::NoSuchMessage,
             Refusal::MessageDeleted => ProblemCode::MessageDeleted,
@@ -44,6 +43,7 @@ impl From<&Refusal> for ProblemCode {
             Refusal::NoSuchRegistration => ProblemCode::NoSuchRegistration,
             Refusal::NoSuchUser => ProblemCode::NoSuchUser,
             Refusal::UserDeleted => ProblemCode::UserDeleted,
+            Refusal::Suspended => ProblemCode::Suspended,
             Refusal::NoSuchDevice => ProblemCode::NoSuchDevice,
             Refusal::StaleRefresh => ProblemCode::StaleRefresh,
             Refusal::NoSuchAsset => ProblemCode::NotFound,
@@ -73,7 +73,6 @@ impl From<&Refusal> for Problem {
             }
             Refusal::TooManyAttachments { limit }
             | Refusal::TooManyMembers { limit }
-            | Refusal::TooManyDevices { limit }
             | Refusal::TooManyReactions { limit }
             | Refusal::TooManyEdits { limit }
             | Refusal::TooManyRevocations { limit }
@@ -121,6 +120,7 @@ impl From<&Refusal> for Problem {
             | Refusal::NoSuchRegistration
             | Refusal::NoSuchUser
             | Refusal::UserDeleted
+            | Refusal::Suspended
             | Refusal::NoSuchDevice
             | Refusal::StaleRefresh => code.title().to_owned(),
         };
@@ -134,7 +134,6 @@ impl From<&Refusal> for Problem {
             Refusal::TooLarge { limit }
             | Refusal::TooManyAttachments { limit }
             | Refusal::TooManyMembers { limit }
-            | Refusal::TooManyDevices { limit }
             | Refusal::TooManyReactions { limit }
             | Refusal::TooManyEdits { limit }
             | Refusal::TooManyRevocations { limit }

@@ -154,12 +154,15 @@ proptest! {
         seen in proptest::collection::btree_map(crate::arbitrary::device(), timestamp(), 0..4),
         issuer in text(20), addresses in proptest::collection::vec(any::<u64>(), 0..4),
     ) {
-        let (signed_out_at, origin) = (last_seen, crate::convert::account_origin(issuer));
+        let (signed_out_at, origin) = (last_seen, crate::convert::account_origin(issuer, joined.0 % 2 == 0));
+        let custom = Some(chat::CustomData::parse(r#"{"a":1.0}"#).expect("an object"));
+        let issuer_name = Some(chat::IssuerName { name: display_name.clone(), issued_at: last_seen });
+        let evicted_devices = seen.clone();
         let known_addresses = addresses.into_iter().map(chat::AddressDigest).collect();
         let account = Account {
 cleanup: chat::Cleanup::default(),
             origin, known_addresses, password_hash, created_at, last_seen, display_name,
-            signed_out_at, devices_last_seen: seen, state: chat::AccountState::Suspended,
+            signed_out_at, devices_last_seen: seen, custom, issuer_name, evicted_devices, state: chat::AccountState::Suspended,
         };
         prop_assert_eq!(decode_account(&encode_account(&account)), Ok(account));
         prop_assert_eq!(decode_device(&encode_device(&device)), Ok(device));

@@ -30,6 +30,12 @@ pub struct Account {
     pub last_seen: Timestamp,
     /// The display name. Empty if the user has not set one.
     pub display_name: String,
+    /// The application's own data about the user.
+    pub custom: Option<chat::CustomData>,
+    /// The newest `name` claim of an issuer's token that was applied.
+    pub issuer_name: Option<chat::IssuerName>,
+    /// The latest devices of an issuer that were replaced at the device limit, and when.
+    pub evicted_devices: BTreeMap<DeviceId, Timestamp>,
     /// When a session was last ended from somewhere other than its own device.
     pub signed_out_at: Timestamp,
     /// The last recorded activity of each device that had any.
@@ -48,6 +54,9 @@ impl From<&User> for Account {
             created_at: user.created_at,
             last_seen: user.last_seen,
             display_name: user.display_name.clone(),
+            custom: user.custom.clone(),
+            issuer_name: user.issuer_name.clone(),
+            evicted_devices: user.evicted_devices.clone(),
             signed_out_at: user.signed_out_at,
             devices_last_seen: user.device_last_seen.clone(),
             cleanup: user.cleanup.clone(),
@@ -70,6 +79,10 @@ pub fn encode_account(account: &Account) -> Bytes {
         created_at_ms: account.created_at.0,
         last_seen_ms: account.last_seen.0,
         display_name: account.display_name.clone(),
+        provisioned: account.origin == AccountOrigin::Backend,
+        custom: convert::user_custom_field(account.custom.as_ref()),
+        issuer_name: account.issuer_name.as_ref().map(Into::into),
+        evicted_devices: device_times_to_wire(&account.evicted_devices),
         signed_out_at_ms: account.signed_out_at.0,
         devices_last_seen: device_times_to_wire(&account.devices_last_seen),
         cleanup: (account.cleanup != Cleanup::default()).then(|| rows::Cleanup {
@@ -96,12 +109,15 @@ pub fn decode_account(bytes: &[u8]) -> Result<Account, DecodeError> {
     };
     Ok(Account {
         state,
-        origin: convert::account_origin(row.issuer),
+        origin: convert::account_origin(row.issuer, row.provisioned),
         known_addresses: row.known_addresses.into_iter().map(AddressDigest).collect(),
         password_hash: row.password_hash,
         created_at: Timestamp(row.created_at_ms),
         last_seen: Timestamp(row.last_seen_ms),
         display_name: row.display_name,
+        custom: convert::user_custom("user.custom", &row.custom)?,
+        issuer_name: row.issuer_name.map(Into::into),
+        evicted_devices: device_times_from_wire("user.evicted", &row.evicted_devices)?,
         signed_out_at: Timestamp(row.signed_out_at_ms),
         devices_last_seen: device_times_from_wire("user.seen", &row.devices_last_seen)?,
         cleanup: cleanup_from_wire(&row.cleanup.unwrap_or_default())?,

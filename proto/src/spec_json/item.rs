@@ -117,8 +117,8 @@ const MESSAGE_ID_FIELDS: [&str; 4] = ["senderId", "receiverId", "groupId", "mess
 const CONFIRM_ID_FIELDS: [&str; 3] = ["conversationId", "sequence", "change"];
 /// The identifying fields that are numbers. The others are strings.
 const NUMERIC_ID_FIELDS: [&str; 2] = ["sequence", "change"];
-/// Maximum length of a string that is echoed in an error response.
-const ECHO_BYTES_MAX: usize = chat::limits::MESSAGE_ID_BYTES_MAX;
+/// Maximum length of a string that is echoed in an error response: that of the longest kind of id.
+const ECHO_BYTES_MAX: usize = chat::limits::ID_BYTES_MAX;
 /// The error for an encrypted message. Accepting it would store an empty text and drop the
 /// ciphertext.
 const SEALED_UNSUPPORTED: &str =

@@ -15,9 +15,11 @@ use hyper::{
 use proto::problem::{Problem, ProblemCode};
 use tokio::time::timeout;
 
-use super::{responses::BODY_CHUNK_BYTES_MAX, websocket_upgrade::problem_response};
+use super::websocket_upgrade::problem_response;
 use crate::memory_budget::{MemoryReservation, UNCOUNTED_BYTES};
 
+/// The most of a request body that is in memory at once, and so the largest JSON body.
+pub const REQUEST_BODY_BYTES_MAX: usize = 288 << 10;
 /// Bodies up to this size are not charged.
 const UNCOUNTED_BODY_BYTES_MAX: usize = 16 << 10;
 /// How long the body of a rejected request is read and discarded.
@@ -25,14 +27,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reserves memory for the request body. Returns false if the budget is exhausted.
 ///
-/// Only file uploads exceed [`BODY_CHUNK_BYTES_MAX`], and they are in memory one chunk at a time.
+/// Only file uploads exceed [`REQUEST_BODY_BYTES_MAX`], and they are in memory one chunk at a time.
 pub(super) fn try_reserve(
     request: &Request<Incoming>,
     reservation: &mut MemoryReservation,
 ) -> bool {
     let length = request.body().size_hint().exact();
     let length = length.and_then(|length| usize::try_from(length).ok());
-    let bytes = length.unwrap_or(BODY_CHUNK_BYTES_MAX).min(BODY_CHUNK_BYTES_MAX);
+    let bytes = length.unwrap_or(REQUEST_BODY_BYTES_MAX).min(REQUEST_BODY_BYTES_MAX);
     // Cancel out the uncounted allowance: one HTTP/2 connection can have many requests in flight.
     bytes <= UNCOUNTED_BODY_BYTES_MAX || reservation.try_resize(bytes + UNCOUNTED_BYTES)
 }

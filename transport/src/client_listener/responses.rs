@@ -20,7 +20,7 @@ use crate::memory_budget::{MemoryReservation, UNCOUNTED_BYTES};
 /// size are not charged.
 const WRITE_CHUNK_BYTES: usize = 16 << 10;
 /// Maximum chunk size of a streamed response body, such as a file, which has no known length and
-/// buffers one chunk at a time. Also the most of a request body that is in memory at once.
+/// buffers one chunk at a time.
 pub const BODY_CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// Charges `response` to the memory budget, or replaces it with an `overloaded` problem if the

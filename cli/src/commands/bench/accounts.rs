@@ -82,7 +82,10 @@ impl<'a> Provisioner<'a> {
 
     async fn register(&self, number: usize) -> Result<(), Failure> {
         let (node, user) = self.user_details(number);
-        let body = RegisterRequest { user_id: Name(user), password: self.password.clone() };
+        let body = RegisterRequest {
+            user_id: api_types::scalars::ChosenName(user),
+            password: self.password.clone(),
+        };
         self.post(node, "/v1/users", None, &body).await.map(|_| ())
     }
 

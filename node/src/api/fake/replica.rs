@@ -125,6 +125,11 @@ impl Replica for FakeCluster {
         Ok(self.state.lock().users.get(user).map(Account::from))
     }
 
+    fn first_user(&self, slot: u16, from: &str) -> Result<Option<UserId>, StoreError> {
+        let state = self.state.lock();
+        Ok(state.by_slot.get(&slot).into_iter().flatten().find(|id| id.as_str() >= from).cloned())
+    }
+
     fn device(&self, user: &UserId, device: DeviceId) -> Result<Option<Device>, StoreError> {
         let state = self.state.lock();
         Ok(state.users.get(user).and_then(|user| user.devices.get(&device).cloned()))

@@ -51,6 +51,7 @@ async fn closed_registration_admits_only_users_of_external_issuers() {
         issued_at: Timestamp(0),
         issuer: "https://id.example".to_owned(),
         expires_at: Timestamp(0),
+        name: None,
     };
     state
         .authenticator

@@ -51,6 +51,7 @@ async fn issuer_ids_are_case_sensitive_but_cannot_be_imitated() {
             issued_at: Timestamp(0),
             issuer: "https://id.example".to_owned(),
             expires_at: Timestamp(0),
+            name: None,
         });
         state.authenticator.ensure_session(&token).await.expect("the account is created");
     }

@@ -31,6 +31,7 @@ fn trusting(keys: &str) -> Issuers {
     let trusted = TrustedIssuer {
         issuer: "https://id.example".to_owned(),
         audience: "synod".to_owned(),
+        is_application: true,
         source: KeySource::File(PathBuf::new()),
         keys: RwLock::new(Some(Arc::new(keys::parse(keys).expect("valid keys")))),
     };
@@ -77,6 +78,7 @@ async fn url_and_file_issuers(server: &Arc<FakeKeyServer>, dir: &std::path::Path
         audience: "synod".to_owned(),
         keys,
         keys_url,
+        application: false,
     };
     let url = "https://id.example/keys".to_owned();
     let issuers = [
@@ -230,7 +232,8 @@ fn invalid_or_missing_claims_are_rejected() {
         ("exp", json!(NOW_S - 61), TokenError::Expired),
         ("nbf", json!(NOW_S + 61), TokenError::Expired),
         ("iat", json!(NOW_S + 61), TokenError::Expired),
-        ("sub", json!(".."), TokenError::Malformed),
+        ("sub", json!("a b"), TokenError::BadSubject(chat::IdError::NotPrintable)),
+        ("sub", json!(7), TokenError::NoSubject),
         ("device", json!("x".repeat(257)), TokenError::Malformed),
     ] {
         assert_eq!(

@@ -15,8 +15,8 @@ use super::{TokenError, TokenService};
 pub(crate) const INVITATION_TTL_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
 /// Prefix of every signed payload. A JWT's signed text is base64url, which never contains `/`.
 const DOMAIN: &str = "synod/invitation/1:";
-/// Longest invitation that is parsed. Two 64-byte names need fewer than 400 characters.
-const INVITATION_BYTES_MAX: usize = 512;
+/// Longest invitation that is parsed. The longest ids need fewer than 900 characters.
+const INVITATION_BYTES_MAX: usize = 1024;
 
 /// The content of an invitation token.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,9 +36,9 @@ impl Invitation {
         chat::InvitationId { expires_at: self.expires_at, change: self.change }
     }
 
-    /// Parses the colon-separated fields after the key id. Names never contain colons.
+    /// Parses the space-separated fields after the key id. Ids never contain spaces.
     fn parse(payload: &str) -> Option<Self> {
-        let mut parts = payload.split(':').skip(1);
+        let mut parts = payload.split(' ').skip(1);
         let expires_at = Timestamp(parts.next()?.parse().ok()?);
         let change = ChangeNumber(parts.next()?.parse().ok()?);
         let group = GroupId::parse(parts.next()?).ok()?;
@@ -61,7 +61,7 @@ impl TokenService {
         let keys = self.keys.current();
         let (id, key) = keys.signing_key(now)?;
         let Invitation { group, by, expires_at, change } = invitation;
-        let payload = format!("{id}:{expires_at}:{change}:{group}:{by}");
+        let payload = format!("{id} {expires_at} {change} {group} {by}");
         let signature = crypto::sign(with_domain(&payload).as_bytes(), key, Algorithm::EdDSA);
         let signature = signature.map_err(|_| TokenError::NoKey)?;
         Ok(format!("{}.{signature}", URL_SAFE_NO_PAD.encode(payload)))
@@ -82,7 +82,7 @@ impl TokenService {
         let (payload, signature) = token.split_once('.').ok_or(TokenError::Malformed)?;
         let payload = URL_SAFE_NO_PAD.decode(payload).map_err(|_| TokenError::Malformed)?;
         let payload = String::from_utf8(payload).map_err(|_| TokenError::Malformed)?;
-        let (id, _) = payload.split_once(':').ok_or(TokenError::Malformed)?;
+        let (id, _) = payload.split_once(' ').ok_or(TokenError::Malformed)?;
         let keys = self.keys.current();
         let key = keys.verifying_key(id)?;
         let verified =

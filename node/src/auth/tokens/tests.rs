@@ -200,8 +200,8 @@ fn refresh_retry_is_stable_across_key_rotation() {
 
 fn invitation() -> Invitation {
     Invitation {
-        group: GroupId::parse("a.b/c=+-_").expect("valid"),
-        by: UserId::parse(&"x".repeat(64)).expect("valid"),
+        group: GroupId::parse(&"a:./|".repeat(51)).expect("valid"),
+        by: UserId::parse(&":".repeat(255)).expect("valid"),
         expires_at: later(HOUR),
         change: ChangeNumber(u64::MAX),
     }
@@ -233,7 +233,7 @@ fn invitation_round_trips_until_it_expires() {
 #[test]
 fn tampered_or_foreign_invitation_is_rejected() {
     let tokens = tokens(&[seed("k1", 1)]);
-    let payload = format!("k1:{}:0:team:alice", later(HOUR));
+    let payload = format!("k1 {} 0 team alice", later(HOUR));
     let good = signed("synod/invitation/1:", &payload, 1);
     assert!(tokens.verify_invitation(NOW, &good).is_ok(), "the unmodified token is valid");
     let (_, signature) = good.split_once('.').expect("two parts");
@@ -259,7 +259,7 @@ fn tokens_are_not_valid_across_purposes() {
     let presented = tokens.sign_invitation(NOW, &invitation()).expect("there is a key");
     assert_eq!(tokens.verify(NOW, &presented), Err(TokenError::Malformed));
     // The same payload and key, but another signing domain.
-    let payload = format!("k1:{}:0:team:alice", later(HOUR));
+    let payload = format!("k1 {} 0 team alice", later(HOUR));
     for domain in ["", "synod/other/1:"] {
         let other = signed(domain, &payload, 1);
         assert_eq!(
@@ -274,7 +274,8 @@ fn tokens_are_not_valid_across_purposes() {
 fn refresh_token_round_trips_and_forgeries_fail_the_mac() {
     let tokens = tokens(&[seed("k1", 1)]);
     let entropy = SeededEntropy::new(5);
-    let identity = Identity { user: UserId::parse("a.b/c=").expect("valid"), device: DeviceId(3) };
+    let user = UserId::parse(&"a.b/@".repeat(51)).expect("the longest id");
+    let identity = Identity { user, device: DeviceId(3) };
     let token = RefreshToken::generate(&entropy, identity.clone());
     let presented = tokens.encode_refresh_token(&token);
     let parsed = RefreshToken::parse(&presented).expect("the token parses");

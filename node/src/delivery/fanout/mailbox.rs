@@ -10,6 +10,7 @@ use std::task::{Poll, Waker};
 
 use chat::{ConversationId, DeviceId, Seq, UserId};
 use parking_lot::Mutex;
+use proto::ProblemCode;
 
 use super::registry::MailboxConfig;
 use super::{Hint, PartialMessage};
@@ -50,8 +51,8 @@ pub(super) struct HintQueue {
 struct QueueState {
     hints: Vec<Hint>,
     lag: Option<MailboxLag>,
-    /// Whether the device's session was ended.
-    ended: bool,
+    /// Why the session was ended, if it was.
+    ended: Option<ProblemCode>,
     /// Whether `lag` or `ended` was set since the last receive, which also wakes the session.
     is_signalled: bool,
     /// Message hints for this conversation up to this seq are redundant.
@@ -116,8 +117,8 @@ impl HintQueue {
     }
 
     /// Signals that the device's session was ended.
-    pub(super) fn end(&self) {
-        self.update_and_wake(|state| (state.ended, state.is_signalled) = (true, true));
+    pub(super) fn end(&self, reason: ProblemCode) {
+        self.update_and_wake(|state| (state.ended, state.is_signalled) = (Some(reason), true));
     }
 
     /// Signals that any conversation may have changed.
@@ -166,7 +167,7 @@ impl HintQueue {
         self.state.lock().lag.take()
     }
 
-    pub(super) fn is_ended(&self) -> bool {
+    pub(super) fn end_reason(&self) -> Option<ProblemCode> {
         self.state.lock().ended
     }
 }

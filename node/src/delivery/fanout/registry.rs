@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 
 use chat::{ConversationId, DeviceId, Seq, UserId};
 use parking_lot::RwLock;
+use proto::ProblemCode;
 
 use super::Hint;
 use super::mailbox::{HintQueue, MailboxLag};
@@ -148,7 +149,14 @@ impl SessionRegistry {
     pub(super) fn end_device_sessions(&self, user: &UserId, device: DeviceId) {
         if let Some(queues) = self.partition(user).read().get(user) {
             let of_device = queues.iter().filter(|queue| queue.device == device);
-            of_device.for_each(|queue| queue.end());
+            of_device.for_each(|queue| queue.end(ProblemCode::SessionEnded));
+        }
+    }
+
+    /// Ends every local session of `user`, whatever its credential.
+    pub(super) fn end_user_sessions(&self, user: &UserId, reason: ProblemCode) {
+        if let Some(queues) = self.partition(user).read().get(user) {
+            queues.iter().for_each(|queue| queue.end(reason));
         }
     }
 
@@ -219,9 +227,9 @@ impl Mailbox {
         self.queue.take_lag()
     }
 
-    /// Returns whether the device's session was ended. Check it after every [`Mailbox::receive`].
-    pub(crate) fn is_ended(&self) -> bool {
-        self.queue.is_ended()
+    /// Returns why the session was ended, if it was. Check it after every [`Mailbox::receive`].
+    pub(crate) fn end_reason(&self) -> Option<ProblemCode> {
+        self.queue.end_reason()
     }
 }
 

@@ -153,9 +153,9 @@ fn session_end_notifies_only_the_affected_device() {
     let event = UserEvent::SessionEnded { device: DeviceId(1) };
     fanout.on_events(vec![ShardEvent::User { user: user("alice"), event }]);
     assert!(try_receive(&one).is_some(), "the session is woken");
-    assert!(one.is_ended());
+    assert_eq!(one.end_reason(), Some(proto::ProblemCode::SessionEnded));
     assert!(try_receive(&one).is_none(), "once");
-    assert!(!other.is_ended());
+    assert_eq!(other.end_reason(), None);
 }
 
 #[test]

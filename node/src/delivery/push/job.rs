@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use chat::UserCommand;
 use chat::limits::REASON_BYTES_MAX;
-use chat::{Outcome, PushCommand, PushId, PushRegistration, PushTarget, UserId};
+use chat::{AccountState, Outcome, PushCommand, PushId, PushRegistration, PushTarget, UserId};
 use futures::future::join_all;
+use proto::row::Account;
 use store::StoreError;
 use tokio::time::Instant;
 
@@ -71,7 +72,9 @@ impl PushJob {
         &self,
         scan: &mut PendingScan<'_>,
     ) -> Result<(UserRetries, Vec<NextRun>), StoreError> {
-        if !self.is_leader() {
+        // Once a suspension is lifted, the sweep finds what is pending.
+        let is_suspended = |account: Account| account.state == AccountState::Suspended;
+        if !self.is_leader() || self.context.replica.user(&self.user)?.is_some_and(is_suspended) {
             return Ok((UserRetries::new(), Vec::new()));
         }
         let mut next = Vec::new();

@@ -38,6 +38,10 @@ pub struct IssuerConfig {
     /// The `https` URL of the issuer's JWK set. Fetched every five minutes, and when a token names
     /// an unknown key. Set exactly one of `keys` and `keys_url`.
     pub keys_url: Option<String>,
+    /// Marks the application's own issuer, which shares its accounts with API keys. At most one
+    /// issuer may be marked; an only issuer need not be.
+    #[serde(default)]
+    pub application: bool,
 }
 
 impl AuthConfig {
@@ -50,6 +54,10 @@ impl AuthConfig {
         require(
             self.issuers.len() <= ISSUERS_MAX,
             format_args!("auth.issuers: must list at most {ISSUERS_MAX} issuers"),
+        )?;
+        require(
+            self.issuers.iter().filter(|issuer| issuer.application).count() <= 1,
+            "auth.issuers: set application = true on at most one issuer",
         )?;
         for (index, issuer) in self.issuers.iter().enumerate() {
             require(!issuer.issuer.is_empty(), "auth.issuers: issuer must not be empty")?;

@@ -495,7 +495,7 @@ async fn ninth_concurrent_history_request_is_rejected() {
 async fn ended_session_closes_and_ignores_further_input() {
     let mut script = Script::live(4);
     let ticket = script.send(1, "m");
-    script.session.handle_session_ended();
+    script.session.handle_session_ended(ProblemCode::SessionEnded);
     script.expect_closed(ProblemCode::SessionEnded, CloseReason::Unauthenticated);
     script.session.handle_hint(hint(from_bob(5)));
     script.session.handle_outcome(ticket, accepted(6));

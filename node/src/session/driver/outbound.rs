@@ -75,9 +75,10 @@ impl Driver {
         let (context, device) = (Arc::clone(&self.context), identity.clone());
         self.background.push(Box::pin(async move {
             // A reload follows dropped hints, and the end of the session may have been among them.
-            match is_reload && setup::session_has_ended(&context, &device).await {
-                true => Completion::SessionEnded,
-                false => Completion::PositionsLoaded(
+            let ended = if is_reload { setup::end_reason(&context, &device).await } else { None };
+            match ended {
+                Some(reason) => Completion::SessionEnded(reason),
+                None => Completion::PositionsLoaded(
                     setup::load_positions(context, device, resume_from, initial_heads).await,
                 ),
             }
@@ -143,8 +144,8 @@ impl Driver {
             }
             self.session.handle_lag(lag);
         }
-        if self.mailbox.as_ref().is_some_and(Mailbox::is_ended) {
-            self.session.handle_session_ended();
+        if let Some(reason) = self.mailbox.as_ref().and_then(Mailbox::end_reason) {
+            self.session.handle_session_ended(reason);
         }
     }
 

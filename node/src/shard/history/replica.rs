@@ -108,6 +108,8 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
     fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError>;
     /// Returns a user's account.
     fn user(&self, user: &UserId) -> Result<Option<Account>, StoreError>;
+    /// Returns the least user id in `slot` that is `from` or sorts after it.
+    fn first_user(&self, slot: u16, from: &str) -> Result<Option<UserId>, StoreError>;
     /// Returns one device's session record.
     fn device(&self, user: &UserId, device: DeviceId) -> Result<Option<Device>, StoreError>;
     /// Returns all of a user's devices that have a session.
@@ -280,6 +282,10 @@ impl Replica for ShardReader {
 
     fn user(&self, user: &UserId) -> Result<Option<Account>, StoreError> {
         Self::user(self, user)
+    }
+
+    fn first_user(&self, slot: u16, from: &str) -> Result<Option<UserId>, StoreError> {
+        Self::first_user(self, slot, from)
     }
 
     fn device(&self, user: &UserId, device: DeviceId) -> Result<Option<Device>, StoreError> {

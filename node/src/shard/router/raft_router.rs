@@ -214,6 +214,12 @@ impl RouterBackend for RaftRouter {
         Box::pin(self.clone().read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
     }
 
+    fn shard_end(&self, slot: u16) -> u16 {
+        let owner = self.owners.owner(slot);
+        let mut rest = slot + 1..chat::SLOTS;
+        rest.find(|other| self.owners.owner(*other) != owner).unwrap_or(chat::SLOTS)
+    }
+
     fn fresh_at(&self, slot: u16) -> Option<Instant> {
         let group = self.owners.owner(slot)?;
         self.last_barrier.lock().get(&group).copied()

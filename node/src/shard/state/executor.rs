@@ -271,7 +271,7 @@ impl CommandExecutor {
         pending: &mut PendingBatch,
     ) -> Result<Outcome, FatalError> {
         let name_taken = match command {
-            UserCommand::Create { .. } => self.group_exists(&id)?,
+            UserCommand::Create { .. } | UserCommand::Provision { .. } => self.group_exists(&id)?,
             _ => false,
         };
         let cached = load_user(&mut self.users, &*self.tables, &id)?;

@@ -207,6 +207,14 @@ impl ShardReader {
         self.read_row(&keys::user(user), row::decode_account)
     }
 
+    /// Returns the least user id in `slot` that is `from` or sorts after it. Costs one seek.
+    pub(crate) fn first_user(&self, slot: u16, from: &str) -> Result<Option<UserId>, StoreError> {
+        let range = keys::users_from(slot, from);
+        let rows =
+            self.tables.scan(KeyRange::new(range.start, range.end), Direction::Ascending, 1)?;
+        rows.first().map(|(key, _)| keys::decode_user(key).map_err(corrupt_row)).transpose()
+    }
+
     /// Returns one device of a user, or `None` if its session has ended.
     pub(crate) fn device(
         &self,

@@ -132,6 +132,35 @@ pub(super) fn samples() -> Vec<Sample> {
         ),
         ("open_session", for_alice(open)),
         (
+            "provision_user",
+            for_alice(UserCommand::Provision {
+                application_issuer: Some("https://id.example".into()),
+                update: chat::AccountUpdate {
+                    display_name: Some("Alice".into()),
+                    custom: Some(None),
+                    password_hash: None,
+                },
+            }),
+        ),
+        (
+            "mint_session",
+            for_alice(UserCommand::MintSession {
+                device,
+                name: "phone".into(),
+                refresh_digest: Digest([1; 32]),
+                start_seqs: BTreeMap::from([(direct(), Seq(300))]),
+            }),
+        ),
+        ("sign_out", for_alice(UserCommand::SignOut { password_hash: Some("$argon2id$".into()) })),
+        ("suspend", for_alice(UserCommand::Suspend { suspended: true })),
+        (
+            "set_issuer_name",
+            for_alice(UserCommand::SetIssuerName(chat::IssuerName {
+                name: "Alice".into(),
+                issued_at: message().at,
+            })),
+        ),
+        (
             "refresh_session",
             for_alice(UserCommand::RefreshSession {
                 device,
@@ -163,6 +192,7 @@ pub(super) fn samples() -> Vec<Sample> {
             "admit_device",
             for_alice(UserCommand::AdmitDevice {
                 issuer: "https://id.example".into(),
+                is_application: false,
                 device,
                 name: "phone".into(),
                 issued_at: message().at,

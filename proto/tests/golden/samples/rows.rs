@@ -61,6 +61,9 @@ pub(super) fn samples() -> Vec<Sample> {
         created_at: Timestamp(1_600_000_000_000),
         last_seen: message().at,
         display_name: String::new(),
+        custom: None,
+        issuer_name: None,
+        evicted_devices: BTreeMap::new(),
         signed_out_at: Timestamp(0),
         devices_last_seen: BTreeMap::new(),
     };

@@ -83,6 +83,26 @@ async fn time_until_push(pusher: Pusher, servers: &FakeServers, suffix: &str) ->
 }
 
 #[tokio::test(start_paused = true)]
+async fn suspended_user_is_notified_only_after_the_suspension() {
+    let (fake, state) = fake_node();
+    let servers = Arc::new(FakeServers::default());
+    let anna = fake.create_user("anna", 1);
+    for name in ["ben", "carl"] {
+        add_user_with_webhook(&fake, name, "quick");
+        fake.send_direct(&anna, name, "hello");
+    }
+    fake.apply_user(&user("ben"), &UserCommand::Suspend { suspended: true });
+    let stop = CancellationToken::new();
+    let running = tokio::spawn(new_pusher(&fake, &state, &servers).run(stop.clone()));
+    sleep(Duration::from_secs(120)).await;
+    assert_eq!(*servers.0.lock(), ["https://quick.example/carl"]);
+    stop.cancel();
+    running.await.expect("no panic");
+    fake.apply_user(&user("ben"), &UserCommand::Suspend { suspended: false });
+    time_until_push(new_pusher(&fake, &state, &servers), &servers, "/ben").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn sweep_does_not_restart_the_grace_period() {
     let grace = PushConfig::default().grace_period();
     // Without a hint, as after a leader change, the sweep alone must find the message.

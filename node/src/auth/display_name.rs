@@ -9,7 +9,7 @@ use icu_properties::props::{
 
 /// Returns `name` as one trimmed line that cannot override the direction of the text after it.
 /// A name without a visible character becomes empty, so that clients show their fallback.
-pub(super) fn normalize(name: &str) -> String {
+pub(crate) fn normalize(name: &str) -> String {
     let line: String = name
         .chars()
         .filter(|c| !is_explicit_bidi_control(*c))

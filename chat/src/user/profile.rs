@@ -1,0 +1,125 @@
+//! Applies changes to a user's profile: by the user, by the application's backend, and from the
+//! `name` claim of an issuer's token.
+
+use super::{AccountOrigin, User, UserApplyResult, UserEvent, UserWriteSet};
+use super::{accepted, no_op, refused};
+use crate::custom::CustomData;
+use crate::limits::{NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX};
+use crate::number::{Order, Timestamp};
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+
+/// The fields of an account to set. A field that is `None` keeps its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AccountUpdate {
+    /// The display name; empty to clear it.
+    pub display_name: Option<String>,
+    /// The custom data; `Some(None)` to clear it.
+    pub custom: Option<Option<CustomData>>,
+    /// The password hash; empty to remove the password. Sessions stay open.
+    pub password_hash: Option<String>,
+}
+
+impl AccountUpdate {
+    fn check_sizes(&self) -> Result<(), Refusal> {
+        let check = |text: &Option<String>, limit: usize| match text {
+            Some(text) if text.len() > limit => Err(Refusal::TooLarge { limit: limit as u64 }),
+            _ => Ok(()),
+        };
+        check(&self.display_name, NAME_BYTES_MAX)?;
+        check(&self.password_hash, PASSWORD_HASH_BYTES_MAX)
+    }
+}
+
+/// The `name` claim of an issuer's token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IssuerName {
+    /// The normalised name; not empty.
+    pub name: String,
+    /// When the token was issued. Orders the claims of tokens that are in use at the same time.
+    pub issued_at: Timestamp,
+}
+
+impl IssuerName {
+    /// Whether this claim changes an account with this display name and last applied claim.
+    ///
+    /// A claim sets the display name if there is none, or if it replaces an older, different claim.
+    /// The first claim on an account that has a name is only recorded.
+    pub fn is_news(&self, display_name: &str, applied: Option<&Self>) -> bool {
+        display_name.is_empty()
+            || applied.is_none_or(|old| old.name != self.name && old.issued_at <= self.issued_at)
+    }
+}
+
+pub(super) fn set_issuer_name(
+    user: &mut User,
+    at: Timestamp,
+    claim: &IssuerName,
+) -> UserApplyResult {
+    if claim.name.len() > NAME_BYTES_MAX {
+        return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
+    }
+    if !claim.is_news(&user.display_name, user.issuer_name.as_ref()) {
+        return no_op(at);
+    }
+    let sets_name = user.display_name.is_empty() || user.issuer_name.is_some();
+    // Tokens count whole seconds, so two with different names can tie. The later arrival wins by a
+    // millisecond, or the two would replace each other for as long as both are used.
+    let after_old = user.issuer_name.as_ref().map_or(0, |old| old.issued_at.0.saturating_add(1));
+    let issued_at = claim.issued_at.max(Timestamp(after_old));
+    user.issuer_name = Some(IssuerName { name: claim.name.clone(), issued_at });
+    let is_renamed = sets_name && assign(&mut user.display_name, Some(&claim.name));
+    let writes = UserWriteSet { account: true, ..UserWriteSet::default() };
+    accepted(at, is_renamed.then_some(UserEvent::ProfileChanged), writes)
+}
+
+/// Creates a provisioned account.
+pub(super) fn create(
+    state: &mut Option<User>,
+    at: Timestamp,
+    fields: &AccountUpdate,
+    name_taken: bool,
+) -> UserApplyResult {
+    if let Err(refusal) = fields.check_sizes() {
+        return refused(refusal);
+    }
+    // No password matches an empty hash.
+    let mut created = super::create(state, at, "", &AccountOrigin::Backend, name_taken);
+    if let Some(user) = state {
+        update(user, at, fields);
+        created.outcome =
+            Outcome::Accepted(CommitInfo { at, order: Order(1), ..CommitInfo::default() });
+    }
+    created
+}
+
+/// Updates an existing account if it belongs to the application.
+pub(super) fn provision(
+    user: &mut User,
+    at: Timestamp,
+    application_issuer: Option<&str>,
+    fields: &AccountUpdate,
+) -> UserApplyResult {
+    if !user.origin.is_application(application_issuer) {
+        return refused(Refusal::NameTaken);
+    }
+    update(user, at, fields)
+}
+
+pub(super) fn update(user: &mut User, at: Timestamp, fields: &AccountUpdate) -> UserApplyResult {
+    if let Err(refusal) = fields.check_sizes() {
+        return refused(refusal);
+    }
+    let is_profile_changed = assign(&mut user.display_name, fields.display_name.as_ref())
+        | assign(&mut user.custom, fields.custom.as_ref());
+    let account =
+        is_profile_changed | assign(&mut user.password_hash, fields.password_hash.as_ref());
+    let event = is_profile_changed.then_some(UserEvent::ProfileChanged);
+    accepted(at, event, UserWriteSet { account, ..UserWriteSet::default() })
+}
+
+/// Sets `field` to `value`, if there is one. Returns whether that changed it.
+fn assign<T: Clone + PartialEq>(field: &mut T, value: Option<&T>) -> bool {
+    let Some(value) = value.filter(|value| **value != *field) else { return false };
+    field.clone_from(value);
+    true
+}

@@ -1,0 +1,75 @@
+//! Edits, deletions and reactions, sent over the REST API.
+
+use api_types::changes::{AppliedChange, EditMessageRequest, SetReactionRequest};
+use api_types::scalars::ChangeId;
+use chat::{CanonicalId, MessageId, MessageOp};
+use serde_json::json;
+use transport::http::Method;
+
+use crate::rest::encode_segment;
+use crate::{Client, RestError, new_message_id};
+
+impl Client {
+    /// Replaces the text of one of this user's messages.
+    ///
+    /// # Errors
+    /// As for [`Client::change_message`].
+    pub async fn edit(
+        &self,
+        message: CanonicalId,
+        text: impl Into<String>,
+    ) -> Result<AppliedChange, RestError> {
+        self.change_message(message, MessageOp::Edit(text.into()), &new_message_id()).await
+    }
+
+    /// Deletes a message for everyone. Allowed for its sender and for a group's admins and owners.
+    ///
+    /// # Errors
+    /// As for [`Client::change_message`].
+    pub async fn delete(&self, message: CanonicalId) -> Result<AppliedChange, RestError> {
+        self.change_message(message, MessageOp::Delete, &new_message_id()).await
+    }
+
+    /// Sets this user's reaction to a message. An empty `reaction` removes it.
+    ///
+    /// # Errors
+    /// As for [`Client::change_message`].
+    pub async fn react(
+        &self,
+        message: CanonicalId,
+        reaction: impl Into<String>,
+    ) -> Result<AppliedChange, RestError> {
+        self.change_message(message, MessageOp::React(reaction.into()), &new_message_id()).await
+    }
+
+    /// Applies `op` to a message. It is retried on one node after another, and takes effect once
+    /// for each `change_id` of this device.
+    ///
+    /// # Errors
+    /// A [`RestError`], with a code such as `not_allowed` or `message_deleted`. After
+    /// [`RestError::Unknown`], repeating the call with the same `change_id` is safe.
+    pub async fn change_message(
+        &self,
+        message: CanonicalId,
+        op: MessageOp,
+        change_id: &MessageId,
+    ) -> Result<AppliedChange, RestError> {
+        let query = format!("?changeId={}", encode_segment(change_id.as_str()));
+        let change_id = Some(ChangeId(change_id.to_string()));
+        let (method, suffix, body) = match op {
+            MessageOp::Edit(message_text) => {
+                (Method::PATCH, "", Some(json!(EditMessageRequest { message_text, change_id })))
+            }
+            MessageOp::Delete => (Method::DELETE, query.as_str(), None),
+            MessageOp::React(reaction) => {
+                (Method::PUT, "/reaction", Some(json!(SetReactionRequest { reaction, change_id })))
+            }
+        };
+        let (method, path, body) = (&method, &format!("/v1/messages/{message}{suffix}"), &body);
+        let response = self.with_token(|rest, token| async move {
+            rest.request_json(method.clone(), path, Some(&token), body.clone()).await
+        });
+        serde_json::from_value(response.await?)
+            .map_err(|error| RestError::InvalidResponse(error.to_string()))
+    }
+}

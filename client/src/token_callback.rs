@@ -1,0 +1,91 @@
+//! Signing in with tokens that the application supplies, instead of a password.
+
+use std::fmt;
+use std::sync::Arc;
+
+use api_types::accounts::SessionList;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chat::{Timestamp, UserId};
+use futures::future::BoxFuture;
+use serde::Deserialize;
+
+use crate::rest::RestClient;
+use crate::{Config, Credentials, RestError};
+
+/// A function that fetches a fresh JWT from the application; see [`Config::token_callback`].
+#[derive(Clone)]
+pub struct TokenCallback(Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>);
+
+/// The claims that the client needs. The cluster verifies them.
+#[derive(Deserialize)]
+struct Claims {
+    sub: String,
+    /// Seconds since the Unix epoch (RFC 7519).
+    exp: f64,
+}
+
+impl TokenCallback {
+    /// Wraps `fetch`. All of its tokens must name the same user and device. If it fails or takes
+    /// longer than [`Config::request_timeout`], a running client calls it again after a pause.
+    pub fn new<F, E>(fetch: impl Fn() -> F + Send + Sync + 'static) -> TokenCallback
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        TokenCallback(Arc::new(move || {
+            let token = fetch();
+            Box::pin(async move { token.await.map_err(|error| error.to_string()) })
+        }))
+    }
+
+    /// Fetches a token and asks the cluster for its device, which must be that of `old`.
+    pub(crate) async fn credentials(
+        &self,
+        rest: &RestClient,
+        old: Option<&Credentials>,
+    ) -> Result<Credentials, RestError> {
+        let fetched = tokio::time::timeout(rest.timeout(), (self.0)()).await;
+        let access_token =
+            fetched.unwrap_or_else(|_| Err("it timed out".to_owned())).map_err(|error| {
+                RestError::Unavailable(format!("the token callback failed: {error}"))
+            })?;
+        let list: SessionList = rest.fetch_json(&access_token, "/v1/sessions").await?;
+        let current = list.sessions.iter().find(|session| session.current);
+        let device = current.and_then(|session| session.device_id.parse().ok());
+        let (Some(device), Some((user, expires_at))) = (device, read_claims(&access_token)) else {
+            return Err(RestError::Unavailable("the token has no session".to_owned()));
+        };
+        // Retries are recognised by device, so another one could store a message twice.
+        if old.is_some_and(|old| old.user != user || old.device != device) {
+            let detail = "the token callback returned a token of another user or device";
+            return Err(RestError::InvalidConfig(detail.to_owned()));
+        }
+        let (refresh_token, expires_at) = (String::new(), Some(expires_at));
+        Ok(Credentials { user, device, access_token, refresh_token, expires_at })
+    }
+}
+
+impl fmt::Debug for TokenCallback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenCallback")
+    }
+}
+
+/// Returns the subject and the expiry of a JWT.
+fn read_claims(token: &str) -> Option<(UserId, Timestamp)> {
+    let json = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: Claims = serde_json::from_slice(&json).ok()?;
+    Some((UserId::parse(&claims.sub).ok()?, Timestamp((claims.exp * 1000.0) as u64)))
+}
+
+/// Signs in with a token from [`Config::token_callback`].
+///
+/// # Errors
+/// [`RestError::InvalidConfig`] without a callback, [`RestError::Unavailable`] if it fails, or the
+/// cluster's refusal of the token.
+pub async fn login_with_token(config: &Config) -> Result<Credentials, RestError> {
+    let missing = || RestError::InvalidConfig("no token callback is configured".to_owned());
+    let callback = config.token_callback.as_ref().ok_or_else(missing)?;
+    callback.credentials(&RestClient::new(config)?, None).await
+}

@@ -1,0 +1,407 @@
+//! Endpoints with which the application's backend and operators manage users (decision 0060).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_types::accounts::SessionTokens;
+use api_types::admin_users::{
+    MintSessionRequest, PutUserRequest, ResetPasswordRequest, User, UserListQuery, UserPage,
+};
+use api_types::scalars;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::limits::{ID_BYTES_MAX, NAME_BYTES_MAX};
+use chat::{
+    AccountState, AccountUpdate, CustomData, Order, Outcome, Refusal, SLOTS, UserCommand, UserId,
+};
+use proto::row::Account;
+use proto::{Problem, ProblemCode};
+use store::StoreError;
+
+use super::ApiState;
+use super::accounts::parse_new_password;
+use super::caller::{Backend, ClientIp};
+use super::display_name;
+use super::extract::{ApiJson, ApiQuery, PathParam, invalid_field, parse_user_id};
+use super::problems::{self, ApiError};
+use super::proposals::require_accepted;
+use crate::auth::tokens::{Identity, RefreshToken};
+use crate::shard::history::Replica;
+
+/// Users per page if the request does not say.
+const LIMIT_DEFAULT: u32 = 100;
+/// Most users per page: about 9 MiB if all have the largest custom data.
+const LIMIT_MAX: u32 = 1000;
+/// Slots that a listing searches before it yields to other tasks.
+const SLOTS_PER_STEP: u16 = 128;
+
+/// Create or update a user.
+///
+/// The account belongs to the application, so tokens of the application's issuer open it too. Fails
+/// with `name_taken` if the id belongs to a group, a deleted account, an account that a person
+/// registered, or one of another issuer.
+#[utoipa::path(
+    put,
+    path = "/v1/admin/users/{user}",
+    operation_id = "putUser",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    request_body = PutUserRequest,
+    responses(
+        (status = 200, description = "The existing user, updated.", body = User),
+        (status = 201, description = "The new user.", body = User),
+    ),
+    extensions(("x-problem-codes" = json!(["name_taken"]))),
+)]
+pub(super) async fn put(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    ClientIp(address): ClientIp,
+    PathParam(user): PathParam,
+    ApiJson(request): ApiJson<PutUserRequest>,
+) -> Result<(StatusCode, Json<User>), ApiError> {
+    let user = parse_user_id("userId", &user)?;
+    let name = |name: Option<String>| parse_name("displayName", &name.unwrap_or_default());
+    let display_name = request.display_name.map(name).transpose()?;
+    let custom =
+        |custom: Option<scalars::Custom>| custom.map(|text| CustomData::parse(&text)).transpose();
+    let custom = request.custom.map(custom).transpose().map_err(Problem::from)?;
+    let password_hash = match request.password {
+        Some(Some(password)) => {
+            Some(state.hash_password(address, parse_new_password("password", &password)?).await?)
+        }
+        // No password matches an empty hash.
+        Some(None) => Some(String::new()),
+        None => None,
+    };
+    let issuer = state.authenticator.issuers.application();
+    let before = state.current_account(&user).await?;
+    let taken = |detail: &str| Err(Problem::new(ProblemCode::NameTaken, detail).into());
+    match &before {
+        Some(account) if account.state == AccountState::Deleted => {
+            return taken("this user was deleted, and the id is never given out again");
+        }
+        Some(account) if !account.origin.is_application(issuer) => {
+            return taken("a person registered this id, or another issuer's token created it");
+        }
+        _ => {}
+    }
+    let what =
+        if password_hash.is_some() { "put user and set the password of" } else { "put user" };
+    state.audit(&backend, format!("{what} {user}")).await?;
+    if before.is_none() {
+        state.authenticator.names.reserve(&user).await?;
+    }
+    let command = UserCommand::Provision {
+        application_issuer: issuer.map(str::to_owned),
+        update: AccountUpdate { display_name, custom, password_hash },
+    };
+    let proposed = state.propose_to_user(&user, &command).await?;
+    let is_new = match &proposed.outcome {
+        Outcome::Accepted(info) => info.order == Order(1) || proposed.retried && before.is_none(),
+        Outcome::Refused(Refusal::NameTaken | Refusal::UserDeleted) => {
+            return taken("a group, or an account that is not the application's, has this id");
+        }
+        outcome => require_accepted(outcome).map(|()| false)?,
+    };
+    let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
+    Ok((status, Json(state.user_after_write(&user).await?)))
+}
+
+/// Get a user.
+#[utoipa::path(
+    get,
+    path = "/v1/admin/users/{user}",
+    operation_id = "getUser",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    responses((status = 200, description = "The user.", body = User)),
+    extensions(("x-problem-codes" = json!(["no_such_user"]))),
+)]
+pub(super) async fn show(
+    State(state): State<Arc<ApiState>>,
+    _: Backend,
+    PathParam(user): PathParam,
+) -> Result<Json<User>, ApiError> {
+    Ok(Json(state.current_user(&parse_user_id("userId", &user)?).await?))
+}
+
+/// List users.
+///
+/// Includes accounts of every origin and state that were created before the request.
+#[utoipa::path(
+    get,
+    path = "/v1/admin/users",
+    operation_id = "listUsers",
+    tag = "Users",
+    params(UserListQuery),
+    responses((status = 200, description = "A page of users.", body = UserPage)),
+    extensions(("x-problem-codes" = json!(["limit_out_of_range"]))),
+)]
+pub(super) async fn list(
+    State(state): State<Arc<ApiState>>,
+    _: Backend,
+    ApiQuery(query): ApiQuery<UserListQuery>,
+) -> Result<Json<UserPage>, ApiError> {
+    let store_error = |error| problems::from_store(&error);
+    let mut search = UserSearch::new(query)?;
+    let mut start = 0;
+    while start < SLOTS {
+        state.router.linearize(start).await.map_err(|error| problems::from_route(&error))?;
+        let shard_end = state.router.shard_end(start);
+        while start < shard_end {
+            let end = shard_end.min(start + SLOTS_PER_STEP);
+            for slot in state.replica.occupied_slots(start..end) {
+                search.visit(&*state.replica, slot).map_err(store_error)?;
+            }
+            start = end;
+            tokio::task::yield_now().await;
+        }
+    }
+    let UserSearch { found, limit, .. } = search;
+    let mut users = Vec::new();
+    for id in found.iter().take(limit) {
+        let account = state.replica.user(id).map_err(store_error)?;
+        users.extend(account.map(|account| to_user(id, account)));
+    }
+    let next = found.iter().nth(limit - 1).filter(|_| found.len() > limit).map(Into::into);
+    Ok(Json(UserPage { users, next }))
+}
+
+/// Finds the least user ids that match a query. Ids are sorted only within a slot, so every slot
+/// must be visited.
+struct UserSearch {
+    prefix: String,
+    /// The least text that a matching id can be.
+    from: String,
+    limit: usize,
+    /// At most `limit + 1` ids; the extra one shows that there is another page.
+    found: BTreeSet<UserId>,
+}
+
+impl UserSearch {
+    fn new(query: UserListQuery) -> Result<Self, Problem> {
+        let limit = query.limit.unwrap_or(LIMIT_DEFAULT);
+        if !(1..=LIMIT_MAX).contains(&limit) {
+            let detail = format!("limit must be from 1 to {LIMIT_MAX}");
+            return Err(Problem::new(ProblemCode::LimitOutOfRange, detail).with_field("limit"));
+        }
+        let prefix = query.prefix.unwrap_or_default();
+        if prefix.len() > ID_BYTES_MAX || !prefix.bytes().all(|byte| byte.is_ascii_graphic()) {
+            let reason =
+                format!("must be at most {ID_BYTES_MAX} printable ASCII characters without spaces");
+            return Err(invalid_field("prefix", reason));
+        }
+        let after = query.after.map(|after| parse_user_id("after", &after)).transpose()?;
+        let from = after.as_ref().map(just_after).unwrap_or_default().max(prefix.clone());
+        Ok(Self { prefix, from, limit: limit as usize, found: BTreeSet::new() })
+    }
+
+    /// Reads the ids of a slot until one does not belong on the page.
+    fn visit(&mut self, replica: &dyn Replica, slot: u16) -> Result<(), StoreError> {
+        let mut next = replica.first_user(slot, &self.from)?;
+        while let Some(id) = next.filter(|id| id.as_str().starts_with(&self.prefix)) {
+            self.found.insert(id.clone());
+            if self.found.len() > self.limit + 1 && self.found.pop_last().as_ref() == Some(&id) {
+                break;
+            }
+            next = replica.first_user(slot, &just_after(&id))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns a text that sorts after `id` and before every greater id: a space precedes all of their
+/// characters.
+fn just_after(id: &UserId) -> String {
+    format!("{id} ")
+}
+
+/// Reset a user's password and sign all of their devices out.
+///
+/// Works for an account of any origin.
+#[utoipa::path(
+    put,
+    path = "/v1/admin/users/{user}/password",
+    operation_id = "resetPassword",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    request_body = ResetPasswordRequest,
+    responses((status = 204, description = "Password replaced.")),
+    extensions(("x-problem-codes" = json!(["no_such_user", "user_deleted"]))),
+)]
+pub(super) async fn reset_password(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    ClientIp(address): ClientIp,
+    PathParam(user): PathParam,
+    ApiJson(request): ApiJson<ResetPasswordRequest>,
+) -> Result<StatusCode, ApiError> {
+    let password = parse_new_password("password", &request.password)?;
+    let user = state.existing_user(&user).await?;
+    let password_hash = Some(state.hash_password(address, password).await?);
+    let command = UserCommand::SignOut { password_hash };
+    state.administer(&backend, "reset the password of user", &user, &command).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Open a session for a user, without their password.
+///
+/// Each call adds a device. If the user already has ten, the least recently seen one is signed out.
+#[utoipa::path(
+    post,
+    path = "/v1/admin/users/{user}/sessions",
+    operation_id = "mintSession",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    request_body = MintSessionRequest,
+    responses((status = 201, description = "The new session.", body = SessionTokens)),
+    extensions(("x-problem-codes" = json!(["no_such_user", "user_deleted", "suspended"]))),
+)]
+pub(super) async fn mint_session(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(user): PathParam,
+    ApiJson(request): ApiJson<MintSessionRequest>,
+) -> Result<(StatusCode, Json<SessionTokens>), ApiError> {
+    let name = parse_name("deviceName", &request.device_name.unwrap_or_default())?;
+    let user = state.existing_user(&user).await?;
+    let device = state.generate_device_id();
+    let refresh = RefreshToken::generate(&*state.entropy, Identity { user: user.clone(), device });
+    let start_seqs = state.lists.initial_cursors(&user).await?;
+    let command =
+        UserCommand::MintSession { device, name, refresh_digest: refresh.digest(), start_seqs };
+    state.administer(&backend, "open a session for user", &user, &command).await?;
+    Ok((StatusCode::CREATED, Json(state.session_tokens(&refresh)?)))
+}
+
+/// Sign all of a user's devices out.
+///
+/// Within 5 s, all nodes reject the devices' tokens and close their connections. Tokens that an
+/// issuer has made so far stay refused.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/users/{user}/sessions",
+    operation_id = "signOutUser",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    responses((status = 204, description = "All sessions ended.")),
+    extensions(("x-problem-codes" = json!(["no_such_user", "user_deleted"]))),
+)]
+pub(super) async fn sign_out(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(user): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let user = state.existing_user(&user).await?;
+    let command = UserCommand::SignOut { password_hash: None };
+    state.administer(&backend, "sign out user", &user, &command).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Suspend a user.
+///
+/// Within 5 s, all nodes close the user's connections and refuse every credential that acts as
+/// them. Their push notifications stop. Their sessions are kept.
+#[utoipa::path(
+    put,
+    path = "/v1/admin/users/{user}/suspension",
+    operation_id = "suspendUser",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    responses((status = 200, description = "The suspended user.", body = User)),
+    extensions(("x-problem-codes" = json!(["no_such_user", "user_deleted"]))),
+)]
+pub(super) async fn suspend(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(user): PathParam,
+) -> Result<Json<User>, ApiError> {
+    let user = state.existing_user(&user).await?;
+    let command = UserCommand::Suspend { suspended: true };
+    state.administer(&backend, "suspend user", &user, &command).await?;
+    Ok(Json(state.user_after_write(&user).await?))
+}
+
+/// Lift a user's suspension.
+///
+/// Their sessions work again.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/users/{user}/suspension",
+    operation_id = "unsuspendUser",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    responses((status = 200, description = "The active user.", body = User)),
+    extensions(("x-problem-codes" = json!(["no_such_user", "user_deleted"]))),
+)]
+pub(super) async fn unsuspend(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(user): PathParam,
+) -> Result<Json<User>, ApiError> {
+    let user = state.existing_user(&user).await?;
+    let command = UserCommand::Suspend { suspended: false };
+    state.administer(&backend, "unsuspend user", &user, &command).await?;
+    Ok(Json(state.user_after_write(&user).await?))
+}
+
+/// Normalises the display name in `field` and checks its length.
+fn parse_name(field: &str, name: &str) -> Result<String, Problem> {
+    let name = display_name::normalize(name);
+    match name.len() <= NAME_BYTES_MAX {
+        true => Ok(name),
+        false => Err(invalid_field(field, format!("must be at most {NAME_BYTES_MAX} bytes"))),
+    }
+}
+
+fn to_user(id: &UserId, account: Account) -> User {
+    User {
+        user_id: id.into(),
+        display_name: account.display_name,
+        custom: account.custom.as_ref().map(Into::into),
+        state: account.state.into(),
+        created_at: account.created_at.into(),
+    }
+}
+
+impl ApiState {
+    /// Reads an account linearizably.
+    async fn current_account(&self, user: &UserId) -> Result<Option<Account>, Problem> {
+        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+        self.replica.user(user).map_err(|error| problems::from_store(&error))
+    }
+
+    async fn current_user(&self, user: &UserId) -> Result<User, Problem> {
+        let account = self.current_account(user).await?;
+        Ok(to_user(user, account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?))
+    }
+
+    /// Like [`Self::current_user`], but a failure does not claim that nothing was written.
+    async fn user_after_write(&self, user: &UserId) -> Result<User, Problem> {
+        self.current_user(user).await.map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))
+    }
+
+    /// Parses the id of a user who exists and was not deleted.
+    async fn existing_user(&self, id: &str) -> Result<UserId, Problem> {
+        let user = parse_user_id("userId", id)?;
+        match self.current_account(&user).await?.map(|account| account.state) {
+            None => Err(Problem::from_code(ProblemCode::NoSuchUser)),
+            Some(AccountState::Deleted) => Err(Problem::from_code(ProblemCode::UserDeleted)),
+            Some(AccountState::Active | AccountState::Suspended) => Ok(user),
+        }
+    }
+
+    /// Records `act` in the audit log, and then applies `command`.
+    async fn administer(
+        &self,
+        backend: &Backend,
+        act: &str,
+        user: &UserId,
+        command: &UserCommand,
+    ) -> Result<(), Problem> {
+        self.audit(backend, format!("{act} {user}")).await?;
+        require_accepted(&self.propose_to_user(user, command).await?.outcome)
+    }
+}
