@@ -52,6 +52,21 @@ pub struct UserSettings {
     pub hide_presence: bool,
 }
 
+/// What an account stores, and may store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StorageUsage {
+    /// The sum of `fileBytes` and `messageBytes`.
+    pub used_bytes: u64,
+    /// The bytes of uploaded files, including unfinished uploads.
+    pub file_bytes: u64,
+    /// The bytes of messages, changes and groups. Each conversation updates its share in steps of at
+    /// least 4 KiB.
+    pub message_bytes: u64,
+    /// The quota.
+    pub quota_bytes: u64,
+}
+
 /// Changes the caller's settings. An omitted setting keeps its value; at least one is required.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]

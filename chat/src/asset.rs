@@ -17,7 +17,7 @@ use std::fmt;
 use std::str::FromStr;
 
 pub use fence::raise_fence;
-pub use storage::{AssetCharge, StorageCommand, StorageUsage, apply_storage};
+pub use storage::{AssetCharge, StorageCommand, StorageUsage, apply_storage, apply_usage_report};
 
 use crate::chain::Digest;
 use crate::hex;
@@ -162,6 +162,11 @@ pub enum AssetCommand {
         /// The record must have been created before this time.
         created_before: Timestamp,
     },
+    /// Deletes the record whatever its grants. Messages that refer to the asset stay.
+    DeleteByOwner {
+        /// The requesting user, who must be the owner.
+        by: UserId,
+    },
 }
 
 /// The result of applying an [`AssetCommand`].
@@ -206,6 +211,13 @@ pub fn apply_asset(
             revoke(asset, at, *conversation, *below)
         }
         (Some(asset), AssetCommand::AddHolder { holder }) => add_holder(asset, at, *holder),
+        (Some(asset), AssetCommand::DeleteByOwner { by }) if *by != asset.owner => {
+            Outcome::Refused(Refusal::NotAllowed)
+        }
+        (Some(_), AssetCommand::DeleteByOwner { .. }) => {
+            *state = None;
+            accepted(at)
+        }
         (Some(asset), AssetCommand::Delete { created_before }) => {
             let deletable = asset.grants.is_empty() && asset.created_at < *created_before;
             if deletable {

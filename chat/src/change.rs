@@ -125,6 +125,8 @@ pub struct Overlay {
     pub text: Option<String>,
     /// The change numbers of its edits, ascending.
     pub edits: Vec<ChangeNumber>,
+    /// The total length of the texts of its edits; 0 once it is deleted.
+    pub edit_bytes: u64,
     /// Time of the last edit; 0 if there was none.
     pub edited_at: Timestamp,
     /// The change that deleted the message, if any.

@@ -116,14 +116,12 @@ pub enum Command {
         /// The new role.
         role: Role,
     },
-    /// Sets the retention period of messages.
+    /// Sets the retention period of a group's messages, or of a direct conversation's future ones.
     SetRetention {
         /// The requesting user: a group owner, or either user of a direct conversation.
         by: UserId,
         /// The new period; `None` keeps messages forever.
         retention: Option<Retention>,
-        /// Whether earlier messages keep the period that they were sent with. Ignored in a group.
-        keep_earlier: bool,
     },
     /// Records that the shard's leader has deleted the first messages of a
     /// [`RetentionSpan`](crate::RetentionSpan).
@@ -137,6 +135,8 @@ pub enum Command {
         /// The last seq to expire, at most [`EXPIRE_MAX`](crate::limits::EXPIRE_MAX) beyond the
         /// last expired one.
         up_to: Seq,
+        /// The period for all conversations, from the cluster settings.
+        cluster_retention: Option<Retention>,
     },
     /// Advances a device's cursor in the change log.
     ConfirmChanges {

@@ -18,6 +18,7 @@ mod membership;
 mod progress;
 mod retention;
 mod send;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +36,7 @@ pub use cleanup::{CleanupCommand, EndedDevices};
 pub use encryption::EncryptionState;
 pub use progress::{ReceiptFloors, UserProgress};
 pub use retention::{Retention, RetentionSpan};
+pub use usage::{Usage, UsageReport};
 
 /// The state of one conversation.
 ///
@@ -52,6 +54,8 @@ pub struct Conversation {
     pub cursors: BTreeMap<DeviceId, Cursor>,
     /// What remains of each user's ended devices.
     pub ended_devices: BTreeMap<UserId, EndedDevices>,
+    /// The bytes that each user stores here, including former members.
+    pub usage: BTreeMap<UserId, Usage>,
     /// Derived from members and cursors.
     progress: progress::Progress,
 }
@@ -151,6 +155,8 @@ pub struct Producer {
     pub last_order: Order,
     /// The fingerprint of that message.
     pub last_message: Fingerprint,
+    /// The user's usage as of that message.
+    pub usage: Usage,
 }
 
 /// The delivery and read progress of one device: `public_read <= read <= delivered <= last_seq`.
@@ -177,7 +183,7 @@ impl Cursor {
 }
 
 impl Conversation {
-    /// Assembles a conversation from its stored rows.
+    /// Assembles a conversation from its stored rows. Pass its usage rows to [`Self::load_usage`].
     ///
     /// # Panics
     /// If the rows violate an invariant, which rows written by [`apply`] never do.
@@ -189,7 +195,11 @@ impl Conversation {
         ended_devices: BTreeMap<UserId, EndedDevices>,
     ) -> Self {
         let progress = progress::Progress::compute(&members, &cursors, &ended_devices);
-        let conversation = Self { head, members, producers, cursors, ended_devices, progress };
+        let copies: Vec<_> = producers.values().map(|one| (one.user.clone(), one.usage)).collect();
+        let usage = BTreeMap::new();
+        let mut conversation =
+            Self { head, members, producers, cursors, ended_devices, usage, progress };
+        copies.into_iter().for_each(|(user, copy)| conversation.load_usage(&user, copy));
         conversation.assert_invariants();
         conversation
     }
@@ -368,7 +378,7 @@ pub fn apply(
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let before = state.as_ref().map(|conversation| HeadBefore::from_head(&conversation.head));
-    let applied = match command {
+    let mut applied = match command {
         Command::CreateGroup { group, name, owner, members, history, passive, custom } => {
             let (group, name, owner, members) = (&group, &name, &owner, &members);
             let new =
@@ -404,9 +414,9 @@ pub fn apply(
             Some(conversation) => membership::set_role(conversation, id, at, &by, (&member, role)),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::SetRetention { by, retention, keep_earlier } => match state {
+        Command::SetRetention { by, retention } => match state {
             Some(conversation) => match blocks::check_not_blocked(conversation, &by, prefetched) {
-                Ok(()) => retention::set(conversation, id, at, &by, retention, keep_earlier),
+                Ok(()) => retention::set(conversation, id, at, &by, retention),
                 Err(refusal) => refused(refusal),
             },
             None => refused(Refusal::NoSuchConversation),
@@ -415,8 +425,10 @@ pub fn apply(
             Some(conversation) => retention::mark_expired(&mut conversation.head, up_to),
             None => refused(Refusal::NoSuchConversation),
         },
-        Command::Expire { up_to } => match state {
-            Some(conversation) => retention::expire(conversation, at, up_to, prefetched),
+        Command::Expire { up_to, cluster_retention } => match state {
+            Some(conversation) => {
+                retention::expire(conversation, at, (up_to, cluster_retention), prefetched)
+            }
             None => refused(Refusal::NoSuchConversation),
         },
         Command::Cleanup(command) => match state {
@@ -437,6 +449,9 @@ pub fn apply(
             None => refused(Refusal::NoSuchConversation),
         },
     };
+    if let Some(conversation) = state {
+        usage::account(conversation, id, at, prefetched, &mut applied);
+    }
     assert_transition(before, state.as_ref(), &applied);
     applied
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use crate::change::{Change, ChangeWriteSet};
 use crate::command::SendDedupRecord;
-use crate::conversation::{Blocks, Cursor, Departure, InvitationId, ReceiptFloors, UserProgress};
+use crate::conversation::{
+    Blocks, Cursor, Departure, InvitationId, ReceiptFloors, UsageReport, UserProgress,
+};
 use crate::id::{DeviceId, GroupId, UserId};
 use crate::message::Message;
 use crate::number::{ChangeNumber, Seq};
@@ -108,6 +110,8 @@ pub struct WriteSet {
     pub departures: BTreeMap<UserId, Departure>,
     /// An inviter and all their revoked invitations, if those changed.
     pub revoked_invitations: Option<(UserId, BTreeSet<InvitationId>)>,
+    /// The users whose usage rows changed.
+    pub usage: BTreeSet<UserId>,
     /// The device whose producer changed.
     pub producer: Option<DeviceId>,
     /// The device whose cursor changed.
@@ -169,15 +173,25 @@ pub enum OutboxOp {
         /// The conversation to remove.
         conversation: ConversationId,
     },
+    /// Updates the bytes that count against the user's storage quota.
+    ReportUsage {
+        /// The user who stores them.
+        user: UserId,
+        /// The conversation that holds them.
+        conversation: ConversationId,
+        /// The new figure.
+        report: UsageReport,
+    },
 }
 
 impl OutboxOp {
     /// Returns the user whose list is updated.
     pub fn user(&self) -> &UserId {
         match self {
-            Self::Link { user, .. } | Self::ListBlock { user, .. } | Self::Unlink { user, .. } => {
-                user
-            }
+            Self::Link { user, .. }
+            | Self::ListBlock { user, .. }
+            | Self::Unlink { user, .. }
+            | Self::ReportUsage { user, .. } => user,
         }
     }
 
@@ -186,7 +200,8 @@ impl OutboxOp {
         match self {
             Self::Link { conversation, .. }
             | Self::ListBlock { conversation, .. }
-            | Self::Unlink { conversation, .. } => *conversation,
+            | Self::Unlink { conversation, .. }
+            | Self::ReportUsage { conversation, .. } => *conversation,
         }
     }
 }

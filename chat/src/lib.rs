@@ -49,7 +49,7 @@ mod webhook;
 
 pub use asset::{
     Asset, AssetApplyResult, AssetCharge, AssetCommand, AssetId, Holder, StorageCommand,
-    StorageUsage, apply_asset, apply_storage, raise_fence,
+    StorageUsage, apply_asset, apply_storage, apply_usage_report, raise_fence,
 };
 pub use chain::{Chain, Digest, Salt};
 pub use change::{
@@ -60,7 +60,7 @@ pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
     Blocks, CleanupCommand, Conversation, ConversationHead, ConversationKind, Cursor, Departure,
     EncryptionState, EndedDevices, HistoryVisibility, InvitationId, Member, Producer,
-    ReceiptFloors, Retention, RetentionSpan, Role, UserProgress, apply,
+    ReceiptFloors, Retention, RetentionSpan, Role, Usage, UsageReport, UserProgress, apply,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{

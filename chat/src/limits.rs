@@ -149,6 +149,14 @@ pub const MEDIA_TYPE_BYTES_MAX: usize = 256;
 /// Minimum quota charge per asset: one disk block, so that the quota also bounds the number of
 /// assets.
 pub const CHARGE_BYTES_MIN: u64 = 4096;
+/// The quota charge for the rows of one message, change or membership, besides any content.
+pub const ROW_OVERHEAD_BYTES: u64 = 256;
+/// The quota charge for creating a group, besides its memberships and custom data.
+pub const GROUP_OVERHEAD_BYTES: u64 = 4 << 10;
+/// The smallest change of a user's bytes in a conversation that is reported to their shard.
+pub const USAGE_STEP_BYTES_MIN: u64 = 4 << 10;
+/// The change of a user's bytes in a conversation that is always reported to their shard.
+pub const USAGE_STEP_BYTES_MAX: u64 = 1 << 20;
 
 /// Upper bound on all client-chosen data of one message other than a handshake. Frame and log entry
 /// limits are derived from this and [`HANDSHAKE_BYTES_MAX`].

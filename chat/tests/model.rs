@@ -172,7 +172,9 @@ impl Harness {
                     assert_eq!((info.delivered, info.read), cursor, "cursors are maxima");
                 }
             }
-            Command::Expire { up_to } => self.compare_expiry(before.as_ref(), at, *up_to, &applied),
+            Command::Expire { up_to, .. } => {
+                self.compare_expiry(before.as_ref(), at, *up_to, &applied)
+            }
             Command::SetRetention { retention, .. } if applied.writes.retention => {
                 self.model.retention_secs = retention.map_or(0, |period| period.0);
             }
@@ -251,9 +253,13 @@ impl Harness {
             Step::SetRetention { by, seconds } => Command::SetRetention {
                 by: user(*by),
                 retention: (*seconds > 0).then_some(Retention(*seconds)),
-                keep_earlier: false,
             },
-            Step::Expire { up_to, .. } => Command::Expire { up_to: Seq(*up_to) },
+            Step::Expire { up_to, .. } => Command::Expire {
+                up_to: Seq(*up_to),
+                // A direct conversation's own period never expires a prefix.
+                cluster_retention: Some(Retention(self.model.retention_secs))
+                    .filter(|period| direct && period.0 > 0),
+            },
         }
     }
 
@@ -267,7 +273,7 @@ impl Harness {
             prefetched.prior_change = self.model.changes.prior_change(change);
             prefetched.target = self.model.changes.target(&self.model.messages, change.seq);
         }
-        if let Command::Expire { up_to } = command {
+        if let Command::Expire { up_to, .. } = command {
             let due = self.model.expired + 1..=up_to.0;
             let target = |seq| self.model.changes.target(&self.model.messages, Seq(seq));
             prefetched.expiring = due.filter_map(target).collect();

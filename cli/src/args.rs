@@ -326,7 +326,7 @@ pub(crate) struct ClientArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
     /// Use this session file, as written by `synod login`; by default, the session saved in the
-    /// context
+    /// context. For `bench`: an operator's token or an API key, needed if registration is closed
     #[arg(long, value_name = "FILE", help_heading = CONNECTION_HEADING)]
     pub(crate) token_file: Option<PathBuf>,
     /// Connect over QUIC, WebSocket or WebTransport; by default QUIC, falling back to WebSocket if

@@ -37,7 +37,6 @@ fn credentials_grant_only_their_own_access_while_valid() {
     let mut cluster = TestCluster::bootstrap(&home, first, 1);
     let join = cluster.join_token.clone();
     cluster.join(second, &join);
-    cluster.run_ok(&["settings", "set", "open_registration=true"]);
     let config =
         Config::new(vec![cluster.nodes[0].client], std::fs::read(&cluster.ca).expect("PEM"));
 

@@ -216,11 +216,6 @@ fn settings_changes_are_atomic() {
     let unknown = home.run(&["settings", "get", "no_such", "--ctx", "synod"]);
     assert_eq!(unknown.status.code(), Some(3));
     assert!(stderr(&unknown).contains("repair_after"), "{}", stderr(&unknown));
-    // This was a replicated setting in an earlier release, and is now in each node's configuration
-    // file.
-    let moved = set(&["send_burst=77"]);
-    assert_eq!(moved.status.code(), Some(5));
-    assert!(stderr(&moved).contains("limits.sends"), "{}", stderr(&moved));
     let registration =
         home.run_with_stdin(&["register", "eve", "--ctx", "synod"], "a long password");
     assert_eq!(

@@ -48,7 +48,6 @@ fn push_files_traces_backups_and_restarts_work_on_the_shipped_defaults() {
     }
     cluster.wait_for_voters(16);
     assert!(cluster.nodes[0].log().contains(env!("SYNOD_COMMIT")), "the log names the build");
-    cluster.run_ok(&["settings", "set", "open_registration=true"]);
     let ca = std::fs::read(&cluster.ca).expect("the CA file");
     let nodes: Vec<SocketAddr> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
 

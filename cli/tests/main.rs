@@ -50,6 +50,7 @@ mod membership;
 mod moderation;
 mod operator_races;
 mod pasted_input;
+mod policies;
 mod recover;
 mod repair;
 mod rest_messages;

@@ -71,7 +71,15 @@ pub fn apply(
 }
 
 fn bootstrap(command: &Command) -> Result<ClusterConfig, Refusal> {
-    let Command::Bootstrap { cluster, nodes, shards, replication, token_key, admission } = command
+    let Command::Bootstrap {
+        cluster,
+        nodes,
+        shards,
+        replication,
+        token_key,
+        admission,
+        open_registration,
+    } = command
     else {
         unreachable!("only called for Bootstrap");
     };
@@ -96,7 +104,7 @@ fn bootstrap(command: &Command) -> Result<ClusterConfig, Refusal> {
         replication: *replication,
         nodes,
         shards,
-        settings: Settings::default(),
+        settings: Settings { open_registration: *open_registration, ..Settings::default() },
         keys: vec![token_key.clone()],
         push_key: None,
         before_send_hook: None,

@@ -42,6 +42,9 @@ pub enum Command {
         /// The initial CA, join tokens and claims.
         #[serde(rename = "door", default, skip_serializing_if = "AdmissionState::is_empty")]
         admission: AdmissionState,
+        /// The initial value of [`Settings::open_registration`](crate::Settings::open_registration).
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        open_registration: bool,
     },
     /// Changes a node's lifecycle state.
     SetNodeState {

@@ -49,6 +49,6 @@ pub use plan::{PlanLimits, plan, preview_plan};
 pub use push_key::PushKey;
 pub use refusal::Refusal;
 pub use restore::RestoreSpec;
-pub use settings::{ACCESS_TOKEN_TTL_MAX, Setting, Settings};
+pub use settings::{ACCESS_TOKEN_TTL_MAX, Policy, Setting, Settings};
 pub use token_key::TokenKey;
 pub use trust::{CaRotation, CertificateStatus, TrustState};

@@ -100,6 +100,7 @@ mod tests {
         let mut state = None;
         let key = TokenKey { id: 7, seed: [7; 32], created_at_ms: 1, retired: false };
         let bootstrap = Command::Bootstrap {
+            open_registration: false,
             cluster: id("old"),
             nodes: node_specs(&[1, 2, 3]),
             shards: 4,

@@ -6,34 +6,48 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The default lifetime of an access token.
-const ACCESS_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(60 * 60);
 /// The longest configurable lifetime of an access token.
 pub const ACCESS_TOKEN_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// The default lifetime of a refresh token.
-const REFRESH_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(90 * 24 * 60 * 60);
-/// This and the next value are sentinels for "not configured". Every cluster is bootstrapped with
-/// them, because earlier builds stored and displayed these values without enforcing them.
-const ACCESS_TTL_UNSET: Duration = Duration::from_secs(15 * 60);
-const REFRESH_TTL_UNSET: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// The longest cluster-wide retention period in seconds: ten years.
+const RETENTION_SECONDS_MAX: u64 = 3660 * 86_400;
+
+/// Who may do something. The application's backend, acting as a user, always may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Policy {
+    /// Every user.
+    Anyone,
+    /// A user who shares a group with the other one. Only for starting a direct conversation.
+    Contacts,
+    /// Only the backend.
+    Backend,
+}
 
 /// The replicated settings of a cluster. Missing fields have their defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
-    access_token_ttl: Duration,
-    refresh_token_ttl: Duration,
+    /// The lifetime of an access token, which also bounds how long a stolen one can be used.
+    pub access_token_ttl: Duration,
+    /// How long after its last access token expired a device can still use its refresh token.
+    pub refresh_token_ttl: Duration,
     /// How long a node must be unreachable before its replicas are replaced on other nodes.
     pub repair_after: Duration,
     /// How long the event feed keeps an event.
     #[serde(skip_serializing_if = "is_default_event_retention")]
     pub event_retention: Duration,
-    /// This and `send_burst` are unused: rate limits are per node and come from the config file.
-    /// They remain because earlier builds write them, and the row must be identical on all nodes.
-    send_rate_per_s: u32,
-    send_burst: u32,
-    /// Whether anyone may register an account.
+    /// Whether anyone may register an account, and users may choose the ids of their groups.
     pub open_registration: bool,
+    /// Who may start a direct conversation.
+    pub start_direct: Policy,
+    /// Who may create a group.
+    pub create_group: Policy,
+    /// Who may set a conversation's retention period.
+    pub set_retention: Policy,
+    /// The age at which every message is erased; zero for never.
+    pub message_retention: Duration,
+    /// The bytes of files and messages that one account may store.
+    pub storage_quota_bytes: u64,
     /// Whether the cluster rebalances voters and leaderships automatically.
     #[serde(skip_serializing_if = "is_true")]
     pub rebalance: bool,
@@ -55,13 +69,16 @@ fn is_default_event_retention(retention: &Duration) -> bool {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
-            access_token_ttl: ACCESS_TTL_UNSET,
-            refresh_token_ttl: REFRESH_TTL_UNSET,
+            access_token_ttl: Duration::from_secs(60 * 60),
+            refresh_token_ttl: Duration::from_secs(90 * 86_400),
             repair_after: Duration::from_secs(10 * 60),
             event_retention: Duration::from_secs(7 * 86_400),
-            send_rate_per_s: 2_000,
-            send_burst: 4_000,
-            open_registration: true,
+            open_registration: false,
+            start_direct: Policy::Anyone,
+            create_group: Policy::Anyone,
+            set_retention: Policy::Anyone,
+            message_retention: Duration::ZERO,
+            storage_quota_bytes: 2 << 30,
             rebalance: true,
             upgrade_automatic: true,
         }
@@ -72,20 +89,24 @@ impl Default for Settings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Setting {
-    /// See [`Settings::access_token_ttl`]; 10 seconds to 1 day. Construct it with
-    /// [`Setting::access_token_ttl`].
+    /// See [`Settings::access_token_ttl`]; 10 seconds to 1 day.
     AccessTokenTtl(Duration),
-    /// See [`Settings::refresh_token_ttl`]; 1 minute to 366 days. Construct it with
-    /// [`Setting::refresh_token_ttl`].
+    /// See [`Settings::refresh_token_ttl`]; 1 minute to 366 days.
     RefreshTokenTtl(Duration),
     /// See [`Settings::repair_after`]; 10 seconds to 30 days.
     RepairAfter(Duration),
     /// See [`Settings::event_retention`]; 10 seconds to 366 days.
     EventRetention(Duration),
-    /// Unused, but written by earlier builds; at least 1.
-    SendRatePerS(u32),
-    /// Unused, but written by earlier builds; at least 1.
-    SendBurst(u32),
+    /// See [`Settings::start_direct`].
+    StartDirect(Policy),
+    /// See [`Settings::create_group`]; not [`Policy::Contacts`].
+    CreateGroup(Policy),
+    /// See [`Settings::set_retention`]; not [`Policy::Contacts`].
+    SetRetention(Policy),
+    /// See [`Settings::message_retention`]; zero, or 10 seconds to 3,660 days.
+    MessageRetention(Duration),
+    /// See [`Settings::storage_quota_bytes`]; at least 1.
+    StorageQuotaBytes(u64),
     /// See [`Settings::open_registration`].
     OpenRegistration(bool),
     /// See [`Settings::rebalance`].
@@ -96,16 +117,6 @@ pub enum Setting {
 }
 
 impl Setting {
-    /// Creates a setting for the lifetime of access tokens.
-    pub fn access_token_ttl(ttl: Duration) -> Setting {
-        Setting::AccessTokenTtl(avoid_sentinel(ttl, ACCESS_TTL_UNSET))
-    }
-
-    /// Creates a setting for the lifetime of refresh tokens.
-    pub fn refresh_token_ttl(ttl: Duration) -> Setting {
-        Setting::RefreshTokenTtl(avoid_sentinel(ttl, REFRESH_TTL_UNSET))
-    }
-
     /// Returns the stable name that operators use.
     pub fn name(&self) -> &'static str {
         match self {
@@ -113,8 +124,11 @@ impl Setting {
             Setting::RefreshTokenTtl(_) => "refresh_token_ttl",
             Setting::RepairAfter(_) => "repair_after",
             Setting::EventRetention(_) => "event_retention",
-            Setting::SendRatePerS(_) => "send_rate_per_s",
-            Setting::SendBurst(_) => "send_burst",
+            Setting::StartDirect(_) => "start_direct",
+            Setting::CreateGroup(_) => "create_group",
+            Setting::SetRetention(_) => "set_retention",
+            Setting::MessageRetention(_) => "message_retention",
+            Setting::StorageQuotaBytes(_) => "storage_quota_bytes",
             Setting::OpenRegistration(_) => "open_registration",
             Setting::Rebalance(_) => "rebalance",
             Setting::UpgradeAutomatic(_) => "upgrade_automatic",
@@ -128,6 +142,7 @@ impl Setting {
             Setting::RefreshTokenTtl(_) => Some(60..=366 * 86_400),
             Setting::RepairAfter(_) => Some(10..=30 * 86_400),
             Setting::EventRetention(_) => Some(10..=366 * 86_400),
+            Setting::MessageRetention(_) => Some(10..=RETENTION_SECONDS_MAX),
             _ => None,
         }
     }
@@ -145,39 +160,22 @@ impl Setting {
             | Setting::RefreshTokenTtl(time)
             | Setting::EventRetention(time)
             | Setting::RepairAfter(time) => within(time),
-            Setting::SendRatePerS(number) | Setting::SendBurst(number) => *number >= 1,
-            Setting::OpenRegistration(_) | Setting::Rebalance(_) | Setting::UpgradeAutomatic(_) => {
-                true
-            }
+            Setting::MessageRetention(time) => time.is_zero() || within(time),
+            Setting::CreateGroup(who) | Setting::SetRetention(who) => *who != Policy::Contacts,
+            Setting::StorageQuotaBytes(bytes) => *bytes >= 1,
+            Setting::StartDirect(_)
+            | Setting::OpenRegistration(_)
+            | Setting::Rebalance(_)
+            | Setting::UpgradeAutomatic(_) => true,
         }
     }
 }
 
-/// Adds a millisecond to a configured `ttl` that equals the "not configured" sentinel, to tell the
-/// two apart.
-fn avoid_sentinel(ttl: Duration, sentinel: Duration) -> Duration {
-    if ttl == sentinel { ttl + Duration::from_millis(1) } else { ttl }
-}
-
 impl Settings {
-    /// Returns the lifetime of an access token, which also bounds how long a stolen one can be
-    /// used.
-    pub fn access_token_ttl(&self) -> Duration {
-        let is_set = self.access_token_ttl != ACCESS_TTL_UNSET;
-        if is_set { self.access_token_ttl } else { ACCESS_TOKEN_TTL_DEFAULT }
-    }
-
-    /// Returns how long after its last access token expired a device can still use its refresh
-    /// token.
-    pub fn refresh_token_ttl(&self) -> Duration {
-        let is_set = self.refresh_token_ttl != REFRESH_TTL_UNSET;
-        if is_set { self.refresh_token_ttl } else { REFRESH_TOKEN_TTL_DEFAULT }
-    }
-
     /// Returns how long a device may be inactive before its session expires. It has no reason to
     /// refresh while its access token is valid, so both lifetimes count.
     pub fn session_idle_timeout(&self) -> Duration {
-        self.access_token_ttl() + self.refresh_token_ttl()
+        self.access_token_ttl + self.refresh_token_ttl
     }
 
     /// Changes one setting.
@@ -191,32 +189,14 @@ impl Settings {
             Setting::RefreshTokenTtl(ttl) => self.refresh_token_ttl = ttl,
             Setting::RepairAfter(after) => self.repair_after = after,
             Setting::EventRetention(retention) => self.event_retention = retention,
-            Setting::SendRatePerS(rate) => self.send_rate_per_s = rate,
-            Setting::SendBurst(burst) => self.send_burst = burst,
+            Setting::StartDirect(who) => self.start_direct = who,
+            Setting::CreateGroup(who) => self.create_group = who,
+            Setting::SetRetention(who) => self.set_retention = who,
+            Setting::MessageRetention(period) => self.message_retention = period,
+            Setting::StorageQuotaBytes(bytes) => self.storage_quota_bytes = bytes,
             Setting::OpenRegistration(open) => self.open_registration = open,
             Setting::Rebalance(on) => self.rebalance = on,
             Setting::UpgradeAutomatic(on) => self.upgrade_automatic = on,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sentinel_ttls_mean_default_unless_set_explicitly() {
-        let (quarter, month) = (Duration::from_secs(15 * 60), Duration::from_secs(30 * 86_400));
-        // The golden bytes of the metadata group's row pin these values.
-        let mut settings = Settings::default();
-        assert_eq!((settings.access_token_ttl, settings.refresh_token_ttl), (quarter, month));
-        assert_eq!(settings.access_token_ttl(), Duration::from_secs(3600));
-        assert_eq!(settings.refresh_token_ttl(), Duration::from_secs(90 * 86_400));
-        settings.change(Setting::access_token_ttl(quarter));
-        settings.change(Setting::refresh_token_ttl(month));
-        assert_eq!(settings.access_token_ttl().as_secs(), quarter.as_secs());
-        assert_eq!(settings.refresh_token_ttl().as_secs(), month.as_secs());
-        settings.change(Setting::access_token_ttl(ACCESS_TOKEN_TTL_MAX));
-        assert_eq!(settings.access_token_ttl(), ACCESS_TOKEN_TTL_MAX);
     }
 }

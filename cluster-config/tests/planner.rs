@@ -134,6 +134,7 @@ fn bootstrap(nodes: &BTreeMap<NodeId, Node>, shards: u32, replication: u32) -> C
         (*id, NodeSpec { addresses, zone, weight: node.weight })
     });
     let command = Command::Bootstrap {
+        open_registration: false,
         cluster: ClusterId::parse("planned").expect("a valid cluster name"),
         nodes: specs.collect(),
         shards,
@@ -244,7 +245,7 @@ proptest! {
         }
         let commands = plan(&config, PlanLimits::default());
         let mut later = Some(config);
-        apply(&mut later, 0, "other", &Command::ChangeSetting(Setting::SendBurst(7)));
+        apply(&mut later, 0, "other", &Command::ChangeSetting(Setting::StorageQuotaBytes(7)));
         // Only moves are tied to an epoch; a node without votes can be removed at any time.
         let moves = |command: &Command| matches!(command, Command::MoveShard { .. });
         // A proposer stops at the first refusal, so only the first move matters.

@@ -249,6 +249,7 @@ fn number<T: std::str::FromStr>(text: &str) -> T {
 fn parse_command(words: &[&str]) -> Command {
     match words {
         ["bootstrap", cluster, shards, replication, nodes @ ..] => Command::Bootstrap {
+            open_registration: false,
             cluster: ClusterId::parse(cluster).expect("a valid cluster name"),
             nodes: nodes.iter().map(|node| node_spec(node)).collect::<BTreeMap<_, _>>(),
             shards: number(shards.strip_prefix("shards=").expect("shards=")),
@@ -401,7 +402,7 @@ fn setting(name: &str, value: &str) -> Setting {
     match name {
         "access_token_ttl" => Setting::AccessTokenTtl(seconds()),
         "refresh_token_ttl" => Setting::RefreshTokenTtl(seconds()),
-        "send_rate_per_s" => Setting::SendRatePerS(number(value)),
+        "storage_quota_bytes" => Setting::StorageQuotaBytes(number(value)),
         "open_registration" => Setting::OpenRegistration(number(value)),
         "upgrade_automatic" => Setting::UpgradeAutomatic(number(value)),
         other => panic!("unknown setting: {other}"),

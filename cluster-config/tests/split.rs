@@ -16,6 +16,7 @@ fn cluster(shards: u32) -> Option<ClusterConfig> {
     let nodes: BTreeMap<_, _> = (1..=4).map(|id| (NodeId(id), spec.clone())).collect();
     let token_key = TokenKey { id: 1, seed: [1; 32], created_at_ms: 0, retired: false };
     let bootstrap = Command::Bootstrap {
+        open_registration: false,
         cluster: ClusterId::parse("demo").expect("valid"),
         nodes,
         shards,

@@ -202,6 +202,7 @@ install() {
         --ca /var/lib/synod/identity/ca.pem --ctx synod
     kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
     within 60 on synod health
+    on synod settings set open_registration=true >/dev/null
     kubectl run user --image="synod:$version" --command -- sleep 1000000
     kubectl wait --for=condition=Ready --timeout=60s pod/user
     on synod cert ca | user 'cat >/tmp/ca.pem'

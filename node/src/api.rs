@@ -47,7 +47,7 @@ use axum::Router;
 use axum::handler::Handler;
 use axum::http::Uri;
 use axum::middleware;
-use cluster_config::{ApiScope, Settings};
+use cluster_config::ApiScope;
 use proto::{Problem, ProblemCode};
 use utoipa_axum::routes;
 
@@ -75,15 +75,12 @@ use crate::runtime::config::SupportedTargets;
 use crate::runtime::stats::EndpointMetrics;
 use crate::search::Search;
 use crate::send::SendPipeline;
-use crate::shard::config_watch::FeatureLevelSource;
+use crate::shard::config_watch::{FeatureLevelSource, SettingsSource};
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::meta::MetaGroup;
 use crate::shard::router;
 use crate::shard::trace::MessageTracer;
-
-/// Returns the replicated cluster settings as currently known to this node.
-pub(crate) type SettingsSource = Arc<dyn Fn() -> Settings + Send + Sync>;
 
 /// The handles that the REST handlers use.
 pub(crate) struct ApiState {
@@ -207,6 +204,9 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(uploads::cancel)),
         Route::new(routes!(assets::download)),
         Route::new(routes!(assets::download_by_uri)),
+        Route::new(routes!(assets::delete)),
+        Route::new(routes!(assets::delete_by_uri)),
+        Route::new(routes!(settings::storage)),
         Route::new(routes!(conversations::list)),
         Route::new(routes!(search::search_all)).with_class(RequestClass::Write),
         Route::new(routes!(search::search_conversation)).with_class(RequestClass::Write),

@@ -14,10 +14,11 @@
 //! * A reader must be the owner, or currently be able to see a message that references the asset.
 //! * An asset is granted to a conversation before the message that references it is proposed, and
 //!   only by a user who may read it.
-//! * An asset is deleted once no message references it, and never earlier.
+//! * An asset is deleted once no message references it. Only its owner can delete it earlier.
 
 mod access;
 mod decommission;
+mod delete;
 mod download;
 mod local;
 mod media_type;
@@ -40,6 +41,7 @@ use proto::Problem;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use delete::DeletedAssetListener;
 pub(crate) use local::LocalBlobs;
 pub(crate) use media_type::{DEFAULT_MEDIA_TYPE, is_safe_inline};
 pub(crate) use resumable::{UploadProgress, UploadStep};

@@ -28,7 +28,7 @@ use transport::peer::NodeRejection;
 
 use crate::admin::monitor::Monitor;
 use crate::admin::operations::{self, MetricsHandle, OperationsState};
-use crate::assets::{LocalBlobs, WeakAssetService};
+use crate::assets::{DeletedAssetListener, LocalBlobs, WeakAssetService};
 use crate::backup::{self, BackupService};
 use crate::cleanup::CleanupListener;
 use crate::control::boot;
@@ -476,6 +476,7 @@ impl RunningNode {
     /// Builds the chain of listeners that receives the events of all shards.
     fn build_event_listeners(&self) -> Arc<dyn ShardListener> {
         let fanout = Fanout::new(self.node.session_registry.clone());
+        let fanout = DeletedAssetListener::new(fanout, self.assets.clone());
         let schedule = self.node.cleanup_schedule.clone();
         let fanout = CleanupListener { listener: fanout, schedule };
         let fanout = FeedListener { listener: fanout, applied: self.node.applied.clone() };

@@ -13,6 +13,7 @@
 mod hook;
 mod mls_validation;
 mod outcome;
+mod policy;
 mod proposal;
 
 use std::collections::BTreeSet;
@@ -30,6 +31,7 @@ pub(crate) use self::outcome::{
     ProposalError, acknowledged_status, catch_up_for_duplicate, commit_or_problem, record_stored,
     send_counter,
 };
+pub(crate) use self::policy::Policies;
 pub(crate) use self::proposal::{Proposal, SubmittedMessage};
 use crate::assets::{AssetService, referenced_assets};
 use crate::runtime::clock::Entropy;
@@ -46,6 +48,7 @@ pub(crate) struct SendPipeline {
     pub(crate) lists: Arc<ConversationLists>,
     pub(crate) assets: AssetService,
     pub(crate) hook: HookClient,
+    pub(crate) policies: Policies,
     pub(crate) feature_level: FeatureLevelSource,
     pub(crate) entropy: Arc<dyn Entropy>,
 }
@@ -64,7 +67,7 @@ impl SendPipeline {
     }
 
     /// Runs the quick checks, and completes the command with what its shard cannot know. Only a
-    /// message that starts a direct conversation may wait for other nodes.
+    /// refusal, or a message that starts a direct conversation, may wait for other nodes.
     ///
     /// # Errors
     /// The problem to answer with. Nothing was proposed.
@@ -74,6 +77,9 @@ impl SendPipeline {
             // Uses this node's copy of the user's record. If that cannot be read, the receipt is
             // hidden.
             *hidden = self.replica.settings(user).map_or(true, |settings| settings.hide_read);
+        }
+        if let Err(problem) = self.policies.check(proposal).await {
+            Box::pin(self.unless_stored(proposal, problem)).await?;
         }
         let Command::Send(message) = &proposal.command else { return Ok(()) };
         if let Some(encrypted) = &message.body.encrypted {

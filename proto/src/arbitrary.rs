@@ -229,7 +229,7 @@ prop_compose! {
         let reactions = reactions.into_iter();
         let reactions =
             reactions.map(|(user, (text, change))| (user, Reaction { text, change })).collect();
-        Overlay { text, edits, edited_at, deleted, reactions }
+        Overlay { edit_bytes: edits.len() as u64, text, edits, edited_at, deleted, reactions }
     }
 }
 

@@ -16,7 +16,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use chat::{
     AssetCommand, AssetId, ConversationId, Fence, MessageOp, ReportCommand, StorageCommand,
-    UserCommand, UserId,
+    UsageReport, UserCommand, UserId,
 };
 use cluster_config::GroupId;
 use prost::Message as _;
@@ -63,6 +63,15 @@ pub enum Command {
     },
     /// A command for the reports, which are in [`chat::REPORTS_SLOT`].
     Report(ReportCommand),
+    /// Updates the bytes that a user stores in a conversation. Sent from that conversation's outbox.
+    ReportUsage {
+        /// The user.
+        user: UserId,
+        /// The conversation.
+        conversation: ConversationId,
+        /// The new figure.
+        report: UsageReport,
+    },
     /// Raises the fence of a conversation, which need not exist yet.
     RaiseFence {
         /// The conversation.
@@ -111,6 +120,9 @@ impl Command {
                 encode_storage_command(user, *asset, command)
             }
             Command::Report(command) => encode_report_command(command),
+            Command::ReportUsage { user, conversation, report } => {
+                asset::encode_report_usage(user, *conversation, *report)
+            }
             Command::RaiseFence { conversation, to } => encode_raise_fence(*conversation, *to),
             Command::ClaimName { name, unused } => encode_claim_name(name, unused.as_ref()),
             Command::OutboxDone(up_to) => encode_outbox_done(*up_to),
@@ -154,6 +166,7 @@ impl Command {
             }
             Command::Storage { command, .. } => matches!(command, StorageCommand::Reserve { .. }),
             Command::Report(command) => matches!(command, ReportCommand::Create(_)),
+            Command::ReportUsage { .. } => false,
             Command::ClaimName { .. } => true,
             Command::TrimFeed { .. } | Command::Webhook { .. } => false,
             Command::RaiseFence { .. } | Command::OutboxDone(_) | Command::Split { .. } => false,
@@ -223,6 +236,7 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
         log::command::Command::DeleteReport(number) => {
             Ok(Command::Report(ReportCommand::Delete(number)))
         }
+        log::command::Command::ReportUsage(usage) => asset::report_usage_from_wire(&usage),
         log::command::Command::RaiseFence(raise) => asset::raise_fence_from_wire(&raise),
         log::command::Command::ClaimName(claim) => Ok(Command::ClaimName {
             name: convert::user("claim_name.name", &claim.name)?,

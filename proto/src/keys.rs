@@ -11,6 +11,7 @@
 //! [slot u16] 0x10 [conversation 14] 0x03 [device u64]              cursor
 //! [slot u16] 0x10 [conversation 14] 0x04                           blocks
 //! [slot u16] 0x10 [conversation 14] 0x07 [user]                    ended devices
+//! [slot u16] 0x10 [conversation 14] 0x09 [user]                    usage
 //! [slot u16] 0x20 [conversation 14] [seq u64]                      message
 //! [slot u16] 0x30 [conversation 14] [message id] 0x00 [device]     message id index
 //! [slot u16] 0x38 [conversation 14] [asset 16] [seq u64]           attachment index
@@ -44,6 +45,7 @@
 //! 0x0000     0xcd                                                  number of the latest report
 //! [slot u16] 0xd0 [user] 0x00 [conversation 16]                    former conversation
 //! [slot u16] 0xd1 [user] 0x00                                      pending cleanup index
+//! [slot u16] 0xd8 [user] 0x00 [conversation 16]                    usage report
 //! 0xFFFF     0x01 [group u32]                                      applied state of a Raft group
 //! 0xFFFF     0x02 [group u32] [number u64]                         outbox item of a Raft group
 //! 0xFFFF     0x03 [group u32] [key]                                staged snapshot row
@@ -90,6 +92,7 @@ mod scrub;
 mod settings;
 mod staging;
 mod storage;
+mod usage;
 
 use std::ops::Range;
 
@@ -139,6 +142,7 @@ pub use staging::{decode_staging, staging, staging_range};
 pub use storage::{
     decode_storage_charge, decode_storage_usage, storage_charge, storage_range, storage_usage,
 };
+pub use usage::{usage, usage_report};
 
 use chat::ConversationId;
 use encoding::{KeyBuilder, RESERVED, STATE, successor};

@@ -13,6 +13,7 @@ mod message;
 mod moderation;
 mod push;
 mod scrub;
+mod usage;
 mod user;
 
 pub use asset::{
@@ -51,6 +52,8 @@ pub use push::{
 };
 pub(crate) use push::{push_target_from_wire, push_target_to_wire};
 pub use scrub::{ScrubProgress, decode_scrub, encode_scrub};
+pub use usage::{decode_usage, decode_usage_report, encode_usage, encode_usage_report};
+pub(crate) use usage::{usage_report_from_wire, usage_report_to_wire};
 pub use user::{
     Account, Settings, decode_account, decode_device, decode_list_entry, decode_name_claim,
     decode_settings, encode_account, encode_device, encode_list_entry, encode_name_claim,

@@ -151,7 +151,7 @@ impl Cluster {
              peer_certificate = \"peer.pem\"\npeer_key = \"peer.key\"\n\
              [storage]\nengine = \"{}\"\nsegment_bytes = 2097152\n\
              [runtime]\nplane_threads = 1\nraft_threads = 2\n[faults]\nenabled = true\n{PUSH_CONFIG}\
-             [cluster]\nid = \"test\"\nshards = {}\nreplication = {}\n",
+             [cluster]\nid = \"test\"\nopen_registration = true\nshards = {}\nreplication = {}\n",
             addresses.client,
             addresses.peer,
             addresses.operations,

@@ -49,6 +49,23 @@ fn refusal(status: u16, code: &str) -> (u16, String) {
 }
 
 /// Starts a cluster with `extra_config` appended to each node's config file.
+/// Sets the storage quota through node 1, and waits until every node has it.
+async fn set_quota(cluster: &Cluster, bytes: u64) {
+    let (operator, body) =
+        (cluster.create_operator("ops").await, json!({ "storage_quota_bytes": bytes }));
+    let call = async |node, method, body| {
+        let (address, path) = (cluster.plain_address(node), "/v1/cluster/settings");
+        tests::http::json(address, method, path, Some(&operator), body).await.1
+    };
+    call(1, "PATCH", Some(&body)).await;
+    for node in 1..=3 {
+        with_timeout(async {
+            while call(node, "GET", None).await["storage_quota_bytes"] != bytes {}
+        })
+        .await;
+    }
+}
+
 async fn start_with_config(extra_config: &str) -> Cluster {
     Cluster::start_named("test", ClusterOptions::default(), extra_config).await
 }
@@ -325,7 +342,8 @@ async fn upload_succeeds_with_a_quorum_and_fails_without_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_over_quota_and_mistyped_uploads_are_refused() {
-    let cluster = start_with_config("[assets]\nbytes_max = 200000\nquota_bytes = 500000\n").await;
+    let cluster = start_with_config("[assets]\nbytes_max = 200000\n").await;
+    set_quota(&cluster, 500_000).await;
     let anna = ExternalClient::register(cluster.plain_address(1), "lim-anna").await;
     let ben = ExternalClient::register(cluster.plain_address(2), "lim-ben").await;
     let response = anna.try_upload("image/png", &fake_png(200_001)).await;
@@ -455,10 +473,8 @@ async fn upload_when_quota_allows(client: &ExternalClient, content: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreferenced_assets_are_deleted_and_release_their_quota() {
-    let cluster = start_with_config(
-        "[assets]\nsweep_seconds = 1\nunsent_seconds = 3\nquota_bytes = 200000\n",
-    )
-    .await;
+    let cluster = start_with_config("[assets]\nsweep_seconds = 1\nunsent_seconds = 3\n").await;
+    set_quota(&cluster, 200_000).await;
     let anna = ExternalClient::register(cluster.plain_address(1), "gc-anna").await;
     ExternalClient::register(cluster.plain_address(1), "gc-ben").await;
     let mut chat = anna.open_chat().await;

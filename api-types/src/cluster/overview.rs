@@ -37,6 +37,38 @@ pub struct ClusterOverview {
     pub supported_fields: Vec<String>,
 }
 
+/// Who may do something. An API key acting as a user always may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Policy {
+    /// Every user.
+    Anyone,
+    /// A user who shares a group with the other one.
+    Contacts,
+    /// Only an API key.
+    Backend,
+}
+
+impl From<cluster_config::Policy> for Policy {
+    fn from(policy: cluster_config::Policy) -> Self {
+        match policy {
+            cluster_config::Policy::Anyone => Self::Anyone,
+            cluster_config::Policy::Contacts => Self::Contacts,
+            cluster_config::Policy::Backend => Self::Backend,
+        }
+    }
+}
+
+impl From<Policy> for cluster_config::Policy {
+    fn from(policy: Policy) -> Self {
+        match policy {
+            Policy::Anyone => Self::Anyone,
+            Policy::Contacts => Self::Contacts,
+            Policy::Backend => Self::Backend,
+        }
+    }
+}
+
 /// The replicated settings. Durations are in seconds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "schema", rename = "synod/settings/v1")]
@@ -51,6 +83,16 @@ pub struct ClusterSettings {
     pub event_retention: u64,
     /// Whether anyone may create an account.
     pub open_registration: bool,
+    /// Who may start a direct conversation.
+    pub start_direct: Policy,
+    /// Who may create a group: `anyone` or `backend`.
+    pub create_group: Policy,
+    /// Who may set a conversation's retention period: `anyone` or `backend`.
+    pub set_retention: Policy,
+    /// The age at which every message is erased; 0 for never.
+    pub message_retention: u64,
+    /// The bytes of files and messages that one account may store.
+    pub storage_quota_bytes: u64,
     /// Whether planned moves start automatically.
     pub rebalance: bool,
     /// Whether the feature level is raised automatically once all nodes support it.
@@ -86,6 +128,31 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub open_registration: Option<bool>,
+    /// Who may start a direct conversation.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub start_direct: Option<Policy>,
+    /// Who may create a group: `anyone` or `backend`.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub create_group: Option<Policy>,
+    /// Who may set a conversation's retention period: `anyone` or `backend`.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub set_retention: Option<Policy>,
+    /// The age at which every message is erased; 0 for never.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub message_retention: Option<u64>,
+    /// The bytes of files and messages that one account may store.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub storage_quota_bytes: Option<u64>,
     /// Whether planned moves start automatically.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]

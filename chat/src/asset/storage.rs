@@ -1,7 +1,8 @@
 //! Per-user storage quota: a running total plus one charge record per asset. The charge records
 //! make the commands idempotent: reserving twice counts once, and releasing an asset that was never
-//! reserved does nothing.
+//! reserved does nothing. Likewise, the last report of each conversation is kept.
 
+use crate::conversation::UsageReport;
 use crate::limits::CHARGE_BYTES_MIN;
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
@@ -9,10 +10,19 @@ use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 /// A user's total storage usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StorageUsage {
-    /// Bytes charged against the quota.
+    /// Bytes charged for assets.
     pub bytes: u64,
     /// Number of assets.
     pub assets: u64,
+    /// Bytes charged for messages, changes and groups, as last reported by their conversations.
+    pub message_bytes: u64,
+}
+
+impl StorageUsage {
+    /// Returns all bytes that count against the quota.
+    pub fn total(&self) -> u64 {
+        self.bytes.saturating_add(self.message_bytes)
+    }
 }
 
 /// The quota charge for one asset.
@@ -31,7 +41,7 @@ pub enum StorageCommand {
     Reserve {
         /// The asset's size in bytes.
         size: u64,
-        /// The user's quota in bytes, from the proposer's configuration.
+        /// The user's quota in bytes, from the cluster settings.
         limit: u64,
     },
     /// Releases the charge of an asset that was deleted or never created.
@@ -56,7 +66,7 @@ pub fn apply_storage(
         }
         (StorageCommand::Reserve { size, limit }, None) => {
             let bytes = charged_bytes(size);
-            if usage.bytes.saturating_add(bytes) > limit {
+            if usage.total().saturating_add(bytes) > limit {
                 return Outcome::Refused(Refusal::QuotaExceeded { limit });
             }
             usage.bytes += bytes;
@@ -74,6 +84,22 @@ pub fn apply_storage(
         }
         (StorageCommand::Release, None) => Outcome::Accepted(info),
     }
+}
+
+/// Replaces `last`, a conversation's previous report, unless `report` is a repetition or was
+/// overtaken. Never refused: the bytes are already stored.
+pub fn apply_usage_report(
+    usage: &mut StorageUsage,
+    last: &mut UsageReport,
+    at: Timestamp,
+    report: UsageReport,
+) -> Outcome {
+    if report.changed_at > last.changed_at {
+        let others = usage.message_bytes.saturating_sub(last.bytes);
+        usage.message_bytes = others.saturating_add(report.bytes);
+        *last = report;
+    }
+    Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
 }
 
 fn charged_bytes(size: u64) -> u64 {

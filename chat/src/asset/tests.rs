@@ -135,7 +135,10 @@ fn quota_charges_each_asset_once_and_release_refunds_it() {
     };
     let accepted = Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() });
     let (outcome, after) = apply(&mut one, reserve(6_000));
-    assert_eq!((outcome, after), (accepted.clone(), StorageUsage { bytes: 6_000, assets: 1 }));
+    assert_eq!(
+        (outcome, after),
+        (accepted.clone(), StorageUsage { bytes: 6_000, assets: 1, message_bytes: 0 })
+    );
     let (outcome, after) = apply(&mut one, reserve(6_000));
     assert!(matches!(outcome, Outcome::Duplicate(_)) && after.assets == 1);
     let (outcome, _) = apply(&mut other, reserve(1));
@@ -161,4 +164,21 @@ fn asset_id_round_trips_and_rejects_malformed_text() {
     {
         assert_eq!(text.parse::<AssetId>(), Err(IdError::NotHex), "{text}");
     }
+}
+
+#[test]
+fn usage_reports_are_idempotent_and_share_the_quota_with_assets() {
+    let (mut usage, mut one, mut other) = Default::default();
+    let report = |bytes, at| crate::UsageReport { bytes, changed_at: Timestamp(at) };
+    for arriving in [report(9_000, 2), report(9_000, 2), report(5_000, 1)] {
+        apply_usage_report(&mut usage, &mut one, Timestamp(9), arriving);
+    }
+    apply_usage_report(&mut usage, &mut other, Timestamp(9), report(6_000, 1));
+    assert_eq!(usage.total(), 15_000);
+    let reserve = StorageCommand::Reserve { size: 6_000, limit: 20_000 };
+    let refused = apply_storage(&mut usage, &mut None, Timestamp(9), &reserve);
+    assert_eq!(refused, Outcome::Refused(Refusal::QuotaExceeded { limit: 20_000 }));
+    apply_usage_report(&mut usage, &mut one, Timestamp(9), report(1_000, 3));
+    apply_storage(&mut usage, &mut None, Timestamp(9), &reserve);
+    assert_eq!(usage.total(), 13_000);
 }

@@ -8,6 +8,7 @@
 //! In a direct conversation neither user may erase the other's history, so a message keeps the
 //! period that it was sent with. Expired messages are then not a prefix of the history. The head
 //! lists [`RetentionSpan`]s, whose messages the leader removes with ordinary deletions.
+//! The cluster's own period applies to every message, so it always expires a prefix.
 
 use std::sync::Arc;
 
@@ -61,6 +62,13 @@ impl RetentionSpan {
 }
 
 impl ConversationHead {
+    /// Returns the period after which [`Command::Expire`](crate::Command::Expire) erases a message:
+    /// the shorter of the cluster's period and a group's own.
+    pub fn prefix_retention(&self, cluster_retention: Option<Retention>) -> Option<Retention> {
+        let own = self.pending_retention().filter(|_| self.retention_spans.is_empty());
+        own.into_iter().chain(cluster_retention).min()
+    }
+
     /// Returns the latest period under which messages may still expire, even if it was turned off.
     /// A deleted group has the shortest period until all its messages are erased.
     pub fn pending_retention(&self) -> Option<Retention> {
@@ -75,9 +83,6 @@ impl ConversationHead {
 fn next_spans(head: &ConversationHead, retention: Option<Retention>) -> Vec<RetentionSpan> {
     let open = |after, retention| RetentionSpan { after, up_to: None, retention };
     let mut spans = head.retention_spans.clone();
-    if spans.is_empty() {
-        spans.extend(head.retention.map(|period| open(head.expired, period)));
-    }
     if let Some(last) = spans.last_mut() {
         last.up_to.get_or_insert(head.last_seq);
     }
@@ -108,7 +113,6 @@ pub(super) fn set(
     at: Timestamp,
     by: &UserId,
     retention: Option<Retention>,
-    keep_earlier: bool,
 ) -> ApplyResult {
     if let Err(refusal) = conversation.check_member(by) {
         return refused(refusal);
@@ -125,8 +129,7 @@ pub(super) fn set(
     if conversation.head.retention == retention {
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
-    let is_direct = matches!(conversation.head.kind, ConversationKind::Direct { .. });
-    if (keep_earlier && is_direct) || !conversation.head.retention_spans.is_empty() {
+    if matches!(conversation.head.kind, ConversationKind::Direct { .. }) {
         let spans = next_spans(&conversation.head, retention);
         if spans.len() > SPANS_MAX {
             return refused(Refusal::TooLarge { limit: SPANS_MAX as u64 });
@@ -160,7 +163,7 @@ pub(super) fn set(
 pub(super) fn expire(
     conversation: &mut Conversation,
     at: Timestamp,
-    up_to: Seq,
+    (up_to, cluster_retention): (Seq, Option<Retention>),
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     if up_to > conversation.head.last_seq {
@@ -179,12 +182,16 @@ pub(super) fn expire(
     );
     let last = prefetched.expiring.last().expect("at least one message expires");
     let has_expired = |period: Retention| period.has_expired(last.message.at, at);
-    if !conversation.head.pending_retention().is_some_and(has_expired)
-        || !conversation.head.retention_spans.is_empty()
-    {
+    if !conversation.head.prefix_retention(cluster_retention).is_some_and(has_expired) {
         return refused(Refusal::NotAllowed);
     }
     conversation.head.expired = up_to;
+    let pending = conversation.head.pending_retention();
+    for span in &mut conversation.head.retention_spans {
+        span.after = span.after.max(span.up_to.map_or(up_to, |end| end.min(up_to)));
+    }
+    conversation.head.retention_spans.retain(|span| !span.is_finished());
+    let retention = pending != conversation.head.pending_retention();
     let intact = prefetched.expiring.iter().filter(|stored| stored.message.erased.is_none());
     let expired = ExpiryWriteSet {
         up_to,
@@ -201,7 +208,7 @@ pub(super) fn expire(
         event: None,
         writes: WriteSet {
             head: true,
-            retention: conversation.head.deleted,
+            retention,
             expired: Some(Box::new(expired)),
             ..WriteSet::default()
         },

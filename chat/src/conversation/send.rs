@@ -248,6 +248,7 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
         producers: BTreeMap::new(),
         cursors: BTreeMap::new(),
         ended_devices: BTreeMap::new(),
+        usage: BTreeMap::new(),
         progress: Default::default(),
     };
     conversation.progress.members_changed(&conversation.members);
@@ -322,9 +323,10 @@ fn accept(
         None => {
             assert_eq!(order, Order(1), "a producer starts at order 1");
             let user = message.sender.clone();
-            conversation
-                .producers
-                .insert(message.device, Producer { user, last_order: order, last_message });
+            conversation.producers.insert(
+                message.device,
+                Producer { user, last_order: order, last_message, usage: Default::default() },
+            );
         }
     }
     // Without other members, the message counts as delivered and read immediately.

@@ -87,10 +87,12 @@ impl ChangeModel {
                 ChangeKind::Edited { text, .. } => {
                     overlay.text.clone_from(text);
                     overlay.edits.push(change.number);
+                    overlay.edit_bytes += text.as_ref().map_or(0, String::len) as u64;
                     overlay.edited_at = change.at;
                 }
                 ChangeKind::Deleted { .. } => {
                     overlay.text = None;
+                    overlay.edit_bytes = 0;
                     overlay.reactions.clear();
                     overlay.deleted = Some(change.number);
                 }

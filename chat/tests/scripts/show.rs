@@ -230,6 +230,9 @@ fn outbox_op(op: &OutboxOp) -> String {
         OutboxOp::ListBlock { user, other, entry, .. } => {
             format!("  outbox: {user} lists {other} as blocked={}", entry.blocked)
         }
+        OutboxOp::ReportUsage { user, report, .. } => {
+            format!("  outbox: {user} stores {} bytes", report.bytes)
+        }
         OutboxOp::Unlink { user, .. } => format!("  outbox: {user} unlinks"),
     }
 }

@@ -87,13 +87,15 @@ impl World {
                     "forever" => None,
                     seconds => Some(Retention(number(seconds))),
                 };
-                self.apply(id, Command::SetRetention { by: user, retention, keep_earlier: false })
+                self.apply(id, Command::SetRetention { by: user, retention })
             }
             "expires" => {
                 let up_to = Seq(number(&words.word()));
                 words.expect("of");
                 let id = self.resolve(&user, &words.word());
-                self.apply(id, Command::Expire { up_to })
+                let cluster_retention =
+                    words.skip_if("cluster-retention").then(|| Retention(number(&words.word())));
+                self.apply(id, Command::Expire { up_to, cluster_retention })
             }
             "is-moderated" | "erases-reaction" | "is-closed-in" | "is-removed-from" => {
                 self.run_cleanup(user, device, &verb, &mut words)
@@ -357,7 +359,7 @@ impl World {
                 prefetched.target =
                     self.messages_in_range(id, Seq(seq.0.saturating_sub(1)), seq).pop();
             }
-            Command::Expire { up_to } => {
+            Command::Expire { up_to, .. } => {
                 let from = self.conversations.get(&id).map_or(Seq(0), |state| state.head.expired);
                 prefetched.expiring = self.messages_in_range(id, from, *up_to);
             }

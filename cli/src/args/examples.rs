@@ -92,7 +92,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     ("Resume afterwards", "synod rebalance pause --off"),
     ("Show all settings", "synod settings get"),
     ("Show one setting", "synod settings get open_registration"),
-    ("Stop users from registering accounts", "synod settings set open_registration=false"),
+    ("Let anyone register an account", "synod settings set open_registration=true"),
     (
         "Become an operator and save the cluster as the context `production`",
         "synod operator claim \"$SECRET\" --name ada --ctx production\n\

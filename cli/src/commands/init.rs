@@ -36,6 +36,14 @@ fn print_init_result(bootstrapped: &NewCluster, args: &InitArgs, config: &Config
     outln!("Cluster `{}` is initialized in {}.", bootstrapped.cluster, config.data.display());
     outln!("");
     print_next_steps(bootstrapped, &args.config.display(), &args.others.to_string());
+    outln!("");
+    outln!("5. Add the first user, or create a key with which your backend adds users:");
+    outln!("   synod user create NAME");
+    outln!("   synod api-key create NAME");
+    if !config.cluster.open_registration {
+        outln!("   Registration is closed. To let anyone register:");
+        outln!("   synod settings set open_registration=true");
+    }
 }
 
 /// Prints the steps that follow the bootstrap of a cluster's first node.

@@ -62,7 +62,7 @@ impl TestNode {
         let text = format!(
             "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
              operations = \"{operations}\"\n[runtime]\nplane_threads = 1\nraft_threads = 1\n\
-             [storage]\nsegment_bytes = 2097152\n[cluster]\nshards = 4\n{extra_config}"
+             [storage]\nsegment_bytes = 2097152\n[cluster]\nopen_registration = true\nshards = 4\n{extra_config}"
         );
         let file = dir.join("node.toml");
         std::fs::write(&file, text).expect("writable");
@@ -78,17 +78,27 @@ impl TestNode {
         }
     }
 
-    /// Prepares a node on the shipped defaults. Its configuration has only addresses and then
-    /// `extra_config`, which may continue the `[listen]` section.
+    /// Prepares a node on the shipped defaults. Its configuration has only open registration,
+    /// addresses and then `extra_config`, which may continue the `[listen]` section.
     pub fn with_defaults(home: &TestHome, number: usize, extra_config: &str) -> TestNode {
         let test_node = TestNode::prepare(home, number);
         let TestNode { client, peer, operations, .. } = &test_node;
         let text = format!(
-            "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
+            "data = \"data\"\n[cluster]\nopen_registration = true\n\
+             [listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
              operations = \"{operations}\"\n{extra_config}"
         );
         std::fs::write(&test_node.config_file, text).expect("writable");
         test_node
+    }
+
+    /// Leaves registration at its default in the cluster that this node bootstraps.
+    pub fn with_default_registration(self) -> TestNode {
+        let text =
+            std::fs::read_to_string(&self.config_file).expect("the configuration file exists");
+        std::fs::write(&self.config_file, text.replace("open_registration = true\n", ""))
+            .expect("writable");
+        self
     }
 
     /// Makes the node advertise a host name, as nodes in containers do.

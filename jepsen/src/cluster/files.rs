@@ -80,7 +80,9 @@ pub(super) fn write_bootstrap_config(
 ) -> Result<PathBuf, HarnessError> {
     let path = run_dir.join(format!("{}.toml", Host::Node(node).name()));
     let (shards, replication) = (plan.shards, plan.replication.min(plan.nodes));
-    let cluster = format!("\n[cluster]\nshards = {shards}\nreplication = {replication}\n\n");
+    let cluster = format!(
+        "\n[cluster]\nopen_registration = true\nshards = {shards}\nreplication = {replication}\n\n"
+    );
     let file =
         base_config(plan, node, &data_dir.display().to_string()) + &cluster + &plan.extra_config;
     fs::write(&path, file).context(path.display())?;
@@ -136,6 +138,7 @@ peer_key = "{name}-peer.key"
 
 [cluster]
 id = "{CLUSTER_ID}"
+open_registration = true
 shards = {}
 replication = {}
 claim = "{}"

@@ -223,6 +223,7 @@ impl LocalCluster {
         let text = format!(
             "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\noperations = \"{operations}\"\n\
              [runtime]\nplane_threads = 1\nraft_threads = 1\n[cluster]\nshards = {shards}\nreplication = {replication}\n\
+             open_registration = true\n\
              [faults]\nenabled = false\n"
         );
         fs::write(dir.join("node.toml"), text).map_err(|e| e.to_string())?;

@@ -47,7 +47,7 @@ pub(super) async fn register(
     let user = parse_chosen_id("userId", &request.user_id)?;
     let password = parse_new_password("password", &request.password)?;
     if !(state.settings)().open_registration {
-        let detail = "registration is closed; contact the operators of this cluster";
+        let detail = "registration is closed; ask an operator to run `synod user create NAME`, or `synod settings set open_registration=true`";
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
     // Names are never released, so a name that is taken on the local replica is taken for good.
@@ -326,7 +326,7 @@ impl ApiState {
         &self,
         identity: &Identity,
     ) -> Result<AccessToken, TokenError> {
-        let ttl = jittered_ttl((self.settings)().access_token_ttl(), identity.device);
+        let ttl = jittered_ttl((self.settings)().access_token_ttl, identity.device);
         self.tokens.issue(self.clock.now(), identity, ttl)
     }
 

@@ -1,4 +1,4 @@
-//! Asset endpoints: single-request upload, and full or ranged download.
+//! Asset endpoints: single-request upload, full or ranged download, and deletion.
 //!
 //! Bodies are streamed; at most one chunk is held in memory.
 
@@ -17,7 +17,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use chat::{Asset, AssetId, UserId};
+use chat::{Asset, AssetId};
 use headers::{ETag, HeaderMapExt as _};
 use proto::{Problem, ProblemCode};
 use transport::client_listener::BODY_CHUNK_BYTES_MAX;
@@ -34,6 +34,7 @@ use super::problems::ApiError;
 use crate::assets::{
     CHUNK_BYTES, DEFAULT_MEDIA_TYPE, UploadRequest, UploadedAsset, is_safe_inline,
 };
+use crate::auth::tokens::Identity;
 
 /// Retry delay suggested when no holder of an asset is reachable.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -76,7 +77,7 @@ pub(super) async fn upload(
 ) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     let mut body = UploadBody::new(&head.headers, body);
-    let uploaded = store_upload(&state, caller.user, &head.headers, &mut body).await;
+    let uploaded = store_upload(&state, caller, &head.headers, &mut body).await;
     if uploaded.is_err() {
         body.drain().await;
     }
@@ -85,19 +86,23 @@ pub(super) async fn upload(
 
 async fn store_upload(
     state: &ApiState,
-    owner: UserId,
+    caller: Identity,
     headers: &HeaderMap,
     body: &mut UploadBody,
 ) -> Result<UploadedAsset, Problem> {
+    let (quota_bytes, owner) = (state.pipeline.policies.quota_bytes(&caller), caller.user);
     let (media_type, size) = (media_type(headers)?, content_length(headers));
     let Some(boundary) = multipart::boundary(&media_type)? else {
         let name = file_name::from_headers(headers);
-        let incoming = UploadRequest { owner, name, media_type, size };
+        let incoming = UploadRequest { owner, name, media_type, size, quota_bytes };
         return state.assets.upload(incoming, body).await;
     };
     let (name, media_type, content) = multipart::first_file(body, &boundary).await?;
     // `Content-Length` covers the whole form, so the size of the file is not known in advance.
-    state.assets.upload(UploadRequest { owner, name, media_type, size: None }, content).await
+    state
+        .assets
+        .upload(UploadRequest { owner, name, media_type, size: None, quota_bytes }, content)
+        .await
 }
 
 /// Download a file.
@@ -247,6 +252,51 @@ pub(super) async fn download_by_uri(
     request: Request,
 ) -> Result<Response, ApiError> {
     download(state, caller, id, consistency, request).await
+}
+
+/// Delete a file.
+///
+/// Only the uploader may. Nobody can download it afterwards, and it no longer counts against the
+/// storage quota. Messages that refer to it stay.
+#[utoipa::path(
+    delete,
+    path = "/asset/{id}",
+    operation_id = "deleteAsset",
+    tag = "Files",
+    params(("id" = String, Path, description = "The `assetId` returned by the upload.")),
+    responses((status = 204, description = "The file is deleted.")),
+    extensions(("x-problem-codes" = json!(["not_allowed"]))),
+)]
+pub(super) async fn delete(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let not_found = || Problem::new(ProblemCode::NotFound, "no such asset");
+    match state.assets.delete(&caller.user, id.parse().map_err(|_| not_found())?).await? {
+        true => Ok(StatusCode::NO_CONTENT),
+        false => Err(not_found().into()),
+    }
+}
+
+/// Delete a file by its URI.
+///
+/// The same as `DELETE /asset/{id}`, at the path that the upload returns as `uri`.
+#[utoipa::path(
+    delete,
+    path = "/v1.0/asset/{id}",
+    operation_id = "deleteAssetByUri",
+    tag = "Files",
+    params(("id" = String, Path, description = "The `assetId` returned by the upload.")),
+    responses((status = 204, description = "The file is deleted.")),
+    extensions(("x-problem-codes" = json!(["not_allowed"]))),
+)]
+pub(super) async fn delete_by_uri(
+    state: State<Arc<ApiState>>,
+    caller: Caller,
+    id: PathParam,
+) -> Result<StatusCode, ApiError> {
+    delete(state, caller, id).await
 }
 
 /// Sets the content, caching and security headers of a download response.

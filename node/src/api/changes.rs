@@ -53,6 +53,7 @@ use crate::send::Proposal;
         "not_allowed",
         "too_large",
         "too_many_edits",
+        "quota_exceeded",
         "message_rejected",
         "encrypted_only",
         "blocked",
@@ -131,6 +132,7 @@ pub(super) async fn delete(
         "not_a_member",
         "too_large",
         "too_many_reactions",
+        "quota_exceeded",
         "encrypted_only",
         "blocked",
         "conflict",
@@ -171,6 +173,7 @@ pub(super) async fn react(
         "message_deleted",
         "not_a_member",
         "blocked",
+        "quota_exceeded",
         "conflict",
     ]))),
 )]

@@ -72,6 +72,7 @@ struct FakeState {
     users: BTreeMap<UserId, User>,
     by_slot: BTreeMap<u16, BTreeSet<UserId>>,
     assets: BTreeMap<AssetId, Asset>,
+    usage_reports: BTreeMap<(UserId, ConversationId), chat::UsageReport>,
     storages: BTreeMap<UserId, StorageUsage>,
     charges: BTreeMap<(UserId, AssetId), AssetCharge>,
     fences: BTreeMap<ConversationId, Fence>,
@@ -175,7 +176,7 @@ fn fake_cluster(session_registry: SessionRegistry) -> Arc<FakeCluster> {
         lists_read: AtomicU64::new(0),
         conversations_read: AtomicU64::new(0),
         clock: Arc::new(ManualClock::at(1_700_000_000_000)),
-        settings: Mutex::default(),
+        settings: Mutex::new(Settings { open_registration: true, ..Settings::default() }),
         feed_tables: feed::empty_tables(),
         config: Mutex::new(meta::bootstrapped()),
         pending_removal: Mutex::default(),
@@ -226,7 +227,10 @@ pub(crate) fn session_context(
     let assets = assets(fake);
     let entropy: Arc<dyn crate::runtime::clock::Entropy> = Arc::new(SeededEntropy::new(42));
     let no_config = tokio::sync::watch::channel(None).1;
+    let cluster = Arc::clone(fake);
+    let settings = Arc::new(move || cluster.settings.lock().clone());
     let pipeline = SendPipeline {
+        policies: crate::send::Policies::new(settings, router.clone(), Arc::clone(&replica)),
         router: router.clone(),
         replica: Arc::clone(&replica),
         lists: Arc::clone(&authenticator.lists),
@@ -468,6 +472,10 @@ impl FakeCluster {
         for outbox_entry in applied.outbox {
             let user = outbox_entry.user().clone();
             let command = match outbox_entry {
+                OutboxOp::ReportUsage { conversation, report, .. } => {
+                    self.report_usage((user, conversation), report);
+                    continue;
+                }
                 OutboxOp::Link { conversation, to, .. } => {
                     UserCommand::Link { conversation, to, joined: ChangeNumber(0) }
                 }
@@ -535,6 +543,9 @@ impl FakeCluster {
             proto::Command::Report(command) => {
                 self.state.lock().moderation.apply_report(self.clock.now(), command)
             }
+            proto::Command::ReportUsage { user, conversation, report } => {
+                self.report_usage((user, conversation), report)
+            }
             proto::Command::RaiseFence { conversation, to } => self.raise_fence(conversation, to),
             proto::Command::ClaimName { name, unused } => {
                 let mut state = self.state.lock();
@@ -577,7 +588,7 @@ impl FakeState {
                     ..PrefetchedRows::default()
                 }
             }
-            chat::Command::Expire { up_to } => {
+            chat::Command::Expire { up_to, .. } => {
                 let from =
                     self.conversations.get(&id).map_or(Seq(0), |current| current.head.expired);
                 let due = (from.0 + 1..=up_to.0).filter_map(|seq| {

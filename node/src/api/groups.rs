@@ -43,6 +43,8 @@ use crate::shard::history::{self, Consistency};
     extensions(("x-problem-codes" = json!([
         "name_taken",
         "blocked",
+        "policy_denied",
+        "quota_exceeded",
         "no_such_user",
         "too_many_members",
         "too_many_conversations",
@@ -61,6 +63,7 @@ pub(super) async fn create(
     let name = display_name::normalize(&request.name.unwrap_or_default());
     let history = request.history.map_or(HistoryVisibility::SinceJoin, Into::into);
     let custom = parse_custom(request.custom.as_ref())?;
+    state.pipeline.policies.check_new_group(&caller, request.group_id.is_some()).await?;
     let members = state.parse_members(&request.members.unwrap_or_default()).await?;
     let id = ConversationId::group(&group);
     state.check_not_blocked_by(&members, &caller.user, id).await?;

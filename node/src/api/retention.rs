@@ -33,6 +33,7 @@ use crate::auth::tokens::Identity;
         "no_such_conversation",
         "not_a_member",
         "not_allowed",
+        "policy_denied",
     ]))),
 )]
 pub(super) async fn set_for_group(
@@ -61,6 +62,7 @@ pub(super) async fn set_for_group(
         "not_a_member",
         "not_allowed",
         "blocked",
+        "policy_denied",
     ]))),
 )]
 pub(super) async fn set_for_conversation(
@@ -81,8 +83,8 @@ impl ApiState {
         request: SetRetentionRequest,
     ) -> Result<Json<RetentionSetting>, ApiError> {
         let retention = parse_retention(request)?;
-        let command =
-            Command::SetRetention { by: caller.user.clone(), retention, keep_earlier: true };
+        self.pipeline.policies.check_set_retention(caller)?;
+        let command = Command::SetRetention { by: caller.user.clone(), retention };
         let proposed = self.propose_to_conversation(id, &command).await?;
         self.check_applied(id, &proposed, |conversation| conversation.head.retention == retention)
             .await?;

@@ -61,6 +61,8 @@ use crate::shard::router::CommandOrder;
         "asset_not_accessible",
         "encrypted_only",
         "message_rejected",
+        "policy_denied",
+        "quota_exceeded",
     ]))),
 )]
 pub(super) async fn send(

@@ -1,8 +1,8 @@
-//! Endpoints for a user's own settings.
+//! Endpoints for a user's own settings and storage usage.
 
 use std::sync::Arc;
 
-use api_types::users::{UpdateSettingsRequest, UserSettings};
+use api_types::users::{StorageUsage, UpdateSettingsRequest, UserSettings};
 use axum::Json;
 use axum::extract::State;
 use chat::UserCommand;
@@ -56,4 +56,28 @@ pub(super) async fn set(
         require_accepted(&state.propose_to_user(&caller.user, command).await?.outcome)?;
     }
     show(State(state), Caller(caller)).await
+}
+
+/// Get your storage usage and quota.
+#[utoipa::path(
+    get,
+    path = "/v1/users/me/storage",
+    operation_id = "getStorageUsage",
+    tag = "Users",
+    responses((status = 200, description = "The usage and the quota.", body = StorageUsage)),
+)]
+pub(super) async fn storage(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+) -> Result<Json<StorageUsage>, ApiError> {
+    let slot = caller.user.slot();
+    state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
+    let usage =
+        state.replica.storage(&caller.user).map_err(|error| problems::from_store(&error))?;
+    Ok(Json(StorageUsage {
+        used_bytes: usage.total(),
+        file_bytes: usage.bytes,
+        message_bytes: usage.message_bytes,
+        quota_bytes: (state.settings)().storage_quota_bytes,
+    }))
 }

@@ -18,6 +18,7 @@ mod cluster_settings;
 mod conversation_lists;
 mod fair_shares;
 mod names;
+mod policies;
 mod removed_member;
 
 struct TestResponse {

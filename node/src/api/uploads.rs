@@ -107,13 +107,14 @@ pub(super) async fn create(
 ) -> Response {
     let (head, body) = request.into_parts();
     let mut body = UploadBody::new(&head.headers, body);
-    let created = create_upload(&state, caller.user, &head.headers, &mut body).await;
+    let quota_bytes = state.pipeline.policies.quota_bytes(&caller);
+    let created = create_upload(&state, (caller.user, quota_bytes), &head.headers, &mut body).await;
     finish_request(created, body).await
 }
 
 async fn create_upload(
     state: &ApiState,
-    owner: UserId,
+    (owner, quota_bytes): (UserId, u64),
     headers: &HeaderMap,
     body: &mut UploadBody,
 ) -> Result<Response, Problem> {
@@ -124,7 +125,8 @@ async fn create_upload(
         metadata(headers, "filetype")?.unwrap_or_else(|| DEFAULT_MEDIA_TYPE.to_owned());
     let name = file_name::sanitize(&metadata(headers, "filename")?.unwrap_or_default());
     let has_data = content_type(headers) == Some(CHUNK_MEDIA_TYPE);
-    let incoming = UploadRequest { owner: owner.clone(), name, media_type, size: Some(size) };
+    let incoming =
+        UploadRequest { owner: owner.clone(), name, media_type, size: Some(size), quota_bytes };
     // Verify the checksum before creating any state.
     let body = AppendBody::read(state, &owner, headers, body).await?;
     let (id, initial) = state.assets.create_upload(&incoming).await?;

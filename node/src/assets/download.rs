@@ -145,6 +145,7 @@ mod tests {
             name: String::new(),
             media_type: "text/plain".to_owned(),
             size: None,
+            quota_bytes: u64::MAX,
         };
         let id = assets.upload(incoming, stream::empty()).await.expect("accepted").id;
         let asset = assets.local_record(id).expect("readable").expect("recorded");

@@ -89,10 +89,9 @@ impl AssetService {
     ) -> Result<(AssetId, UploadProgress), Problem> {
         let size = request.size.unwrap_or(0);
         media_type::validate(&request.media_type)?;
-        self.check_upload_allowed(&request.owner, size).await?;
+        self.check_upload_allowed(request).await?;
         let id = self.new_id();
-        let limit = self.deps.settings.quota_bytes;
-        let reserve = StorageCommand::Reserve { size, limit };
+        let reserve = StorageCommand::Reserve { size, limit: request.quota_bytes };
         require_accepted(&self.propose_storage(&request.owner, id, &reserve).await?)?;
         let upload = UploadMetadata {
             owner: request.owner.clone(),
@@ -217,7 +216,14 @@ impl AssetService {
         self.linearize(id.slot()).await?;
         if self.local_record(id)?.is_none() {
             let UploadMetadata { owner, name, media_type, .. } = open.upload.clone();
-            let request = UploadRequest { owner, name, media_type, size: Some(info.size) };
+            // The quota was reserved when the upload was created.
+            let request = UploadRequest {
+                owner,
+                name,
+                media_type,
+                size: Some(info.size),
+                quota_bytes: u64::MAX,
+            };
             self.publish(id, &request, info).await?;
         }
         self.deps.local.remove_upload_info(id).await.map_err(disk_problem)

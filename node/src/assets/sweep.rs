@@ -8,9 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chat::{
-    Asset, AssetCommand, AssetId, Digest, Fence, Holder, Outcome, Refusal, Timestamp, UserId,
-};
+use chat::{Asset, AssetCommand, AssetId, Digest, Holder, Outcome, Timestamp, UserId};
 use futures::stream::StreamExt as _;
 use proto::Problem;
 use ring::digest::{Context, SHA256};
@@ -22,7 +20,7 @@ use super::writer::UploadWriter;
 use super::{AssetService, CHUNK_BYTES};
 use crate::runtime::clock::Entropy;
 use crate::shard::problems;
-use crate::shard::proposals::{propose, require_accepted};
+use crate::shard::proposals::propose;
 
 /// Slots visited between two pauses: a few milliseconds of reads.
 pub(super) const SLOTS_PER_STEP: u16 = 64;
@@ -47,8 +45,8 @@ const CONCURRENT_DELETIONS: usize = 32;
 const FILES_PER_BATCH: usize = 256;
 /// Pause between batches of files. With ten million files it adds a few minutes to a round.
 const FILES_PAUSE: Duration = Duration::from_millis(5);
-/// Upper bound on how long an orphaned blob is retained. Deleting an asset leaves orphans on every
-/// node but the deleting one. Six hours is far longer than a record takes to arrive, and short
+/// Upper bound on how long an orphaned blob is retained. Deleting an asset leaves one on a node
+/// that misses the log entry. Six hours is far longer than a record takes to arrive, and short
 /// enough for a node that restarts daily.
 const ORPHAN_TTL_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
@@ -217,22 +215,12 @@ impl AssetService {
 
     async fn delete_upload(&self, id: AssetId, sent_too: bool) -> Result<(), Problem> {
         self.linearize(id.slot()).await?;
-        let asset = self.deps.replica.asset(id).map_err(|error| problems::from_store(&error))?;
-        let Some(asset) = asset.filter(|asset| sent_too || asset.grants.is_empty()) else {
-            return Ok(());
-        };
-        let submit = |command: AssetCommand| {
-            propose(&self.deps.router, id.slot(), proto::encode_asset_command(id, &command))
-        };
-        for conversation in asset.grants.into_keys() {
-            submit(AssetCommand::Revoke { conversation, below: Fence(u64::MAX) }).await?;
+        match self.local_record(id)? {
+            Some(asset) if sent_too || asset.grants.is_empty() => {
+                self.delete(&asset.owner, id).await.map(drop)
+            }
+            _ => Ok(()),
         }
-        match submit(AssetCommand::Delete { created_before: Timestamp(u64::MAX) }).await?.outcome {
-            Outcome::Refused(Refusal::NoSuchAsset) => {}
-            outcome => require_accepted(&outcome)?,
-        }
-        self.discard(id, &asset.owner).await;
-        Ok(())
     }
 
     /// Returns `true` only if a linearizable read confirms that the asset has no record.
@@ -302,8 +290,9 @@ impl AssetService {
                 return false;
             }
         };
-        // An asset that was deleted in the meantime is not lost.
-        if !repaired && self.is_known_absent(id).await {
+        // An asset that was deleted in the meantime is not lost, and must not return to the disk.
+        if self.is_known_absent(id).await {
+            self.discard(id, &asset.owner).await;
             return false;
         }
         metrics::counter!("synod_asset_repairs_total", "repaired" => if repaired { "yes" } else { "no" })
@@ -383,7 +372,13 @@ mod tests {
         let owner = fake.create_user("anna", 1).user;
         let assets = assets_with_object_store(&fake, None);
         let media_type = "application/octet-stream".to_owned();
-        let request = UploadRequest { owner, name: String::new(), media_type, size: None };
+        let request = UploadRequest {
+            owner,
+            name: String::new(),
+            media_type,
+            size: None,
+            quota_bytes: u64::MAX,
+        };
         let body = stream::iter([Ok(Bytes::from_static(b"bytes"))]);
         let id = assets.upload(request, body).await.expect("accepted").id;
         let asset = assets.local_record(id).expect("readable").expect("recorded");

@@ -25,6 +25,8 @@ pub(crate) struct UploadRequest {
     pub(crate) media_type: String,
     /// The declared size in bytes, if any.
     pub(crate) size: Option<u64>,
+    /// The storage quota that binds this upload, in bytes.
+    pub(crate) quota_bytes: u64,
 }
 
 /// The result of a successful upload.
@@ -49,7 +51,7 @@ impl AssetService {
         body: impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin,
     ) -> Result<UploadedAsset, Problem> {
         let _permit = self.state.uploads.try_acquire(&request.owner)?;
-        self.check_upload_allowed(&request.owner, request.size.unwrap_or(0)).await?;
+        self.check_upload_allowed(&request).await?;
         media_type::validate(&request.media_type)?;
         let id = self.new_id();
         let info = self.receive_body(id, body).await?;
@@ -66,15 +68,14 @@ impl AssetService {
     /// before any data is read, so the client does not send data that cannot be stored.
     pub(crate) async fn check_upload_allowed(
         &self,
-        owner: &UserId,
-        size: u64,
+        request: &UploadRequest,
     ) -> Result<(), Problem> {
+        let (owner, size, limit) = (&request.owner, request.size.unwrap_or(0), request.quota_bytes);
         self.check_size(size)?;
         self.linearize(owner.slot()).await?;
-        let limit = self.deps.settings.quota_bytes;
         let storage = self.deps.replica.storage(owner);
         let storage = storage.map_err(|error| problems::from_store(&error))?;
-        if storage.bytes.saturating_add(size) > limit {
+        if storage.total().saturating_add(size) > limit {
             return Err(Problem::from(chat::Refusal::QuotaExceeded { limit }));
         }
         Ok(())
@@ -115,8 +116,7 @@ impl AssetService {
         info: BlobInfo,
     ) -> Result<UploadedAsset, Problem> {
         let BlobInfo { size, sha256 } = info;
-        let limit = self.deps.settings.quota_bytes;
-        let reserve = StorageCommand::Reserve { size, limit };
+        let reserve = StorageCommand::Reserve { size, limit: request.quota_bytes };
         require_accepted(&self.propose_storage(&request.owner, id, &reserve).await?)?;
         let blob = self.deps.local.open(id).await.map_err(disk_problem)?;
         let blob = blob.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?;

@@ -379,6 +379,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Asset(_)
         | Key::StorageUsage(_)
         | Key::StorageCharge(..)
+        | Key::UsageReport(..)
         | Key::PushUser(_)
         | Key::PushRegistration(..)
         | Key::PushNotification(..)
@@ -394,6 +395,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::OpenReports(_)
         | Key::LastReport
         | Key::Producer(..)
+        | Key::Usage(..)
         | Key::Cursor(..)
         | Key::EndedDevices(..)
         | Key::Message(..)
@@ -517,6 +519,7 @@ mod tests {
         let at = || "h:1".to_owned();
         let addresses = Addresses { client: at(), peer: at(), operations: at() };
         let bootstrap = Command::Bootstrap {
+            open_registration: false,
             cluster: ClusterId::parse("demo").expect("valid"),
             nodes: [(NodeId(1), NodeSpec { addresses, zone: None, weight: 1 })].into(),
             shards: 2,

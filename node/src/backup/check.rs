@@ -138,6 +138,7 @@ impl StateChecker<'_> {
         Ok(match parsed {
             Key::Head(_)
             | Key::Producer(..)
+            | Key::Usage(..)
             | Key::Cursor(..)
             | Key::EndedDevices(..)
             | Key::Message(..)
@@ -200,6 +201,10 @@ impl StateChecker<'_> {
             }
             Key::Message(id, seq) => self.check_message(id, seq, value)?,
             Key::Change(id, number) => self.check_change(id, number, value)?,
+            Key::Usage(id, _) => {
+                row::decode_usage(value)?;
+                self.require_conversation(id, "a usage entry");
+            }
             Key::Producer(id, _) => {
                 row::decode_producer(value)?;
                 self.require_conversation(id, "a producer");
@@ -265,6 +270,7 @@ impl StateChecker<'_> {
             Key::Fence(_) => drop(row::decode_fence(value)?),
             Key::NameClaim(_) => drop(row::decode_name_claim(value)?),
             Key::Webhooks => drop(row::decode_webhooks(value)?),
+            Key::UsageReport(..) => drop(row::decode_usage_report(value)?),
             Key::StorageUsage(_) => drop(row::decode_storage_usage(value)?),
             Key::StorageCharge(..) => drop(row::decode_storage_charge(value)?),
             // These rows have no value.

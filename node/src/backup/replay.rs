@@ -287,6 +287,7 @@ impl ReplayBounds {
             Command::User { .. }
             | Command::ClaimName { .. }
             | Command::Asset { .. }
+            | Command::ReportUsage { .. }
             | Command::Storage { .. } => {
                 let in_range = self.base.users < index && index <= self.last.users;
                 let in_time = !past_target && !matches!(command, Command::Asset { .. });

@@ -307,7 +307,16 @@ fn bootstrap_command(
     let cluster = ClusterId::parse(&config.cluster.id)
         .map_err(|error| BootError::Config(format!("cluster.id: {error}")))?;
     let token_key = TokenKey { id: entropy.next_u64(), seed, created_at_ms, retired: false };
-    Ok(Command::Bootstrap { cluster, nodes, shards, replication, token_key, admission })
+    let open_registration = config.cluster.open_registration;
+    Ok(Command::Bootstrap {
+        cluster,
+        nodes,
+        shards,
+        replication,
+        token_key,
+        admission,
+        open_registration,
+    })
 }
 
 #[cfg(test)]

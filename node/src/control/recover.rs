@@ -333,6 +333,7 @@ mod tests {
         let config = Config::parse(CONFIG_FILE, dir).expect("a valid config");
         let opened = disk::open(&config).expect("a new directory opens");
         let bootstrap = Command::Bootstrap {
+            open_registration: false,
             cluster: ClusterId::parse("c").expect("a valid cluster name"),
             nodes: config.cluster.nodes.iter().map(identity::bootstrap_node).collect(),
             shards: 2,

@@ -139,7 +139,7 @@ impl Fanout {
                     self.registry.post(user, &Hint::Removed(conversation));
                 }
             }
-            ShardEvent::GroupDeleted(_) => {}
+            ShardEvent::GroupDeleted(_) | ShardEvent::AssetDeleted(_) => {}
             ShardEvent::User { user, event } => self.publish_user_event(&user, &event),
         }
     }
@@ -212,7 +212,7 @@ fn fanout_counter(event: &ShardEvent) -> &'static Counter {
         ShardEvent::Change { .. } => 1,
         ShardEvent::Cursors { .. } => 2,
         ShardEvent::Members { .. } | ShardEvent::GroupDeleted(_) => 3,
-        ShardEvent::User { .. } => 4,
+        ShardEvent::User { .. } | ShardEvent::AssetDeleted(_) => 4,
     };
     &FANOUT_EVENTS[index]
 }

@@ -18,7 +18,7 @@ use crate::admin::cluster_api::{self, AdminState};
 use crate::admin::operations::{OperationsState, ServingState};
 use crate::admin::{readiness, telemetry};
 use crate::api::web_transport::WebTransportInfo;
-use crate::api::{self, ApiState, SettingsSource};
+use crate::api::{self, ApiState};
 use crate::assets::objects::ObjectStoreClient;
 use crate::assets::{self, AssetService, IsAnyNodeLeaving, IsLeader, Placement};
 use crate::auth::api_keys::ApiKeys;
@@ -37,9 +37,9 @@ use crate::delivery::push::{self, Pusher, VapidKeySource};
 use crate::delivery::retention;
 use crate::delivery::typing::TypingNotifier;
 use crate::node_handle::NodeHandle;
-use crate::send::{HookClient, SendPipeline};
+use crate::send::{HookClient, Policies, SendPipeline};
 use crate::session::{NodeAddresses, SessionContext, Sessions};
-use crate::shard::config_watch::{ClusterConfigWatch, feature_level_source};
+use crate::shard::config_watch::{ClusterConfigWatch, SettingsSource, feature_level_source};
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::meta::MetaClient;
 use crate::shard::router::Router;
@@ -241,7 +241,7 @@ impl RunningNode {
         self.start_pusher(&api_state, Arc::clone(&is_leader));
         self.start_cleanup(&api_state, Arc::clone(&is_leader));
         self.start_feed_tasks(&api_state.feed, &is_leader);
-        self.start_retention(&context, is_leader);
+        self.start_retention(&api_state, is_leader);
         self.start_presence(&context);
         let (drain_period, stop) = (Arc::clone(&self.drain_period), self.stop.clone());
         self.tasks.spawn_finite(
@@ -277,6 +277,11 @@ impl RunningNode {
             Arc::clone(&clock),
         );
         let pipeline = SendPipeline {
+            policies: Policies::new(
+                settings_source(config_rx.clone()),
+                router.clone(),
+                Arc::clone(&replica),
+            ),
             router: router.clone(),
             replica: Arc::clone(&replica),
             lists: Arc::clone(&authenticator.lists),
@@ -481,9 +486,10 @@ impl RunningNode {
     }
 
     /// Starts erasing expired messages in the shards that this node leads.
-    fn start_retention(&mut self, context: &SessionContext, is_leader: push::IsSlotLeader) {
+    fn start_retention(&mut self, context: &ApiState, is_leader: push::IsSlotLeader) {
         let worker = retention::RetentionWorker {
             schedule: self.node.retention_schedule.clone(),
+            settings: Arc::clone(&context.settings),
             is_leader,
             replica: Arc::clone(&context.replica),
             router: context.router.clone(),

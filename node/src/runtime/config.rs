@@ -321,8 +321,6 @@ pub struct AssetsConfig {
     pub store: Option<String>,
     /// Maximum size of one asset, in bytes. The default is 1 GiB.
     pub bytes_max: u64,
-    /// Maximum total size of one user's assets, in bytes. The default is 2 GiB.
-    pub quota_bytes: u64,
     /// Time after which unfinished uploads and assets that were never attached to a message are
     /// deleted, in seconds. Each asset is also checked once per this period for whether a message
     /// still refers to it. The default is one day.
@@ -335,13 +333,7 @@ pub struct AssetsConfig {
 impl Default for AssetsConfig {
     fn default() -> Self {
         let unsent_seconds = 24 * 60 * 60;
-        Self {
-            store: None,
-            bytes_max: 1 << 30,
-            quota_bytes: 2 << 30,
-            unsent_seconds,
-            sweep_seconds: 600,
-        }
+        Self { store: None, bytes_max: 1 << 30, unsent_seconds, sweep_seconds: 600 }
     }
 }
 

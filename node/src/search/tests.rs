@@ -133,12 +133,7 @@ fn matches_before_the_first_visible_sequence_affect_neither_hits_nor_more() {
 #[test]
 fn expired_messages_are_not_found() {
     let fixture = with_messages(&["red one", "red two", "red three"]);
-    fixture.apply(&Command::SetRetention {
-        by: user("bob"),
-        retention: Some(Retention(2)),
-        keep_earlier: false,
-    });
-    fixture.apply(&Command::Expire { up_to: Seq(1) });
+    fixture.apply(&Command::Expire { up_to: Seq(1), cluster_retention: Some(Retention(2)) });
     fixture.index_pending();
     assert_eq!(fixture.find("red"), [3, 2]);
 }
@@ -148,12 +143,7 @@ fn message_edited_and_expired_before_indexing_is_skipped() {
     let fixture = with_messages(&[]);
     ["red one", "red two", "red three"].iter().for_each(|text| fixture.send(text));
     fixture.change(1, MessageOp::Edit("blue".to_owned()));
-    fixture.apply(&Command::SetRetention {
-        by: user("bob"),
-        retention: Some(Retention(1)),
-        keep_earlier: false,
-    });
-    fixture.apply(&Command::Expire { up_to: Seq(2) });
+    fixture.apply(&Command::Expire { up_to: Seq(2), cluster_retention: Some(Retention(1)) });
     fixture.index_pending();
     assert_eq!((fixture.find("red"), fixture.find("blue")), (vec![3], vec![]));
 }

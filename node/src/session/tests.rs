@@ -44,7 +44,7 @@ pub(super) struct TestClient {
 const OTHER_NODES: [&str; 3] = ["127.0.0.1:7410", "127.0.0.1:7420", "127.0.0.1:7430"];
 
 pub(super) fn token(context: &SessionContext, identity: &Identity) -> String {
-    let ttl = cluster_config::Settings::default().access_token_ttl();
+    let ttl = cluster_config::Settings::default().access_token_ttl;
     context.tokens.issue(context.clock.now(), identity, ttl).expect("a signing key exists").token
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, FeatureLevel};
+use cluster_config::{ClusterConfig, FeatureLevel, Settings};
 use proto::{Problem, ProblemCode};
 use tokio::sync::watch;
 
@@ -14,6 +14,9 @@ pub(crate) type ClusterConfigWatch = watch::Receiver<Option<Arc<ClusterConfig>>>
 /// Retry delay suggested while the cluster is in a rolling upgrade, which can take long because an
 /// operator restarts the nodes.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Returns the replicated cluster settings as currently known to this node.
+pub(crate) type SettingsSource = Arc<dyn Fn() -> Settings + Send + Sync>;
 
 /// Returns the cluster's feature level as currently known to this node.
 pub(crate) type FeatureLevelSource = Arc<dyn Fn() -> FeatureLevel + Send + Sync>;

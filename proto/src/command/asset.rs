@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use chat::{
-    AssetCommand, AssetId, ConversationId, Fence, Holder, StorageCommand, Timestamp, UserId,
+    AssetCommand, AssetId, ConversationId, Fence, Holder, StorageCommand, Timestamp, UsageReport,
+    UserId,
 };
 use prost::Message as _;
 
 use super::Command;
 use crate::log::{self, asset_command::Command as Wire};
-use crate::{DecodeError, convert};
+use crate::{DecodeError, convert, row};
 
 /// Encodes a command for the record of `asset`.
 pub fn encode_asset_command(asset: AssetId, command: &AssetCommand) -> Bytes {
@@ -37,6 +38,9 @@ pub fn encode_asset_command(asset: AssetId, command: &AssetCommand) -> Bytes {
             AssetCommand::AddHolder { holder } => {
                 Wire::AddHolder(log::AddHolder { holder: holder.0 })
             }
+            AssetCommand::DeleteByOwner { by } => {
+                Wire::DeleteByOwner(log::DeleteAssetByOwner { by: by.as_str().to_owned() })
+            }
             AssetCommand::Delete { created_before } => {
                 Wire::Delete(log::DeleteAsset { created_before_ms: created_before.0 })
             }
@@ -63,6 +67,24 @@ fn encode(asset: AssetId, command: Wire) -> Bytes {
     let command = log::AssetCommand { asset, command: Some(command) };
     let command = log::command::Command::Asset(command);
     log::Command { command: Some(command) }.encode_to_vec().into()
+}
+
+pub(super) fn encode_report_usage(user: &UserId, id: ConversationId, report: UsageReport) -> Bytes {
+    let command = log::command::Command::ReportUsage(log::ReportUsage {
+        user: user.as_str().to_owned(),
+        conversation: convert::conversation_bytes(id),
+        report: Some(row::usage_report_to_wire(report)),
+    });
+    log::Command { command: Some(command) }.encode_to_vec().into()
+}
+
+pub(super) fn report_usage_from_wire(usage: &log::ReportUsage) -> Result<Command, DecodeError> {
+    let report = usage.report.ok_or_else(|| DecodeError::missing("report_usage.report"))?;
+    Ok(Command::ReportUsage {
+        user: convert::user("report_usage.user", &usage.user)?,
+        conversation: convert::conversation("report_usage.conversation", &usage.conversation)?,
+        report: row::usage_report_from_wire(report),
+    })
 }
 
 /// Encodes a [`Command::RaiseFence`].
@@ -106,6 +128,9 @@ pub(super) fn from_wire(command: log::AssetCommand) -> Result<Command, DecodeErr
         Wire::Delete(delete) => {
             to_asset(AssetCommand::Delete { created_before: Timestamp(delete.created_before_ms) })
         }
+        Wire::DeleteByOwner(delete) => to_asset(AssetCommand::DeleteByOwner {
+            by: convert::user("delete_by_owner.by", &delete.by)?,
+        }),
         Wire::Reserve(log::ReserveStorage { user, size, limit }) => {
             to_storage(&user, StorageCommand::Reserve { size, limit })
         }

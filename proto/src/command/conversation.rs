@@ -63,16 +63,16 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
             member: member.as_str().to_owned(),
             role: change::role_to_wire(*role),
         }),
-        Command::SetRetention { by, retention, keep_earlier } => {
-            Wire::SetRetention(log::SetRetention {
-                by: by.as_str().to_owned(),
-                seconds: change::retention_to_wire(*retention),
-                keep_earlier: *keep_earlier,
-            })
-        }
+        Command::SetRetention { by, retention } => Wire::SetRetention(log::SetRetention {
+            by: by.as_str().to_owned(),
+            seconds: change::retention_to_wire(*retention),
+        }),
         Command::Cleanup(command) => cleanup_to_wire(command),
         Command::MarkExpired { up_to } => Wire::MarkExpired(log::MarkExpired { up_to: up_to.0 }),
-        Command::Expire { up_to } => Wire::Expire(log::Expire { up_to: up_to.0 }),
+        Command::Expire { up_to, cluster_retention } => Wire::Expire(log::Expire {
+            up_to: up_to.0,
+            cluster_retention_seconds: change::retention_to_wire(*cluster_retention),
+        }),
         Command::ConfirmChanges { user, device, change } => {
             Wire::ConfirmChanges(log::ConfirmChanges {
                 user: user.as_str().to_owned(),
@@ -250,7 +250,6 @@ pub(super) fn from_wire(
         Wire::SetRetention(set) => Command::SetRetention {
             by: convert::user("set_retention.by", &set.by)?,
             retention: change::retention_from_wire(set.seconds),
-            keep_earlier: set.keep_earlier,
         },
         Wire::DeleteMessage(delete) => {
             Command::Cleanup(CleanupCommand::DeleteMessage { seq: Seq(delete.seq) })
@@ -270,7 +269,10 @@ pub(super) fn from_wire(
             producer: remove.producer.as_deref().map(row::decode_producer).transpose()?,
         }),
         Wire::MarkExpired(mark) => Command::MarkExpired { up_to: Seq(mark.up_to) },
-        Wire::Expire(expire) => Command::Expire { up_to: Seq(expire.up_to) },
+        Wire::Expire(expire) => Command::Expire {
+            up_to: Seq(expire.up_to),
+            cluster_retention: change::retention_from_wire(expire.cluster_retention_seconds),
+        },
         Wire::ConfirmChanges(confirm) => Command::ConfirmChanges {
             user: convert::user("confirm_changes.user", &confirm.user)?,
             device: convert::device("confirm_changes.device", confirm.device)?,

@@ -65,14 +65,11 @@ fn chat_command() -> impl Strategy<Value = Chat> {
         (user(), proptest::option::of(text(20)), salted_body())
             .prop_map(|(by, name, body)| Chat::UpdateGroup { by, name, custom: body.custom }),
         (user(), user(), role()).prop_map(|(by, member, role)| Chat::SetRole { by, member, role }),
-        (user(), retention()).prop_map(|(by, retention)| Chat::SetRetention {
-            by,
-            retention,
-            keep_earlier: false
-        }),
+        (user(), retention()).prop_map(|(by, retention)| Chat::SetRetention { by, retention }),
         cleanup_command().prop_map(Chat::Cleanup),
         seq().prop_map(|up_to| Chat::MarkExpired { up_to }),
-        seq().prop_map(|up_to| Chat::Expire { up_to }),
+        (seq(), retention())
+            .prop_map(|(up_to, cluster_retention)| Chat::Expire { up_to, cluster_retention }),
         (user(), device(), message_id(), seq(), message_op()).prop_map(
             |(by, device, change_id, seq, op)| Chat::Change(ChangeMessage {
                 by,
@@ -90,7 +87,12 @@ fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
     let removal = |(user, device, seq, has_rows): (UserId, _, chat::Seq, [bool; 2])| {
         let cursor = chat::Cursor { delivered: seq, ..chat::Cursor::new(user.clone()) };
         let (last_order, last_message) = (Order(seq.0), chat::Fingerprint(seq.0));
-        let producer = chat::Producer { user: user.clone(), last_order, last_message };
+        let producer = chat::Producer {
+            user: user.clone(),
+            last_order,
+            last_message,
+            usage: chat::Usage::default(),
+        };
         let (cursor, producer) = (has_rows[0].then_some(cursor), has_rows[1].then_some(producer));
         Cleanup::RemoveDevice { user, device, cursor, producer }
     };

@@ -13,6 +13,7 @@ use super::encoding::{
 };
 use super::encoding::{FEED, WEBHOOKS};
 use super::moderation;
+use super::usage::{CONVERSATION_USAGE, USAGE_REPORT, decode_usage, decode_usage_report};
 use crate::DecodeError;
 
 /// A parsed key: the kind of row and its ids.
@@ -74,6 +75,10 @@ pub enum Key {
     StorageUsage(UserId),
     /// One asset's charge against a user's storage quota.
     StorageCharge(UserId, AssetId),
+    /// The bytes that a user stores in a conversation.
+    Usage(ConversationId, UserId),
+    /// A conversation's last report of those bytes to the user's shard.
+    UsageReport(UserId, ConversationId),
     /// An entry of the index of users who have push registrations.
     PushUser(UserId),
     /// A push registration.
@@ -145,6 +150,7 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         (_, USER) => parse_user(key),
         (_, CHANGES) => parse_changes(key),
         (_, ASSETS) => parse_assets(key),
+        (_, USAGE_REPORT) => decode_usage_report(key).map(|(user, id)| Key::UsageReport(user, id)),
         (_, PUSH_USER) => super::decode_push_user(key).map(Key::PushUser),
         (_, FORMER_LINK) => {
             super::decode_former_link(key).map(|(user, id)| Key::FormerLink(user, id))
@@ -169,6 +175,7 @@ fn parse_state(key: &[u8]) -> Result<Key, DecodeError> {
         [ENDED_DEVICES] => {
             super::decode_ended_devices(key).map(|(id, user)| Key::EndedDevices(id, user))
         }
+        [CONVERSATION_USAGE] => decode_usage(key).map(|(id, user)| Key::Usage(id, user)),
         [PRODUCER] => super::decode_producer(key).map(|(id, device)| Key::Producer(id, device)),
         [CURSOR] => super::decode_cursor(key).map(|(id, device)| Key::Cursor(id, device)),
         _ => Err(reader.error("unknown kind")),

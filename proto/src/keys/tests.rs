@@ -51,6 +51,8 @@ fn sample_keys(
         (Key::Overlay(id, seq), overlay(id, seq)),
         (Key::ChangeRef(id, message_id.clone(), device), change_ref(id, &message_id, device)),
         (Key::Asset(asset_id), asset(asset_id)),
+        (Key::Usage(id, user_id.clone()), usage(id, &user_id)),
+        (Key::UsageReport(user_id.clone(), id), usage_report(&user_id, id)),
         (Key::StorageUsage(user_id.clone()), storage_usage(&user_id)),
         (Key::StorageCharge(user_id.clone(), asset_id), storage_charge(&user_id, asset_id)),
         (Key::PushUser(user_id.clone()), push_user(&user_id)),
@@ -155,6 +157,7 @@ proptest! {
                 key,
                 Key::Head(_) | Key::Member(..) | Key::Producer(..) | Key::Cursor(..)
                     | Key::EndedDevices(..)
+| Key::Usage(..)
             );
             prop_assert_eq!(within(&state, &bytes), is_state_key, "{:?}", key);
             prop_assert_eq!(within(&member_range(id), &bytes), matches!(key, Key::Member(..)));

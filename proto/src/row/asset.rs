@@ -114,7 +114,13 @@ pub fn decode_upload(bytes: &[u8]) -> Result<UploadMetadata, DecodeError> {
 
 /// Encodes a user's total storage usage.
 pub fn encode_storage_usage(usage: &StorageUsage) -> Bytes {
-    rows::StorageUsage { bytes: usage.bytes, assets: usage.assets }.encode_to_vec().into()
+    rows::StorageUsage {
+        bytes: usage.bytes,
+        assets: usage.assets,
+        message_bytes: usage.message_bytes,
+    }
+    .encode_to_vec()
+    .into()
 }
 
 /// Decodes a user's total storage usage.
@@ -123,7 +129,7 @@ pub fn encode_storage_usage(usage: &StorageUsage) -> Bytes {
 /// [`DecodeError`] if the row is malformed.
 pub fn decode_storage_usage(bytes: &[u8]) -> Result<StorageUsage, DecodeError> {
     let row = rows::StorageUsage::decode(bytes).map_err(DecodeError::for_field("storage"))?;
-    Ok(StorageUsage { bytes: row.bytes, assets: row.assets })
+    Ok(StorageUsage { bytes: row.bytes, assets: row.assets, message_bytes: row.message_bytes })
 }
 
 /// Encodes one asset's charge against a user's quota.

@@ -45,6 +45,7 @@ pub fn encode_overlay(overlay: &Overlay) -> Bytes {
     let row = rows::Overlay {
         text: overlay.text.clone(),
         edits: overlay.edits.iter().map(|number| number.0).collect(),
+        edit_bytes: overlay.edit_bytes,
         edited_at_ms: overlay.edited_at.0,
         deleted: overlay.deleted.unwrap_or_default().0,
         reactions: change::reactions_to_wire(overlay),
@@ -65,6 +66,7 @@ pub fn decode_overlay(bytes: &[u8]) -> Result<Overlay, DecodeError> {
     Ok(Overlay {
         text: row.text,
         edits: row.edits.into_iter().map(ChangeNumber).collect(),
+        edit_bytes: row.edit_bytes,
         edited_at: Timestamp(row.edited_at_ms),
         deleted: (row.deleted != 0).then_some(ChangeNumber(row.deleted)),
         reactions: row.reactions.into_iter().map(reaction).collect::<Result<_, DecodeError>>()?,

@@ -182,10 +182,17 @@ pub fn decode_member(bytes: &[u8]) -> Result<Member, DecodeError> {
 /// Encodes a device's producer state. It is written for every message, so it is encoded by hand to
 /// avoid copies.
 pub fn encode_producer(producer: &Producer) -> Bytes {
-    let mut out = Vec::with_capacity(producer.user.as_str().len() + 16);
+    let mut out = Vec::with_capacity(producer.user.as_str().len() + 48);
     wire::string(&mut out, 1, producer.user.as_str());
     wire::uint64(&mut out, 2, producer.last_order.0);
     wire::uint64(&mut out, 3, producer.last_message.0);
+    if producer.usage != chat::Usage::default() {
+        wire::nested(&mut out, 100, |out| {
+            wire::uint64(out, 1, producer.usage.current.bytes);
+            wire::uint64(out, 2, producer.usage.current.changed_at.0);
+            wire::uint64(out, 3, producer.usage.reported);
+        });
+    }
     wire::shrink_to_bytes(out)
 }
 
@@ -200,6 +207,7 @@ pub fn decode_producer(bytes: &[u8]) -> Result<Producer, DecodeError> {
         user,
         last_order: Order(row.last_order),
         last_message: Fingerprint(row.last_message),
+        usage: super::usage::usage_from_wire(row.usage.unwrap_or_default()),
     })
 }
 

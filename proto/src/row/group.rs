@@ -28,6 +28,12 @@ pub fn encode_outbox_item(item: &OutboxOp) -> Bytes {
             list_block: Some(super::list_block_to_wire(other, *entry)),
             ..rows::OutboxItem::default()
         },
+        OutboxOp::ReportUsage { user, conversation, report } => rows::OutboxItem {
+            user: user.as_str().to_owned(),
+            conversation: convert::conversation_bytes(*conversation),
+            usage: Some(super::usage_report_to_wire(*report)),
+            ..rows::OutboxItem::default()
+        },
         OutboxOp::Unlink { user, conversation } => rows::OutboxItem {
             user: user.as_str().to_owned(),
             conversation: convert::conversation_bytes(*conversation),
@@ -49,6 +55,9 @@ pub fn decode_outbox_item(bytes: &[u8]) -> Result<OutboxOp, DecodeError> {
     if let Some(update) = &row.list_block {
         let (other, entry) = super::list_block_from_wire(update)?;
         return Ok(OutboxOp::ListBlock { user, conversation, other, entry });
+    }
+    if let Some(report) = row.usage.map(super::usage_report_from_wire) {
+        return Ok(OutboxOp::ReportUsage { user, conversation, report });
     }
     if row.unlink {
         return Ok(OutboxOp::Unlink { user, conversation });

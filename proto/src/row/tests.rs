@@ -118,7 +118,7 @@ proptest! {
         let joined_change = ChangeNumber(other.0);
         let member = Member { role, joined_at: one, joined_change, passive: false };
         prop_assert_eq!(decode_member(&encode_member(&member)), Ok(member));
-        let producer = Producer { user: user.clone(), last_order: Order(one.0), last_message: chat::Fingerprint(!one.0) };
+        let producer = Producer { user: user.clone(), last_order: Order(one.0), last_message: chat::Fingerprint(!one.0), usage: chat::Usage { reported: one.0, ..Default::default() } };
         prop_assert_eq!(decode_producer(&encode_producer(&producer)), Ok(producer));
         let changes = ChangeNumber(one.0);
         for shown in [one, other] {
@@ -183,7 +183,7 @@ cleanup: chat::Cleanup::default(),
             created_at: at,
         };
         prop_assert_eq!(decode_upload(&encode_upload(&upload)), Ok(upload));
-        let storage = StorageUsage { bytes, assets };
+        let storage = StorageUsage { bytes, assets, message_bytes: !bytes };
         prop_assert_eq!(decode_storage_usage(&encode_storage_usage(&storage)), Ok(storage));
         let charge = AssetCharge { bytes, at };
         prop_assert_eq!(decode_storage_charge(&encode_storage_charge(&charge)), Ok(charge));

@@ -319,6 +319,7 @@ fn message_is_rendered_with_its_overlay_and_trail() {
     let overlay = Overlay {
         text: Some("hello".into()),
         edits: vec![ChangeNumber(1)],
+        edit_bytes: 5,
         edited_at: message.at,
         deleted: None,
         reactions: [(bob.clone(), reaction)].into(),

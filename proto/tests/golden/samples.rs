@@ -156,6 +156,7 @@ fn overlay() -> Overlay {
     let reaction =
         |text: &str, change| Reaction { text: text.into(), change: ChangeNumber(change) };
     Overlay {
+        edit_bytes: 0,
         text: Some("Hello!".into()),
         edits: vec![ChangeNumber(3), ChangeNumber(200)],
         edited_at: Timestamp(1_700_000_000_000),

@@ -220,7 +220,7 @@ impl Settings {
             file.push_str(&format!("{name} = \"/nowhere\"\n"));
         }
         file.push_str(&format!(
-            "[cluster]\nid = \"simulated\"\nshards = {}\nreplication = {}\n",
+            "[cluster]\nid = \"simulated\"\nopen_registration = true\nshards = {}\nreplication = {}\n",
             self.shards, self.nodes
         ));
         for node in 0..self.nodes {

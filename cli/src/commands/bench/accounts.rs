@@ -1,20 +1,22 @@
 //! Creates the users, devices and groups that a benchmark needs, through the REST API.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::OnceLock, time::Duration};
 
 use api_types::accounts::{LoginRequest, RegisterRequest, SessionTokens};
-use api_types::groups::{CreateGroupRequest, HistoryVisibility};
+use api_types::groups::{CreateGroupRequest, GroupIds, HistoryVisibility};
 use api_types::{problem::Problem, scalars::Name};
 use bytes::Bytes;
 use chat::limits::DEVICES_MAX;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
+use serde_json::json;
 use tokio::time::sleep;
 use transport::http::{Client, Method};
 
+use super::target::TargetCluster;
 use super::topology::{ConversationPlan, Topology};
 use crate::{
-    exit::{Failure, exit_for_status},
+    exit::{Exit, Failure, exit_for_status},
     random,
 };
 
@@ -38,15 +40,20 @@ pub(super) struct Account {
 pub(super) struct Provisioner<'a> {
     pub(super) http: Client,
     pub(super) nodes: &'a [SocketAddr],
-    /// Random prefix of all user and group IDs of this run.
+    /// Random prefix of all user IDs of this run.
     pub(super) prefix: String,
     password: String,
+    admin_token: Option<&'a str>,
+    /// `admin_token`, once the cluster has refused a registration.
+    closed: OnceLock<&'a str>,
 }
 
 impl<'a> Provisioner<'a> {
-    pub(super) fn new(http: Client, nodes: &'a [SocketAddr]) -> Provisioner<'a> {
+    pub(super) fn new(http: Client, target: &'a TargetCluster) -> Provisioner<'a> {
         let prefix = format!("bench-{}", random::generate_secret(6));
-        Provisioner { http, nodes, prefix, password: random::generate_secret(16) }
+        let (nodes, admin_token) = (&target.config.nodes, target.admin_token.as_deref());
+        let (password, closed) = (random::generate_secret(16), OnceLock::new());
+        Provisioner { http, nodes, prefix, password, admin_token, closed }
     }
 
     /// Registers and logs in `count` users.
@@ -82,11 +89,26 @@ impl<'a> Provisioner<'a> {
 
     async fn register(&self, number: usize) -> Result<(), Failure> {
         let (node, user) = self.user_details(number);
-        let body = RegisterRequest {
-            user_id: api_types::scalars::ChosenName(user),
-            password: self.password.clone(),
+        let token = match self.closed.get() {
+            Some(token) => *token,
+            None => {
+                let body = RegisterRequest {
+                    user_id: api_types::scalars::ChosenName(user.clone()),
+                    password: self.password.clone(),
+                };
+                match self.call(Method::POST, node, "/v1/users", None, &body).await {
+                    Err(failure) if failure.exit == Exit::NotAllowed => {}
+                    registered => return registered.map(drop),
+                }
+                let token = self.admin_token.ok_or_else(|| {
+                    let advice = "use an operator's context, or pass an operator's token or an API key with --token-file";
+                    Failure::new(Exit::NotAllowed, format!("registration is closed; {advice}"))
+                })?;
+                *self.closed.get_or_init(|| token)
+            }
         };
-        self.post(node, "/v1/users", None, &body).await.map(|_| ())
+        let path = format!("/v1/admin/users/{user}");
+        self.call(Method::PUT, node, &path, Some(token), &json!({})).await.map(drop)
     }
 
     async fn log_in(&self, number: usize) -> Result<Account, Failure> {
@@ -96,7 +118,14 @@ impl<'a> Provisioner<'a> {
             password: self.password.clone(),
             device_name: Some("bench".to_owned()),
         };
-        let response = self.post(node, "/v1/sessions", None, &body).await?;
+        let response = match self.closed.get() {
+            Some(token) => {
+                let (path, body) =
+                    (format!("/v1/admin/users/{user}/sessions"), json!({ "deviceName": "bench" }));
+                self.call(Method::POST, node, &path, Some(token), &body).await?
+            }
+            None => self.call(Method::POST, node, "/v1/sessions", None, &body).await?,
+        };
         let session: SessionTokens = serde_json::from_slice(&response)
             .map_err(|e| Failure::internal(format!("{node} returned an invalid session: {e}")))?;
         Ok(Account { user, token: session.access_token, node })
@@ -119,20 +148,22 @@ impl<'a> Provisioner<'a> {
         &self,
         accounts: &[Account],
         conversation: &ConversationPlan,
-        number: usize,
     ) -> Result<String, Failure> {
-        let group = format!("{}-g{number}", self.prefix);
         let members = conversation.members.iter().map(|user| Name(accounts[*user].user.clone()));
         let body = CreateGroupRequest {
             custom: None,
-            group_id: Some(Name(group.clone())),
+            group_id: None,
             name: Some("bench".to_owned()),
             members: Some(members.collect()),
             history: Some(HistoryVisibility::All),
         };
         let owner = &accounts[conversation.members[0]];
-        self.post(owner.node, "/v1/groups", Some(&owner.token), &body).await?;
-        Ok(group)
+        let response =
+            self.call(Method::POST, owner.node, "/v1/groups", Some(&owner.token), &body).await?;
+        let ids: GroupIds = serde_json::from_slice(&response).map_err(|e| {
+            Failure::internal(format!("{} returned an invalid group: {e}", owner.node))
+        })?;
+        Ok(ids.group_id.0)
     }
 
     /// Creates all groups of the topology. Returns each conversation's group ID, or `None` for a
@@ -142,20 +173,21 @@ impl<'a> Provisioner<'a> {
         accounts: &[Account],
         topology: &Topology,
     ) -> Result<Vec<Option<String>>, Failure> {
-        futures::stream::iter(topology.conversations.iter().enumerate())
-            .map(|(number, conversation)| async move {
+        futures::stream::iter(topology.conversations.iter())
+            .map(|conversation| async move {
                 if conversation.direct {
                     return Ok(None);
                 }
-                self.create_group(accounts, conversation, number).await.map(Some)
+                self.create_group(accounts, conversation).await.map(Some)
             })
             .buffered(CONCURRENCY)
             .try_collect()
             .await
     }
 
-    async fn post(
+    async fn call(
         &self,
+        method: Method,
         node: SocketAddr,
         path: &str,
         bearer: Option<&str>,
@@ -165,7 +197,7 @@ impl<'a> Provisioner<'a> {
         let mut retries = 0;
         loop {
             let response =
-                self.http.request(Method::POST, node, path, bearer, Some(bytes.clone())).await;
+                self.http.request(method.clone(), node, path, bearer, Some(bytes.clone())).await;
             let response = response.map_err(|e| Failure::unavailable(format!("{node}: {e}")))?;
             match response.status {
                 200..=299 => return Ok(response.body),
@@ -177,7 +209,7 @@ impl<'a> Provisioner<'a> {
                 status => {
                     let body = String::from_utf8_lossy(&response.body);
                     let message =
-                        format!("{node} rejected POST {path} with status {status}: {body}");
+                        format!("{node} rejected {method} {path} with status {status}: {body}");
                     return Err(Failure::new(exit_for_status(status), message));
                 }
             }

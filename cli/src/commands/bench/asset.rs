@@ -41,7 +41,7 @@ pub(crate) async fn asset(args: BenchAssetArgs) -> CommandResult {
         ));
     }
     let tls = target.config.tls().map_err(Failure::usage)?;
-    let provisioner = Provisioner::new(http::Client::new(tls), &target.config.nodes);
+    let provisioner = Provisioner::new(http::Client::new(tls), &target);
     let accounts = provisioner.create_accounts(1).await?;
     let result = with_timeout(measure(&args, &target, &provisioner.http, &accounts[0])).await;
     provisioner.log_out_all(&accounts).await;

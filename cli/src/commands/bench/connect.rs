@@ -43,7 +43,7 @@ pub(crate) async fn connect(args: BenchConnectArgs) -> CommandResult {
         ));
     };
     let tls = target.config.tls().map_err(Failure::usage)?;
-    let provisioner = Provisioner::new(http::Client::new(tls), &target.config.nodes);
+    let provisioner = Provisioner::new(http::Client::new(tls), &target);
     let connections = args.connections as usize;
     eprintln!("logging in {connections} devices on {} nodes", target.config.nodes.len());
     let mut accounts = provisioner.create_devices(connections).await?;

@@ -27,12 +27,12 @@ use crate::{
 pub(crate) async fn fanout(args: BenchFanoutArgs) -> CommandResult {
     let target = TargetCluster::discover(&args.client, &args.operations).await?;
     let tls = target.config.tls().map_err(Failure::usage)?;
-    let provisioner = Provisioner::new(http::Client::new(tls), &target.config.nodes);
+    let provisioner = Provisioner::new(http::Client::new(tls), &target);
     let members = args.members as usize;
     eprintln!("creating {} accounts on {} nodes", members + 1, target.config.nodes.len());
     let accounts = provisioner.create_accounts(members + 1).await?;
     let conversation = ConversationPlan { members: (0..accounts.len()).collect(), direct: false };
-    let group = provisioner.create_group(&accounts, &conversation, 0).await?;
+    let group = provisioner.create_group(&accounts, &conversation).await?;
     let result = measure(&args, &target, &accounts, group).await;
     provisioner.log_out_all(&accounts).await;
     let result = result?;

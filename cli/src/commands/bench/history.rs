@@ -30,7 +30,7 @@ const TEXT_BYTES: usize = 300;
 pub(crate) async fn history(args: BenchHistoryArgs) -> CommandResult {
     let target = TargetCluster::discover(&args.load.client, &args.load.operations).await?;
     let tls = target.config.tls().map_err(Failure::usage)?;
-    let provisioner = Provisioner::new(http::Client::new(tls), &target.config.nodes);
+    let provisioner = Provisioner::new(http::Client::new(tls), &target);
     let readers = args.load.clients as usize;
     let accounts = provisioner.create_accounts(readers.max(2)).await?;
     let conversation = ConversationPlan { members: (0..accounts.len()).collect(), direct: false };

@@ -29,7 +29,7 @@ use crate::{
 pub(crate) async fn login(args: BenchLoginArgs) -> CommandResult {
     let target = TargetCluster::discover(&args.client, &args.operations).await?;
     let tls = target.config.tls().map_err(Failure::usage)?;
-    let provisioner = Provisioner::new(http::Client::new(tls), &target.config.nodes);
+    let provisioner = Provisioner::new(http::Client::new(tls), &target);
     let accounts = provisioner.create_accounts(2).await?;
     let result = with_timeout(measure(&args, &target, &provisioner, &accounts)).await;
     provisioner.log_out_all(&accounts).await;

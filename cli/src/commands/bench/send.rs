@@ -41,7 +41,7 @@ pub(crate) async fn send(args: BenchSendArgs) -> CommandResult {
     let clients = args.load.clients as usize;
     let conversations = args.conversations.unwrap_or(args.load.clients) as usize;
     let topology = Topology::new(clients, conversations, args.readers == ReaderMode::All);
-    let provisioner = Provisioner::new(http::Client::new(tls), &target.config.nodes);
+    let provisioner = Provisioner::new(http::Client::new(tls), &target);
     eprintln!(
         "creating {} accounts on {} nodes",
         topology.targets.len(),

@@ -11,6 +11,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     address::Address,
+    admin::read_token,
     args::ClientArgs,
     context,
     exit::Failure,
@@ -23,6 +24,8 @@ pub(super) struct TargetCluster {
     pub(super) config: client::Config,
     /// The nodes' operations ports, where known, in the same order.
     pub(super) operations: Vec<Address>,
+    /// An operator's token or an API key, with which users are created if registration is closed.
+    pub(super) admin_token: Option<String>,
 }
 
 /// In the demo, a node's operations port is its client port plus this offset.
@@ -37,7 +40,15 @@ impl TargetCluster {
         args: &ClientArgs,
         operations_ports: &[Address],
     ) -> Result<TargetCluster, Failure> {
-        let (profile, _) = context::resolve(&args.cluster)?;
+        let (profile, name) = context::resolve(&args.cluster)?;
+        let admin_token = match &args.token_file {
+            Some(file) => Some(read_token(file).map_err(|error| {
+                Failure::usage(format!("cannot read the token {}: {error}", file.display()))
+            })?),
+            None => {
+                name.and_then(|name| read_token(&context::operator_token_file(&name).ok()?).ok())
+            }
+        };
         let mut config = profile.client_config()?;
         config.transport = args.transport.unwrap_or_default().try_into()?;
         let mut unreachable = remove_unreachable(&mut config).await;
@@ -64,7 +75,7 @@ impl TargetCluster {
                 operations = reachable_ports(operations).await;
             }
         }
-        Ok(TargetCluster { config, operations })
+        Ok(TargetCluster { config, operations, admin_token })
     }
 
     /// Returns the total CPU seconds of all servers, or `None` unless every operations port

@@ -353,6 +353,7 @@ enabled = {faults}
 
 [cluster]
 id = "{CLUSTER_NAME}"
+open_registration = true
 shards = {}
 claim = "{}"
 "#,
@@ -456,11 +457,16 @@ mod tests {
         let base = PORT_BASE + 200;
         let plain = format!("listen.plain = \"127.0.0.1:{}\"", base + 3);
         let quiet = DemoDir::open(None, base, None, false).expect("a new directory");
-        assert_eq!(quiet.non_default_settings(), [plain.as_str()]);
+        assert_eq!(quiet.non_default_settings(), ["cluster.open_registration = true", &plain]);
         assert_eq!(quiet.state.shards, 16);
         quiet.close();
         let custom = DemoDir::open(None, base, Some(3), true).expect("a new directory");
-        let expected = ["cluster.shards = 3", "faults.enabled = true", &plain];
+        let expected = [
+            "cluster.open_registration = true",
+            "cluster.shards = 3",
+            "faults.enabled = true",
+            &plain,
+        ];
         assert_eq!(custom.non_default_settings(), expected);
         custom.close();
     }

@@ -60,6 +60,8 @@ fn key_kind(key: &Key) -> &'static str {
         Key::Overlay(..) => "overlay",
         Key::ChangeRef(..) => "change-ref",
         Key::Asset(_) => "asset",
+        Key::Usage(..) => "usage",
+        Key::UsageReport(..) => "usage-report",
         Key::StorageUsage(_) => "storage",
         Key::StorageCharge(..) => "kept",
         Key::PushUser(_) => "registered",

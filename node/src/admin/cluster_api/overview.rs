@@ -185,11 +185,16 @@ pub(super) async fn settings(
 
 fn describe_settings(settings: &Settings) -> ClusterSettings {
     ClusterSettings {
-        access_token_ttl: settings.access_token_ttl().as_secs(),
-        refresh_token_ttl: settings.refresh_token_ttl().as_secs(),
+        access_token_ttl: settings.access_token_ttl.as_secs(),
+        refresh_token_ttl: settings.refresh_token_ttl.as_secs(),
         repair_after: settings.repair_after.as_secs(),
         event_retention: settings.event_retention.as_secs(),
         open_registration: settings.open_registration,
+        start_direct: settings.start_direct.into(),
+        create_group: settings.create_group.into(),
+        set_retention: settings.set_retention.into(),
+        message_retention: settings.message_retention.as_secs(),
+        storage_quota_bytes: settings.storage_quota_bytes,
         rebalance: settings.rebalance,
         upgrade_automatic: settings.upgrade_automatic,
     }
@@ -217,7 +222,13 @@ pub(super) async fn change_settings(
         let seconds = out_of_bounds
             .seconds_range()
             .map(|s| format!("must be from {} to {} seconds", s.start(), s.end()));
-        let reason = seconds.unwrap_or_else(|| "is out of bounds".to_owned());
+        let reason = seconds.unwrap_or_else(|| match out_of_bounds {
+            Setting::StorageQuotaBytes(_) => "must be at least 1".to_owned(),
+            Setting::CreateGroup(_) | Setting::SetRetention(_) => {
+                "must be anyone or backend".to_owned()
+            }
+            _ => "is out of bounds".to_owned(),
+        });
         return Err(invalid_field(out_of_bounds.name(), reason).into());
     }
     if changes.iter().any(|setting| matches!(setting, Setting::UpgradeAutomatic(_))) {
@@ -232,19 +243,18 @@ pub(super) async fn change_settings(
 /// Returns the settings that `request` changes, or rejects an unknown one.
 fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, Problem> {
     if let Some(name) = request.by_name.keys().next() {
-        let reason = match name.as_str() {
-            "send_rate_per_s" | "send_burst" => {
-                "is not a cluster setting; set limits.sends in each node's config file"
-            }
-            _ => "is not a known setting",
-        };
-        return Err(invalid_field(name, reason));
+        return Err(invalid_field(name, "is not a known setting"));
     }
     let changes = [
-        request.access_token_ttl.map(Duration::from_secs).map(Setting::access_token_ttl),
+        request.access_token_ttl.map(Duration::from_secs).map(Setting::AccessTokenTtl),
         request.open_registration.map(Setting::OpenRegistration),
+        request.start_direct.map(|who| Setting::StartDirect(who.into())),
+        request.create_group.map(|who| Setting::CreateGroup(who.into())),
+        request.set_retention.map(|who| Setting::SetRetention(who.into())),
+        request.message_retention.map(Duration::from_secs).map(Setting::MessageRetention),
+        request.storage_quota_bytes.map(Setting::StorageQuotaBytes),
         request.rebalance.map(Setting::Rebalance),
-        request.refresh_token_ttl.map(Duration::from_secs).map(Setting::refresh_token_ttl),
+        request.refresh_token_ttl.map(Duration::from_secs).map(Setting::RefreshTokenTtl),
         request.repair_after.map(Duration::from_secs).map(Setting::RepairAfter),
         request.event_retention.map(Duration::from_secs).map(Setting::EventRetention),
         request.upgrade_automatic.map(Setting::UpgradeAutomatic),
@@ -283,7 +293,32 @@ mod tests {
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 7] = [
+    const SETTING_TESTS: [(&str, &str, &str); 12] = [
+        (
+            "start_direct",
+            "node/src/api/tests/policies.rs",
+            "policies_bind_users_but_not_the_backend",
+        ),
+        (
+            "create_group",
+            "node/src/api/tests/policies.rs",
+            "policies_bind_users_but_not_the_backend",
+        ),
+        (
+            "set_retention",
+            "node/src/api/tests/policies.rs",
+            "policies_bind_users_but_not_the_backend",
+        ),
+        (
+            "storage_quota_bytes",
+            "node/src/api/tests/policies.rs",
+            "full_quota_refuses_only_what_stores_more",
+        ),
+        (
+            "message_retention",
+            "node/src/delivery/retention/worker/tests.rs",
+            "cluster_retention_reaches_conversations_without_a_period",
+        ),
         (
             "access_token_ttl",
             "node/src/api/tests/cluster_settings.rs",

@@ -27,6 +27,17 @@ impl FakeCluster {
         outcome
     }
 
+    pub(super) fn report_usage(
+        &self,
+        key: (UserId, ConversationId),
+        report: chat::UsageReport,
+    ) -> Outcome {
+        let state = &mut *self.state.lock();
+        let total = state.storages.entry(key.0.clone()).or_default();
+        let last = state.usage_reports.entry(key).or_default();
+        chat::apply_usage_report(total, last, self.clock.now(), report)
+    }
+
     pub(super) fn raise_fence(&self, id: ConversationId, to: Fence) -> Outcome {
         let mut state = self.state.lock();
         chat::raise_fence(state.fences.entry(id).or_default(), self.clock.now(), to)

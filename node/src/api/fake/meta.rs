@@ -19,6 +19,7 @@ pub(super) fn bootstrapped() -> Option<ClusterConfig> {
     let address = |port| format!("127.0.0.1:{port}");
     let addresses = Addresses { client: address(1), peer: address(2), operations: address(3) };
     let bootstrap = Command::Bootstrap {
+        open_registration: false,
         cluster: ClusterId::parse("fake").expect("valid"),
         nodes: [(NodeId(1), NodeSpec { addresses, zone: None, weight: 1 })].into(),
         shards: 1,

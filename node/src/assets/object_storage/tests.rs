@@ -15,7 +15,13 @@ fn body(bytes: &'static [u8]) -> impl futures::Stream<Item = Result<Bytes, Probl
 
 fn upload_request() -> UploadRequest {
     let media_type = "application/octet-stream".to_owned();
-    UploadRequest { owner: user("anna"), name: String::new(), media_type, size: None }
+    UploadRequest {
+        owner: user("anna"),
+        name: String::new(),
+        media_type,
+        size: None,
+        quota_bytes: u64::MAX,
+    }
 }
 
 fn setup() -> (Arc<FakeCluster>, ObjectStoreClient, AssetService) {

@@ -39,6 +39,7 @@ impl Fixture {
             name: String::new(),
             media_type,
             size: None,
+            quota_bytes: u64::MAX,
         };
         let body = stream::iter([Ok(Bytes::from_static(b"bytes"))]);
         self.assets.upload(incoming, body).await.expect("accepted").id

@@ -192,6 +192,7 @@ mod tests {
         let state = BootstrapState::load(&config).expect("readable").expect("just initialized");
         let config = Config { node: 1, ..config };
         let bootstrap = Command::Bootstrap {
+            open_registration: false,
             cluster: cluster_config::ClusterId::parse("synod").expect("valid"),
             nodes: [(NodeId(1), state.node)].into(),
             shards: 1,

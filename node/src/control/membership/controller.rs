@@ -225,6 +225,7 @@ mod tests {
         let initial_node =
             |id| (NodeId(id), NodeSpec { addresses: addresses(), zone: None, weight: 1 });
         let bootstrap = Command::Bootstrap {
+            open_registration: false,
             cluster: ClusterId::parse("demo").expect("valid"),
             nodes: (1..=3).map(initial_node).collect(),
             shards: 2,

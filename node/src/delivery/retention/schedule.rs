@@ -45,6 +45,19 @@ impl RetentionSchedule {
         }
     }
 
+    /// Schedules a check no later than `at`. Returns `false` if there is no room: half of the schedule
+    /// is reserved for conversations with a period of their own.
+    pub(super) fn schedule_by(&self, id: ConversationId, at: Instant) -> bool {
+        let mut conversations = self.0.conversations.lock();
+        let has_room =
+            conversations.len() < CONVERSATIONS_MAX / 2 || conversations.contains_key(&id);
+        if has_room {
+            let next = conversations.entry(id).or_insert(Some(at));
+            *next = (*next).min(Some(at));
+        }
+        has_room
+    }
+
     /// Returns up to `limit` due conversations in slots that this node leads. It starts after
     /// `last` and wraps around, so that no conversation starves.
     pub(super) fn due(

@@ -21,6 +21,9 @@ pub struct BootstrapConfig {
     /// Number of voting replicas of each shard (1 to 7). With `cluster.nodes`, at most the number
     /// of nodes listed there.
     pub replication: u32,
+    /// The initial value of the cluster setting `open_registration`: whether anyone may create an
+    /// account.
+    pub open_registration: bool,
     /// The SHA-256 hash, in hexadecimal, of a one-time secret that makes the user who presents it
     /// the first operator. It is valid for 24 hours after bootstrap. Only used with
     /// `cluster.nodes`; otherwise `synod init` generates the secret.
@@ -34,7 +37,14 @@ pub struct BootstrapConfig {
 impl Default for BootstrapConfig {
     fn default() -> Self {
         let id = "synod".to_owned();
-        Self { id, shards: 16, replication: 3, claim: None, nodes: Vec::new() }
+        Self {
+            id,
+            shards: 16,
+            replication: 3,
+            open_registration: false,
+            claim: None,
+            nodes: Vec::new(),
+        }
     }
 }
 
@@ -55,7 +65,7 @@ pub struct InitialNode {
 impl BootstrapConfig {
     /// Validates the section for the node with id `node`.
     pub(super) fn validate(&self, node: u64) -> Result<(), String> {
-        let BootstrapConfig { id, shards, replication, claim, nodes } = self;
+        let BootstrapConfig { id, shards, replication, claim, nodes, .. } = self;
         ClusterId::parse(id).map_err(|error| format!("cluster.id: {error}"))?;
         require(
             (1..=SHARDS_MAX).contains(shards),

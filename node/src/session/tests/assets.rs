@@ -9,8 +9,13 @@ use crate::assets::UploadRequest;
 
 async fn upload(context: &SessionContext, identity: &Identity) -> AssetId {
     let media_type = "application/octet-stream".to_owned();
-    let incoming =
-        UploadRequest { owner: identity.user.clone(), name: String::new(), media_type, size: None };
+    let incoming = UploadRequest {
+        owner: identity.user.clone(),
+        name: String::new(),
+        media_type,
+        size: None,
+        quota_bytes: u64::MAX,
+    };
     let body = stream::iter([Ok(Bytes::from_static(b"bytes"))]);
     context.assets.upload(incoming, body).await.expect("accepted").id
 }

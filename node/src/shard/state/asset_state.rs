@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 
 use chat::{
     Asset, AssetCharge, AssetCommand, AssetId, ConversationId, Fence, Outcome, StorageCommand,
-    StorageUsage, Timestamp, UserId,
+    StorageUsage, Timestamp, UsageReport, UserId,
 };
 use proto::{keys, row};
 use raft::FatalError;
 use store::tables::{Batch, Tables};
 
+use super::event::ShardEvent;
 use super::executor::CommandExecutor;
 use super::pending_batch::{PendingBatch, put_or_delete};
 use super::prefetch::read_row;
@@ -23,6 +24,7 @@ pub(super) struct PendingAssetWrites {
     assets: BTreeMap<AssetId, Option<Asset>>,
     usage: BTreeMap<UserId, StorageUsage>,
     charges: BTreeMap<(UserId, AssetId), Option<AssetCharge>>,
+    reports: BTreeMap<(UserId, ConversationId), UsageReport>,
     fences: BTreeMap<ConversationId, Fence>,
 }
 
@@ -32,12 +34,16 @@ impl PendingAssetWrites {
             put_or_delete(batch, keys::asset(*id), asset.as_ref().map(row::encode_asset));
         }
         for (user, storage) in &self.usage {
-            let value = (storage.assets > 0).then(|| row::encode_storage_usage(storage));
+            let value =
+                (*storage != StorageUsage::default()).then(|| row::encode_storage_usage(storage));
             put_or_delete(batch, keys::storage_usage(user), value);
         }
         for ((user, asset), charge) in &self.charges {
             let value = charge.as_ref().map(row::encode_storage_charge);
             put_or_delete(batch, keys::storage_charge(user, *asset), value);
+        }
+        for ((user, id), report) in &self.reports {
+            batch.put(keys::usage_report(user, *id), row::encode_usage_report(*report));
         }
         for (id, fence) in &self.fences {
             batch.put(keys::fence(*id), row::encode_fence(*fence));
@@ -64,6 +70,7 @@ impl CommandExecutor {
             pending.erased_bytes += name_bytes as u64;
         }
         if applied.changed {
+            pending.events.extend(state.is_none().then_some(ShardEvent::AssetDeleted(id)));
             pending.assets.assets.insert(id, state);
         }
         Ok(applied.outcome)
@@ -77,13 +84,7 @@ impl CommandExecutor {
         pending: &mut PendingBatch,
     ) -> Result<Outcome, FatalError> {
         let writes = &mut pending.assets;
-        let mut storage = match writes.usage.get(&user) {
-            Some(storage) => *storage,
-            None => {
-                read_row(&*self.tables, &keys::storage_usage(&user), row::decode_storage_usage)?
-                    .unwrap_or_default()
-            }
-        };
+        let mut storage = self.storage_usage(&user, writes)?;
         let charge_key = (user, asset);
         let mut charge = match writes.charges.get(&charge_key) {
             Some(charge) => *charge,
@@ -100,6 +101,46 @@ impl CommandExecutor {
             writes.charges.insert(charge_key, charge);
         }
         Ok(outcome)
+    }
+
+    pub(super) fn apply_usage_report(
+        &self,
+        key: (UserId, ConversationId),
+        at: Timestamp,
+        report: UsageReport,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let writes = &mut pending.assets;
+        let mut storage = self.storage_usage(&key.0, writes)?;
+        let before = match writes.reports.get(&key) {
+            Some(last) => *last,
+            None => read_row(
+                &*self.tables,
+                &keys::usage_report(&key.0, key.1),
+                row::decode_usage_report,
+            )?
+            .unwrap_or_default(),
+        };
+        let mut last = before;
+        let outcome = chat::apply_usage_report(&mut storage, &mut last, at, report);
+        if last != before {
+            writes.usage.insert(key.0.clone(), storage);
+            writes.reports.insert(key, last);
+        }
+        Ok(outcome)
+    }
+
+    fn storage_usage(
+        &self,
+        user: &UserId,
+        writes: &PendingAssetWrites,
+    ) -> Result<StorageUsage, FatalError> {
+        if let Some(storage) = writes.usage.get(user) {
+            return Ok(*storage);
+        }
+        let stored =
+            read_row(&*self.tables, &keys::storage_usage(user), row::decode_storage_usage)?;
+        Ok(stored.unwrap_or_default())
     }
 
     pub(super) fn apply_raise_fence(

@@ -60,6 +60,8 @@ pub(crate) enum ShardEvent {
     },
     /// A group was deleted. Follows the `Members` event that removes its members.
     GroupDeleted(ConversationId),
+    /// An asset's record was deleted, so its bytes can be removed.
+    AssetDeleted(chat::AssetId),
     /// A user's state changed.
     User {
         /// The user.

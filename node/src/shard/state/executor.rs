@@ -44,7 +44,7 @@ impl CacheWeight for CachedConversation {
                 + conversation.cursors.len()
                 + conversation.ended_devices.len()
         };
-        1 + self.state.as_ref().map_or(0, rows)
+        1 + self.state.as_ref().map_or(0, |state| rows(state) + state.usage.len())
     }
 }
 
@@ -161,6 +161,9 @@ impl CommandExecutor {
                 proto::Command::Report(command) => {
                     reports::apply(&*self.tables, at, &command, pending)?
                 }
+                proto::Command::ReportUsage { user, conversation, report } => {
+                    self.apply_usage_report((user, conversation), at, report, pending)?
+                }
                 proto::Command::RaiseFence { conversation, to } => {
                     self.apply_raise_fence(conversation, at, to, pending)?
                 }
@@ -199,7 +202,7 @@ impl CommandExecutor {
             Command::Send(message) => prefetch::for_send(tables, pending, id, cached, message)?,
             Command::Change(change) => prefetch::for_change(tables, pending, id, change)?,
             Command::Cleanup(command) => prefetch::for_cleanup(tables, pending, id, command)?,
-            Command::Expire { up_to } => {
+            Command::Expire { up_to, .. } => {
                 prefetch::for_expiry(tables, pending, id, cached.state.as_ref(), *up_to)?
             }
             _ => PrefetchResult::default(),
@@ -241,7 +244,7 @@ impl CommandExecutor {
         // A message rewrites the membership of a sender who was passive until now.
         if let Some(message) = &applied.writes.message
             && !applied.writes.members.is_empty()
-            && applied.outbox.is_empty()
+            && !applied.outbox.iter().any(|op| matches!(op, chat::OutboxOp::Link { .. }))
         {
             let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
             pending.events.push(ShardEvent::User { user, event });
@@ -364,9 +367,9 @@ fn slot_of(command: &proto::Command) -> Option<u16> {
     match command {
         proto::Command::Conversation { id, .. }
         | proto::Command::RaiseFence { conversation: id, .. } => Some(id.slot()),
-        proto::Command::User { user, .. } | proto::Command::Storage { user, .. } => {
-            Some(user.slot())
-        }
+        proto::Command::User { user, .. }
+        | proto::Command::Storage { user, .. }
+        | proto::Command::ReportUsage { user, .. } => Some(user.slot()),
         proto::Command::Report(_) => Some(chat::REPORTS_SLOT),
         proto::Command::Asset { id, .. } => Some(id.slot()),
         proto::Command::ClaimName { name, .. } => Some(name.to_lowercase().slot()),

@@ -287,7 +287,8 @@ impl AtomicUnit {
             | Key::Producer(id, _)
             | Key::Cursor(id, _)
             | Key::Blocks(id)
-            | Key::EndedDevices(id, _) => Some(Self::Conversation(*id)),
+            | Key::EndedDevices(id, _)
+            | Key::Usage(id, _) => Some(Self::Conversation(*id)),
             Key::User(user) | Key::Device(user, _) | Key::Link(user, _) => {
                 Some(Self::User(user.clone()))
             }

@@ -28,6 +28,7 @@ pub(super) fn conversation(
 ) -> Result<(Option<Conversation>, Blocks), StoreError> {
     let rows = scan_all(tables, keys::conversation_range(id))?;
     let (mut head, mut blocks) = (None, Blocks::default());
+    let mut usage = Vec::new();
     let (mut members, mut producers, mut cursors) =
         (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     let mut ended = BTreeMap::new();
@@ -44,6 +45,9 @@ pub(super) fn conversation(
             Key::EndedDevices(_, user) => {
                 ended.insert(user, row::decode_ended_devices(&value).map_err(corrupt_row)?);
             }
+            Key::Usage(_, user) => {
+                usage.push((user, row::decode_usage(&value).map_err(corrupt_row)?));
+            }
             Key::Cursor(_, device) => {
                 cursors.insert(device, row::decode_cursor(&value).map_err(corrupt_row)?);
             }
@@ -52,7 +56,10 @@ pub(super) fn conversation(
     }
     match head {
         Some(head) => {
-            Ok((Some(Conversation::from_parts(head, members, producers, cursors, ended)), blocks))
+            let mut conversation =
+                Conversation::from_parts(head, members, producers, cursors, ended);
+            usage.into_iter().for_each(|(user, stored)| conversation.load_usage(&user, stored));
+            Ok((Some(conversation), blocks))
         }
         None if members.is_empty() && producers.is_empty() && cursors.is_empty() => {
             Ok((None, blocks))

@@ -1,6 +1,6 @@
 //! Transactional outbox for cross-shard writes: adds a conversation to, or removes it from, a
-//! user's conversation list, which is stored in the user's shard. Block lists are updated the same
-//! way.
+//! user's conversation list, which is stored in the user's shard. Block lists and storage usage are
+//! updated the same way.
 //!
 //! Outbox items are part of the shard's replicated state, so they outlive this task. While this
 //! replica is the leader, the task proposes them to their users' shards, oldest first. A failed
@@ -308,6 +308,10 @@ impl Outbox {
     /// Encodes the command that applies an item at the user's shard.
     fn encode_command(&self, op: &OutboxOp) -> Result<Bytes, FatalError> {
         let (user, command) = match op {
+            OutboxOp::ReportUsage { user, conversation, report } => {
+                let (user, conversation, report) = (user.clone(), *conversation, *report);
+                return Ok(proto::Command::ReportUsage { user, conversation, report }.encode());
+            }
             OutboxOp::Link { user, conversation, to } => {
                 let (joined, _) = self.membership_bounds(user, *conversation)?;
                 (user, UserCommand::Link { conversation: *conversation, to: to.clone(), joined })

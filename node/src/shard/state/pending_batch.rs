@@ -53,6 +53,7 @@ pub(super) struct PendingBatch {
     producers: BTreeSet<(ConversationId, DeviceId)>,
     cursors: BTreeSet<(ConversationId, DeviceId)>,
     ended_devices: BTreeSet<(ConversationId, UserId)>,
+    usage: BTreeSet<(ConversationId, UserId)>,
     accounts: BTreeSet<UserId>,
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
@@ -160,6 +161,7 @@ impl PendingBatch {
         self.producers.extend(changed.producer.map(|device| (id, device)));
         self.cursors.extend(changed.cursor.map(|device| (id, device)));
         self.ended_devices.extend(changed.ended_devices.clone().map(|user| (id, user)));
+        self.usage.extend(changed.usage.iter().map(|user| (id, user.clone())));
         *self.conversations.entry(id).or_default() |= changed.head;
     }
 
@@ -366,6 +368,10 @@ impl PendingBatch {
         for (id, user) in &self.ended_devices {
             let ended = conversation(id).ended_devices.get(user).map(row::encode_ended_devices);
             put_or_delete(&mut batch, keys::ended_devices(*id, user), ended);
+        }
+        for (id, user) in &self.usage {
+            let usage = conversation(id).usage.get(user).map(row::encode_usage);
+            put_or_delete(&mut batch, keys::usage(*id, user), usage);
         }
         for id in &self.retention_changed {
             let retained = conversation(id).head.pending_retention().map(row::encode_retention);

@@ -327,8 +327,11 @@ impl CommandGenerator {
         let id = if self.below(2) == 0 { team() } else { direct(by, self.name()) };
         let retention = (self.below(4) > 0).then_some(chat::Retention(1));
         let command = match self.below(3) {
-            0 => chat::Command::SetRetention { by: user(by), retention, keep_earlier: false },
-            _ => chat::Command::Expire { up_to: Seq(1 + self.below(4)) },
+            0 => chat::Command::SetRetention { by: user(by), retention },
+            _ => chat::Command::Expire {
+                up_to: Seq(1 + self.below(4)),
+                cluster_retention: retention,
+            },
         };
         Command::Conversation { id, command }
     }

@@ -47,6 +47,7 @@ pub(super) fn samples() -> Vec<Sample> {
         ..AdmissionState::default()
     };
     let bootstrap = Command::Bootstrap {
+        open_registration: false,
         cluster: ClusterId::parse("demo").expect("valid"),
         nodes: BTreeMap::from([
             (NodeId(1), bootstrap_node("a", 7400)),
@@ -143,6 +144,7 @@ fn move_samples() -> Vec<Sample> {
     let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
     let (group, to) = (GroupId(2), nodes(&[3, 4, 1]));
     let bootstrap = Command::Bootstrap {
+        open_registration: false,
         cluster: ClusterId::parse("moved").expect("valid"),
         nodes: (1..=4).map(bootstrap_node).collect(),
         shards: 3,

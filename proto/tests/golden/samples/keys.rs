@@ -31,6 +31,12 @@ pub(super) fn samples() -> Vec<Sample> {
             keys::change_ref(id, &message_id, device)
         }),
         ("asset", Key::Asset(asset_id), keys::asset(asset_id)),
+        ("usage", Key::Usage(direct(), alice.clone()), keys::usage(direct(), &alice)),
+        (
+            "usage_report",
+            Key::UsageReport(alice.clone(), direct()),
+            keys::usage_report(&alice, direct()),
+        ),
         ("storage", Key::StorageUsage(alice.clone()), keys::storage_usage(&alice)),
         (
             "kept",

@@ -233,10 +233,12 @@ pub(super) fn samples() -> Vec<Sample> {
             conversation(chat::Command::SetRetention {
                 by: user("alice"),
                 retention: Some(chat::Retention(86_400)),
-                keep_earlier: false,
             }),
         ),
-        ("expire", conversation(chat::Command::Expire { up_to: Seq(300) })),
+        (
+            "expire",
+            conversation(chat::Command::Expire { up_to: Seq(300), cluster_retention: None }),
+        ),
         (
             "confirm_changes",
             conversation(chat::Command::ConfirmChanges {
@@ -313,6 +315,15 @@ fn assets() -> Vec<(&'static str, Command)> {
         }),
         ("raise_fence", Command::RaiseFence { conversation: direct(), to: Fence(4) }),
         ("add_holder", to_asset(AssetCommand::AddHolder { holder: Holder(2) })),
+        ("delete_asset_by_owner", to_asset(AssetCommand::DeleteByOwner { by: user("alice") })),
+        (
+            "report_usage",
+            Command::ReportUsage {
+                user: user("alice"),
+                conversation: direct(),
+                report: chat::UsageReport { bytes: 5_000, changed_at: created_before },
+            },
+        ),
         ("delete_asset", to_asset(AssetCommand::Delete { created_before })),
         (
             "reserve_storage",

@@ -41,8 +41,12 @@ pub(super) fn samples() -> Vec<Sample> {
     });
     let joined_change = ChangeNumber(0);
     let member = Member { role: Role::Owner, joined_at: Seq(3), joined_change, passive: false };
-    let producer =
-        Producer { user: user("alice"), last_order: Order(17), last_message: chat::Fingerprint(5) };
+    let producer = Producer {
+        user: user("alice"),
+        last_order: Order(17),
+        last_message: chat::Fingerprint(5),
+        usage: chat::Usage::default(),
+    };
     let changes = ChangeNumber(0);
     let (delivered, read) = (Seq(300), Seq(200));
     let cursor = Cursor { user: user("bob"), delivered, read, public_read: read, changes };
@@ -125,7 +129,7 @@ pub(super) fn samples() -> Vec<Sample> {
         media_type: "image/png".into(),
         created_at: Timestamp(1_600_000_000_000),
     };
-    let storage = StorageUsage { bytes: 4_396, assets: 2 };
+    let storage = StorageUsage { bytes: 4_396, assets: 2, message_bytes: 0 };
     let charge = AssetCharge { bytes: 4_096, at: Timestamp(1_600_000_000_000) };
     let registration = |device, target| {
         let new = PushRegistration::new(device, target, message().at);

@@ -52,6 +52,8 @@ pub(super) fn key(data: &[u8]) {
         Key::Overlay(id, seq) => keys::overlay(*id, *seq),
         Key::ChangeRef(id, change, device) => keys::change_ref(*id, change, *device),
         Key::Asset(id) => keys::asset(*id),
+        Key::Usage(id, user) => keys::usage(*id, user),
+        Key::UsageReport(user, id) => keys::usage_report(user, *id),
         Key::StorageUsage(user) => keys::storage_usage(user),
         Key::StorageCharge(user, asset) => keys::storage_charge(user, *asset),
         Key::PushUser(user) => keys::push_user(user),

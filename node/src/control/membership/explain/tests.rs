@@ -14,6 +14,7 @@ fn cluster(zones: &[Option<&str>], replication: u32) -> ClusterConfig {
         weight: 1,
     };
     let bootstrap = Command::Bootstrap {
+        open_registration: false,
         cluster: ClusterId::parse("demo").expect("valid"),
         nodes: (1..).map(NodeId).zip(zones.iter().map(initial_node)).collect(),
         shards: 1,

@@ -3,25 +3,37 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use chat::Retention;
+use cluster_config::Setting;
 
 use super::*;
 use crate::api::fake::{FakeCluster, fake_node, user};
 
-/// Creates a conversation with a retention period of one minute, in which Alice sent Bob `count`
+/// Creates a group with a retention period of one minute, in which Alice sent Bob `count`
 /// messages, one per second.
 fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
     let (fake, _) = fake_node();
     let alice = fake.create_user("alice", 1);
-    fake.create_user("bob", 2);
+    let group = chat::GroupId::parse("team").expect("valid");
+    let id = ConversationId::group(&group);
+    let create = Command::CreateGroup {
+        group,
+        name: String::new(),
+        owner: fake.create_user("bob", 2).user,
+        members: [user("alice")].into(),
+        history: chat::HistoryVisibility::All,
+        passive: false,
+        custom: None,
+    };
+    fake.apply(id, &create);
     for number in 0..count {
-        fake.send_direct(&alice, "bob", &format!("m{number}"));
+        fake.send_in(id, &alice, None, &format!("m{number}"));
         fake.clock.advance(1000);
     }
-    let id = ConversationId::direct(&user("alice"), &user("bob"));
+    let cluster = Arc::clone(&fake);
     set_retention(&fake, id, Some(Retention(60)));
     let worker = RetentionWorker {
         schedule: RetentionSchedule::default(),
+        settings: Arc::new(move || cluster.settings.lock().clone()),
         is_leader: Arc::new(|_| true),
         replica: Arc::clone(&fake) as Arc<dyn Replica>,
         router: Router::new(Arc::clone(&fake) as _),
@@ -32,7 +44,7 @@ fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
 
 fn set_retention(fake: &FakeCluster, id: ConversationId, retention: Option<Retention>) {
     let by = user("bob");
-    let outcome = fake.apply(id, &Command::SetRetention { by, retention, keep_earlier: false });
+    let outcome = fake.apply(id, &Command::SetRetention { by, retention });
     assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
 }
 
@@ -84,6 +96,31 @@ async fn scan_finds_conversations_without_an_event() {
     }
     stop.cancel();
     running.await.expect("no panic");
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_retention_reaches_conversations_without_a_period() {
+    let (fake, worker, group) = setup(100);
+    let carol = fake.create_user("carol", 3);
+    let [plain, longer] = ["alice", "bob"].map(|to| ConversationId::direct(&carol.user, &user(to)));
+    fake.send_direct(&carol, "alice", "old");
+    fake.send_direct(&carol, "bob", "old");
+    set_retention(&fake, longer, Some(Retention(9_000)));
+    fake.send_direct(&carol, "bob", "in-a-span");
+    set_retention(&fake, longer, None);
+    fake.clock.advance(50_000);
+    fake.send_direct(&carol, "alice", "new");
+    fake.settings.lock().change(Setting::MessageRetention(Duration::from_secs(1_000)));
+    let running = tokio::spawn(worker.run(CancellationToken::new()));
+    sleep(Duration::from_secs(30)).await;
+    let expired = || [group, plain, longer].map(|id| expired_seq(&fake, id));
+    assert_eq!(expired(), [91, 0, 0], "the group's shorter period still applies");
+    fake.clock.advance(950_000);
+    sleep(Duration::from_secs(950)).await;
+    assert_eq!(expired(), [100, 1, 2]);
+    let head = fake.head(longer).expect("memory").expect("it exists");
+    assert_eq!(head.pending_retention(), None, "the span is finished");
+    running.abort();
 }
 
 #[tokio::test(start_paused = true)]

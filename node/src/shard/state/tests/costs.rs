@@ -218,18 +218,17 @@ fn expiry_erases_text_and_edits_from_every_row() {
         seq: Seq(1),
         op: MessageOp::Edit("the secret, edited".to_owned()),
     });
-    let set_retention = chat::Command::SetRetention {
-        by,
-        retention: Some(chat::Retention(1)),
-        keep_earlier: false,
-    };
+    let set_retention = chat::Command::SetRetention { by, retention: Some(chat::Retention(1)) };
     let in_conversation = |command| Command::Conversation { id, command };
     let commands = [
         send_direct("alice", "bob", 1, "m1", None),
         in_conversation(edit),
         in_conversation(set_retention),
     ];
-    let expire = [in_conversation(chat::Command::Expire { up_to: Seq(1) })];
+    let expire = [in_conversation(chat::Command::Expire {
+        up_to: Seq(1),
+        cluster_retention: Some(chat::Retention(1)),
+    })];
     for one_batch in [true, false] {
         let mut shard = TestShard::new();
         let entries = [entry(1000, &commands), entry(9000, &expire)];

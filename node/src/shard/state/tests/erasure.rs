@@ -53,16 +53,13 @@ fn remnants(shard: &TestShard) -> Vec<bool> {
 
 #[test]
 fn deletion_and_expiry_erase_everything_that_could_confirm_a_guess() {
-    for erasure in
-        [change("c2", MessageOp::Delete), in_chat(chat::Command::Expire { up_to: Seq(1) })]
-    {
+    for erasure in [
+        change("c2", MessageOp::Delete),
+        in_chat(chat::Command::Expire { up_to: Seq(1), cluster_retention: Some(Retention(1)) }),
+    ] {
         let mut shard = TestShard::new();
         let retention = Some(Retention(1));
-        let retain = in_chat(chat::Command::SetRetention {
-            by: user("alice"),
-            retention,
-            keep_earlier: false,
-        });
+        let retain = in_chat(chat::Command::SetRetention { by: user("alice"), retention });
         shard.run(&[send("314159"), edit("271828"), retain]);
         assert_eq!(remnants(&shard), [true; 5]);
         let conflicts = [Conflict::MessageIdUsed, Conflict::ChangeIdUsed].map(Outcome::Conflict);

@@ -53,7 +53,7 @@ fn text_of_a_deleted_group_stays_only_in_a_report_until_that_is_deleted() {
     let mut shard = shard.reopen();
     let due = |shard: &TestShard| shard.reader().conversations_with_retention(team().slot());
     assert_eq!(due(&shard).expect("read"), [team()]);
-    let expire = in_team(chat::Command::Expire { up_to: Seq(1) });
+    let expire = in_team(chat::Command::Expire { up_to: Seq(1), cluster_retention: None });
     shard.apply(&[entry(60_000, &[expire])]).expect("applied");
     assert_eq!(due(&shard).expect("read"), []);
     assert_eq!(shard.reader().reports(0, 10).expect("read").len(), 1);

@@ -177,7 +177,7 @@ impl ReferenceModel {
                 let message = self.messages.get(&(id, change.seq)).cloned();
                 prefetched.target = message.map(|message| MessageWithOverlay { message, overlay });
             }
-            chat::Command::Expire { up_to } => prefetched.expiring = self.expiring(id, *up_to),
+            chat::Command::Expire { up_to, .. } => prefetched.expiring = self.expiring(id, *up_to),
             _ => {}
         }
         prefetched

@@ -1,0 +1,143 @@
+//! Counts the bytes that each user stores in a conversation, for their storage quota (decision 0065).
+//!
+//! The figure is exact. It is reported to the user's shard through the outbox, but only once it has
+//! moved by a step, so most messages cause no report. A message costs no extra row either: it saves
+//! the figure in its device's [`Producer`](super::Producer), which is rewritten anyway. Every other
+//! command saves it in the user's usage row. Whichever copy is newest holds.
+
+use super::Conversation;
+use crate::change::{ChangeKind, MessageWithOverlay};
+use crate::command::PrefetchedRows;
+use crate::event::{ApplyResult, Event, OutboxOp};
+use crate::id::UserId;
+use crate::limits::{
+    GROUP_OVERHEAD_BYTES, ROW_OVERHEAD_BYTES, USAGE_STEP_BYTES_MAX, USAGE_STEP_BYTES_MIN,
+};
+use crate::message::Body;
+use crate::number::Timestamp;
+use crate::slot::ConversationId;
+
+/// The bytes that one user stores in one conversation, at one time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UsageReport {
+    /// The bytes charged to the user.
+    pub bytes: u64,
+    /// When the figure last changed. Strictly increasing, so it serves as a version; unlike a
+    /// counter, it also does after a restore has rolled the conversation back.
+    pub changed_at: Timestamp,
+}
+
+/// A conversation's account of one user's bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The current figure.
+    pub current: UsageReport,
+    /// The bytes in the last report to the user's shard.
+    pub reported: u64,
+}
+
+impl Usage {
+    /// A decrease always uses the smallest step, so that a user who deletes can soon write again.
+    fn is_report_due(&self) -> bool {
+        match self.current.bytes.checked_sub(self.reported) {
+            Some(up) => {
+                up >= (self.reported / 16).clamp(USAGE_STEP_BYTES_MIN, USAGE_STEP_BYTES_MAX)
+            }
+            None => self.reported - self.current.bytes >= USAGE_STEP_BYTES_MIN,
+        }
+    }
+}
+
+impl Conversation {
+    /// Loads a stored copy of a user's usage, from a usage row or a producer. The newest copy stays.
+    pub fn load_usage(&mut self, user: &UserId, stored: Usage) {
+        let newest = self.usage.get(user).map_or(Timestamp(0), |usage| usage.current.changed_at);
+        if stored.current.changed_at > newest {
+            self.usage.insert(user.clone(), stored);
+        }
+    }
+}
+
+/// Charges and refunds what an applied command stored and erased, and adds the resulting rows and
+/// reports to `applied`.
+pub(super) fn account(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    prefetched: &PrefetchedRows,
+    applied: &mut ApplyResult,
+) {
+    let ApplyResult { writes, outbox, event, .. } = applied;
+    let mut adjust = |user: &UserId, charge: u64, refund: u64| {
+        let usage = match conversation.usage.get_mut(user) {
+            Some(usage) => usage,
+            None => conversation.usage.entry(user.clone()).or_default(),
+        };
+        let bytes = usage.current.bytes.saturating_add(charge).saturating_sub(refund);
+        let changed_at = at.max(Timestamp(usage.current.changed_at.0.saturating_add(1)));
+        usage.current = UsageReport { bytes, changed_at };
+        if usage.is_report_due() {
+            usage.reported = bytes;
+            let (user, report) = (user.clone(), usage.current);
+            outbox.push(OutboxOp::ReportUsage { user, conversation: id, report });
+        }
+        *usage
+    };
+    if let Some(message) = &writes.message {
+        let usage = adjust(&message.sender, ROW_OVERHEAD_BYTES + content_bytes(&message.body), 0);
+        let producer = conversation.producers.get_mut(&message.device);
+        producer.expect("a message has a producer").usage = usage;
+        return;
+    }
+    // The producer of a removed device may have held the newest copy.
+    writes.usage.extend(writes.ended_devices.clone());
+    let mut adjust_row = |user: &UserId, charge: u64, refund: u64| {
+        if charge != refund {
+            adjust(user, charge, refund);
+            writes.usage.insert(user.clone());
+        }
+    };
+    if matches!(event, Some(Event::GroupCreated)) {
+        let mut members = conversation.members.iter();
+        let (owner, _) = members
+            .find(|(_, member)| member.role == super::Role::Owner)
+            .expect("a new group has an owner");
+        let custom = writes.group_custom.as_ref().map_or(0, |custom| custom.as_str().len());
+        let rows = conversation.members.len() as u64 * ROW_OVERHEAD_BYTES;
+        adjust_row(owner, GROUP_OVERHEAD_BYTES + rows + custom as u64, 0);
+    }
+    if let Some(written) = &writes.change {
+        adjust_row(&written.change.by, change_bytes(&written.change.kind), 0);
+        if let (Some(_), Some(target)) = (&written.erased_message, &prefetched.target) {
+            adjust_row(&target.message.sender, 0, erasable_bytes(target));
+        }
+    }
+    if writes.expired.is_some() {
+        let mut refunds = std::collections::BTreeMap::<&UserId, u64>::new();
+        for expiring in &prefetched.expiring {
+            *refunds.entry(&expiring.message.sender).or_default() += erasable_bytes(expiring);
+        }
+        refunds.into_iter().for_each(|(user, refund)| adjust_row(user, 0, refund));
+    }
+}
+
+fn content_bytes(body: &Body) -> u64 {
+    (body.byte_len() + body.mentions.iter().map(|user| user.as_str().len()).sum::<usize>()) as u64
+}
+
+/// The bytes that deleting or expiring a message frees. Its rows stay, and so do those of reactions.
+fn erasable_bytes(stored: &MessageWithOverlay) -> u64 {
+    content_bytes(&stored.message.body) + stored.overlay.edit_bytes
+}
+
+/// A deletion is free: there is at most one per message, and it must never raise the figure.
+fn change_bytes(kind: &ChangeKind) -> u64 {
+    match kind {
+        ChangeKind::Deleted { .. } => 0,
+        ChangeKind::Edited { text: Some(text), .. }
+        | ChangeKind::Reacted { reaction: text, .. }
+        | ChangeKind::Renamed { name: text } => ROW_OVERHEAD_BYTES + text.len() as u64,
+        ChangeKind::Added { members } => ROW_OVERHEAD_BYTES * (1 + members.len() as u64),
+        _ => ROW_OVERHEAD_BYTES,
+    }
+}

@@ -1,0 +1,125 @@
+//! Closed registration, policies, the storage quota, deleting an upload and the cluster's retention
+//! period, starting from the shipped defaults.
+
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use crate::api::{RestClient, as_user, create_api_key};
+use crate::node_clients::{TestCluster, TestNode};
+use crate::ports::free;
+use crate::synod::{TestHome, eventually, stderr};
+
+struct Fixture<'a> {
+    cluster: TestCluster<'a>,
+    nodes: [RestClient; 2],
+    runtime: Runtime,
+}
+
+impl Fixture<'_> {
+    fn call(&self, node: usize, request: &str, token: &str, body: Value) -> (u16, Value) {
+        self.runtime.block_on(self.nodes[node].call(request, token, body))
+    }
+
+    fn send(&self, token: &str, to: &str, id: &str, bytes: usize) -> (u16, Value) {
+        let body = json!({ "receiverId": to, "messageId": id, "messageText": "x".repeat(bytes) });
+        self.call(0, "POST /v1/messages", token, body)
+    }
+
+    fn storage(&self, token: &str, field: &str) -> u64 {
+        let (_, usage) = self.call(1, "GET /v1/users/me/storage", token, json!({}));
+        usage[field].as_u64().unwrap_or_else(|| panic!("{field} in {usage}"))
+    }
+
+    /// Changes a setting, and waits until both nodes have it.
+    fn set(&self, name: &str, value: &Value) {
+        self.cluster.run_ok(&["settings", "set", &format!("{name}={value}")]);
+        eventually("both nodes have the setting", || {
+            (1..=2).all(|node| self.cluster.get_from(node, &["settings"])[name] == *value)
+        });
+    }
+}
+
+fn code((status, problem): &(u16, Value)) -> (u16, &str) {
+    (*status, problem["code"].as_str().unwrap_or_default())
+}
+
+#[test]
+fn a_new_cluster_is_closed_and_enforces_its_policies() {
+    let home = TestHome::new();
+    let nodes = [(); 2].map(|()| RestClient { node: free(), host: 1 });
+    let [first, second] = [0, 1].map(|index| {
+        let plain = format!("plain = \"{}\"\n", nodes[index].node);
+        TestNode::with_defaults(&home, index + 1, &plain).with_default_registration()
+    });
+    let mut cluster = TestCluster::bootstrap(&home, first, 1);
+    let join = cluster.join_token.clone();
+    cluster.join(second, &join);
+    cluster.wait_for_voters(16);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let test = Fixture { cluster, nodes, runtime: runtime.expect("a runtime") };
+    assert_eq!(test.runtime.block_on(nodes[0].register("eve", "a long password")), 403);
+
+    let key = create_api_key(&test.cluster, "backend", &[]);
+    eventually("both nodes accept the key", || {
+        (0..2).all(|node| test.call(node, "GET /v1/admin/users", &key, json!({})).0 == 200)
+    });
+    let [ann, ben] = ["ann", "ben"].map(|user| {
+        test.call(0, &format!("PUT /v1/admin/users/{user}"), &key, json!({}));
+        let (_, session) =
+            test.call(0, &format!("POST /v1/admin/users/{user}/sessions"), &key, json!({}));
+        session["accessToken"].as_str().unwrap_or_else(|| panic!("{session}")).to_owned()
+    });
+    let backend = as_user(&key, "ann");
+    let refused = test.call(0, "POST /v1/groups", &ann, json!({ "groupId": "team" }));
+    assert_eq!((code(&refused), &refused.1["field"]), ((403, "policy_denied"), &json!("groupId")));
+    assert_eq!(test.call(0, "POST /v1/groups", &backend, json!({ "groupId": "team" })).0, 201);
+    let bench =
+        home.run(&["bench", "fanout", "--members", "2", "--duration", "1s", "--ctx", "synod"]);
+    assert!(bench.status.success(), "{}", stderr(&bench));
+
+    test.set("start_direct", &json!("backend"));
+    assert_eq!(code(&test.send(&ann, "ben", "1", 1)), (403, "policy_denied"));
+    assert_eq!(test.send(&backend, "ben", "1", 1).0, 201);
+    assert_eq!(test.send(&ben, "ann", "1", 1).0, 201);
+
+    a_deleted_upload_is_gone_everywhere(&test, &ann, &ben);
+    retention_frees_a_full_quota(&test, &ann, &backend);
+}
+
+fn a_deleted_upload_is_gone_everywhere(test: &Fixture<'_>, ann: &str, ben: &str) {
+    let (_, file) = test.call(0, "POST /asset", ann, json!("x".repeat(9_998)));
+    let (uri, id) =
+        (file["uri"].as_str().expect("a URI"), file["assetId"].as_str().expect("an id"));
+    let message = json!({ "receiverId": "ben", "messageId": "file", "attachmentURI": uri });
+    assert_eq!(test.call(0, "POST /v1/messages", ann, message).0, 201);
+    let copies = || {
+        let paths =
+            test.cluster.nodes.iter().map(|node| node.data.join("assets").join(&id[..2]).join(id));
+        paths.filter(|path| path.exists()).count()
+    };
+    assert_eq!((test.storage(ann, "fileBytes"), copies()), (10_000, 2));
+    let status =
+        |node, method: &str, token| test.call(node, &format!("{method} {uri}"), token, json!({})).0;
+    assert_eq!([status(1, "DELETE", ben), status(1, "GET", ben)], [403, 200]);
+    assert_eq!(status(0, "DELETE", ann), 204);
+    assert_eq!([status(1, "GET", ben), status(1, "GET", ann), status(1, "DELETE", ann)], [404; 3]);
+    assert_eq!(test.storage(ann, "fileBytes"), 0);
+    eventually("no node has a copy", || copies() == 0);
+    assert_eq!(test.runtime.block_on(test.nodes[1].count("/messages/ann", ben, "messages")), 3);
+}
+
+fn retention_frees_a_full_quota(test: &Fixture<'_>, ann: &str, backend: &str) {
+    assert_eq!(test.storage(ann, "quotaBytes"), 2 << 30);
+    test.set("storage_quota_bytes", &json!(30_000));
+    assert_eq!(test.send(ann, "ben", "large", 30_000).0, 201);
+    eventually("the usage is reported", || test.storage(ann, "usedBytes") > 30_000);
+    assert_eq!(code(&test.send(ann, "ben", "2", 1)), (422, "quota_exceeded"));
+    assert_eq!(test.send(ann, "ben", "large", 30_000).0, 200, "a retry is a duplicate");
+    assert_eq!(test.send(backend, "ben", "2", 30_000).0, 201);
+    eventually("the backend's message is counted", || test.storage(ann, "usedBytes") > 60_000);
+
+    test.set("message_retention", &json!(10));
+    eventually("expiry gives the bytes back", || test.storage(ann, "usedBytes") < 10_000);
+    assert_eq!(test.runtime.block_on(test.nodes[1].count("/messages/ben", ann, "messages")), 0);
+    assert_eq!(test.send(ann, "ben", "3", 1).0, 201);
+}

@@ -1,0 +1,220 @@
+//! Enforces the cluster's policies and the storage quota, before anything is proposed.
+//!
+//! Both come from the replicated settings, which state machines never read. The application's
+//! backend is exempt from both.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::limits::ROW_OVERHEAD_BYTES;
+use chat::{Command, ConversationId, DeviceId, LinkTarget, MessageOp, Refusal, UserId};
+use cluster_config::Policy;
+use futures::future::try_join3;
+use parking_lot::Mutex;
+use proto::{Problem, ProblemCode};
+use tokio::time::Instant;
+
+use super::Proposal;
+use crate::auth::tokens::Identity;
+use crate::shard::config_watch::SettingsSource;
+use crate::shard::history::Replica;
+use crate::shard::problems::{from_route, from_store};
+use crate::shard::router::Router;
+
+/// How long a user's usage is estimated from one read. This also bounds the cache, to the users who
+/// wrote through this node in that time.
+const USAGE_CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// The usage of recent writers as last read, plus what this node has admitted since.
+#[derive(Default)]
+struct UsageCache {
+    cleared_at: Option<Instant>,
+    estimates: BTreeMap<UserId, u64>,
+}
+
+/// Decides what the cluster settings allow a user to do.
+pub(crate) struct Policies {
+    settings: SettingsSource,
+    router: Router,
+    replica: Arc<dyn Replica>,
+    usage: Mutex<UsageCache>,
+}
+
+impl Policies {
+    pub(crate) fn new(settings: SettingsSource, router: Router, replica: Arc<dyn Replica>) -> Self {
+        Self { settings, router, replica, usage: Mutex::default() }
+    }
+
+    /// Returns the storage quota that binds `caller`, in bytes.
+    pub(crate) fn quota_bytes(&self, caller: &Identity) -> u64 {
+        if caller.is_backend() { u64::MAX } else { (self.settings)().storage_quota_bytes }
+    }
+
+    /// Checks that `caller` may create a group, with an id of their own if `chooses_id`.
+    ///
+    /// # Errors
+    /// `policy_denied` or `quota_exceeded`.
+    pub(crate) async fn check_new_group(
+        &self,
+        caller: &Identity,
+        chooses_id: bool,
+    ) -> Result<(), Problem> {
+        if caller.is_backend() {
+            return Ok(());
+        }
+        let settings = (self.settings)();
+        if settings.create_group != Policy::Anyone {
+            return Err(denied("only the application's backend may create a group; ask it to"));
+        }
+        // Users and groups share one namespace, so a user could take the id of a future user.
+        if chooses_id && !settings.open_registration {
+            let detail = "while registration is closed, only an API key may choose a groupId; \
+                          omit it, and the server generates one";
+            return Err(denied(detail).with_field("groupId"));
+        }
+        self.require_space(&caller.user, settings.storage_quota_bytes).await.map(drop)
+    }
+
+    /// Checks that `caller` may set retention periods at all.
+    ///
+    /// # Errors
+    /// `policy_denied`.
+    pub(crate) fn check_set_retention(&self, caller: &Identity) -> Result<(), Problem> {
+        match (self.settings)().set_retention == Policy::Anyone || caller.is_backend() {
+            true => Ok(()),
+            false => Err(denied("only the application's backend may set retention; ask it to")),
+        }
+    }
+
+    /// Checks a message or change. Usually reads no row and does not wait.
+    ///
+    /// # Errors
+    /// `policy_denied` or `quota_exceeded`, even for a retry of a stored message.
+    pub(super) async fn check(&self, proposal: &Proposal) -> Result<(), Problem> {
+        let (user, device, content) = match &proposal.command {
+            Command::Send(message) => (&message.sender, message.device, message.body.byte_len()),
+            Command::Change(change) => match &change.op {
+                MessageOp::Edit(text) | MessageOp::React(text) => {
+                    (&change.by, change.device, text.len())
+                }
+                MessageOp::Delete => return Ok(()),
+            },
+            _ => return Ok(()),
+        };
+        let settings = (self.settings)();
+        let is_backend = || device == DeviceId::backend(user);
+        if let Some(receiver) = &proposal.new_direct_peer
+            && settings.start_direct != Policy::Anyone
+            && !is_backend()
+        {
+            Box::pin(self.check_direct(settings.start_direct, user, receiver)).await?;
+        }
+        let (cost, limit) = (ROW_OVERHEAD_BYTES + content as u64, settings.storage_quota_bytes);
+        if self.admit_from_cache(user, cost, limit)
+            || is_backend()
+            || self.removes_reaction(proposal)?
+        {
+            return Ok(());
+        }
+        let used = Box::pin(self.require_space(user, limit)).await?;
+        self.usage.lock().estimates.insert(user.clone(), used.saturating_add(cost));
+        Ok(())
+    }
+
+    /// Adds `cost` to the user's estimate, if there is one and it is below `limit`.
+    fn admit_from_cache(&self, user: &UserId, cost: u64, limit: u64) -> bool {
+        let (now, mut cache) = (Instant::now(), self.usage.lock());
+        if cache.cleared_at.is_none_or(|at| now >= at + USAGE_CACHE_TTL) {
+            *cache = UsageCache { cleared_at: Some(now), estimates: BTreeMap::new() };
+        }
+        let estimate = cache.estimates.get_mut(user).filter(|estimate| **estimate < limit);
+        estimate.map(|estimate| *estimate = estimate.saturating_add(cost)).is_some()
+    }
+
+    /// Returns the user's usage if it is below `limit`. Only a refusal is linearizable.
+    async fn require_space(&self, user: &UserId, limit: u64) -> Result<u64, Problem> {
+        let read = || self.replica.storage(user).map_err(|error| from_store(&error));
+        let mut used = read()?.total();
+        if used >= limit {
+            self.linearize(user.slot()).await?;
+            used = read()?.total();
+        }
+        if used < limit { Ok(used) } else { Err(Refusal::QuotaExceeded { limit }.into()) }
+    }
+
+    /// Taking back a reaction counts as deleting. Removing one that is not there still stores a
+    /// change, so it does not.
+    fn removes_reaction(&self, proposal: &Proposal) -> Result<bool, Problem> {
+        let Command::Change(change) = &proposal.command else { return Ok(false) };
+        if !matches!(&change.op, MessageOp::React(reaction) if reaction.is_empty()) {
+            return Ok(false);
+        }
+        let overlays = self.replica.overlays(proposal.conversation, change.seq, change.seq);
+        let overlays = overlays.map_err(|error| from_store(&error))?;
+        Ok(overlays.values().any(|overlay| overlay.reactions.contains_key(&change.by)))
+    }
+
+    /// Checks that the two users already have a conversation, or that `policy` lets `sender` start
+    /// one. The refusal does not reveal whether `receiver` exists.
+    async fn check_direct(
+        &self,
+        policy: Policy,
+        sender: &UserId,
+        receiver: &UserId,
+    ) -> Result<(), Problem> {
+        let id = ConversationId::direct(sender, receiver);
+        let exists =
+            || self.replica.head(id).map(|head| head.is_some()).map_err(|error| from_store(&error));
+        if exists()? {
+            return Ok(());
+        }
+        let [one, two, three] =
+            [id.slot(), sender.slot(), receiver.slot()].map(|slot| self.linearize(slot));
+        try_join3(one, two, three).await?;
+        match policy {
+            _ if exists()? => Ok(()),
+            Policy::Anyone => Ok(()),
+            Policy::Contacts
+                if sender == receiver || self.share_group(sender, receiver).await? =>
+            {
+                Ok(())
+            }
+            Policy::Contacts => Err(denied(
+                "a direct conversation can only be started with a member of one of your groups; \
+                 join a group with this user first",
+            )),
+            Policy::Backend => Err(denied(
+                "only the application's backend may start a direct conversation; ask it to send \
+                 the first message",
+            )),
+        }
+    }
+
+    async fn share_group(&self, one: &UserId, other: &UserId) -> Result<bool, Problem> {
+        let groups = |user| -> Result<BTreeSet<ConversationId>, Problem> {
+            let links = self.replica.links(user).map_err(|error| from_store(&error))?.into_iter();
+            Ok(links
+                .filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)))
+                .map(|(id, _)| id)
+                .collect())
+        };
+        for id in &groups(one)? & &groups(other)? {
+            // A list may still name a group that its user has left.
+            self.linearize(id.slot()).await?;
+            let member = |user| self.replica.member(id, user).map_err(|error| from_store(&error));
+            if member(one)?.is_some() && member(other)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn linearize(&self, slot: u16) -> Result<(), Problem> {
+        self.router.linearize(slot).await.map_err(|error| from_route(&error))
+    }
+}
+
+fn denied(detail: &str) -> Problem {
+    Problem::new(ProblemCode::PolicyDenied, detail)
+}

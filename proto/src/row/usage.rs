@@ -1,0 +1,48 @@
+//! Encoding of the rows that count a user's bytes in a conversation.
+
+use bytes::Bytes;
+use chat::{Timestamp, Usage, UsageReport};
+use prost::Message as _;
+
+use crate::{DecodeError, rows};
+
+/// Encodes a conversation's account of one user's bytes.
+pub fn encode_usage(usage: &Usage) -> Bytes {
+    let Usage { current: UsageReport { bytes, changed_at }, reported } = *usage;
+    rows::Usage { bytes, changed_at_ms: changed_at.0, reported }.encode_to_vec().into()
+}
+
+/// Decodes a conversation's account of one user's bytes.
+///
+/// # Errors
+/// [`DecodeError`] if the row is malformed.
+pub fn decode_usage(bytes: &[u8]) -> Result<Usage, DecodeError> {
+    rows::Usage::decode(bytes).map(usage_from_wire).map_err(DecodeError::for_field("usage"))
+}
+
+pub(super) fn usage_from_wire(row: rows::Usage) -> Usage {
+    let current = UsageReport { bytes: row.bytes, changed_at: Timestamp(row.changed_at_ms) };
+    Usage { current, reported: row.reported }
+}
+
+/// Encodes a conversation's last report, as stored in the user's shard.
+pub fn encode_usage_report(report: UsageReport) -> Bytes {
+    usage_report_to_wire(report).encode_to_vec().into()
+}
+
+/// Decodes a conversation's last report.
+///
+/// # Errors
+/// [`DecodeError`] if the row is malformed.
+pub fn decode_usage_report(bytes: &[u8]) -> Result<UsageReport, DecodeError> {
+    let row = rows::UsageReport::decode(bytes).map_err(DecodeError::for_field("usage_report"))?;
+    Ok(usage_report_from_wire(row))
+}
+
+pub(crate) fn usage_report_to_wire(report: UsageReport) -> rows::UsageReport {
+    rows::UsageReport { bytes: report.bytes, changed_at_ms: report.changed_at.0 }
+}
+
+pub(crate) fn usage_report_from_wire(row: rows::UsageReport) -> UsageReport {
+    UsageReport { bytes: row.bytes, changed_at: Timestamp(row.changed_at_ms) }
+}
