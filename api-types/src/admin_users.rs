@@ -71,6 +71,19 @@ pub struct User {
     pub created_at: DateTime,
 }
 
+impl User {
+    /// Describes a stored account.
+    pub fn new(id: &chat::UserId, account: proto::row::Account) -> Self {
+        Self {
+            user_id: id.into(),
+            display_name: account.display_name,
+            custom: account.custom.as_ref().map(Into::into),
+            state: account.state.into(),
+            created_at: account.created_at.into(),
+        }
+    }
+}
+
 /// Selects a page of users.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

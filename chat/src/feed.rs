@@ -172,12 +172,17 @@ pub fn conversation_events(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserSummary {
     display_name: String,
+    custom: Option<crate::CustomData>,
     state: AccountState,
 }
 
 impl From<&User> for UserSummary {
     fn from(user: &User) -> Self {
-        Self { display_name: user.display_name.clone(), state: user.state }
+        Self {
+            display_name: user.display_name.clone(),
+            custom: user.custom.clone(),
+            state: user.state,
+        }
     }
 }
 

@@ -163,7 +163,7 @@ pub(super) async fn list(
     let mut users = Vec::new();
     for id in found.iter().take(limit) {
         let account = state.replica.user(id).map_err(store_error)?;
-        users.extend(account.map(|account| to_user(id, account)));
+        users.extend(account.map(|account| User::new(id, account)));
     }
     let next = found.iter().nth(limit - 1).filter(|_| found.len() > limit).map(Into::into);
     Ok(Json(UserPage { users, next }))
@@ -356,16 +356,6 @@ fn parse_name(field: &str, name: &str) -> Result<String, Problem> {
     }
 }
 
-fn to_user(id: &UserId, account: Account) -> User {
-    User {
-        user_id: id.into(),
-        display_name: account.display_name,
-        custom: account.custom.as_ref().map(Into::into),
-        state: account.state.into(),
-        created_at: account.created_at.into(),
-    }
-}
-
 impl ApiState {
     /// Reads an account linearizably.
     async fn current_account(&self, user: &UserId) -> Result<Option<Account>, Problem> {
@@ -375,7 +365,7 @@ impl ApiState {
 
     async fn current_user(&self, user: &UserId) -> Result<User, Problem> {
         let account = self.current_account(user).await?;
-        Ok(to_user(user, account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?))
+        Ok(User::new(user, account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?))
     }
 
     /// Like [`Self::current_user`], but a failure does not claim that nothing was written.

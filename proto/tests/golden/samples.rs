@@ -179,3 +179,42 @@ fn message() -> Message {
         erased: None,
     }
 }
+
+fn event_webhook() -> chat::Webhook {
+    chat::Webhook {
+        url: "https://example.com/".to_owned(),
+        secret: [7; 32],
+        types: [chat::EventType::UserDeleted].into(),
+        created_at: chat::Timestamp(1),
+        progress: chat::WebhookProgress {
+            cursor: "cursor".to_owned(),
+            succeeded_at: Some(chat::Timestamp(2)),
+            failure: Some((chat::Timestamp(3), "HTTP status 500".to_owned())),
+            lost_at: Some(chat::Timestamp(4)),
+        },
+    }
+}
+
+/// A feed row with one event of each type.
+fn feed_row() -> proto::row::FeedRow {
+    use chat::EventSubject::{Conversation, Member, Message, Reaction, Report, User};
+
+    let (id, message, bob) = (direct(), message().canonical_id(), || user("bob"));
+    let subjects = [
+        Message(message),
+        Message(message),
+        Message(message),
+        Reaction(message, bob()),
+        Member(id, bob()),
+        Member(id, bob()),
+        Conversation(id),
+        Conversation(id),
+        User(bob()),
+        User(bob()),
+        User(bob()),
+        Report(5, message, bob()),
+    ];
+    let events = chat::EventType::ALL.into_iter().zip(subjects);
+    let events = events.map(|(kind, subject)| chat::FeedEvent { kind, subject }).collect();
+    proto::row::FeedRow { at: chat::Timestamp(1), events }
+}

@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, btree_map};
 use std::fmt::Write as _;
 
+use api_types::scalars::Custom;
 use chat::{
     CanonicalId, ChangeNumber, ConversationId, ConversationKind, EventSubject, EventType,
     FeedEvent, Message, Overlay, Seq, UserId,
 };
 use proto::Destination;
 use proto::spec_json::{self, MessageDetail, MessageView, rfc3339};
-use serde_json::{Value, json};
+use serde_json::json;
 use store::StoreError;
 
 use super::merge::NumberedEvent;
@@ -98,9 +99,11 @@ impl<'a> Renderer<'a> {
     fn data(&mut self, event: &FeedEvent) -> Result<String, StoreError> {
         Ok(match &event.subject {
             EventSubject::Message(id) => self.message(*id, event.kind)?,
-            EventSubject::Reaction(id, user) => {
-                with_field(self.message(*id, event.kind)?, "userId", &json!(user.as_str()))
-            }
+            EventSubject::Reaction(id, user) => with_field(
+                self.message(*id, event.kind)?,
+                "userId",
+                &json!(user.as_str()).to_string(),
+            ),
             EventSubject::Member(id, user) => {
                 let mut data = json!({ "conversationId": id.to_string(), "userId": user.as_str() });
                 if let Some(ConversationKind::Group { group, .. }) = self.kind(*id)? {
@@ -131,12 +134,18 @@ impl<'a> Renderer<'a> {
             None => json!({}),
         };
         data["conversationId"] = json!(id.to_string());
-        Ok(data.to_string())
+        Ok(match self.reader.group_custom(id)? {
+            Some(custom) => with_field(data.to_string(), "custom", &Custom::from(&custom)),
+            None => data.to_string(),
+        })
     }
 
-    fn user(&self, user: &UserId) -> Result<String, StoreError> {
-        let name = self.reader.user(user)?.map(|account| account.display_name);
-        Ok(json!({ "userId": user.as_str(), "displayName": name.unwrap_or_default() }).to_string())
+    fn user(&self, id: &UserId) -> Result<String, StoreError> {
+        let Some(account) = self.reader.user(id)? else {
+            return Ok(json!({ "userId": id.as_str() }).to_string());
+        };
+        let user = api_types::admin_users::User::new(id, account);
+        Ok(serde_json::to_string(&user).expect("a user is serializable"))
     }
 
     /// Returns the message entity, or only its ids if the message has expired.
@@ -228,7 +237,7 @@ impl<'a> Renderer<'a> {
 
 /// Adds a field to the text of a JSON object that has at least one. The object is not parsed, so
 /// custom data stays unchanged.
-fn with_field(mut object: String, name: &str, value: &Value) -> String {
+fn with_field(mut object: String, name: &str, json: &str) -> String {
     object.pop();
-    format!("{object},\"{name}\":{value}}}")
+    format!("{object},\"{name}\":{json}}}")
 }

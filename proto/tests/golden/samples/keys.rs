@@ -69,6 +69,8 @@ pub(super) fn samples() -> Vec<Sample> {
         ("name_claim", Key::NameClaim(user("alice")), keys::name_claim(&user("alice"))),
         ("applied", Key::Applied(group), keys::applied(group)),
         ("outbox", Key::Outbox(group, 41), keys::outbox(group, 41)),
+        ("feed", Key::Feed(group, 41), keys::feed(group, 41)),
+        ("webhooks", Key::Webhooks, keys::webhooks()),
         ("staging", Key::Staging(group, vec![1, 2]), keys::staging(group, &[1, 2])),
         ("installing", Key::Installing(group), keys::installing(group)),
         ("cluster_config", Key::ClusterConfig, keys::cluster_config()),

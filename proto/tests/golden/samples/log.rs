@@ -204,6 +204,22 @@ pub(super) fn samples() -> Vec<Sample> {
             for_alice(UserCommand::SetKeyPackage { device, key_package: vec![5; 6] }),
         ),
         ("claim_name", Command::ClaimName { name: user("Alice"), unused: Some(user("ALICE")) }),
+        ("trim_feed", Command::TrimFeed { before: chat::Timestamp(41) }),
+        (
+            "webhook_create",
+            Command::Webhook {
+                id: 9,
+                command: chat::WebhookCommand::Create(super::event_webhook()),
+            },
+        ),
+        (
+            "webhook_progress",
+            Command::Webhook {
+                id: 9,
+                command: chat::WebhookCommand::SetProgress(super::event_webhook().progress),
+            },
+        ),
+        ("webhook_delete", Command::Webhook { id: 9, command: chat::WebhookCommand::Delete }),
         ("outbox_done", Command::OutboxDone(41)),
         ("split", Command::Split { to: cluster_config::GroupId(17), slots: 512..1024 }),
         ("send_referring", conversation(with_references)),

@@ -39,6 +39,7 @@ pub(super) fn samples() -> Vec<Sample> {
         name,
         history: HistoryVisibility::SinceJoin,
     });
+    let webhooks = chat::Webhooks::from([(9, super::event_webhook())]);
     let joined_change = ChangeNumber(0);
     let member = Member { role: Role::Owner, joined_at: Seq(3), joined_change, passive: false };
     let producer = Producer {
@@ -188,6 +189,8 @@ pub(super) fn samples() -> Vec<Sample> {
             row::encode_outbox_item(&outbox_link),
             row::decode_outbox_item,
         ),
+        sample("feed", super::feed_row(), row::encode_feed(&super::feed_row()), row::decode_feed),
+        sample("webhooks", webhooks.clone(), row::encode_webhooks(&webhooks), row::decode_webhooks),
         sample("registered", 3, row::encode_push_user(3), row::decode_push_user),
         sample("registration", webhook.clone(), row::encode_push_registration(&webhook), {
             row::decode_push_registration
