@@ -406,48 +406,34 @@ pub fn apply(
         Command::SetBlock { by, user, blocked } => {
             blocks::set(id, at, (by, user), blocked, prefetched.blocks)
         }
-        Command::UpdateGroup { by, name, custom } => match state {
-            Some(conversation) => membership::update(conversation, id, at, &by, (name, custom)),
-            None => refused(Refusal::NoSuchConversation),
-        },
-        Command::SetRole { by, member, role } => match state {
-            Some(conversation) => membership::set_role(conversation, id, at, &by, (&member, role)),
-            None => refused(Refusal::NoSuchConversation),
-        },
-        Command::SetRetention { by, retention } => match state {
-            Some(conversation) => match blocks::check_not_blocked(conversation, &by, prefetched) {
-                Ok(()) => retention::set(conversation, id, at, &by, retention),
-                Err(refusal) => refused(refusal),
-            },
-            None => refused(Refusal::NoSuchConversation),
-        },
-        Command::MarkExpired { up_to } => match state {
-            Some(conversation) => retention::mark_expired(&mut conversation.head, up_to),
-            None => refused(Refusal::NoSuchConversation),
-        },
-        Command::Expire { up_to, cluster_retention } => match state {
-            Some(conversation) => {
-                retention::expire(conversation, at, (up_to, cluster_retention), prefetched)
-            }
-            None => refused(Refusal::NoSuchConversation),
-        },
-        Command::Cleanup(command) => match state {
-            Some(conversation) => cleanup::apply(conversation, id, at, command, prefetched),
-            None => refused(Refusal::NoSuchConversation),
-        },
+        Command::UpdateGroup { by, name, custom } => {
+            if_exists(state, |group| membership::update(group, id, at, &by, (name, custom)))
+        }
+        Command::SetRole { by, member, role } => {
+            if_exists(state, |group| membership::set_role(group, id, at, &by, (&member, role)))
+        }
+        Command::SetRetention { by, retention } => if_exists(state, |conversation| {
+            blocks::check_not_blocked(conversation, &by, prefetched)
+                .map_or_else(refused, |()| retention::set(conversation, id, at, &by, retention))
+        }),
+        Command::MarkExpired { up_to } => {
+            if_exists(state, |conversation| retention::mark_expired(&mut conversation.head, up_to))
+        }
+        Command::Expire { up_to, cluster_retention } => if_exists(state, |conversation| {
+            retention::expire(conversation, at, (up_to, cluster_retention), prefetched)
+        }),
+        Command::Cleanup(command) => if_exists(state, |conversation| {
+            cleanup::apply(conversation, id, at, command, prefetched)
+        }),
         Command::Send(message) => send::send(state, id, at, message, prefetched),
         Command::Change(change) => changes::apply_op(state, id, at, &change, prefetched),
-        Command::Confirm { user, device, seq, read, hidden } => match state {
-            Some(conversation) => {
-                let read = confirm::ReadMode::from_flags(read, hidden);
-                confirm::confirm(conversation, &user, device, seq, read)
-            }
-            None => refused(Refusal::NoSuchConversation),
-        },
-        Command::ConfirmChanges { user, device, change } => match state {
-            Some(conversation) => confirm::confirm_changes(conversation, &user, device, change),
-            None => refused(Refusal::NoSuchConversation),
-        },
+        Command::Confirm { user, device, seq, read, hidden } => if_exists(state, |conversation| {
+            let read = confirm::ReadMode::from_flags(read, hidden);
+            confirm::confirm(conversation, &user, device, seq, read)
+        }),
+        Command::ConfirmChanges { user, device, change } => if_exists(state, |conversation| {
+            confirm::confirm_changes(conversation, &user, device, change)
+        }),
     };
     if let Some(conversation) = state {
         usage::account(conversation, id, at, prefetched, &mut applied);

@@ -546,6 +546,7 @@ fn hide_presence(user: &mut User, at: Timestamp, hidden: bool) -> UserApplyResul
     accepted(at, Some(UserEvent::VisibilityChanged), writes)
 }
 
+#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> UserApplyResult {
     match command {
         UserCommand::Create { .. } => refused(Refusal::NameTaken),

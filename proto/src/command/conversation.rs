@@ -16,6 +16,7 @@ use crate::log::{self, conversation_command::Command as Wire};
 use crate::{DecodeError, change, convert, frames, row, wire};
 
 /// Encodes a command for the conversation `id`.
+#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
     let wire = match command {
         Command::Send(send) => return encode_send(id, send),
@@ -180,6 +181,7 @@ fn users_to_wire(members: &BTreeSet<UserId>) -> Vec<String> {
 }
 
 /// Validates and converts a conversation command, and returns it with the conversation's id.
+#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 pub(super) fn from_wire(
     command: log::ConversationCommand,
 ) -> Result<(ConversationId, Command), DecodeError> {

@@ -145,6 +145,7 @@ fn to_wire(command: &UserCommand) -> Wire {
 }
 
 /// Validates and converts a user command, and returns it with the user's id.
+#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserCommand), DecodeError> {
     let decoded = match command.command.ok_or_else(|| DecodeError::missing("command.command"))? {
         Wire::Create(create) => UserCommand::Create {

@@ -249,14 +249,7 @@ impl CommandExecutor {
             let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
             pending.events.push(ShardEvent::User { user, event });
         }
-        if let Some(blocks) = applied.writes.blocks {
-            cached.blocks = blocks;
-            let event = chat::UserEvent::VisibilityChanged;
-            let blockers = applied.outbox.iter().map(|op| op.user().clone());
-            pending
-                .events
-                .extend(blockers.map(|user| ShardEvent::User { user, event: event.clone() }));
-        }
+        record_blocks(cached, &applied, pending);
         if let Some(Event::GroupDeleted { .. }) = applied.event {
             pending.uncached_rows.insert(proto::keys::group_info(id), None);
         }
@@ -359,6 +352,22 @@ fn record_cleanup(
     if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
         // The profile must leave the disk like the text of a deleted message.
         pending.erased_bytes += 1;
+    }
+}
+
+/// Caches changed blocks, and has presence watches of the blocker checked again.
+fn record_blocks(
+    cached: &mut CachedConversation,
+    applied: &chat::ApplyResult,
+    pending: &mut PendingBatch,
+) {
+    let Some(blocks) = applied.writes.blocks else { return };
+    cached.blocks = blocks;
+    for op in &applied.outbox {
+        if let chat::OutboxOp::ListBlock { user, .. } = op {
+            let (user, event) = (user.clone(), chat::UserEvent::VisibilityChanged);
+            pending.events.push(ShardEvent::User { user, event });
+        }
     }
 }
 
