@@ -3,6 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::erasure::Deletion;
 use crate::scalars::{Custom, DateTime, Name};
 
 /// Creates or updates a user. An omitted field keeps its value, and `null` clears it.
@@ -67,6 +68,10 @@ pub struct User {
     pub custom: Option<Custom>,
     /// Whether the account can be used.
     pub state: UserState,
+    /// Present for a deleted user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub deletion: Option<Deletion>,
     /// When the account was created.
     pub created_at: DateTime,
 }
@@ -79,6 +84,8 @@ impl User {
             display_name: account.display_name,
             custom: account.custom.as_ref().map(Into::into),
             state: account.state.into(),
+            deletion: (account.state == chat::AccountState::Deleted)
+                .then(|| (&account.cleanup).into()),
             created_at: account.created_at.into(),
         }
     }

@@ -132,7 +132,7 @@ pub(crate) enum ClusterGroup {
     /// Manage the API keys of your application's backend
     #[command(subcommand)]
     ApiKey(ApiKeyCommand),
-    /// Create, list, sign out and suspend users
+    /// Create, list, suspend, export and delete users
     #[command(subcommand)]
     User(UserCommand),
     /// List or rotate certificates, the CA and token signing keys

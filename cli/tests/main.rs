@@ -34,6 +34,7 @@ mod completions;
 mod config_reload;
 mod damaged_tail;
 mod defaults;
+mod deleted_users;
 mod demo;
 mod diagnostics;
 mod divergence;

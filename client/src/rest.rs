@@ -286,6 +286,37 @@ impl RestClient {
             .map_err(|error| RestError::InvalidResponse(error.to_string()))
     }
 
+    /// Sends a GET request to the node that responded last, and passes the body to `on_chunk` as it
+    /// arrives.
+    pub(crate) async fn fetch_stream(
+        &self,
+        path: &str,
+        bearer: Option<&str>,
+        mut on_chunk: impl FnMut(&[u8]),
+    ) -> Result<(), RestError> {
+        use futures::TryStreamExt as _;
+        let unavailable = |error: DialError| RestError::Unavailable(error.to_string());
+        let node = self.current_nodes().first().copied();
+        let node =
+            node.ok_or_else(|| RestError::Unavailable("no node is configured".to_owned()))?;
+        let request =
+            self.http.transfer(Method::GET, node, path, bearer, (0, futures::stream::empty()));
+        let (head, mut chunks) = request.await.map_err(unavailable)?.into_parts();
+        if !head.status.is_success() {
+            let body = chunks.try_next().await.map_err(unavailable)?.unwrap_or_default();
+            return response::success_body(Response {
+                status: head.status.as_u16(),
+                headers: head.headers,
+                body,
+            })
+            .map(drop);
+        }
+        while let Some(chunk) = chunks.try_next().await.map_err(unavailable)? {
+            on_chunk(&chunk);
+        }
+        Ok(())
+    }
+
     /// Sends the request with failover, and returns the body of a successful response.
     async fn execute(&self, request: RestRequest<'_>) -> Result<Bytes, RestError> {
         self.execute_with_retries(&request).await.0

@@ -16,7 +16,9 @@ mod changes;
 mod conversations;
 mod cors;
 mod encryption;
+mod erasure;
 mod events;
+mod export;
 pub(crate) mod extract;
 #[cfg(test)]
 pub(crate) mod fake;
@@ -153,6 +155,10 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(admin_users::suspend)).with_scope(ApiScope::Users),
         Route::new(routes!(admin_users::unsuspend)).with_scope(ApiScope::Users),
         Route::new(routes!(users::set_profile)),
+        Route::new(routes!(erasure::delete_own_account)).with_class(RequestClass::SignIn),
+        Route::new(routes!(erasure::delete_user)).with_scope(ApiScope::Users),
+        Route::new(routes!(erasure::delete_message)).with_scope(ApiScope::Moderation),
+        Route::new(routes!(export::export_user)).with_scope(ApiScope::Users),
         Route::new(routes!(users::profile)),
         Route::new(routes!(encryption::list_key_packages)),
         Route::new(routes!(groups::create)),
@@ -247,7 +253,7 @@ pub(crate) fn router(state: Arc<ApiState>) -> Router {
             true => route.handler.clone(),
             false => route.handler.clone().route_layer(in_background.clone()),
         };
-        router.route(&route.path, handler.route_layer(throttle_layer))
+        router.route(route.mount_path(), handler.route_layer(throttle_layer))
     });
     // All static files are counted as one endpoint.
     let throttle_state =

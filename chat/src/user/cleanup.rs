@@ -82,6 +82,9 @@ pub(super) fn apply_to_deleted(
         UserCommand::Unlink { conversation, left } => {
             return super::unlink(user, at, *conversation, *left);
         }
+        UserCommand::SetMuted { conversation, muted: false, last_seq } => {
+            return super::lists::set_muted(user, at, *conversation, (false, *last_seq));
+        }
         UserCommand::FinishCleanup { requested, ended_up_to } => {
             return finish(user, at, *requested, *ended_up_to);
         }

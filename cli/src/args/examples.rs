@@ -121,6 +121,8 @@ pub(super) const EXAMPLES: &[Example] = &[
     ("Sign a user out after a device was stolen", "synod user sign-out ann"),
     ("Lock a user out", "synod user suspend ann"),
     ("Let them back in", "synod user unsuspend ann"),
+    ("Answer a request for a user's data", "synod user export ann"),
+    ("Delete a user and everything that they wrote", "synod user delete ann --erase"),
     ("See when the certificates expire", "synod cert ls"),
     ("Save the CA certificate for clients", "synod cert ca > ca.pem"),
     ("Issue a new certificate to node 2", "synod cert rotate 2"),

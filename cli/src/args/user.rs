@@ -60,6 +60,16 @@ pub(crate) enum UserCommand {
     Suspend(UserArgs),
     /// Lift a suspension, so that the user's sessions work again
     Unsuspend(UserArgs),
+    /// Print a user's profile, memberships, messages and files as JSON lines
+    Export(UserArgs),
+    /// Delete a user for good; their ID is never given out again
+    Delete {
+        #[command(flatten)]
+        target: UserArgs,
+        /// Delete their messages, reactions and files too; by default, those stay
+        #[arg(long)]
+        erase: bool,
+    },
 }
 
 #[derive(Debug, Args)]

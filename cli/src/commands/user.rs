@@ -58,6 +58,11 @@ pub(crate) async fn run(command: UserCommand) -> CommandResult {
                 outln!("{user} is signed out on all devices");
             })
         }
+        UserCommand::Export(target) => export(&target).await,
+        UserCommand::Delete { target, erase } => {
+            let (cluster, user) = resolve(&target)?;
+            print(&target.admin, USER_SCHEMA, &cluster.delete_user(&user, erase).await?)
+        }
         UserCommand::Suspend(target) => set_suspended(&target, true).await,
         UserCommand::Unsuspend(target) => set_suspended(&target, false).await,
     }
@@ -71,6 +76,20 @@ fn resolve(target: &UserArgs) -> Result<(AdminClient, UserId), Failure> {
 async fn set_suspended(target: &UserArgs, suspended: bool) -> CommandResult {
     let (cluster, user) = resolve(target)?;
     print(&target.admin, USER_SCHEMA, &cluster.set_suspended(&user, suspended).await?)
+}
+
+async fn export(target: &UserArgs) -> CommandResult {
+    let (cluster, user) = resolve(target)?;
+    let mut line = Vec::new();
+    let print_lines = |chunk: &[u8]| {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+            line.extend_from_slice(part);
+            if line.pop_if(|last| *last == b'\n').is_some() {
+                outln!("{}", String::from_utf8_lossy(&std::mem::take(&mut line)));
+            }
+        }
+    };
+    Ok(cluster.export_user(&user, print_lines).await?)
 }
 
 fn with_schema(schema: &str, response: &impl Serialize) -> Value {

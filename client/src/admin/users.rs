@@ -65,6 +65,25 @@ impl AdminClient {
         self.user_request(method, user, "/suspension", None).await
     }
 
+    /// Deletes a user for good. With `erase`, their messages and files are deleted too.
+    pub async fn delete_user(&self, user: &UserId, erase: bool) -> Result<User, RestError> {
+        let query = if erase { "?messages=erase" } else { "?messages=keep" };
+        self.user_request(Method::DELETE, user, query, None).await
+    }
+
+    /// Passes a user's data, as JSON lines, to `on_chunk`. A chunk may end within a line. After an
+    /// error, what was passed is incomplete.
+    pub async fn export_user(
+        &self,
+        user: &UserId,
+        on_chunk: impl FnMut(&[u8]),
+    ) -> Result<(), RestError> {
+        // A stream cannot fail over, so this read finds a node that responds.
+        self.user(user).await?;
+        let path = format!("/v1/admin/users/{}/export", encode_segment(user.as_str()));
+        self.rest.fetch_stream(&path, self.token.as_deref(), on_chunk).await
+    }
+
     async fn user_request<T: DeserializeOwned>(
         &self,
         method: Method,

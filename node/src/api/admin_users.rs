@@ -358,7 +358,7 @@ fn parse_name(field: &str, name: &str) -> Result<String, Problem> {
 
 impl ApiState {
     /// Reads an account linearizably.
-    async fn current_account(&self, user: &UserId) -> Result<Option<Account>, Problem> {
+    pub(super) async fn current_account(&self, user: &UserId) -> Result<Option<Account>, Problem> {
         self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
         self.replica.user(user).map_err(|error| problems::from_store(&error))
     }
@@ -369,7 +369,7 @@ impl ApiState {
     }
 
     /// Like [`Self::current_user`], but a failure does not claim that nothing was written.
-    async fn user_after_write(&self, user: &UserId) -> Result<User, Problem> {
+    pub(super) async fn user_after_write(&self, user: &UserId) -> Result<User, Problem> {
         self.current_user(user).await.map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))
     }
 

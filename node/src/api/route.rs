@@ -75,6 +75,12 @@ impl Route {
         Self { is_inline: true, ..self }
     }
 
+    /// Returns the pattern under which the router serves the route. A literal `/v1/users/me` would
+    /// hide the profile of the user with that id, so its handler checks the id instead.
+    pub(super) fn mount_path(&self) -> &str {
+        if self.path == "/v1/users/me" { "/v1/users/{user}" } else { &self.path }
+    }
+
     /// Sets the rate limit class, regardless of the HTTP method.
     pub(super) fn with_class(self, class: RequestClass) -> Self {
         Self { class, ..self }

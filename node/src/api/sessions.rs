@@ -65,6 +65,21 @@ pub(super) fn last_seen(
 }
 
 impl ApiState {
+    /// Checks the password of a signed-in user, within the limits on password attempts.
+    pub(super) async fn verify_own_password(
+        &self,
+        caller: &crate::auth::tokens::Identity,
+        address: Option<std::net::IpAddr>,
+        password: String,
+        stored_hash: &str,
+    ) -> Result<(), Problem> {
+        let (user, origin) = (&caller.user, AttemptOrigin::Session(caller.device));
+        self.limits.begin_password_attempt(Instant::now(), user, address, origin)?;
+        let verified = self.passwords.verify(address, password, Some(stored_hash.to_owned())).await;
+        self.limits.finish_password_attempt(Instant::now(), user, address, origin, verified.ok());
+        verified?.then_some(()).ok_or_else(|| Problem::from_code(ProblemCode::WrongCredentials))
+    }
+
     /// Ends a session. Succeeds if it has already ended.
     pub(super) async fn end_session(&self, user: &UserId, device: DeviceId) -> Result<(), Problem> {
         let proposed = self.propose_to_user(user, &UserCommand::EndSession { device }).await?;
@@ -128,29 +143,10 @@ pub(super) async fn change_password(
         .await
         .map_err(|error| problems::from_route(&error))?;
     let account = state.replica.user(&caller.user).map_err(|error| problems::from_store(&error))?;
-    let stored_hash = account.map(|account| account.password_hash);
-    let origin = AttemptOrigin::Session(caller.device);
-    state
-        .limits
-        .begin_password_attempt(Instant::now(), &caller.user, address, origin)
-        .map_err(Problem::from)?;
-    let verified = state.passwords.verify(address, old, stored_hash.clone()).await;
-    state.limits.finish_password_attempt(
-        Instant::now(),
-        &caller.user,
-        address,
-        origin,
-        verified.ok(),
-    );
-    if !verified.map_err(Problem::from)? {
-        return Err(wrong_credentials().into());
-    }
+    let stored_hash = account.map(|account| account.password_hash).unwrap_or_default();
+    state.verify_own_password(&caller, address, old, &stored_hash).await?;
     let new = state.hash_password(address, new).await?;
-    let command = UserCommand::ChangePassword {
-        old: stored_hash.unwrap_or_default(),
-        new,
-        keep: caller.device,
-    };
+    let command = UserCommand::ChangePassword { old: stored_hash, new, keep: caller.device };
     match state.propose_to_user(&caller.user, &command).await?.outcome {
         // The password was changed concurrently, so the old one is no longer valid.
         Outcome::Refused(Refusal::NotAllowed) => Err(wrong_credentials().into()),

@@ -55,6 +55,7 @@ impl CleanupWorker {
         if state == AccountState::Deleted {
             self.for_each_conversation(user, Step::Close).await?;
             self.for_each_conversation(user, Step::Clear { erase: cleanup.erase }).await?;
+            self.unmute_all(user).await?;
             self.assets.delete_uploads(user, cleanup.erase).await?;
         } else {
             self.for_each_conversation(user, Step::RemoveDevices { ended_up_to }).await?;
@@ -67,6 +68,19 @@ impl CleanupWorker {
         self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
         let account = self.replica.user(user).map_err(|error| problems::from_store(&error))?;
         account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))
+    }
+
+    /// Clears the mute flags that remain on a deleted user's list.
+    async fn unmute_all(&self, user: &UserId) -> Result<(), Problem> {
+        let mut links = self.replica.links(user).map_err(|error| problems::from_store(&error))?;
+        links.retain(|(_, link)| link.muted);
+        for (conversation, _) in links {
+            let unmute =
+                UserCommand::SetMuted { conversation, muted: false, last_seq: chat::Seq(0) };
+            // Refused only if the entry is gone.
+            propose_to_user(&self.router, user, &unmute).await?;
+        }
+        Ok(())
     }
 
     async fn for_each_conversation(&self, user: &UserId, step: Step) -> Result<(), Problem> {

@@ -158,13 +158,14 @@ impl Fanout {
             | UserEvent::SessionOpened { evicted: Some(device), .. } => {
                 self.registry.end_device_sessions(user, *device)
             }
-            UserEvent::PasswordChanged { ended }
-            | UserEvent::SignedOut { ended }
-            | UserEvent::Deleted { ended } => {
+            UserEvent::PasswordChanged { ended } | UserEvent::SignedOut { ended } => {
                 ended.iter().for_each(|device| self.registry.end_device_sessions(user, *device));
             }
             UserEvent::StateChanged { state: chat::AccountState::Suspended } => {
                 self.registry.end_user_sessions(user, ProblemCode::Suspended);
+            }
+            UserEvent::Deleted { .. } => {
+                self.registry.end_user_sessions(user, ProblemCode::SessionEnded)
             }
             UserEvent::Unlinked { .. } if planted::bug(planted::Bug::FanoutToRemovedMember) => {}
             UserEvent::Linked { conversation, .. } | UserEvent::Unlinked { conversation } => {

@@ -242,6 +242,30 @@ async fn deleted_messages_far_from_the_end_do_not_count_as_unread() {
 }
 
 #[tokio::test]
+async fn removing_a_device_leaves_a_long_unread_count_unchanged() {
+    for read in [0, 1100] {
+        let (fake, _, alice) = direct_chat(1200);
+        let bob = Identity { user: user("bob"), device: DeviceId(2) };
+        let id = ConversationId::direct(&alice.user, &bob.user);
+        for number in 0..1100 {
+            fake.send_direct(&bob, "alice", &format!("reply {number}"));
+        }
+        let (user, device, seq) = (alice.user.clone(), alice.device, Seq(read));
+        fake.apply(id, &chat::Command::Confirm { user, device, seq, read: true, hidden: false });
+        let state = || fake.conversation(id).expect("memory").expect("the conversation exists");
+        let unread = || unread_count(&*fake, id, &state(), &alice.user).expect("memory");
+        assert_eq!(unread(), 1100);
+        for (_, removal) in state().device_removals(&alice.user) {
+            fake.apply(id, &chat::Command::Cleanup(removal));
+        }
+        assert_eq!((state().producers.len(), unread()), (1, 1100));
+        // The device returns under the same id, with a new counter.
+        fake.send_direct(&alice, "bob", "back again");
+        assert_eq!(unread(), 1100);
+    }
+}
+
+#[tokio::test]
 async fn own_message_sent_during_the_count_does_not_reduce_unread() {
     let (fake, _, _) = direct_chat(3);
     let bob = Identity { user: user("bob"), device: DeviceId(2) };

@@ -173,7 +173,7 @@ fn check_body(
     if !media_type.starts_with(documented) && documented != "*/*" {
         return Err(format!("media type is {media_type}, expected {documented}"));
     }
-    if !documented.ends_with("json") {
+    if !documented.ends_with("json") || documented.ends_with("ndjson") {
         return Ok(());
     }
     let value = serde_json::from_slice(body).map_err(|error| error.to_string())?;

@@ -73,3 +73,44 @@ fn deletion_and_expiry_erase_everything_that_could_confirm_a_guess() {
         assert_eq!(shard.run(&guesses), same_batch, "right and wrong guesses get the same outcome");
     }
 }
+
+#[test]
+fn retry_of_a_removed_device_is_not_stored_again() {
+    let (mut shard, id) = (TestShard::new(), direct("alice", "bob"));
+    let first = send_direct("alice", "bob", 1, "m1", None);
+    shard.run(std::slice::from_ref(&first));
+    let state = |shard: &TestShard| shard.reader().conversation(id).expect("read").expect("exists");
+    let (_, removal) = state(&shard).device_removals(&user("alice")).remove(0);
+    shard.run(&[in_chat(chat::Command::Cleanup(removal))]);
+    let mut shard = shard.reopen();
+    assert!(matches!(shard.run(&[first])[..], [Outcome::Duplicate(_)]));
+    assert!(state(&shard).producers.is_empty());
+    assert_eq!(state(&shard).sent_by(&user("alice")), 1);
+}
+
+#[test]
+fn late_link_of_a_deleted_user_is_remembered_and_requests_another_pass() {
+    let (mut shard, alice) = (TestShard::new(), user("alice"));
+    let to_alice = |command| Command::User { user: user("alice"), command };
+    let link = |peer| {
+        let (conversation, to) = (direct("alice", peer), LinkTarget::Peer(user(peer)));
+        to_alice(UserCommand::Link { conversation, to, joined: ChangeNumber(0) })
+    };
+    let unlink =
+        UserCommand::Unlink { conversation: direct("alice", "bob"), left: ChangeNumber(0) };
+    let finish = to_alice(UserCommand::FinishCleanup { requested: 1, ended_up_to: Timestamp(0) });
+    let pending =
+        |shard: &TestShard| shard.reader().pending_cleanups(alice.slot()).expect("read").len();
+    shard.run(&[register("alice"), link("bob"), link("carol"), to_alice(unlink)]);
+    shard.run(&[to_alice(UserCommand::Delete { erase: true })]);
+    assert_eq!(pending(&shard), 1);
+    shard.run(std::slice::from_ref(&finish));
+    assert_eq!(pending(&shard), 0);
+    shard.run(&[link("dave"), finish]);
+    assert_eq!(pending(&shard), 1);
+
+    let mut all = ["bob", "carol", "dave"].map(|peer| direct("alice", peer));
+    all.sort();
+    let page = |after| shard.reader().conversations_ever_joined(&alice, after, 2).expect("read");
+    assert_eq!([page(None), page(Some(all[1]))].concat(), all);
+}
