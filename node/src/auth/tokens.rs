@@ -18,6 +18,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::{DeviceId, Digest, Timestamp, UserId};
 use cluster_config::TOKEN_KEYS_MAX;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use lru::LruCache;
+use parking_lot::Mutex;
 use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde::{Deserialize, Serialize};
@@ -31,6 +33,8 @@ use crate::runtime::clock::Entropy;
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// Longest access token that is parsed. The longest user id needs fewer than 1,100 characters.
 const ACCESS_TOKEN_BYTES_MAX: usize = 2048;
+/// Most verified access tokens that are remembered, at about 200 bytes each.
+const VERIFIED_TOKENS_MAX: usize = 4096;
 /// Longest refresh token that is parsed. The longest user id needs 445 characters.
 const REFRESH_TOKEN_BYTES_MAX: usize = 512;
 /// Label for deriving the MAC key of refresh tokens from a signing seed.
@@ -100,6 +104,10 @@ pub(crate) struct KeySet {
     refresh_mac_keys: Vec<hmac::Key>,
     /// Keys that authenticate resume tokens, newest last.
     resume_mac_keys: Vec<hmac::Key>,
+    /// The identity and expiry, in Unix seconds, of recently verified access tokens, by their
+    /// SHA-256. A signature check costs a large part of a request that sends a message. The cache
+    /// is dropped with this set, so it never outlives a retired key.
+    verified: Mutex<LruCache<Vec<u8>, (Identity, u64)>>,
 }
 
 impl fmt::Debug for KeySet {
@@ -139,7 +147,34 @@ impl KeySet {
             resume_mac_keys.push(derived(resume_domain));
         }
         let newest_id = keys.iter().filter_map(|key| key.id.parse::<u64>().ok()).max();
-        Self { signing, verifying, newest_id, refresh_mac_keys, resume_mac_keys }
+        let verified = Mutex::new(LruCache::unbounded());
+        Self { signing, verifying, newest_id, refresh_mac_keys, resume_mac_keys, verified }
+    }
+
+    /// Checks the signature and claims of an access token, except its expiry. Returns its identity
+    /// and that expiry, in Unix seconds.
+    fn decode_access_token(&self, token: &str) -> Result<(Identity, u64), TokenError> {
+        let hash = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+        if let Some(known) = self.verified.lock().get(hash.as_ref()) {
+            return Ok(known.clone());
+        }
+        let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
+        if header.alg != Algorithm::EdDSA {
+            return Err(TokenError::Malformed);
+        }
+        let key = self.verifying_key(&header.kid.ok_or(TokenError::Malformed)?)?;
+        let claims = jsonwebtoken::decode::<Claims>(token, key, &validation())
+            .map_err(from_jwt_error)?
+            .claims;
+        let user = UserId::parse(&claims.sub).map_err(|_| TokenError::Malformed)?;
+        let device = claims.device.parse().map_err(|_| TokenError::Malformed)?;
+        let decoded = (Identity { user, device }, claims.exp);
+        let mut verified = self.verified.lock();
+        verified.put(hash.as_ref().to_vec(), decoded.clone());
+        if verified.len() > VERIFIED_TOKENS_MAX {
+            verified.pop_lru();
+        }
+        Ok(decoded)
     }
 
     /// Returns the verification key with this id.
@@ -263,23 +298,11 @@ impl TokenService {
         if token.len() > ACCESS_TOKEN_BYTES_MAX {
             return Err(TokenError::Malformed);
         }
-        let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
-        if header.alg != Algorithm::EdDSA {
-            return Err(TokenError::Malformed);
-        }
-        let keys = self.keys.current();
-        let kid = header.kid.ok_or(TokenError::Malformed)?;
-        let key = keys.verifying_key(&kid)?;
-        let claims = jsonwebtoken::decode::<Claims>(token, key, &validation())
-            .map_err(from_jwt_error)?
-            .claims;
-        let now_s = now.0 / 1000;
-        if now_s >= claims.exp.saturating_add(CLOCK_SKEW_MAX.as_secs()) {
+        let (identity, expires_at_s) = self.keys.current().decode_access_token(token)?;
+        if now.0 / 1000 >= expires_at_s.saturating_add(CLOCK_SKEW_MAX.as_secs()) {
             return Err(TokenError::Expired);
         }
-        let user = UserId::parse(&claims.sub).map_err(|_| TokenError::Malformed)?;
-        let device = claims.device.parse().map_err(|_| TokenError::Malformed)?;
-        Ok(Identity { user, device })
+        Ok(identity)
     }
 
     /// Computes the MAC of a resume token's `payload`. Returns `None` if the cluster has no key

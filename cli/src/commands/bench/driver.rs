@@ -363,6 +363,9 @@ impl ConnectionDriver {
         let in_window = self.window.contains(now);
         let mut stats = self.state.stats.borrow_mut();
         for message in &deliver.messages {
+            if self.state.rest && message.sender == self.slot.account.user {
+                continue;
+            }
             let text = message.body.as_ref().map_or("", |body| body.text.as_str());
             let Some(scheduled_at) = self.state.clock.parse_timestamp(text) else { continue };
             let latency = now.saturating_duration_since(scheduled_at);

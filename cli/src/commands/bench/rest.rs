@@ -1,6 +1,8 @@
 //! Sends the messages of one benchmark client with `POST /v1/messages`, one at a time on an
 //! HTTP/1.1 connection of its own.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use proto::frames::send;
 use serde_json::json;
@@ -8,9 +10,29 @@ use tokio::time::{Instant, sleep, timeout_at};
 use transport::http::{self, Method};
 
 use super::{
+    accounts::Account,
     driver::{ClientSlot, DRAIN_TIMEOUT, RECONNECT_DELAY, WorkerState, next_tick},
     stats::MeasurementWindow,
+    topology::Topology,
 };
+
+/// Returns a slot that only receives for each sender whom another user writes to. The other senders
+/// stay unconnected, because the node would deliver their own messages back to them.
+pub(super) fn receiver_slots(accounts: &[Account], topology: &Topology) -> Vec<ClientSlot> {
+    let mut receivers = BTreeSet::<usize>::new();
+    for (sender, targets) in topology.targets.iter().enumerate() {
+        let members = targets.iter().flat_map(|target| &topology.conversations[*target].members);
+        receivers.extend(members.filter(|member| **member != sender));
+    }
+    let senders = receivers.into_iter().filter(|user| !topology.targets[*user].is_empty());
+    senders
+        .map(|user| ClientSlot {
+            account: accounts[user].clone(),
+            targets: Vec::new(),
+            ticks: None,
+        })
+        .collect()
+}
 
 /// Sends until the window ends: on each of the pacer's ticks, or else as fast as the node answers.
 pub(super) async fn send_messages(

@@ -80,8 +80,11 @@ async fn measure(
         None => None,
     };
     let (tick_senders, tick_receivers) = tick_channels(args, plan.connected);
-    let plan = client_slots(accounts, plan, groups, tick_receivers);
-    let workers = WorkerPool::start(split_across_threads(args, target, plan))?;
+    let mut slots = client_slots(accounts, plan, groups, tick_receivers);
+    if args.load.client.transport == Some(TransportArg::Rest) {
+        slots.extend(rest::receiver_slots(accounts, plan));
+    }
+    let workers = WorkerPool::start(split_across_threads(args, target, slots))?;
     let workers = tokio::task::spawn_blocking(move || workers.wait_until_connected())
         .await
         .map_err(Failure::internal)??;
@@ -218,7 +221,7 @@ impl Workload for SendWorkload {
         window: MeasurementWindow,
     ) {
         if state.rest && !slot.targets.is_empty() {
-            // The node would deliver the sender's own messages on it.
+            // A sender who also receives has a second slot for that.
             drop(conn);
             return rest::send_messages(&state, slot, window).await;
         }

@@ -116,11 +116,11 @@ const CONNECTIONS: &[Metric] = &[
 
 const SESSIONS: &[Metric] = &[
     gauge("synod_sessions", "Device sessions on this node."),
-    counter("synod_sends_total", "Messages submitted over this node's connections, by outcome.").with_labels(&[(
+    counter("synod_sends_total", "Messages submitted to this node, by outcome.").with_labels(&[(
         "outcome",
         "`accepted`, `duplicate`, `refused`, `conflict`, `overloaded`, `unavailable`, `unknown`, `stopped`, `not_proposed`",
     )]),
-    counter("synod_messages_sent_total", "Messages submitted over this node's connections that were stored."),
+    counter("synod_messages_sent_total", "Messages submitted to this node that were stored."),
     histogram("synod_ack_seconds", "Time from receiving a message frame to the outcome that is acknowledged."),
     counter("synod_messages_delivered_total", "Messages written to this node's client connections."),
     counter("synod_fanout_events_total", "Events that this node's replicas applied and fanned out.")
