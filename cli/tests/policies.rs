@@ -11,7 +11,7 @@ use crate::synod::{TestHome, eventually, stderr};
 
 struct Fixture<'a> {
     cluster: TestCluster<'a>,
-    nodes: [RestClient; 2],
+    nodes: [RestClient; 3],
     runtime: Runtime,
 }
 
@@ -30,11 +30,11 @@ impl Fixture<'_> {
         usage[field].as_u64().unwrap_or_else(|| panic!("{field} in {usage}"))
     }
 
-    /// Changes a setting, and waits until both nodes have it.
+    /// Changes a setting, and waits until all nodes have it.
     fn set(&self, name: &str, value: &Value) {
         self.cluster.run_ok(&["settings", "set", &format!("{name}={value}")]);
-        eventually("both nodes have the setting", || {
-            (1..=2).all(|node| self.cluster.get_from(node, &["settings"])[name] == *value)
+        eventually("all nodes have the setting", || {
+            (1..=3).all(|node| self.cluster.get_from(node, &["settings"])[name] == *value)
         });
     }
 }
@@ -46,22 +46,23 @@ fn code((status, problem): &(u16, Value)) -> (u16, &str) {
 #[test]
 fn a_new_cluster_is_closed_and_enforces_its_policies() {
     let home = TestHome::new();
-    let nodes = [(); 2].map(|()| RestClient { node: free(), host: 1 });
-    let [first, second] = [0, 1].map(|index| {
+    let nodes = [(); 3].map(|()| RestClient { node: free(), host: 1 });
+    let [first, second, third] = [0, 1, 2].map(|index| {
         let plain = format!("plain = \"{}\"\n", nodes[index].node);
         TestNode::with_defaults(&home, index + 1, &plain).with_default_registration()
     });
-    let mut cluster = TestCluster::bootstrap(&home, first, 1);
+    let mut cluster = TestCluster::bootstrap(&home, first, 2);
     let join = cluster.join_token.clone();
     cluster.join(second, &join);
+    cluster.join(third, &join);
     cluster.wait_for_voters(16);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let test = Fixture { cluster, nodes, runtime: runtime.expect("a runtime") };
     assert_eq!(test.runtime.block_on(nodes[0].register("eve", "a long password")), 403);
 
     let key = create_api_key(&test.cluster, "backend", &[]);
-    eventually("both nodes accept the key", || {
-        (0..2).all(|node| test.call(node, "GET /v1/admin/users", &key, json!({})).0 == 200)
+    eventually("all nodes accept the key", || {
+        (0..3).all(|node| test.call(node, "GET /v1/admin/users", &key, json!({})).0 == 200)
     });
     let [ann, ben] = ["ann", "ben"].map(|user| {
         test.call(0, &format!("PUT /v1/admin/users/{user}"), &key, json!({}));
@@ -97,7 +98,8 @@ fn a_deleted_upload_is_gone_everywhere(test: &Fixture<'_>, ann: &str, ben: &str)
             test.cluster.nodes.iter().map(|node| node.data.join("assets").join(&id[..2]).join(id));
         paths.filter(|path| path.exists()).count()
     };
-    assert_eq!((test.storage(ann, "fileBytes"), copies()), (10_000, 2));
+    assert_eq!(test.storage(ann, "fileBytes"), 10_000);
+    eventually("every node has a copy", || copies() == 3);
     let status =
         |node, method: &str, token| test.call(node, &format!("{method} {uri}"), token, json!({})).0;
     assert_eq!([status(1, "DELETE", ben), status(1, "GET", ben)], [403, 200]);
