@@ -479,18 +479,15 @@ impl RunningNode {
         let fanout = DeletedAssetListener::new(fanout, self.assets.clone());
         let schedule = self.node.cleanup_schedule.clone();
         let fanout = CleanupListener { listener: fanout, schedule };
-        let fanout = FeedListener { listener: fanout, applied: self.node.applied.clone() };
         let fanout = RetentionListener::new(fanout, self.node.retention_schedule.clone());
         let fanout = RemovalListener::new(fanout, self.node.watches.clone());
         let fanout = PushHintListener::new(fanout, self.node.push_hints.clone());
         let with_recent_changes =
             RecentChangesListener::new(fanout, self.node.recent_changes.clone());
         let with_search = SearchFeed::new(with_recent_changes, self.search.clone());
-        Arc::new(TracingListener::new(
-            with_search,
-            self.node.trace.clone(),
-            Arc::clone(&self.clock),
-        ))
+        // Outside the listeners that do not pass `on_applied` on.
+        let with_feed = FeedListener { listener: with_search, applied: self.node.applied.clone() };
+        Arc::new(TracingListener::new(with_feed, self.node.trace.clone(), Arc::clone(&self.clock)))
     }
 
     async fn stop_tasks(&mut self) {
