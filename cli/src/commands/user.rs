@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::admin::{admin_client, print_fields, print_response};
 use crate::args::{AdminArgs, UserArgs, UserCommand};
-use crate::exit::{CommandResult, Failure};
+use crate::exit::{CommandResult, Exit, Failure};
 use crate::output::print_table;
 use crate::style;
 use crate::user_input::{parse_user, read_password};
@@ -89,7 +89,8 @@ async fn export(target: &UserArgs) -> CommandResult {
             }
         }
     };
-    Ok(cluster.export_user(&user, print_lines).await?)
+    cluster.export_user(&user, print_lines).await?;
+    Ok(Exit::Ok)
 }
 
 fn with_schema(schema: &str, response: &impl Serialize) -> Value {
