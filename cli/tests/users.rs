@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use chat::{MessageOp, UserId};
-use client::{Client, ClientEvent, Config, Credentials, Recipient, TokenCallback};
+use chat::{CustomData, MessageOp, UserId};
+use client::{Client, ClientEvent, Config, Credentials, OutgoingMessage, Recipient, TokenCallback};
 use futures::future::join_all;
 use node::{Clock as _, SystemClock};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
@@ -158,6 +158,13 @@ async fn put_creates_updates_and_refuses(app: &App) {
     assert_eq!((status, &problem["field"]), (400, &json!("custom")));
     assert!(app.put("ann@example.com", json!({ "custom": null })).await.1["custom"].is_null());
 
+    assert_eq!(app.put("gone", json!({ "custom": {} })).await.0, 201);
+    assert_eq!(app.admin("DELETE", "gone", "?messages=keep", json!({})).await.0, 200);
+    assert_eq!(app.put("gone", json!({})).await.0, 409);
+    assert_eq!(app.admin("POST", "gone", "/sessions", json!({})).await.0, 410);
+    let (_, gone) = app.admin("GET", "gone", "", json!({})).await;
+    assert_eq!((&gone["state"], &gone["custom"]), (&json!("deleted"), &Value::Null));
+
     assert_eq!(app.front.register("bob", PASSWORD).await, 201);
     assert_eq!(app.front.register("bob@example.com", PASSWORD).await, 400);
     let group =
@@ -296,7 +303,18 @@ async fn the_rust_client_renews_tokens_and_changes_messages(app: &App) {
     let first = credentials.access_token.clone();
     let (client, mut inbox) = Client::connect(config, credentials).expect("valid");
     let bob = Recipient::User(UserId::parse("bob").expect("valid"));
-    let message = client.send(bob, "helo").await.expect("stored").canonical_id();
+    let custom = r#"{"z":1.0,"a":[]}"#;
+    let outgoing = OutgoingMessage::text(bob, "helo");
+    let outgoing = outgoing.with_custom(CustomData::parse(custom).expect("an object"));
+    let bob = Credentials::from_json(app.mint("bob").await.to_string().as_bytes());
+    let (_bob, mut bobs_inbox) =
+        Client::connect(app.config.clone(), bob.expect("a session")).expect("valid");
+    let message = client.send_message(outgoing).await.expect("stored").canonical_id();
+    loop {
+        if let ClientEvent::Message(received) = bobs_inbox.next().await.expect("it runs") {
+            break assert_eq!(received.body.expect("a body").custom, custom);
+        }
+    }
     let mut credentials = client.watch_credentials();
     credentials.wait_for(|current| current.access_token != first).await.expect("it runs");
     assert_eq!(calls.load(Ordering::Relaxed), 2);

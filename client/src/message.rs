@@ -54,6 +54,14 @@ impl OutgoingMessage {
         let body = Body { text: text.into(), ..Body::default() };
         OutgoingMessage { to, message_id: None, body }
     }
+
+    /// Attaches the application's own data. Recipients find its JSON text in the `custom` field of
+    /// the message's body.
+    #[must_use]
+    pub fn with_custom(mut self, custom: chat::CustomData) -> OutgoingMessage {
+        self.body.custom = Some(custom);
+        self
+    }
 }
 
 /// Confirmation that a message is on the stable storage of a quorum. Its position in the

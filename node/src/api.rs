@@ -65,7 +65,6 @@ use crate::auth::display_name;
 use crate::auth::passwords::PasswordService;
 use crate::auth::rate_limits::{RateLimits, RequestClass};
 use crate::auth::tokens::TokenService;
-use crate::delivery::fanout::SessionRegistry;
 use crate::delivery::feed::EventFeed;
 use crate::delivery::partial::PartialBroadcaster;
 use crate::delivery::presence::Presence;
@@ -110,8 +109,9 @@ pub(crate) struct ApiState {
     pub(crate) passwords: PasswordService,
     /// Rate limits and fair shares.
     pub(crate) limits: Arc<RateLimits>,
-    /// The sessions connected to this node.
-    pub(crate) session_registry: SessionRegistry,
+    /// The sessions connected to this node, which tests add to.
+    #[cfg(test)]
+    pub(crate) session_registry: crate::delivery::fanout::SessionRegistry,
     pub(crate) presence: Presence,
     /// Tracks which conversations changed recently.
     pub(crate) recent_activity: RecentChanges,

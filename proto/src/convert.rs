@@ -191,20 +191,6 @@ impl From<Body> for frames::MessageBody {
     }
 }
 
-/// Returns the `custom` field of a user, which is empty if there is no data.
-pub(crate) fn user_custom_field(custom: Option<&chat::CustomData>) -> String {
-    custom.map(ToString::to_string).unwrap_or_default()
-}
-
-/// The inverse of [`user_custom_field`].
-pub(crate) fn user_custom(
-    field: &'static str,
-    text: &str,
-) -> Result<Option<chat::CustomData>, DecodeError> {
-    let custom = (!text.is_empty()).then(|| chat::CustomData::parse(text));
-    custom.transpose().map_err(DecodeError::for_field(field))
-}
-
 /// Returns the `issuer` field for an account's origin. It is empty unless an issuer created it.
 pub(crate) fn issuer_field(origin: &chat::AccountOrigin) -> String {
     match origin {

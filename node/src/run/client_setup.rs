@@ -347,6 +347,7 @@ impl RunningNode {
             authenticator: Arc::clone(&context.authenticator),
             tokens: context.tokens.clone(),
             limits: Arc::clone(&context.limits),
+            #[cfg(test)]
             session_registry: context.session_registry.clone(),
             presence: context.presence.clone(),
             recent_activity: context.recent_activity.clone(),

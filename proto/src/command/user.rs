@@ -36,7 +36,7 @@ fn to_wire(command: &UserCommand) -> Wire {
                 custom: update
                     .custom
                     .as_ref()
-                    .map(|custom| convert::user_custom_field(custom.as_ref())),
+                    .map(|custom| convert::custom_text(custom.as_ref()).to_owned()),
                 password_hash: update.password_hash.clone(),
             })
         }
@@ -252,7 +252,7 @@ fn open_session_from_wire(open: log::OpenSession) -> Result<UserCommand, DecodeE
 
 fn provision_from_wire(provision: log::ProvisionUser) -> Result<UserCommand, DecodeError> {
     let log::ProvisionUser { application_issuer, display_name, custom, password_hash } = provision;
-    let custom = custom.map(|text| convert::user_custom("provision.custom", &text)).transpose()?;
+    let custom = custom.map(|text| convert::custom_field("provision.custom", &text)).transpose()?;
     let update = chat::AccountUpdate { display_name, custom, password_hash };
     Ok(UserCommand::Provision { application_issuer, update })
 }
