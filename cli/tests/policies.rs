@@ -30,6 +30,12 @@ impl Fixture<'_> {
         usage[field].as_u64().unwrap_or_else(|| panic!("{field} in {usage}"))
     }
 
+    fn history_len(&self, token: &str, peer: &str) -> usize {
+        let (status, page) = self.call(1, &format!("GET /messages/{peer}"), token, json!({}));
+        assert_eq!(status, 200, "{page}");
+        page["messages"][0]["payload"].as_array().map_or(0, Vec::len)
+    }
+
     /// Changes a setting, and waits until all nodes have it.
     fn set(&self, name: &str, value: &Value) {
         self.cluster.run_ok(&["settings", "set", &format!("{name}={value}")]);
@@ -107,7 +113,7 @@ fn a_deleted_upload_is_gone_everywhere(test: &Fixture<'_>, ann: &str, ben: &str)
     assert_eq!([status(1, "GET", ben), status(1, "GET", ann), status(1, "DELETE", ann)], [404; 3]);
     assert_eq!(test.storage(ann, "fileBytes"), 0);
     eventually("no node has a copy", || copies() == 0);
-    assert_eq!(test.runtime.block_on(test.nodes[1].count("/messages/ann", ben, "messages")), 3);
+    assert_eq!(test.history_len(ben, "ann"), 3);
 }
 
 fn retention_frees_a_full_quota(test: &Fixture<'_>, ann: &str, backend: &str) {
@@ -122,6 +128,6 @@ fn retention_frees_a_full_quota(test: &Fixture<'_>, ann: &str, backend: &str) {
 
     test.set("message_retention", &json!(10));
     eventually("expiry gives the bytes back", || test.storage(ann, "usedBytes") < 10_000);
-    assert_eq!(test.runtime.block_on(test.nodes[1].count("/messages/ben", ann, "messages")), 0);
+    assert_eq!(test.history_len(ann, "ben"), 0);
     assert_eq!(test.send(ann, "ben", "3", 1).0, 201);
 }
