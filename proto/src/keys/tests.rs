@@ -157,7 +157,7 @@ proptest! {
                 key,
                 Key::Head(_) | Key::Member(..) | Key::Producer(..) | Key::Cursor(..)
                     | Key::EndedDevices(..)
-| Key::Usage(..)
+                    | Key::Usage(..) | Key::Blocks(_)
             );
             prop_assert_eq!(within(&state, &bytes), is_state_key, "{:?}", key);
             prop_assert_eq!(within(&member_range(id), &bytes), matches!(key, Key::Member(..)));
@@ -165,7 +165,7 @@ proptest! {
             prop_assert_eq!(within(&cursor_range(id), &bytes), matches!(key, Key::Cursor(..)));
             prop_assert_eq!(within(&all_messages_range(id), &bytes), matches!(key, Key::Message(..)));
             let is_user_key = matches!(key, Key::User(_) | Key::Device(..) | Key::Link(..) | Key::Settings(_));
-            let is_user_key = is_user_key || is_push_key(&key);
+            let is_user_key = is_user_key || is_push_key(&key) || matches!(key, Key::BlockListEntry(..));
             prop_assert_eq!(within(&push_range(&user_id), &bytes), is_push_key(&key));
             let slot = push_user_range(user_id.slot());
             prop_assert_eq!(within(&slot, &bytes), matches!(key, Key::PushUser(_)));
