@@ -33,4 +33,8 @@ pub struct Problem {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 256, nullable = false)]
     pub field: Option<String>,
+    /// The value of the response's `X-Request-Id` header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 128, nullable = false)]
+    pub request_id: Option<String>,
 }

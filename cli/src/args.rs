@@ -144,7 +144,7 @@ pub(crate) enum ClusterGroup {
     /// every node runs a release that supports the next level.
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
-    /// Show the audit log of cluster changes
+    /// Show the audit log of cluster changes and administrative acts
     #[command(subcommand)]
     Audit(AuditCommand),
     /// List, retry or discard failed push notifications

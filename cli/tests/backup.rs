@@ -172,6 +172,12 @@ fn backup_of_three_nodes_is_verified_and_restored_to_one() {
     second.start(&home, Some(&token));
     second.wait_until_serving();
     let address = second.client.to_string();
+    // The audit log was restored, and has reached the new node in a snapshot.
+    let audit = ["audit", "ls", "--ctx", "synod", "--addr", &address, "--ca", &ca, "--json"];
+    let audit = run_json(&home, &audit).to_string();
+    for action in ["bootstrapped", "backup requested", "restored from a backup"] {
+        assert!(audit.contains(action), "{action}: {audit}");
+    }
     let as_ben = ["--addr", &address, "--ca", &ca, "--token-file", &ben];
     synod::eventually("the second node has the state", || {
         let read = home.run(&[&["history", "anna", "--local"][..], &as_ben].concat());

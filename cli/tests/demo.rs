@@ -146,10 +146,16 @@ fn data_directory_is_exclusive_and_keeps_devices_across_runs() {
             let sent = home.run(&["send", other, "hello", "--ctx", context]);
             assert_eq!(sent.status.code(), Some(0), "{context}: {}", stderr(&sent));
         }
+        let key = std::fs::read_to_string(data.join("api-key")).expect("the key is stored");
+        let (plain, alice) = (([127, 0, 0, 1], 19403).into(), crate::api::as_user(&key, "alice"));
+        crate::synod::eventually("the API key works", || {
+            crate::synod::http_request_with_token(plain, "GET", "/messages/bob", &alice, "")
+                .contains("hello")
+        });
         assert_exclusive(&home, dir, "19400");
         demo.signal("INT");
         assert_eq!(demo.wait_for_exit().code(), Some(0));
-        [device("alice"), device("bob")]
+        [device("alice"), device("bob"), key]
     };
     assert_eq!(run(), run());
     assert!(data.join("ca.pem").exists(), "a directory given with --data is kept");

@@ -25,6 +25,7 @@ mod synod;
 mod access;
 mod accounts;
 mod address_change;
+mod api_keys;
 mod backup;
 mod bootstrap;
 mod cert;

@@ -52,7 +52,7 @@ impl AdminClient {
     /// [`RestError`] if the request is refused, no node responds in time, or the response is not
     /// a `T`.
     pub async fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T, RestError> {
-        self.request(Method::GET, path, None).await
+        self.request(Method::GET, admin_path(path), None).await
     }
 
     /// Sends a GET request and returns the response as text, for example a node's metrics.
@@ -75,7 +75,7 @@ impl AdminClient {
         path: &[&str],
         body: &impl Serialize,
     ) -> Result<T, RestError> {
-        self.request(Method::POST, path, Some(serde_json::json!(body))).await
+        self.request(Method::POST, admin_path(path), Some(serde_json::json!(body))).await
     }
 
     /// Sends a PATCH request and returns the JSON response.
@@ -87,7 +87,20 @@ impl AdminClient {
         path: &[&str],
         body: &impl Serialize,
     ) -> Result<T, RestError> {
-        self.request(Method::PATCH, path, Some(serde_json::json!(body))).await
+        self.request(Method::PATCH, admin_path(path), Some(serde_json::json!(body))).await
+    }
+
+    /// Like [`AdminClient::get`], with those of the query `parameters` that have a value.
+    async fn get_with_query<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        parameters: &[(&str, Option<String>)],
+    ) -> Result<T, RestError> {
+        let pairs = parameters.iter().filter_map(|(name, value)| {
+            Some(format!("{name}={}", encode_segment(value.as_ref()?)))
+        });
+        let query = pairs.collect::<Vec<_>>().join("&");
+        self.request(Method::GET, format!("{}?{query}", admin_path(path)), None).await
     }
 
     async fn delete(&self, path: &[&str], dry_run: bool) -> Result<(), RestError> {
@@ -99,10 +112,9 @@ impl AdminClient {
     async fn request<T: DeserializeOwned>(
         &self,
         method: Method,
-        path: &[&str],
+        path: String,
         body: Option<Value>,
     ) -> Result<T, RestError> {
-        let path = admin_path(path);
         let response = self.rest.request_json(method, &path, self.token.as_deref(), body).await?;
         serde_json::from_value(response)
             .map_err(|error| RestError::InvalidResponse(error.to_string()))

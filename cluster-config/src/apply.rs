@@ -13,9 +13,7 @@ mod upgrade;
 
 use std::collections::BTreeMap;
 
-use crate::config::{
-    AUDIT_RECORDS_MAX, META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX, SHARDS_MAX, TOKEN_KEYS_MAX,
-};
+use crate::config::{META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX, SHARDS_MAX, TOKEN_KEYS_MAX};
 use crate::{
     AcmeState, AuditRecord, ClusterConfig, Command, ConfigApplyResult, Event, GroupId, Node,
     NodeId, NodeState, Outcome, Refusal, Settings, TokenKey, api_key, place_shards,
@@ -29,7 +27,7 @@ const NAME_BYTES_MAX: usize = 128;
 /// Applies one command on behalf of `actor`, at the time `at_ms` that the proposer stamped on it.
 ///
 /// `state` is `None` until the cluster is bootstrapped. An accepted command increments the epoch
-/// and appends an audit record.
+/// and yields an audit record.
 pub fn apply(
     state: &mut Option<ClusterConfig>,
     at_ms: u64,
@@ -45,20 +43,31 @@ pub fn apply(
         (None, _) => Err(Refusal::NotBootstrapped),
         (Some(config), command) => apply_to_config(config, at_ms, command),
     };
+    let record = |epoch, what| {
+        let actor = actor.chars().take(NAME_BYTES_MAX).collect();
+        AuditRecord { epoch, at_ms, actor, what }
+    };
     let applied = match (result, state.as_mut()) {
         (Ok(Some(event)), Some(config)) => {
             config.epoch = epoch_before + 1;
-            append_audit_record(config, at_ms, actor, describe(&event, config));
             config.assert_invariants();
             ConfigApplyResult {
                 outcome: Outcome::Accepted { epoch: config.epoch },
+                audit: Some(record(config.epoch, describe(&event, config))),
                 event: Some(event),
             }
         }
         (Ok(_), _) => {
-            ConfigApplyResult { outcome: Outcome::Unchanged { epoch: epoch_before }, event: None }
+            let audit = match command {
+                Command::Audit { what } => Some(record(epoch_before, what.clone())),
+                _ => None,
+            };
+            let outcome = Outcome::Unchanged { epoch: epoch_before };
+            ConfigApplyResult { outcome, event: None, audit }
         }
-        (Err(refusal), _) => ConfigApplyResult { outcome: Outcome::Refused(refusal), event: None },
+        (Err(refusal), _) => {
+            ConfigApplyResult { outcome: Outcome::Refused(refusal), event: None, audit: None }
+        }
     };
     let epoch_after = state.as_ref().map_or(0, |config| config.epoch);
     let accepted = matches!(applied.outcome, Outcome::Accepted { .. });
@@ -111,7 +120,6 @@ fn bootstrap(command: &Command) -> Result<ClusterConfig, Refusal> {
         admission: admission.clone(),
         api_keys: Vec::new(),
         acme: AcmeState::default(),
-        audit: Vec::new(),
     };
     admission::check_admission(&config)?;
     Ok(config)
@@ -184,7 +192,7 @@ fn apply_to_config(
         Command::RemoveOperator { name } => admission::remove_operator(config, name),
         Command::AddApiKey(key) => api_key::add(config, key),
         Command::RevokeApiKey { name } => api_key::revoke(config, name),
-        Command::Audit { what } => Ok(Some(Event::Audited(what.clone()))),
+        Command::Audit { .. } => Ok(None),
         Command::MoveShard { group, to, if_epoch } => {
             membership::move_shard(config, *group, to, *if_epoch)
         }
@@ -269,19 +277,6 @@ fn retire_token_key(config: &mut ClusterConfig, id: u64) -> Result<Option<Event>
     Ok(Some(Event::TokenKeyRetired(id)))
 }
 
-pub(crate) fn append_audit_record(
-    config: &mut ClusterConfig,
-    at_ms: u64,
-    actor: &str,
-    description: String,
-) {
-    if config.audit.len() >= AUDIT_RECORDS_MAX {
-        config.audit.drain(..=config.audit.len() - AUDIT_RECORDS_MAX);
-    }
-    let actor = actor.chars().take(NAME_BYTES_MAX).collect();
-    config.audit.push(AuditRecord { epoch: config.epoch, at_ms, actor, what: description });
-}
-
 /// Formats an event as one line for the audit log, without secrets.
 #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 fn describe(event: &Event, config: &ClusterConfig) -> String {
@@ -321,7 +316,6 @@ fn describe(event: &Event, config: &ClusterConfig) -> String {
             format!("API key {name} created with scopes {}", scopes.join(", "))
         }
         Event::ApiKeyRevoked(name) => format!("API key {name} revoked"),
-        Event::Audited(what) => what.clone(),
         Event::LeaderPreferred { group, node } => {
             format!("{}: preferred leader is node {node}", group_label(*group))
         }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AcmeAccount, AcmeEvent, Addresses, AdmissionState, ApiKey, ApiScope, CaKeyPair,
+    AcmeAccount, AcmeEvent, Addresses, AdmissionState, ApiKey, ApiScope, AuditRecord, CaKeyPair,
     CertificateStatus, ClusterId, FeatureLevel, Fingerprint, GroupId, JoinToken, NodeId, NodeState,
     OperatorClaim, PublicCertificate, PushKey, Refusal, Setting, TokenKey,
 };
@@ -125,7 +125,8 @@ pub enum Command {
         /// The key's name.
         name: String,
     },
-    /// Records an act outside the cluster config in the audit log.
+    /// Records an act outside the cluster config in the audit log. The config and its epoch stay as
+    /// they are, so the outcome is [`Outcome::Unchanged`].
     Audit {
         /// A one-line description without secrets.
         what: String,
@@ -320,8 +321,6 @@ pub enum Event {
     },
     /// The API key with this name was removed.
     ApiKeyRevoked(String),
-    /// An act outside the cluster config was recorded.
-    Audited(String),
     /// The order of a group's voters changed, which sets its preferred leader.
     LeaderPreferred {
         /// The affected group.
@@ -421,4 +420,6 @@ pub struct ConfigApplyResult {
     pub outcome: Outcome,
     /// The change, for components that react to it.
     pub event: Option<Event>,
+    /// The record to append to the audit log.
+    pub audit: Option<AuditRecord>,
 }

@@ -27,9 +27,6 @@ pub const META_VOTERS_MAX: u32 = 5;
 /// Maximum number of token signing keys. The newest signs; older ones verify tokens until those
 /// have expired.
 pub const TOKEN_KEYS_MAX: usize = 8;
-/// Number of audit records retained, evicting the oldest. They take about 100 KiB, little compared
-/// with a shard snapshot.
-pub const AUDIT_RECORDS_MAX: usize = 512;
 
 const _: () = assert!(SHARDS_MAX <= SLOTS as u32, "every shard owns at least one slot");
 const _: () = assert!(SLOTS.is_power_of_two(), "a slot is a prefix of a hash");
@@ -102,14 +99,15 @@ impl Shard {
     }
 }
 
-/// An audit log entry: one accepted change and who requested it.
+/// An audit log entry: one accepted change or administrative act, and who requested it. It is
+/// stored in its own row, outside the config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
     /// The config epoch after the change.
     pub epoch: u64,
     /// The time of the change, in Unix milliseconds.
     pub at_ms: u64,
-    /// The requesting operator, or `system`.
+    /// The requesting operator, `key:NAME` for an API key, or `system`.
     pub actor: String,
     /// A one-line description without secrets.
     pub what: String,
@@ -164,8 +162,6 @@ pub struct ClusterConfig {
     /// The ACME state for the cluster's public DNS names.
     #[serde(rename = "public", default, skip_serializing_if = "AcmeState::is_empty")]
     pub acme: AcmeState,
-    /// The latest changes, oldest first, at most [`AUDIT_RECORDS_MAX`].
-    pub audit: Vec<AuditRecord>,
 }
 
 /// The replication factor of clusters created before the field existed.
@@ -391,6 +387,6 @@ impl ClusterConfig {
         }
         assert!(self.admission.is_within_bounds(), "the admission state is within bounds");
         assert!(self.keys.iter().any(|key| !key.retired), "at least one token key is active");
-        assert!(self.keys.len() <= TOKEN_KEYS_MAX && self.audit.len() <= AUDIT_RECORDS_MAX);
+        assert!(self.keys.len() <= TOKEN_KEYS_MAX);
     }
 }

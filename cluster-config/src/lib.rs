@@ -1,5 +1,6 @@
 //! The cluster config and its state machine: nodes, the assignment of slots to shards and of shards
-//! to nodes, replicated settings, token keys and an audit log.
+//! to nodes, replicated settings, token keys and API keys. Each change yields a record for the
+//! audit log.
 //!
 //! The metadata group (Raft group 0) runs this state machine, so the cluster needs no external
 //! coordination service. The crate is pure: it does no IO and uses no clock or randomness. The
@@ -37,8 +38,8 @@ pub use apply::apply;
 pub use backup_key::BackupKey;
 pub use command::{Command, ConfigApplyResult, Event, NodeSpec, Outcome};
 pub use config::{
-    AUDIT_RECORDS_MAX, AuditRecord, ClusterConfig, META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX,
-    SHARDS_MAX, Shard, Split, TOKEN_KEYS_MAX,
+    AuditRecord, ClusterConfig, META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX, SHARDS_MAX, Shard,
+    Split, TOKEN_KEYS_MAX,
 };
 pub use hook::BeforeSendHook;
 pub use ids::{CLUSTER_ID_BYTES_MAX, ClusterId, ClusterIdError, GroupId, NodeId, SLOTS, Slot};

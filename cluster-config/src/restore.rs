@@ -1,17 +1,16 @@
 //! Derives the config of a new cluster that is bootstrapped from a backup of another.
 //!
-//! What users and operators rely on is preserved: settings, token keys, operators and the audit
-//! log. What identifies the deployment is replaced: the cluster name, nodes, voters, CA and join
+//! What users and operators rely on is preserved: settings, token keys, API keys and
+//! operators. What identifies the deployment is replaced: the cluster name, nodes, voters, CA and join
 //! tokens. The result is deterministic, so each bootstrap node can compute it independently.
 
 use std::collections::BTreeMap;
 
-use crate::apply::{
-    append_audit_record, bootstrap_node, check_bound, check_node_spec, initial_meta_voters,
-};
+use crate::apply::{bootstrap_node, check_bound, check_node_spec, initial_meta_voters};
 use crate::config::{NODES_MAX, REPLICATION_MAX};
 use crate::{
-    AdmissionState, ClusterConfig, ClusterId, NodeId, NodeSpec, Refusal, Shard, place_shards,
+    AdmissionState, AuditRecord, ClusterConfig, ClusterId, NodeId, NodeSpec, Refusal, Shard,
+    place_shards,
 };
 
 /// The parameters of a cluster that is bootstrapped from a backup.
@@ -28,6 +27,15 @@ pub struct RestoreSpec {
     /// The time of the audit record. It must be equal on all bootstrap nodes, so it is derived from
     /// the backup rather than from a clock.
     pub at_ms: u64,
+}
+
+impl RestoreSpec {
+    /// Returns the audit record of restoring a backup of the cluster `old`.
+    pub fn audit_record(&self, old: &ClusterConfig) -> AuditRecord {
+        let what =
+            format!("cluster {} restored from a backup of cluster {}", self.cluster, old.cluster);
+        AuditRecord { epoch: old.epoch + 1, at_ms: self.at_ms, actor: "restore".to_owned(), what }
+    }
 }
 
 impl ClusterConfig {
@@ -50,7 +58,7 @@ impl ClusterConfig {
         let shards = self.shards.iter().zip(placed).map(|((group, shard), placed)| {
             (*group, Shard::new(shard.slots.clone(), placed.replicas))
         });
-        let mut config = Self {
+        let config = Self {
             cluster: spec.cluster.clone(),
             epoch: self.epoch + 1,
             history_epoch: self.history_epoch + 1,
@@ -66,10 +74,7 @@ impl ClusterConfig {
             },
             ..self.clone()
         };
-        let description =
-            format!("cluster {} restored from a backup of cluster {}", spec.cluster, self.cluster);
         check_bound(config.admission.is_within_bounds(), "admission")?;
-        append_audit_record(&mut config, spec.at_ms, "restore", description);
         config.assert_invariants();
         Ok(config)
     }
@@ -126,8 +131,7 @@ mod tests {
             assert_eq!(shard.slots, old.shards[group].slots, "no slot moves");
             assert_eq!(shard.replicas, [NodeId(8)]);
         }
-        assert_eq!(new.audit[..old.audit.len()], old.audit[..]);
-        assert_eq!(new.audit.last().expect("recorded").actor, "restore");
+        assert_eq!(spec.audit_record(&old).epoch, new.epoch);
         let second = new.restored_as(&RestoreSpec {
             cluster: id("newer"),
             nodes: node_specs(&[1, 2, 3]),

@@ -33,6 +33,9 @@ pub struct Settings {
     pub refresh_token_ttl: Duration,
     /// How long a node must be unreachable before its replicas are replaced on other nodes.
     pub repair_after: Duration,
+    /// How long audit records are kept.
+    #[serde(skip_serializing_if = "is_default_audit_retention")]
+    pub audit_retention: Duration,
     /// How long the event feed keeps an event.
     #[serde(skip_serializing_if = "is_default_event_retention")]
     pub event_retention: Duration,
@@ -66,12 +69,17 @@ fn is_default_event_retention(retention: &Duration) -> bool {
     *retention == Settings::default().event_retention
 }
 
+fn is_default_audit_retention(retention: &Duration) -> bool {
+    *retention == Settings::default().audit_retention
+}
+
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
             access_token_ttl: Duration::from_secs(60 * 60),
             refresh_token_ttl: Duration::from_secs(90 * 86_400),
             repair_after: Duration::from_secs(10 * 60),
+            audit_retention: Duration::from_secs(90 * 86_400),
             event_retention: Duration::from_secs(7 * 86_400),
             open_registration: false,
             start_direct: Policy::Anyone,
@@ -95,6 +103,8 @@ pub enum Setting {
     RefreshTokenTtl(Duration),
     /// See [`Settings::repair_after`]; 10 seconds to 30 days.
     RepairAfter(Duration),
+    /// See [`Settings::audit_retention`]; 1 day to 3,660 days.
+    AuditRetention(Duration),
     /// See [`Settings::event_retention`]; 10 seconds to 366 days.
     EventRetention(Duration),
     /// See [`Settings::start_direct`].
@@ -123,6 +133,7 @@ impl Setting {
             Setting::AccessTokenTtl(_) => "access_token_ttl",
             Setting::RefreshTokenTtl(_) => "refresh_token_ttl",
             Setting::RepairAfter(_) => "repair_after",
+            Setting::AuditRetention(_) => "audit_retention",
             Setting::EventRetention(_) => "event_retention",
             Setting::StartDirect(_) => "start_direct",
             Setting::CreateGroup(_) => "create_group",
@@ -141,6 +152,7 @@ impl Setting {
             Setting::AccessTokenTtl(_) => Some(10..=ACCESS_TOKEN_TTL_MAX.as_secs()),
             Setting::RefreshTokenTtl(_) => Some(60..=366 * 86_400),
             Setting::RepairAfter(_) => Some(10..=30 * 86_400),
+            Setting::AuditRetention(_) => Some(86_400..=RETENTION_SECONDS_MAX),
             Setting::EventRetention(_) => Some(10..=366 * 86_400),
             Setting::MessageRetention(_) => Some(10..=RETENTION_SECONDS_MAX),
             _ => None,
@@ -157,6 +169,7 @@ impl Setting {
         };
         match self {
             Setting::AccessTokenTtl(time)
+            | Setting::AuditRetention(time)
             | Setting::RefreshTokenTtl(time)
             | Setting::EventRetention(time)
             | Setting::RepairAfter(time) => within(time),
@@ -188,6 +201,7 @@ impl Settings {
             Setting::AccessTokenTtl(ttl) => self.access_token_ttl = ttl,
             Setting::RefreshTokenTtl(ttl) => self.refresh_token_ttl = ttl,
             Setting::RepairAfter(after) => self.repair_after = after,
+            Setting::AuditRetention(period) => self.audit_retention = period,
             Setting::EventRetention(retention) => self.event_retention = retention,
             Setting::StartDirect(who) => self.start_direct = who,
             Setting::CreateGroup(who) => self.create_group = who,

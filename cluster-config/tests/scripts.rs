@@ -48,7 +48,7 @@ fn golden_scripts_match() {
 /// Runs a script and returns it with the actual output of each command. Comments and blank lines
 /// are preserved.
 fn run(text: &str) -> String {
-    let mut world = World { config: None, at_ms: 0 };
+    let mut world = World { config: None, at_ms: 0, audit: Vec::new() };
     let mut out = String::new();
     for line in text.lines() {
         if let Some(command) = line.strip_prefix("> ") {
@@ -65,9 +65,16 @@ fn run(text: &str) -> String {
 struct World {
     config: Option<ClusterConfig>,
     at_ms: u64,
+    audit: Vec<cluster_config::AuditRecord>,
 }
 
 impl World {
+    fn apply(&mut self, actor: &str, command: &Command) -> cluster_config::ConfigApplyResult {
+        let applied = apply(&mut self.config, self.at_ms, actor, command);
+        self.audit.extend(applied.audit.clone());
+        applied
+    }
+
     fn run(&mut self, line: &str) -> String {
         let words: Vec<&str> = line.split_whitespace().collect();
         if let ["show", args @ ..] = words.as_slice() {
@@ -85,7 +92,7 @@ impl World {
         }
         let command = parse_command(&words);
         self.at_ms += 1_000;
-        let applied = apply(&mut self.config, self.at_ms, "operator", &command);
+        let applied = self.apply("operator", &command);
         match applied.event {
             Some(event) => format!("{:?}\n{event:?}", applied.outcome),
             None => format!("{:?}", applied.outcome),
@@ -115,7 +122,7 @@ impl World {
         let ready = Command::SetNodeState { node: NodeId(id), state: NodeState::Ready };
         for command in [Command::AddJoinToken(token), admit, ready] {
             self.at_ms += 257;
-            let applied = apply(&mut self.config, self.at_ms, "operator", &command);
+            let applied = self.apply("operator", &command);
             assert!(applied.event.is_some(), "{:?}", applied.outcome);
         }
         format!("node {id}")
@@ -135,7 +142,7 @@ impl World {
             for command in commands {
                 let line = plan_line(self.config.as_ref().expect("bootstrapped"), &command);
                 lines.push(format!("  {line}"));
-                let applied = apply(&mut self.config, self.at_ms, "planner", &command);
+                let applied = self.apply("planner", &command);
                 assert!(applied.event.is_some(), "{:?}", applied.outcome);
             }
             let config = self.config.as_ref().expect("bootstrapped");
@@ -143,7 +150,7 @@ impl World {
             let finished: Vec<_> = config.groups().filter_map(moving).collect();
             for (group, replicas) in finished {
                 let command = Command::FinishMove { group, replicas };
-                apply(&mut self.config, self.at_ms, "leader", &command);
+                self.apply("leader", &command);
             }
         }
         if lines.is_empty() { "nothing to do".to_owned() } else { lines.join("\n") }
@@ -165,7 +172,7 @@ impl World {
                 .map(|key| format!("{} {}", key.id, if key.retired { "retired" } else { "active" }))
                 .chain([format!("{} signs", config.signing_key().id)])
                 .collect(),
-            ["audit"] => config
+            ["audit"] => self
                 .audit
                 .iter()
                 .map(|r| format!("{} at {} by {}: {}", r.epoch, r.at_ms, r.actor, r.what))
@@ -298,6 +305,14 @@ fn parse_command(words: &[&str]) -> Command {
             name: (*name).to_owned(),
             token: fingerprint(token),
         },
+        ["add-api-key", name, secret, scopes @ ..] => Command::AddApiKey(cluster_config::ApiKey {
+            name: (*name).to_owned(),
+            secret: fingerprint(secret),
+            scopes: scopes.iter().map(|scope| scope.parse().expect("a scope")).collect(),
+            created_at_ms: 0,
+        }),
+        ["revoke-api-key", name] => Command::RevokeApiKey { name: (*name).to_owned() },
+        ["audit", what @ ..] => Command::Audit { what: what.join(" ") },
         ["remove-operator", name] => Command::RemoveOperator { name: (*name).to_owned() },
         ["move", group, epoch, to @ ..] => Command::MoveShard {
             group: GroupId(number(group)),

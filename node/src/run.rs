@@ -364,6 +364,7 @@ impl RunningNode {
             raft: self.node.raft.clone(),
             configured: config_rx,
             assets: Arc::clone(&self.uploads),
+            tables: Arc::clone(&self.tables),
             clock: Arc::clone(&self.clock),
             entropy: Arc::clone(&self.entropy),
             stop: self.stop.clone(),

@@ -1,6 +1,7 @@
 //! Access to replicated state: the state machines of the shards and of the metadata group, routing
 //! of commands to their leaders, reads of history, and the RPCs between nodes.
 
+pub(crate) mod audit_log;
 pub(crate) mod config_watch;
 pub(crate) mod conversation_lists;
 pub(crate) mod history;

@@ -4,7 +4,7 @@
 //! them in a backup. The field names are part of the stored format and must never change.
 
 use bytes::Bytes;
-use cluster_config::{ClusterConfig, Command, Outcome, RaisedLevel};
+use cluster_config::{AuditRecord, ClusterConfig, Command, Outcome, RaisedLevel};
 use serde::{Deserialize, Serialize};
 
 use crate::DecodeError;
@@ -44,6 +44,19 @@ pub fn decode_cluster_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
     serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.outcome"))
 }
 
+/// Encodes an audit record.
+pub fn encode_audit_record(record: &AuditRecord) -> Bytes {
+    encode(record)
+}
+
+/// Decodes an audit record.
+///
+/// # Errors
+/// [`DecodeError`] if `bytes` is not a valid record.
+pub fn decode_audit_record(bytes: &[u8]) -> Result<AuditRecord, DecodeError> {
+    serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.audit"))
+}
+
 /// The stored form of a cluster config above the first feature level. Every release that knows
 /// feature levels can read the outer fields, while the format of `config` depends on the level. An
 /// older release fails to parse it and stops.
@@ -62,7 +75,7 @@ struct Envelope {
     config: serde_json::Value,
 }
 
-/// Encodes the cluster config, the only row of group 0. The result contains the secret seeds of the
+/// Encodes the cluster config, the first row of group 0. The result contains the secret seeds of the
 /// token keys.
 pub fn encode_cluster_config(config: &ClusterConfig) -> Bytes {
     match &config.raised {

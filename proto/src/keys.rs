@@ -52,6 +52,7 @@
 //! 0xFFFF     0x04 [group u32]                                      snapshot install marker
 //! 0xFFFF     0x05                                                  cluster config (group 0)
 //! 0xFFFF     0x06                                                  scrub progress of this node
+//! 0xFFFF     0x07 [time u64] [log index u64] [command u32]         audit record (group 0)
 //! 0xFFFF     0x08 [group u32] [number u64]                         feed events of one log entry
 //! ```
 //!
@@ -63,6 +64,7 @@ mod account;
 mod applied;
 mod asset;
 mod attachment;
+mod audit;
 mod change;
 mod change_ref;
 mod cleanup;
@@ -102,6 +104,7 @@ pub use account::{decode_user, user, user_range, users_from};
 pub use applied::{applied, applied_range, decode_applied};
 pub use asset::{asset, asset_range, decode_asset};
 pub use attachment::{attachment, attachment_range, decode_attachment};
+pub use audit::{AuditId, audit, audit_range, decode_audit};
 pub use change::{change, change_range, decode_change};
 pub use change_ref::{change_ref, decode_change_ref};
 pub use cleanup::{

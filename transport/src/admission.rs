@@ -257,6 +257,16 @@ impl ConnectionPermit {
     /// Records that the peer proved to be `account`, an opaque name. The connection is protected
     /// from eviction from now on, unless 32 others of that account already are.
     pub fn authenticate(&self, account: &str) {
+        self.protect(account, PROTECTED_PER_ACCOUNT_MAX);
+    }
+
+    /// Like [`Self::authenticate`], for a peer that acts for many users: all of its connections are
+    /// protected.
+    pub fn authenticate_backend(&self, account: &str) {
+        self.protect(account, usize::MAX);
+    }
+
+    fn protect(&self, account: &str, protected_max: usize) {
         let PermitInner { id, outcome, shared } = &*self.0;
         if outcome.evicted.get().is_some() {
             return;
@@ -265,7 +275,7 @@ impl ConnectionPermit {
         let Some(mut record) = table.remove(*id) else { return };
         if !matches!(record.status, Status::Protected { .. }) {
             record.status = Status::Surplus;
-            if table.per_account.get(account).is_none_or(|n| *n < PROTECTED_PER_ACCOUNT_MAX) {
+            if table.per_account.get(account).is_none_or(|n| *n < protected_max) {
                 record.status = Status::Protected { account: account.to_owned() };
                 outcome.decide(false);
             }

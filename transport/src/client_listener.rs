@@ -11,6 +11,7 @@
 
 mod handshake_limiter;
 mod proxy;
+mod request_id;
 mod requests;
 mod responses;
 mod tcp;
@@ -40,6 +41,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::handshake_limiter::HandshakeLimiter;
 pub use self::proxy::{InvalidRange, TrustedProxies};
+pub use self::request_id::with_request_id;
 pub use self::requests::REQUEST_BODY_BYTES_MAX;
 pub use self::responses::BODY_CHUNK_BYTES_MAX;
 pub(crate) use self::udp::{bind as quic_socket, transport_config as quic_transport};

@@ -81,6 +81,8 @@ pub struct ClusterSettings {
     pub repair_after: u64,
     /// How long the event feed keeps an event.
     pub event_retention: u64,
+    /// How long audit records are kept.
+    pub audit_retention: u64,
     /// Whether anyone may create an account.
     pub open_registration: bool,
     /// Who may start a direct conversation.
@@ -123,6 +125,11 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub event_retention: Option<u64>,
+    /// How long audit records are kept.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub audit_retention: Option<u64>,
     /// Whether anyone may create an account.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -185,15 +192,39 @@ pub struct ChangedSettings {
     pub dry_run: bool,
 }
 
-/// The recorded changes to the cluster.
+/// Selects a page of the audit log.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, utoipa::IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+pub struct AuditQuery {
+    /// Only the records of this actor: an operator's name, or `key:NAME` for an API key.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    pub actor: Option<String>,
+    /// Only the records from this time on, in Unix milliseconds.
+    #[serde(default, deserialize_with = "crate::query::number")]
+    pub since_ms: Option<u64>,
+    /// Only the records before this time, in Unix milliseconds.
+    #[serde(default, deserialize_with = "crate::query::number")]
+    pub until_ms: Option<u64>,
+    /// The `next` of the previous page.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    pub after: Option<String>,
+    /// The most records to return: 1 to 1,000, which is the default.
+    #[serde(default, deserialize_with = "crate::query::limit")]
+    pub limit: Option<u32>,
+}
+
+/// A page of the recorded changes and administrative acts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "schema", rename = "synod/audit/v1", rename_all = "camelCase")]
 pub struct AuditLog {
     /// The records, oldest first.
     pub records: Vec<AuditLogRecord>,
+    /// The value of `after` for the next page; null after the last. Any page may be short or empty.
+    pub next: Option<String>,
 }
 
-/// One change to the cluster.
+/// One change to the cluster, or one administrative act.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AuditLogRecord {
@@ -201,7 +232,7 @@ pub struct AuditLogRecord {
     pub epoch: u64,
     /// The time of the change, in Unix milliseconds.
     pub at_ms: u64,
-    /// The operator or component that made the change.
+    /// The operator, API key (`key:NAME`) or component that made the change.
     pub actor: String,
     /// A description of the change.
     pub action: String,

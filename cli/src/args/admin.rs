@@ -140,6 +140,34 @@ pub(crate) enum SettingsCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// List cluster changes and the operators who made them, oldest first
-    Ls(AdminArgs),
+    /// List cluster changes and administrative acts with who made them, oldest first
+    Ls {
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// List only the records of this operator, or of an API key as `key:NAME`
+        #[arg(long, value_name = "NAME")]
+        actor: Option<String>,
+        /// Start at this time: RFC 3339, or a duration before now such as `24h`
+        #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
+        since: Option<u64>,
+        /// Stop before this time, given as for --since
+        #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
+        until: Option<u64>,
+        /// List at most this many records
+        #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+        limit: u32,
+        /// Continue a list that reached its limit, from the position that it printed
+        #[arg(long, value_name = "NEXT")]
+        after: Option<String>,
+    },
+}
+
+/// Parses an RFC 3339 time, or a duration before now, into Unix milliseconds.
+fn parse_past_time(text: &str) -> Result<u64, String> {
+    let ago = || {
+        let ms = u64::try_from(super::parse_duration(text).ok()?.as_millis()).ok()?;
+        Some(node::Clock::now(&node::SystemClock).0.saturating_sub(ms))
+    };
+    let advice = "use a time such as `2026-11-23T04:00:00Z` or a duration such as `24h`";
+    node::backup::parse_time(text).or_else(ago).ok_or_else(|| advice.to_owned())
 }

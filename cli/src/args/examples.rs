@@ -133,6 +133,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     ("See which nodes still run the old release", "synod upgrade status"),
     ("Raise the feature level after the last node was upgraded", "synod upgrade finish"),
     ("See who changed what", "synod audit ls"),
+    ("See what one API key did in the last day", "synod audit ls --actor key:backend --since 24h"),
     ("See which push notifications failed", "synod dead-letter ls"),
     ("Retry them after the push endpoint was fixed", "synod dead-letter retry --all"),
     ("Discard one of them", "synod dead-letter discard \"$ID\""),

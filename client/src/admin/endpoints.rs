@@ -1,15 +1,15 @@
 //! One typed method for each endpoint of the admin API.
 
 use api_types::cluster::{
-    ApiKeyList, AppliedPlan, ApplyPlanRequest, AuditLog, BackupStarted, CaRotationResponse,
-    CertificateList, ChangeSettingsRequest, ChangeShardRequest, ChangedSettings, ClaimRequest,
-    ClaimResponse, ClaimSecret, ClusterNodeList, ClusterNodeResponse, ClusterOverview,
-    ClusterSettings, CreateApiKeyRequest, CreateJoinTokenRequest, CreatedApiKey, DeadLetterList,
-    DryRunRequest, JoinTokenResponse, NodeBackups, NodeReadiness, NodeStateChange, NodeStatus,
-    NodeTrace, RaiseLevelRequest, RaisedLevel, RebalancePlan, RenewCertificatesRequest,
-    RequestedRenewals, ReserveRelease, RotateCaRequest, RotateTokenKeyRequest, SetNodeStateRequest,
-    ShardExplanation, ShardList, ShardResponse, ShardSplit, SplitShardRequest, TokenKeyList,
-    UpgradeStatus,
+    ApiKeyList, AppliedPlan, ApplyPlanRequest, AuditLog, AuditQuery, BackupStarted,
+    CaRotationResponse, CertificateList, ChangeSettingsRequest, ChangeShardRequest,
+    ChangedSettings, ClaimRequest, ClaimResponse, ClaimSecret, ClusterNodeList,
+    ClusterNodeResponse, ClusterOverview, ClusterSettings, CreateApiKeyRequest,
+    CreateJoinTokenRequest, CreatedApiKey, DeadLetterList, DryRunRequest, JoinTokenResponse,
+    NodeBackups, NodeReadiness, NodeStateChange, NodeStatus, NodeTrace, RaiseLevelRequest,
+    RaisedLevel, RebalancePlan, RenewCertificatesRequest, RequestedRenewals, ReserveRelease,
+    RotateCaRequest, RotateTokenKeyRequest, SetNodeStateRequest, ShardExplanation, ShardList,
+    ShardResponse, ShardSplit, SplitShardRequest, TokenKeyList, UpgradeStatus,
 };
 use serde_json::Map;
 
@@ -163,9 +163,16 @@ impl AdminClient {
         self.patch(&["settings"], request).await
     }
 
-    /// Returns the audit log.
-    pub async fn audit_log(&self) -> Result<AuditLog, RestError> {
-        self.get(&["audit"]).await
+    /// Returns a page of the audit log.
+    pub async fn audit_log(&self, query: &AuditQuery) -> Result<AuditLog, RestError> {
+        let parameters = [
+            ("actor", query.actor.clone()),
+            ("sinceMs", query.since_ms.map(|ms| ms.to_string())),
+            ("untilMs", query.until_ms.map(|ms| ms.to_string())),
+            ("after", query.after.clone()),
+            ("limit", query.limit.map(|limit| limit.to_string())),
+        ];
+        self.get_with_query(&["audit"], &parameters).await
     }
 
     /// Lists the node certificates and the CA.

@@ -7,11 +7,11 @@
 //! tokens are not accepted elsewhere.
 //!
 //! Every change to the cluster is a command to the metadata group, which validates it and records
-//! the operator in the audit log. Actions on one node's disk and on dead letters are recorded in a
-//! node's log output instead.
+//! the operator in the audit log. Other acts, such as starting a backup, add a record of their own.
 
 mod admission;
 mod api_keys;
+mod audit;
 mod backups;
 mod certificates;
 mod dead_letters;
@@ -74,6 +74,8 @@ pub(crate) struct AdminState {
     pub(crate) api: Arc<ApiState>,
     /// Client of the metadata group.
     pub(crate) meta: MetaClient,
+    /// This node's tables, which hold the audit log.
+    pub(crate) tables: Arc<dyn store::tables::Tables>,
     /// Reports the liveness and condition of the other nodes.
     pub(crate) peers: PeerClient,
     /// This node's backups.
@@ -116,7 +118,7 @@ fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminState>>)> 
         ("POST", "/v1/cluster/upgrade", post(upgrade::raise_level)),
         ("GET", "/v1/cluster/settings", get(overview::settings)),
         ("PATCH", "/v1/cluster/settings", patch(overview::change_settings)),
-        ("GET", "/v1/cluster/audit", get(overview::audit)),
+        ("GET", "/v1/cluster/audit", get(audit::list)),
         ("GET", "/v1/cluster/certificates", get(certificates::list)),
         ("POST", "/v1/cluster/certificates", post(certificates::renew)),
         ("POST", "/v1/cluster/authority", post(certificates::rotate)),

@@ -199,6 +199,7 @@ fn router(state: OperationsState) -> axum::Router {
             true => router.route(path, handler),
             false => router.route(path, handler.route_layer(auth_layer.clone())),
         })
+        .layer(axum::middleware::from_fn(transport::client_listener::with_request_id))
         .with_state(state)
 }
 

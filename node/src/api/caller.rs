@@ -24,6 +24,10 @@ pub(super) const USER_HEADER: &str = "Synod-User";
 /// Longest description in an audit record, in characters. Longer ones end in an ellipsis.
 const AUDIT_CHARS_MAX: usize = 1024;
 
+/// Marks a request to a route that API keys cannot call.
+#[derive(Clone, Copy)]
+pub(super) struct NeedsSession;
+
 /// The user and device behind a valid bearer token whose session still exists, or the backend
 /// device of the user whom an API key names in `Synod-User`. The account is active. Extracting it
 /// also applies the caller's rate limits.
@@ -41,6 +45,11 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
         if is_api_key(token) {
             let scope = request.extensions.get().copied().unwrap_or(ApiScope::Messages);
             authenticate_key(request, state, token, scope).await?;
+            if request.extensions.get::<NeedsSession>().is_some() {
+                let detail = "this route acts on the caller's own session, and an API key has \
+                              none; use /v1/admin/users/{id} or the user's token";
+                return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
+            }
             let identity = Identity::backend(named_user(&request.headers)?);
             state.authenticator.check_session_active(&identity).await?;
             return Ok(Self(identity));
@@ -115,7 +124,9 @@ async fn authenticate_key(
 ) -> Result<String, Problem> {
     let key = state.api_keys.verify(token, scope).await?;
     // No user id contains a space.
-    mark_connection_authenticated(&request.extensions, &format!("key {}", key.name));
+    if let Some(permit) = request.extensions.get::<ConnectionPermit>() {
+        permit.authenticate_backend(&format!("key {}", key.name));
+    }
     Ok(format!("key:{}", key.name))
 }
 

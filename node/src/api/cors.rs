@@ -3,7 +3,7 @@
 //!
 //! This is safe because the API uses no cookies. Browsers never attach a bearer token by
 //! themselves, so a page can do no more than any other program that holds the token. WebSocket
-//! connections are accepted from any origin for the same reason. The admin API has no CORS, because
+//! connections are accepted from any origin for the same reason. `/v1/cluster` has no CORS, because
 //! no web page should hold an operator token.
 //!
 //! `tower_http::cors` does not fit: it answers every `OPTIONS` request as a preflight, and tus
@@ -19,7 +19,7 @@ const ALLOWED_METHODS: &str = "GET, HEAD, POST, PUT, PATCH, DELETE";
 /// this covers every documented header.
 const EXPOSED_HEADERS: &str = "Accept-Ranges, Content-Disposition, Content-Range, ETag, Location, RateLimit, RateLimit-Policy, \
     Retry-After, Tus-Checksum-Algorithm, Tus-Extension, Tus-Max-Size, Tus-Resumable, Tus-Version, Upload-Expires, \
-    Upload-Length, Upload-Offset, WWW-Authenticate";
+    Upload-Length, Upload-Offset, WWW-Authenticate, X-Request-Id";
 /// Seconds for which a preflight response may be cached. Most browsers use a lower limit.
 const PREFLIGHT_MAX_AGE: &str = "86400";
 

@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use transport::BrowserIdentity;
 
+pub(crate) use meta::bootstrapped;
 pub(crate) use routing::InjectedFault;
 
 use super::ApiState;
@@ -178,7 +179,7 @@ fn fake_cluster(session_registry: SessionRegistry) -> Arc<FakeCluster> {
         clock: Arc::new(ManualClock::at(1_700_000_000_000)),
         settings: Mutex::new(Settings { open_registration: true, ..Settings::default() }),
         feed_tables: feed::empty_tables(),
-        config: Mutex::new(meta::bootstrapped()),
+        config: Mutex::new(bootstrapped()),
         pending_removal: Mutex::default(),
         fanout: Fanout::new(session_registry),
         recent: RecentChanges::default(),

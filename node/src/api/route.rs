@@ -10,6 +10,7 @@ use utoipa::openapi::{RefOr, Schema};
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::ApiState;
+use super::caller::NeedsSession;
 use crate::auth::rate_limits::RequestClass;
 
 /// A REST endpoint with its handler and its OpenAPI description.
@@ -24,6 +25,8 @@ pub(super) struct Route {
     pub(super) scope: Option<ApiScope>,
     /// The handler runs on its connection's task instead of moving to the background runtime.
     pub(super) is_inline: bool,
+    /// Whether the route acts on the caller's own session, so that API keys are refused.
+    pub(super) needs_session: bool,
     pub(super) handler: MethodRouter<Arc<ApiState>>,
     /// The description of this one operation.
     pub(super) description: Paths,
@@ -53,6 +56,7 @@ impl Route {
             class,
             scope: None,
             is_inline: false,
+            needs_session: false,
             handler,
             description,
             schemas,
@@ -62,6 +66,12 @@ impl Route {
     /// Sets the scope that an API key needs.
     pub(super) fn with_scope(self, scope: ApiScope) -> Self {
         Self { scope: Some(scope), handler: self.handler.route_layer(Extension(scope)), ..self }
+    }
+
+    /// Refuses API keys, because the route acts on the caller's own session.
+    pub(super) fn with_session(self) -> Self {
+        let handler = self.handler.route_layer(Extension(NeedsSession));
+        Self { needs_session: true, handler, ..self }
     }
 
     /// Returns whether the route is for the application's backend and operators, not for users.

@@ -1,9 +1,9 @@
 //! Middleware that applies rate limits and fair shares to HTTP requests.
 //!
-//! It charges each request to its address, user and device, and reports the remaining quota in
-//! `RateLimit` headers (draft-ietf-httpapi-ratelimit-headers-10). It delays the requests of a user
-//! who is over their fair share, and the error responses to an address that keeps sending rejected
-//! requests.
+//! It charges each request to its address, user and device, or else to its API key alone, and
+//! reports the remaining quota in `RateLimit` headers (draft-ietf-httpapi-ratelimit-headers-10). It
+//! delays the requests of a user who is over their fair share, and the error responses to an address
+//! that keeps sending rejected requests.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use proto::Problem;
 use tokio::time::{Instant, sleep_until};
 
 use super::ApiState;
-use super::caller::ClientIp;
+use super::caller::{ClientIp, bearer_token};
 use super::problems::ApiError;
 use crate::auth::rate_limits::{Cost, RateLimitDecision, RateLimitError, RequestClass, ShareOwner};
 use crate::auth::tokens::Identity;
@@ -39,8 +39,8 @@ pub(crate) struct RequestThrottle(Arc<RequestCharges>);
 struct RequestCharges {
     class: RequestClass,
     decisions: Mutex<Vec<RateLimitDecision>>,
-    /// The request was charged to a user's fair share.
-    charged_to_user: AtomicBool,
+    /// The request was charged to a user's fair share or to an API key.
+    charged_to_caller: AtomicBool,
 }
 
 impl RequestThrottle {
@@ -61,7 +61,7 @@ impl RequestThrottle {
             decision.remaining?;
         }
         wait_for_share(state, &ShareOwner::User(identity.user.clone())).await?;
-        self.0.charged_to_user.store(true, Ordering::Relaxed);
+        self.0.charged_to_caller.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -88,7 +88,7 @@ async fn delay_rejection(state: &ApiState, address: Option<IpAddr>) {
     }
 }
 
-/// Middleware for every endpoint: applies the address limit, records metrics and adds the
+/// Middleware for every endpoint: applies the limit of the address or API key, records metrics and adds the
 /// `RateLimit` headers.
 pub(crate) async fn limit_request(
     State((state, class, metrics)): State<(Arc<ApiState>, RequestClass, Arc<EndpointMetrics>)>,
@@ -97,11 +97,17 @@ pub(crate) async fn limit_request(
 ) -> Response {
     let started = Instant::now();
     let ClientIp(address) = ClientIp::from_extensions(request.extensions());
-    let decision = state.limits.charge_address(started, class, address);
+    let api_key =
+        bearer_token(request.headers()).and_then(|token| state.api_keys.local_name(token));
+    let has_api_key = api_key.is_some();
+    let decision = match api_key {
+        Some(name) => state.limits.charge_api_key(started, name),
+        None => state.limits.charge_address(started, class, address),
+    };
     let charges = Arc::new(RequestCharges {
         class,
         decisions: Mutex::new(vec![decision]),
-        charged_to_user: false.into(),
+        charged_to_caller: has_api_key.into(),
     });
     let mut response = match decision.remaining {
         Ok(_) => {
@@ -111,7 +117,7 @@ pub(crate) async fn limit_request(
         Err(error) => ApiError(Problem::from(error)).into_response(),
     };
     metrics.record(response.status().as_u16(), started.elapsed().as_secs_f64());
-    if response.status().is_client_error() && !charges.charged_to_user.load(Ordering::Relaxed) {
+    if response.status().is_client_error() && !charges.charged_to_caller.load(Ordering::Relaxed) {
         delay_rejection(&state, address).await;
     }
     write_headers(response.headers_mut(), &charges.decisions.lock());

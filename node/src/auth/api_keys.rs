@@ -73,6 +73,15 @@ impl ApiKeys {
         Ok(key)
     }
 
+    /// Returns the name of the API key `token` in the local config, which may be stale. This selects
+    /// a rate limit and must not grant access.
+    pub(crate) fn local_name(&self, token: &str) -> Option<String> {
+        if !is_api_key(token) {
+            return None;
+        }
+        self.meta.config().api_key(fingerprint(token)).map(|key| key.name.clone())
+    }
+
     /// Returns the name of the operator with this token, if any.
     ///
     /// # Errors
@@ -97,5 +106,26 @@ impl ApiKeys {
         let mut last_barrier = self.last_barrier.lock();
         *last_barrier = Some(started_at).max(*last_barrier);
         Ok(select(&self.meta.config()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::api::fake::fake_node;
+
+    #[tokio::test(start_paused = true)]
+    async fn partitioned_node_stops_accepting_a_key_within_five_seconds() {
+        let (fake, state) = fake_node();
+        let token = fake.create_api_key("backend", &[ApiScope::Users]);
+        let verify = || state.api_keys.verify(&token, ApiScope::Users);
+        verify().await.expect("the key is valid");
+        fake.partitioned.store(true, Ordering::Relaxed);
+        verify().await.expect("the local config is recent");
+        tokio::time::advance(Duration::from_millis(4_900)).await;
+        assert_eq!(verify().await.expect_err("it is not").code, ProblemCode::Unavailable);
     }
 }

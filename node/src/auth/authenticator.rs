@@ -81,6 +81,11 @@ impl Authenticator {
     /// # Errors
     /// If the token is invalid or expired, or the key to verify it is not available yet.
     pub(crate) async fn verify_token(&self, token: &str) -> Result<VerifiedToken, Problem> {
+        if super::api_keys::is_api_key(token) {
+            let detail = "an API key cannot open a connection; use a token from POST \
+                          /v1/admin/users/{id}/sessions";
+            return Err(Problem::new(ProblemCode::Unauthenticated, detail));
+        }
         let now = self.clock.now();
         let verified = match self.issuers.verify_or_fetch(now, token).await {
             Some(external) => external.map(VerifiedToken::External).map_err(from_token),

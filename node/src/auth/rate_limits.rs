@@ -1,5 +1,5 @@
-//! Rate limits for messages (per user), HTTP requests (per address, user and device) and password
-//! attempts.
+//! Rate limits for messages (per user), HTTP requests (per address, user and device, or per API
+//! key) and password attempts.
 //!
 //! The limits are deliberately generous: they stop a runaway client, not a busy one. Backpressure
 //! comes from session credit and shard permits, and fair shares keep a busy client from disturbing
@@ -89,6 +89,8 @@ pub(crate) struct RateLimits {
     read: ClassLimiters,
     write: ClassLimiters,
     upload: ClassLimiters,
+    /// By the name of the key.
+    api_keys: KeyedLimiter<String>,
     password_attempts: PasswordAttempts,
     failed_sign_ins: KeyedLimiter<Option<IpAddr>>,
     fair_shares: Mutex<FairShares>,
@@ -111,6 +113,7 @@ impl RateLimits {
                 ["upload-address", "upload-user", "upload-device"],
                 limits.upload,
             ),
+            api_keys: KeyedLimiter::new("api-key", limits.api_key),
             password_attempts: PasswordAttempts::default(),
             failed_sign_ins: KeyedLimiter::new(
                 "wrong-passwords",
@@ -124,6 +127,7 @@ impl RateLimits {
     /// consumed.
     pub(crate) fn set_rates(&self, rates: &config::LimitsConfig) {
         self.sends.set_rate(rates.sends);
+        self.api_keys.set_rate(rates.api_key);
         self.fair_shares.lock().set_rate(rates.fair_share);
         self.sign_in.address.set_rate(rates.sign_in);
         self.failed_sign_ins.set_rate(failed_sign_in_rate(rates.sign_in));
@@ -161,6 +165,11 @@ impl RateLimits {
         address: Option<IpAddr>,
     ) -> RateLimitDecision {
         self.for_class(class).address.take(now, address)
+    }
+
+    /// Charges one request to the API key with this name.
+    pub(crate) fn charge_api_key(&self, now: Instant, name: String) -> RateLimitDecision {
+        self.api_keys.take(now, name)
     }
 
     /// Charges one request to the user and to the device, and returns the decisions in that order.

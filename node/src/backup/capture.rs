@@ -62,6 +62,7 @@ const LINEARIZE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The inputs for capturing a backup or an archive segment.
 pub(super) struct BackupCapture {
     pub(super) raft: Raft,
+    pub(super) tables: Arc<dyn store::tables::Tables>,
     pub(super) config: Arc<ClusterConfig>,
     /// The current cluster config, to detect changes to `config` during the capture.
     pub(super) configured: ClusterConfigWatch,
@@ -414,6 +415,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Webhooks
         | Key::Staging(..)
         | Key::Installing(_)
+        | Key::Audit(_)
         | Key::ClusterConfig
         | Key::Scrub => false,
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use chat::{Digest, Holder};
 use cluster_config::{ClusterConfig, GroupId, NodeId, RestoreSpec};
 use proto::backup::{Chunk, ChunkRef, DataChunkRef, GroupSection, Manifest, StoredAsset};
-use proto::keys::{self, Key};
+use proto::keys::{self, AuditId, Key};
 use proto::row;
 use raft::AppliedState;
 use ring::digest::{Context, SHA256};
@@ -49,7 +49,8 @@ impl BackupReader<'_> {
         bootstrap: &RestoreSpec,
         replay: &LogReplay,
     ) -> Result<RebuiltState, Error> {
-        let config = self.config_after_replay(replay)?.restored_as(bootstrap);
+        let old_config = self.config_after_replay(replay)?;
+        let config = old_config.restored_as(bootstrap);
         let config = config.map_err(|refusal| Error::Refused(refusal.to_string()))?;
         let mut groups = BTreeMap::new();
         for id in config.groups() {
@@ -73,7 +74,14 @@ impl BackupReader<'_> {
             self.restore_shard(section, &**tables, &backup_config, &holders)
         })?;
         replay.apply(self.manifest, tables, &holders)?;
+        for source in std::iter::once(*self).chain(replay.segments()) {
+            source.restore_audit_log(&**tables, bootstrap.at_ms)?;
+        }
         let mut batch = Batch::new();
+        let record = proto::cluster::encode_audit_record(&bootstrap.audit_record(&old_config));
+        // The highest index, so that the record follows all others of its time.
+        let id = AuditId { at_ms: bootstrap.at_ms, index: u64::MAX, command: 0 };
+        batch.put(keys::audit(id), record);
         for id in config.shards.keys().copied() {
             let key = keys::applied(id);
             let value = tables.get(&key)?;
@@ -103,23 +111,37 @@ impl BackupReader<'_> {
 
     /// Returns the cluster config stored in this backup or segment.
     pub(super) fn cluster_config(&self) -> Result<ClusterConfig, Error> {
-        let section =
-            self.manifest.group(0).expect("decoding the manifest checked that group 0 exists");
-        let rows = section
-            .chunks
-            .iter()
-            .map(|chunk| self.read_rows(chunk))
-            .collect::<Result<Vec<_>, _>>()?;
-        match &rows.concat()[..] {
-            [(key, value)] if *key == keys::cluster_config() => {
+        let first_chunk = self.meta_chunks().first().map(|chunk| self.read_rows(chunk));
+        match first_chunk.transpose()?.unwrap_or_default().first() {
+            Some((key, value)) if *key == keys::cluster_config() => {
                 let level = proto::cluster::decode_cluster_level(value);
                 let level = level.map_err(|error| self.damaged(error))?;
                 let supported = SupportedLevels::local().ensure_supported(level.as_ref());
                 supported.map_err(|unsupported| Error::Refused(unsupported.to_string()))?;
                 proto::cluster::decode_cluster_config(value).map_err(|error| self.damaged(error))
             }
-            _ => Err(self.damaged("group 0 must have exactly one row, the cluster config")),
+            _ => Err(self.damaged("group 0 must start with the cluster config")),
         }
+    }
+
+    fn meta_chunks(&self) -> &[ChunkRef] {
+        &self.manifest.group(0).expect("decoding the manifest checked that group 0 exists").chunks
+    }
+
+    /// Writes the audit records of this backup or segment, up to the time `until_ms`.
+    fn restore_audit_log(&self, tables: &dyn Tables, until_ms: u64) -> Result<(), Error> {
+        for chunk in self.meta_chunks() {
+            let mut batch = Batch::new();
+            for (key, value) in self.read_rows(chunk)? {
+                match keys::parse(&key).map_err(|error| self.damaged(error))? {
+                    Key::Audit(id) if id.at_ms <= until_ms => batch.put(key, value),
+                    Key::Audit(_) | Key::ClusterConfig => {}
+                    _ => return Err(self.damaged("group 0 contains a row of another group")),
+                }
+            }
+            tables.write(batch)?;
+        }
+        Ok(())
     }
 
     fn restore_shard(

@@ -45,6 +45,7 @@ const RETRY_DELAY_MS: RangeInclusive<u64> = 30_000..=3_600_000;
 pub(crate) struct BackupDeps {
     pub(crate) config: Config,
     pub(crate) raft: Raft,
+    pub(crate) tables: Arc<dyn store::tables::Tables>,
     pub(crate) configured: ClusterConfigWatch,
     pub(crate) assets: Arc<OnceLock<WeakAssetService>>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -196,6 +197,7 @@ impl BackupService {
             return Err(Error::Unavailable("this node is not ready yet".to_owned()));
         };
         Ok(BackupCapture {
+            tables: Arc::clone(&deps.tables),
             raft: deps.raft.clone(),
             config,
             configured: deps.configured.clone(),

@@ -98,6 +98,7 @@ impl RunningNode {
         let readiness = readiness::router(Arc::clone(&operations_state.node));
         let admin_state = AdminState {
             api: Arc::clone(&api_state),
+            tables: Arc::clone(&self.tables),
             meta,
             peers,
             raft,

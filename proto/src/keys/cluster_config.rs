@@ -1,4 +1,4 @@
-//! The key of the cluster config, the only row of the metadata group (group 0).
+//! The key of the cluster config, the first row of the metadata group (group 0).
 
 use bytes::Bytes;
 

@@ -70,6 +70,7 @@ pub(super) const STAGING: u8 = 0x03;
 pub(super) const INSTALLING: u8 = 0x04;
 pub(super) const CLUSTER_CONFIG: u8 = 0x05;
 pub(super) const SCRUB: u8 = 0x06;
+pub(super) const AUDIT: u8 = 0x07;
 pub(super) const FEED: u8 = 0x08;
 
 /// Subkinds of [`STATE`].

@@ -115,6 +115,8 @@ pub enum Key {
     ClusterConfig,
     /// This node's scrub progress.
     Scrub,
+    /// An audit record.
+    Audit(super::AuditId),
 }
 
 /// Parses a key of any kind.
@@ -138,6 +140,7 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         (RESERVED, INSTALLING) => super::decode_installing(key).map(Key::Installing),
         (RESERVED, CLUSTER_CONFIG) => reader.finish(Key::ClusterConfig),
         (RESERVED, SCRUB) => reader.finish(Key::Scrub),
+        (RESERVED, super::encoding::AUDIT) => super::decode_audit(key).map(Key::Audit),
         (RESERVED, _) => Err(reader.error("unknown kind")),
         (_, STATE) => parse_state(key),
         (_, MESSAGE) => super::decode_message(key).map(|(id, seq)| Key::Message(id, seq)),

@@ -250,7 +250,11 @@ async fn serve<S>(
     let service = hyper::service::service_fn({
         let (state, connection) = (Arc::clone(&state), Arc::clone(&connection));
         move |request| {
-            handle_request(router.clone(), Arc::clone(&state), Arc::clone(&connection), request)
+            let (router, state) = (router.clone(), Arc::clone(&state));
+            let connection = Arc::clone(&connection);
+            let handle = move |request| handle_request(router, state, connection, request);
+            let response = super::request_id::tag(request, handle);
+            futures::FutureExt::map(response, Ok::<_, std::convert::Infallible>)
         }
     });
     let io = TokioIo::new(WriteTimeoutStream::new(stream, stall_timeout));
@@ -340,7 +344,7 @@ async fn handle_request(
     state: Arc<ListenerState>,
     connection: Arc<TcpConnection>,
     mut request: Request<Incoming>,
-) -> Result<Response, std::convert::Infallible> {
+) -> Response {
     connection.saw_request.store(true, Ordering::Relaxed);
     connection.is_http2.store(request.version() == Version::HTTP_2, Ordering::Relaxed);
     let client = state.proxies.request_client(connection.peer, request.headers());
@@ -349,7 +353,7 @@ async fn handle_request(
         state.memory_budget.reservation_for(client.ip()),
     );
     if !requests::try_reserve(&request, &mut request_reservation) {
-        return Ok(requests::reject_overloaded(request).await);
+        return requests::reject_overloaded(request).await;
     }
     request.extensions_mut().insert(ConnectInfo(client));
     request.extensions_mut().insert(connection.permit.clone());
@@ -357,5 +361,6 @@ async fn handle_request(
     let stall_timeout = state.limits.body_stall_timeout;
     let response =
         router.oneshot(request.map(|body| Body::new(TimeoutBody::new(body, stall_timeout))));
-    response.await.map(|response| responses::charge_response(response, response_reservation))
+    let Ok(response) = response.await;
+    responses::charge_response(response, response_reservation)
 }

@@ -65,6 +65,11 @@ async fn upgrade(State(state): State<Arc<ListenerState>>, mut request: Request) 
         Ok(encoding) => encoding,
         Err(problem) => return problem_response(&problem),
     };
+    if request.headers().contains_key("synod-user") {
+        let detail = "/chat does not accept Synod-User; connect with a token from POST \
+                      /v1/admin/users/{id}/sessions, or send with POST /v1/messages";
+        return problem_response(&Problem::new(ProblemCode::NotAllowed, detail));
+    }
     let accepted = match accept_handshake(&request) {
         Ok(accepted) => accepted,
         Err(detail) => {

@@ -80,6 +80,7 @@ fn key_kind(key: &Key) -> &'static str {
         Key::Webhooks => "webhooks",
         Key::Staging(..) => "staging",
         Key::Installing(_) => "installing",
+        Key::Audit(_) => "audit",
         Key::ClusterConfig => "cluster-config",
         Key::Scrub => "scrub",
     }

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use proto::{Problem, ProblemCode};
 
 use super::{AdminState, ApiError, Operator};
+use crate::api::caller::Backend;
 use crate::backup::Error;
 
 /// Retry delay suggested while another backup is running.
@@ -42,8 +43,9 @@ pub(super) async fn start(
     State(admin): State<Arc<AdminState>>,
     Operator(operator_name): Operator,
 ) -> Result<(StatusCode, Json<BackupStarted>), ApiError> {
+    let what = format!("backup requested on node {}", admin.api.node);
+    admin.api.audit(&Backend { actor: operator_name }, what).await?;
     let id = admin.backups.start().map_err(|error| backup_problem(&error))?;
-    tracing::info!(operator = %operator_name, backup = %id, "operator started a backup");
     let body = BackupStarted { id: id.to_string(), node: admin.api.node };
     Ok((StatusCode::ACCEPTED, Json(body)))
 }

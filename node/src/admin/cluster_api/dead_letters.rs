@@ -1,7 +1,7 @@
 //! Admin endpoints for dead letters, the push notifications that could not be delivered.
 //!
 //! Retrying or discarding one is a command to the recipient's shard. The operator's name is
-//! recorded in the log output of the node that handled the request.
+//! recorded in the audit log.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use proto::{Problem, ProblemCode};
 
 use super::upgrade::require_level;
 use super::{AdminState, ApiState, Operator};
+use crate::api::caller::Backend;
 use crate::api::extract::PathParam;
 use crate::api::problems::{self, ApiError};
 use crate::api::proposals::require_accepted;
@@ -65,7 +66,13 @@ pub(super) async fn retry(
     Operator(operator_name): Operator,
     PathParam(letter): PathParam,
 ) -> Result<StatusCode, ApiError> {
-    tracing::info!(operator = %operator_name, %letter, "operator is retrying a dead letter");
+    admin
+        .api
+        .audit(
+            &Backend { actor: operator_name },
+            format!("retry of dead letter {letter} requested"),
+        )
+        .await?;
     resolve_letter(&admin.api, &letter, |number| PushCommand::RetryDeadLetter { number }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -89,7 +96,13 @@ pub(super) async fn discard(
         FeatureLevel::DISCARD_DEAD_LETTERS,
         "discarding a dead letter",
     )?;
-    tracing::info!(operator = %operator_name, %letter, "operator is discarding a dead letter");
+    admin
+        .api
+        .audit(
+            &Backend { actor: operator_name },
+            format!("discard of dead letter {letter} requested"),
+        )
+        .await?;
     resolve_letter(&admin.api, &letter, |number| PushCommand::DiscardDeadLetter { number }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

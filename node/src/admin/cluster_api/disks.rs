@@ -9,6 +9,7 @@ use cluster_config::{NodeId, Refusal};
 use proto::{Problem, ProblemCode};
 
 use super::{AdminState, Operator, outcomes};
+use crate::api::caller::Backend;
 use crate::api::extract::{ApiJson, PathParam, invalid_field};
 use crate::api::problems::ApiError;
 
@@ -49,6 +50,11 @@ pub(super) async fn release_reserve(
     } else {
         tracing::warn!(%node, operator = operator_name, was_low, "operator is releasing a node's disk reserve");
         release(&admin, node).await?;
+        // The release must not depend on the record: full disks may have stopped the metadata group.
+        let what = format!("node {node}: disk reserve released");
+        if let Err(problem) = admin.api.audit(&Backend { actor: operator_name }, what).await {
+            tracing::warn!(%node, error = problem.detail, "cannot audit the release of a disk reserve");
+        }
     }
     Ok(Json(ReserveRelease { node: node.0, was_low, dry_run }))
 }

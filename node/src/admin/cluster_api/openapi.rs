@@ -6,8 +6,8 @@ use utoipa::openapi::security::SecurityRequirement;
 use utoipa::openapi::{ContentBuilder, OpenApi, Ref, ResponseBuilder};
 
 use super::{
-    admission, api_keys, backups, certificates, dead_letters, disks, message_trace, overview,
-    placement, split, token_keys, upgrade,
+    admission, api_keys, audit, backups, certificates, dead_letters, disks, message_trace,
+    overview, placement, split, token_keys, upgrade,
 };
 
 #[derive(utoipa::OpenApi)]
@@ -39,7 +39,7 @@ use super::{
         overview::node,
         overview::settings,
         overview::change_settings,
-        overview::audit,
+        audit::list,
         placement::set_state,
         placement::show_plan,
         placement::apply_plan,

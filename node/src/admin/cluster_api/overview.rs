@@ -1,12 +1,12 @@
-//! Admin endpoints for the cluster overview, node status, replicated settings and the audit log. No
+//! Admin endpoints for the cluster overview, node status and replicated settings. No
 //! response contains a secret.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_types::cluster::{
-    AuditLog, AuditLogRecord, ChangeSettingsRequest, ChangedSettings, ClusterNode, ClusterNodeList,
-    ClusterNodeResponse, ClusterOverview, ClusterSettings, NodeReadiness, NodeStatus,
+    ChangeSettingsRequest, ChangedSettings, ClusterNode, ClusterNodeList, ClusterNodeResponse,
+    ClusterOverview, ClusterSettings, NodeReadiness, NodeStatus,
 };
 use axum::Json;
 use axum::extract::State;
@@ -21,7 +21,7 @@ use super::upgrade::require_level;
 use super::{AdminState, Operator, SUPPORTED_FIELDS, outcomes};
 use crate::admin::operations::{node_status, readiness};
 use crate::api::extract::{ApiJson, PathParam, invalid_field};
-use crate::api::problems::{self, ApiError};
+use crate::api::problems::ApiError;
 
 /// Get the cluster overview
 ///
@@ -189,6 +189,7 @@ fn describe_settings(settings: &Settings) -> ClusterSettings {
         refresh_token_ttl: settings.refresh_token_ttl.as_secs(),
         repair_after: settings.repair_after.as_secs(),
         event_retention: settings.event_retention.as_secs(),
+        audit_retention: settings.audit_retention.as_secs(),
         open_registration: settings.open_registration,
         start_direct: settings.start_direct.into(),
         create_group: settings.create_group.into(),
@@ -247,6 +248,7 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
     }
     let changes = [
         request.access_token_ttl.map(Duration::from_secs).map(Setting::AccessTokenTtl),
+        request.audit_retention.map(Duration::from_secs).map(Setting::AuditRetention),
         request.open_registration.map(Setting::OpenRegistration),
         request.start_direct.map(|who| Setting::StartDirect(who.into())),
         request.create_group.map(|who| Setting::CreateGroup(who.into())),
@@ -262,29 +264,6 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
     Ok(changes.into_iter().flatten().collect())
 }
 
-/// Get the audit log
-///
-/// Returns the audit log, oldest record first.
-#[utoipa::path(
-    get, path = "/v1/cluster/audit",
-    operation_id = "getAuditLog",
-    responses((status = 200, description = "OK", body = AuditLog)),
-)]
-pub(super) async fn audit(
-    State(admin): State<Arc<AdminState>>,
-    Operator(_): Operator,
-) -> Result<Json<AuditLog>, ApiError> {
-    admin.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
-    let config = admin.meta.config();
-    let records = config.audit.iter().map(|record| AuditLogRecord {
-        epoch: record.epoch,
-        at_ms: record.at_ms,
-        actor: record.actor.clone(),
-        action: record.what.clone(),
-    });
-    Ok(Json(AuditLog { records: records.collect() }))
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -293,7 +272,12 @@ mod tests {
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 12] = [
+    const SETTING_TESTS: [(&str, &str, &str); 13] = [
+        (
+            "audit_retention",
+            "node/src/shard/meta_state_machine.rs",
+            "audit_records_leave_the_config_alone_and_expire_alike_however_entries_are_batched",
+        ),
         (
             "start_direct",
             "node/src/api/tests/policies.rs",

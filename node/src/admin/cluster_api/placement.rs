@@ -418,7 +418,7 @@ mod tests {
             let node = json!({ "addresses": addresses, "zone": null, "weight": 1, "state": state });
             let config = json!({
                 "cluster": "c", "epoch": 1, "nodes": { "1": node }, "voters": [1],
-                "settings": {}, "keys": [], "audit": [], "shards": {},
+                "settings": {}, "keys": [], "shards": {},
             });
             serde_json::from_str(&config.to_string()).expect("a valid cluster config")
         };

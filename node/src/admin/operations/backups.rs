@@ -1,12 +1,16 @@
 //! Handlers that list and start backups.
 
+use std::sync::Arc;
+
 use api_types::cluster::BackupStarted;
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use cluster_config::Command;
 
 use super::{OperationsState, problem};
+use crate::api::caller::Backend;
 use crate::backup::Error;
 
 /// `GET /backups`.
@@ -19,8 +23,17 @@ pub(super) async fn list(State(state): State<OperationsState>) -> Response {
 }
 
 /// `POST /backup`: starts a backup in the background. `GET /backups` shows when it has finished.
-pub(super) async fn start(State(state): State<OperationsState>) -> Response {
-    let Some(backups) = state.node.backups() else { return not_joined() };
+pub(super) async fn start(
+    State(state): State<OperationsState>,
+    Extension(caller): Extension<Arc<Backend>>,
+) -> Response {
+    let (Some(backups), Some(meta)) = (state.node.backups(), state.node.meta_client()) else {
+        return not_joined();
+    };
+    let what = format!("backup requested on node {}", state.node.node_id());
+    if let Err(error) = meta.propose(&caller.actor, &Command::Audit { what }).await {
+        return problem(StatusCode::SERVICE_UNAVAILABLE, "unavailable", &error.to_string());
+    }
     match backups.start() {
         Ok(id) => {
             let body = BackupStarted { id: id.to_string(), node: state.node.node_id() };

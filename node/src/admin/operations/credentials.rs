@@ -1,6 +1,8 @@
 //! Authentication on the operations port (decision 0049), and the two routes for a caller who can
 //! read the node's key but need not be an operator: opening a claim, and draining before a stop.
 
+use std::sync::Arc;
+
 use api_types::cluster::{NodeDrained, OpenedClaim};
 use axum::Json;
 use axum::body::Bytes;
@@ -12,6 +14,7 @@ use cluster_config::{Command, NodeId, Outcome};
 
 use super::{OperationsState, ServingState, problem};
 use crate::api::bearer_token;
+use crate::api::caller::Backend;
 use crate::control::identity::{NodeSignedClaim, sha256_fingerprint, verify_request};
 
 async fn read_node_key(state: &OperationsState) -> Option<Vec<u8>> {
@@ -25,15 +28,17 @@ fn not_signed_by_node() -> Response {
 }
 
 /// Middleware that passes a request on only if its bearer token is an operator token or a request
-/// token signed with this node's key. Responds with 401 otherwise.
+/// token signed with this node's key. Responds with 401 otherwise. Adds the caller to the request as
+/// an `Arc<Backend>`.
 pub(super) async fn require_credential(
     State(state): State<OperationsState>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let token = bearer_token(request.headers()).unwrap_or_default().to_owned();
     let path = request.uri().path().to_owned();
-    if is_authorized(&state, &path, &token).await {
+    if let Some(actor) = authenticate(&state, &path, &token).await {
+        request.extensions_mut().insert(Arc::new(Backend { actor }));
         return next.run(request).await;
     }
     let detail = "this route needs an operator's token, or a command that can read the node's key: \
@@ -42,13 +47,16 @@ pub(super) async fn require_credential(
     ([(header::WWW_AUTHENTICATE, "Bearer")], refusal).into_response()
 }
 
-async fn is_authorized(state: &OperationsState, path: &str, token: &str) -> bool {
+/// Returns the name under which the holder of `token` appears in the audit log.
+async fn authenticate(state: &OperationsState, path: &str, token: &str) -> Option<String> {
     let digest = sha256_fingerprint(token.as_bytes());
     let config = state.node.meta_client().map(|meta| meta.config());
-    config.is_some_and(|config| config.admission.operator(digest).is_some())
-        || read_node_key(state)
-            .await
-            .is_some_and(|key| verify_request(&key, path, token, state.node.now_ms()))
+    if let Some(operator) = config.as_ref().and_then(|config| config.admission.operator(digest)) {
+        return Some(operator.name.clone());
+    }
+    let key = read_node_key(state).await?;
+    verify_request(&key, path, token, state.node.now_ms())
+        .then(|| format!("node {}", state.node.node_id()))
 }
 
 /// `POST /drain`: moves leaderships and client connections to other nodes until this process exits.

@@ -21,8 +21,9 @@ pub(super) const PROBLEM_CODES: &str = "x-problem-codes";
 /// Response headers that are documented but not always sent.
 const OPTIONAL_HEADERS: [&str; 1] = ["Upload-Expires"];
 
-/// Headers sent with every response (draft-ietf-httpapi-ratelimit-headers-10).
-const RATE_LIMIT_HEADERS: [(&str, &str); 2] = [
+/// Headers sent with every response (the rate limits as in draft-ietf-httpapi-ratelimit-headers-10).
+const COMMON_HEADERS: [(&str, &str); 3] = [
+    ("X-Request-Id", "Identifies the request in the node's log. The caller's own value is kept."),
     (
         "RateLimit",
         "The limit that is closest to exhaustion: `r` is the number of requests remaining, `t` \
@@ -143,7 +144,7 @@ fn add_common_components(components: &mut Value) {
             "description": "The id of the user as whom an API key acts.",
         },
     });
-    for (name, description) in RATE_LIMIT_HEADERS {
+    for (name, description) in COMMON_HEADERS {
         components["headers"][name] =
             json!({ "description": description, "schema": { "type": "string" } });
     }
@@ -181,6 +182,7 @@ fn complete_operation(route: &Route, operation: &mut Value, document: &Value) {
         let scopes = [route.scope.unwrap_or(ApiScope::Messages)];
         operation["security"] = match route.is_admin() {
             true => json!([{ "apiKey": scopes }, { "operator": [] }]),
+            false if route.needs_session => json!([{ "bearer": [] }]),
             false => json!([{ "bearer": [] }, { "apiKey": scopes, "actAs": [] }]),
         };
     }
@@ -205,7 +207,7 @@ fn complete_operation(route: &Route, operation: &mut Value, document: &Value) {
         responses.insert(status.to_string(), error_response(status, &codes));
     }
     for response in responses.values_mut() {
-        for (name, _) in RATE_LIMIT_HEADERS {
+        for (name, _) in COMMON_HEADERS {
             response["headers"][name] = json!({ "$ref": format!("#/components/headers/{name}") });
         }
     }

@@ -15,7 +15,7 @@ use crate::shard::meta::MetaGroup;
 use crate::shard::router::{RouteError, RouterBackend};
 
 /// Returns the config of a cluster with one node and one shard.
-pub(super) fn bootstrapped() -> Option<ClusterConfig> {
+pub(crate) fn bootstrapped() -> Option<ClusterConfig> {
     let address = |port| format!("127.0.0.1:{port}");
     let addresses = Addresses { client: address(1), peer: address(2), operations: address(3) };
     let bootstrap = Command::Bootstrap {

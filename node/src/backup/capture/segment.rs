@@ -1,5 +1,5 @@
 //! Captures one log archive segment: the entries appended to all shards since the previous segment,
-//! the data of the assets they created, and the state of group 0.
+//! the data of the assets they created, and from group 0 the cluster config and the new audit records.
 //!
 //! The segment's end is chosen in the same order in which a backup reads, so no writes are stopped:
 //! first every shard's index for conversations, then every shard's index for users and assets, then
@@ -17,10 +17,13 @@ use chat::{Asset, AssetCommand, AssetId, Timestamp};
 use cluster_config::GroupId;
 use futures::future::try_join_all;
 use proto::backup::{ArchivedEntry, AssetSection, Chunk, GroupSection, Manifest};
-use proto::{Command, DecodeError, keys};
+use proto::{Command, DecodeError};
 use raft::{FatalError, GroupStatus, Raft};
 
-use super::{AssetListBuilder, BackupCapture, BackupStart, ByteRateLimiter, ChunkWriter};
+use super::{
+    AssetListBuilder, BackupCapture, BackupStart, ByteRateLimiter, ChunkWriter, RowCopier,
+    copy_rows,
+};
 use crate::backup::Error;
 use crate::backup::archive::ArchiveSegment;
 use crate::backup::chunker::RowChunker;
@@ -28,10 +31,14 @@ use crate::backup::previous::PreviousBackup;
 use crate::backup::repository::BackupRepository;
 use crate::runtime::blocking::blocking;
 use crate::runtime::upgrade::is_simulated_command;
+use crate::shard::audit_log::MetaView;
 
 /// A chunk is written once this many bytes of entries are buffered. The last read can add as much
 /// again, or one large entry.
 const CHUNK_BYTES: usize = 1 << 20;
+/// A segment repeats the audit records from this long before the previous one started, because a
+/// record has the time of another node's clock, and commits some time later.
+const AUDIT_OVERLAP_MS: u64 = 60_000;
 
 /// Collects log entries into chunks.
 struct EntryWriter {
@@ -81,10 +88,15 @@ impl BackupCapture {
         }
         let EntryWriter { mut writer, assets, .. } = entries;
         let log = std::mem::take(&mut writer.chunks);
-        let row = (keys::cluster_config(), proto::cluster::encode_cluster_config(&config));
-        let (row, writer) = writer.put(Chunk::Rows(vec![row])).await?;
+        let config = proto::cluster::encode_cluster_config(&config);
+        let previous_at_ms = previous.map_or(at_ms, |previous| previous.started_at_ms);
+        let audit_since_ms = previous_at_ms.saturating_sub(AUDIT_OVERLAP_MS);
+        let rows = Box::new(MetaView::open(&*self.tables, Some(config), audit_since_ms)?);
+        let copier = RowCopier { rows, filter: |_| true, writer };
+        let mut writer = copy_rows(copier, &mut limiter).await?;
+        let (rows, chunks) = (std::mem::take(&mut writer.rows), std::mem::take(&mut writer.chunks));
         let cluster = section_at(GroupId::META, &(0..0), &meta_status, &meta_status);
-        groups.insert(0, GroupSection { rows: 1, chunks: vec![row], ..cluster });
+        groups.insert(0, GroupSection { rows, chunks, ..cluster });
         let (assets, writer) = self.capture_new_assets(assets, writer, &mut limiter).await?;
         let id = ArchiveSegment::new(since_ms, at_ms, self.node).id;
         let manifest = self.base_manifest(BackupStart { id, at_ms }, ended_at_ms, &writer.repo);

@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn level_stays_while_automatic_upgrades_are_off() {
         let first = r#"{"cluster":"c","epoch":1,"nodes":{},"voters":[1],"settings":{},"keys":[],
-            "audit":[],"shards":{}}"#;
+            "shards":{}}"#;
         let mut config: ClusterConfig = serde_json::from_str(first).expect("a cluster");
         assert!(can_auto_raise(&config));
         config.settings.change(Setting::UpgradeAutomatic(false));

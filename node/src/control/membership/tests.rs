@@ -548,7 +548,7 @@ fn clients_are_redirected_to_nodes_that_stay() {
     };
     let config = |states: [&str; 3]| -> ClusterConfig {
         let nodes: Vec<String> = (1..).zip(states).map(|(id, state)| node(id, state)).collect();
-        let rest = r#""voters":[1],"settings":{},"keys":[],"audit":[],"shards":{}"#;
+        let rest = r#""voters":[1],"settings":{},"keys":[],"shards":{}"#;
         let text = format!(r#"{{"cluster":"c","epoch":1,"nodes":{{{}}},{rest}}}"#, nodes.join(","));
         serde_json::from_str(&text).expect("a valid cluster config")
     };
@@ -579,7 +579,7 @@ fn clients_are_redirected_to_nodes_that_stay() {
 
 #[test]
 fn only_original_voters_of_an_unmoved_shard_bootstrap_it() {
-    let text = r#"{"cluster":"c","epoch":9,"nodes":{},"voters":[1],"settings":{},"keys":[],"audit":[],
+    let text = r#"{"cluster":"c","epoch":9,"nodes":{},"voters":[1],"settings":{},"keys":[],
         "shards":{"1":{"slots":{"start":0,"end":2},"replicas":[1,2,3]},
                   "2":{"slots":{"start":2,"end":4},"replicas":[1,2,3],"moves":1}}}"#;
     let config: ClusterConfig = serde_json::from_str(text).expect("a valid cluster config");

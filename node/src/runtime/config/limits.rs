@@ -56,6 +56,9 @@ pub struct LimitsConfig {
     pub write: RequestRateLimits,
     /// File upload requests.
     pub upload: RequestRateLimits,
+    /// Requests of any kind per API key. For a request with a key, this replaces the limits per
+    /// address, user and device, and the fair share.
+    pub api_key: RateLimit,
     /// One user's fair share of this node, in requests, enforced only while other users are
     /// chatting on it. A batch of eight messages counts as two requests. The burst can be spent at
     /// up to twice the rate. A user who exceeds the share is delayed, not rejected: they are
@@ -85,6 +88,8 @@ impl Default for LimitsConfig {
                 user: RateLimit::new(200, 1_000),
                 device: RateLimit::new(100, 500),
             },
+            // More than one node serves.
+            api_key: RateLimit::new(50_000, 100_000),
             // The rate is about 4% of a core. The burst covers the initial sync of a new device.
             fair_share: RateLimit::new(40, 500),
         }
@@ -106,6 +111,7 @@ struct PartialLimits {
     read: PartialRequestLimits,
     write: PartialRequestLimits,
     upload: PartialRequestLimits,
+    api_key: PartialRateLimit,
     fair_share: PartialRateLimit,
 }
 
@@ -153,6 +159,7 @@ impl<'de> Deserialize<'de> for LimitsConfig {
             read: partial.read.with_defaults(defaults.read),
             write: partial.write.with_defaults(defaults.write),
             upload: partial.upload.with_defaults(defaults.upload),
+            api_key: partial.api_key.with_defaults(defaults.api_key),
             fair_share: partial.fair_share.with_defaults(defaults.fair_share),
         })
     }
@@ -160,12 +167,13 @@ impl<'de> Deserialize<'de> for LimitsConfig {
 
 impl LimitsConfig {
     pub(super) fn validate(&self) -> Result<(), String> {
-        let Self { sends, sign_in, register, read, write, upload, fair_share } = self;
+        let Self { sends, sign_in, register, read, write, upload, api_key, fair_share } = self;
         let quotas = [("read", read), ("write", write), ("upload", upload)];
         let single = [
             ("sends", sends),
             ("sign_in", sign_in),
             ("register", register),
+            ("api_key", api_key),
             ("fair_share", fair_share),
         ];
         let per_request = quotas.iter().flat_map(|(name, quota)| {

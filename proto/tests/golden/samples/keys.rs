@@ -75,6 +75,9 @@ pub(super) fn samples() -> Vec<Sample> {
         ("installing", Key::Installing(group), keys::installing(group)),
         ("cluster_config", Key::ClusterConfig, keys::cluster_config()),
         ("scrub", Key::Scrub, keys::scrub()),
+        ("audit", Key::Audit(AUDIT_ID), keys::audit(AUDIT_ID)),
     ];
     all.into_iter().map(|(name, key, bytes)| sample(name, key, bytes, keys::parse)).collect()
 }
+
+const AUDIT_ID: keys::AuditId = keys::AuditId { at_ms: 1, index: 2, command: 3 };

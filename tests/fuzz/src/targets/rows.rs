@@ -72,6 +72,7 @@ pub(super) fn key(data: &[u8]) {
         Key::Webhooks => keys::webhooks(),
         Key::Staging(group, key) => keys::staging(*group, key),
         Key::Installing(group) => keys::installing(*group),
+        Key::Audit(id) => keys::audit(*id),
         Key::ClusterConfig => keys::cluster_config(),
         Key::Scrub => keys::scrub(),
     };

@@ -1,0 +1,88 @@
+//! Request ids, which connect an HTTP response to the node's log.
+//!
+//! Every response has the header `X-Request-Id`, and every problem the same value as `request_id`.
+//! A well-formed id in the request is kept, so that a caller or a proxy can use its own.
+
+use std::time::Duration;
+
+use axum::{
+    body::{Body, to_bytes},
+    middleware::Next,
+    response::Response,
+};
+use hyper::{
+    Request,
+    header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue},
+};
+use parking_lot::Mutex;
+use proto::problem::Problem;
+use tokio::time::Instant;
+
+const HEADER: &str = "x-request-id";
+/// Longest id that is taken from a request.
+const ID_BYTES_MAX: usize = 128;
+/// Most server errors logged per second. A node without a quorum fails every request.
+const LOG_LINES_PER_SECOND_MAX: u32 = 20;
+
+/// Middleware that adds request ids on a listener other than the client listener.
+pub async fn with_request_id(request: Request<Body>, next: Next) -> Response {
+    tag(request, |request| next.run(request)).await
+}
+
+/// Adds the id of `request` to the response of `handle`, and logs it with a server error.
+pub(super) async fn tag<B, F: Future<Output = Response>>(
+    request: Request<B>,
+    handle: impl FnOnce(Request<B>) -> F,
+) -> Response {
+    let given = request.headers().get(HEADER).and_then(|id| id.to_str().ok());
+    let id = given.filter(|id| is_well_formed(id)).map_or_else(generate, str::to_owned);
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let (mut head, mut body) = handle(request).await.into_parts();
+    if head.headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == Problem::MEDIA_TYPE) {
+        // A problem is a JSON object that is already in memory. In response to HEAD it is absent.
+        let problem = to_bytes(body, usize::MAX).await.unwrap_or_default();
+        if head.status.is_server_error()
+            && let Some(skipped) = admit_log_line()
+        {
+            // Later segments may hold secrets, such as an invitation.
+            let path = uri.path().split('/').take(3).collect::<Vec<_>>().join("/");
+            let problem = String::from_utf8_lossy(&problem);
+            tracing::warn!(request_id = id, %method, path, %problem, skipped, "request failed");
+        }
+        head.headers.remove(CONTENT_LENGTH);
+        body = match problem.strip_suffix(b"}") {
+            Some(fields) => [fields, br#","request_id":""#, id.as_bytes(), b"\"}"].concat().into(),
+            None => problem.into(),
+        };
+    }
+    head.headers.insert(HEADER, HeaderValue::try_from(id).expect("an id is printable ASCII"));
+    Response::from_parts(head, body)
+}
+
+/// Returns whether `id` needs no escaping in a header, in JSON or in a log line.
+fn is_well_formed(id: &str) -> bool {
+    (1..=ID_BYTES_MAX).contains(&id.len())
+        && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-:=+/".contains(&byte))
+}
+
+#[expect(clippy::disallowed_methods, reason = "a simulation has no HTTP listener")]
+fn generate() -> String {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("the OS random number generator is available");
+    format!("{:032x}", u128::from_be_bytes(bytes))
+}
+
+/// Returns `None` if a server error must not be logged now, and otherwise the number of errors that
+/// were skipped since the last line.
+fn admit_log_line() -> Option<u32> {
+    /// The start of the current second, and the errors in it.
+    static WINDOW: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
+    let (now, mut window) = (Instant::now(), WINDOW.lock());
+    let (start, errors) = window.get_or_insert((now, 0));
+    if now.duration_since(*start) >= Duration::from_secs(1) {
+        *start = now;
+        return Some(std::mem::replace(errors, 1).saturating_sub(LOG_LINES_PER_SECOND_MAX));
+    }
+    *errors += 1;
+    (*errors <= LOG_LINES_PER_SECOND_MAX).then_some(0)
+}
