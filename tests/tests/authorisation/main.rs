@@ -6,14 +6,19 @@
 //! without a row fails the test or does not compile. Each row says who is allowed, and with which
 //! code the others are refused. A refused caller must also learn no message content and change
 //! nothing. Other test files cover what allowed calls do.
+//!
+//! `credentials` is a second matrix, generated from the OpenAPI document: every HTTP route with every
+//! kind of credential.
 
 mod callers;
+mod credentials;
 mod forged;
 mod frames;
 mod matrix;
 mod peers;
 mod ports;
 mod rest;
+mod route_rules;
 mod world;
 
 use matrix::AuthzMatrix;

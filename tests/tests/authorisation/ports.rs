@@ -23,6 +23,7 @@ fn fill_path_params(route: &str) -> String {
 pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
     let [client_routes, admin_routes, operations_routes] = node::http_routes();
     check_admin_api(world, matrix, &admin_routes).await;
+    check_backend_api(world, matrix, &client_routes).await;
     check_operations_port(world, matrix, &operations_routes).await;
     for (method, route) in &client_routes {
         for caller in [CallerKind::Owner, CallerKind::Anonymous] {
@@ -130,6 +131,21 @@ async fn check_admin_api(
                 &AccessRule::AlwaysRefused(refusal).expected_for(caller),
                 &actual,
             );
+        }
+    }
+}
+
+/// `/v1/admin` must refuse every user's token, and must not take a forged one for a user's.
+async fn check_backend_api(world: &World, matrix: &AuthzMatrix, calls: &[(&str, &str)]) {
+    for (method, path) in calls.iter().filter(|(_, path)| path.starts_with("/v1/admin/")) {
+        for caller in CallerKind::ALL {
+            let forged = Verdict::refused("unauthenticated");
+            let expected = caller.authentication_failure().filter(|refusal| *refusal == forged);
+            let expected = expected.unwrap_or_else(|| Verdict::refused("not_allowed"));
+            let (_, response) =
+                world.request(caller, 1, method, &fill_path_params(path), None).await;
+            let actual = Verdict::refused(response["code"].as_str().unwrap_or("no code"));
+            matrix.check_cell(&format!("{method} {path}"), caller, &expected, &actual);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Authorisation of the REST API: every route, by every caller.
+//! Authorisation of the user routes: every route, by every caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,11 @@ use tests::{ExternalClient, PASSWORD, with_timeout};
 use super::callers::{AccessRule, CallerKind};
 use super::matrix::{AuthzMatrix, Verdict};
 use super::world::{DIRECT_SECRET, GROUP, GROUP_SECRET, POLL_INTERVAL, World};
+
+/// A group with the same members and roles as [`GROUP`], for cases that would change the fingerprint.
+const SIDE_GROUP: &str = "az-side";
+/// More such groups, so that each of the owner's devices can delete one.
+const DELETABLE_GROUPS: [&str; 2] = ["az-doomed-0", "az-doomed-1"];
 
 struct RestRequest {
     path: String,
@@ -45,6 +50,10 @@ struct RestFixtures {
     encrypted_group: String,
     /// An invitation token for each caller, each to a separate group.
     invitations: BTreeMap<CallerKind, String>,
+    /// An invitation to [`SIDE_GROUP`], which the cases revoke.
+    revocable_invitation: String,
+    /// Assets of the owner that the cases delete: one for each route and device.
+    deletable_assets: Vec<String>,
 }
 
 fn case(
@@ -79,6 +88,10 @@ fn all_cases() -> Vec<RestCase> {
     cases.extend(asset_cases());
     cases.extend(push_cases());
     cases.extend(invitation_cases());
+    cases.extend(send_cases());
+    cases.extend(conversation_cases());
+    cases.extend(safety_cases());
+    cases.extend(deletion_cases());
     // The last of these removes a member from the group.
     cases.extend(group_cases());
     cases.extend(history_cases());
@@ -355,6 +368,124 @@ fn change_cases() -> Vec<RestCase> {
             move |fixtures, _| page(&fixtures.message_ids[1]),
         ),
     ]
+}
+
+fn send_cases() -> Vec<RestCase> {
+    const SEND: &str = "/v1/messages";
+    let item = || json!({ "groupId": SIDE_GROUP, "messageId": "rest", "messageText": "x" });
+    let item_with = move |field: &str, value: Value| {
+        let mut item = item();
+        item[field] = value;
+        with_body(SEND, item)
+    };
+    let mut cases = vec![
+        case("POST", SEND, "as the owner", AccessRule::OwnerAccount("not_allowed"), move |_, _| {
+            item_with("senderId", json!("az-owner"))
+        }),
+        case(
+            "POST",
+            SEND,
+            "a system message",
+            AccessRule::RefusedAfterAuth("not_allowed"),
+            move |_, _| item_with("system", json!(true)),
+        ),
+    ];
+    for route in ["/v1/messages/partial", SEND] {
+        cases.push(case("POST", route, "to a group", AccessRule::GroupMembers, move |_, _| {
+            with_body(route, item())
+        }));
+    }
+    cases
+}
+
+/// A direct conversation's id can be computed from the user names, so others must get the same
+/// answer as if it did not exist.
+fn conversation_cases() -> Vec<RestCase> {
+    let rules = [
+        ("the group", AccessRule::GroupMembers),
+        ("the direct conversation", AccessRule::DirectParties("no_such_conversation")),
+    ];
+    let mut cases = Vec::new();
+    for (index, (label, rule)) in rules.into_iter().enumerate() {
+        for (method, route) in [
+            ("GET", "/v1/conversations/{conversation}/messages"),
+            ("PUT", "/v1/conversations/{conversation}/read"),
+            ("PUT", "/v1/conversations/{conversation}/mute"),
+            ("DELETE", "/v1/conversations/{conversation}/mute"),
+        ] {
+            cases.push(case(method, route, label, rule, move |fixtures, _| {
+                let (id, _) = fixtures.message_ids[index].rsplit_once('-').expect("a canonical id");
+                let body = route.ends_with("/read").then(|| json!({ "sequence": 1 }));
+                RestRequest { path: route.replace("{conversation}", id), body }
+            }));
+        }
+        cases.push(case("POST", "/v1/reports", label, rule, move |fixtures, _| {
+            let report = json!({ "canonicalId": fixtures.message_ids[index], "reason": "spam" });
+            with_body("/v1/reports", report)
+        }));
+    }
+    cases
+}
+
+fn safety_cases() -> Vec<RestCase> {
+    const INVITATION: &str = "/v1/invitations/{invitation}";
+    let mut cases = vec![
+        case("GET", "/v1/groups/{group}/bans", "of a group", AccessRule::GroupAdmins, |_, _| {
+            without_body(format!("/v1/groups/{SIDE_GROUP}/bans"))
+        }),
+        case("DELETE", INVITATION, "the owner's", AccessRule::GroupAdmins, |fixtures, _| {
+            without_body(format!("/v1/invitations/{}", fixtures.revocable_invitation))
+        }),
+    ];
+    for route in ["/v1/blocks", "/v1/users/me/storage"] {
+        cases.push(case("GET", route, "mine", AccessRule::Authenticated, move |_, _| {
+            without_body(route)
+        }));
+    }
+    for method in ["PUT", "DELETE"] {
+        cases.push(case(
+            method,
+            "/v1/blocks/{user}",
+            "another",
+            AccessRule::Authenticated,
+            |_, _| without_body("/v1/blocks/az-host"),
+        ));
+        let route = "/v1/groups/{group}/bans/{user}";
+        cases.push(case(method, route, "an outsider", AccessRule::GroupAdmins, |_, _| {
+            without_body(format!("/v1/groups/{SIDE_GROUP}/bans/az-host"))
+        }));
+    }
+    cases
+}
+
+fn deletion_cases() -> Vec<RestCase> {
+    const ME: &str = "/v1/users/me";
+    let device = |caller| usize::from(caller == CallerKind::OwnersOtherDevice);
+    let mut cases = vec![
+        case(
+            "DELETE",
+            "/v1/groups/{group}",
+            "a group",
+            AccessRule::GroupOwner,
+            move |_, caller| {
+                without_body(format!("/v1/groups/{}", DELETABLE_GROUPS[device(caller)]))
+            },
+        ),
+        case(
+            "DELETE",
+            ME,
+            "by a guess",
+            AccessRule::RefusedAfterAuth("wrong_credentials"),
+            |_, _| with_body(ME, json!({ "password": "a guess" })),
+        ),
+    ];
+    for (first, route) in [(0, "/asset/{id}"), (2, "/v1.0/asset/{id}")] {
+        let rule = AccessRule::OwnerAccount("not_allowed");
+        cases.push(case("DELETE", route, "the owner's", rule, move |fixtures, caller| {
+            without_body(route.replace("{id}", &fixtures.deletable_assets[first + device(caller)]))
+        }));
+    }
+    cases
 }
 
 /// Searches for words of both secrets. Every response is checked for leaks, so callers must find
@@ -643,12 +774,7 @@ fn asset_cases() -> Vec<RestCase> {
 /// Uploads two assets as the owner, sends the first to the group, and waits until every node serves
 /// both.
 async fn upload_assets(world: &World) -> [String; 2] {
-    let content = json!({ "secret": GROUP_SECRET });
-    let mut ids = Vec::new();
-    for _ in 0..2 {
-        let created = world.owner.request_ok("POST", "/asset", Some(&content)).await;
-        ids.push(created["assetId"].as_str().expect("an id").to_owned());
-    }
+    let ids = [upload_asset(world).await, upload_asset(world).await];
     let mut chat = world.owner.open_chat().await;
     let mut item = chat.group_message(GROUP, "file", "a file");
     item["attachmentURI"] = json!(format!("/v1.0/asset/{}", ids[0]));
@@ -664,16 +790,37 @@ async fn upload_assets(world: &World) -> [String; 2] {
         }
     };
     with_timeout(replicated).await;
-    ids.try_into().expect("two")
+    ids
+}
+
+/// Uploads an asset as the owner, and returns its id.
+async fn upload_asset(world: &World) -> String {
+    let content = json!({ "secret": GROUP_SECRET });
+    let created = world.owner.request_ok("POST", "/asset", Some(&content)).await;
+    created["assetId"].as_str().expect("an id").to_owned()
+}
+
+/// Creates [`SIDE_GROUP`] and [`DELETABLE_GROUPS`], and returns an invitation to the former.
+async fn create_side_groups(world: &World) -> String {
+    for group in DELETABLE_GROUPS.into_iter().chain([SIDE_GROUP]) {
+        let body = json!({ "groupId": group, "members": ["az-admin", "az-member"] });
+        world.owner.request_ok("POST", "/v1/groups", Some(&body)).await;
+        let path = format!("/v1/groups/{group}/members/az-admin");
+        world.owner.request_ok("PUT", &path, Some(&json!({ "role": "admin" }))).await;
+    }
+    let path = format!("/v1/groups/{SIDE_GROUP}/invitations");
+    let created = world.owner.request_ok("POST", &path, Some(&json!({}))).await;
+    created["token"].as_str().expect("a token").to_owned()
 }
 
 /// Checks every REST case. Fails if a route has no case, or a case has no route.
 pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
     let cases = all_cases();
     let [calls, _, _] = node::http_routes();
-    let calls: BTreeSet<_> = calls.into_iter().collect();
+    let calls: BTreeSet<_> =
+        calls.into_iter().filter(|(_, route)| !route.starts_with("/v1/admin/")).collect();
     let covered: BTreeSet<_> = cases.iter().map(|case| (case.method, case.route)).collect();
-    assert_eq!(calls, covered, "the cases cover exactly the REST routes");
+    assert_eq!(calls, covered, "the cases cover exactly the user routes");
     let push_ids = [register_webhook(world, "one").await, register_webhook(world, "other").await];
     let (assets, spare_sessions) = (upload_assets(world).await, create_spare_sessions(world).await);
     let (deletable_message, encrypted_group) =
@@ -687,6 +834,8 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
         push_ids,
         encrypted_group,
         invitations,
+        revocable_invitation: create_side_groups(world).await,
+        deletable_assets: join_all([(); 4].map(|()| upload_asset(world))).await,
     };
     let before = world.fingerprint().await;
     for case in &cases {

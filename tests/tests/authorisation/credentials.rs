@@ -1,0 +1,296 @@
+//! Authentication of HTTP requests: every operation of the served OpenAPI document, with every kind
+//! of credential. `rest` checks what an authenticated user may then do.
+//!
+//! Path parameters and bodies are invalid on purpose. A request that passes authentication thus
+//! fails validation instead of changing what other cells rely on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures::future::join_all;
+use node::{Clock as _, SystemClock};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use serde_json::{Value, json};
+use tests::http::{self, HttpResponse};
+use tests::{Cluster, ClusterOptions, ExternalClient, with_timeout};
+
+use super::forged;
+use super::matrix::{AuthzMatrix, Verdict};
+use super::route_rules::{RULES, Rule};
+use super::world::POLL_INTERVAL;
+
+const SCOPES: [&str; 4] = ["users", "messages", "moderation", "events"];
+const ISSUER_SEED: [u8; 32] = [1; 32];
+const ISSUER_CONFIG: &str =
+    "[[auth.issuers]]\nissuer = \"app\"\naudience = \"synod\"\nkeys = \"app.json\"\n";
+/// The codes with which authentication refuses a request, apart from a missing `Synod-User`.
+const REFUSALS: [&str; 7] = [
+    "unauthenticated",
+    "session_ended",
+    "suspended",
+    "user_deleted",
+    "no_such_user",
+    "insufficient_scope",
+    "not_allowed",
+];
+/// Fewer cells than this means that routes or credentials are missing.
+const CELLS_MIN: usize = 5000;
+
+#[derive(Debug, Clone)]
+enum TokenKind {
+    /// No token, or one that the cluster does not know.
+    Invalid,
+    /// A correctly signed token of a user, with the code that refuses it on user routes, if any.
+    User(Option<&'static str>),
+    /// An API key with these scopes.
+    Key(Vec<&'static str>),
+    Operator,
+}
+
+#[derive(Clone)]
+struct Credential {
+    name: String,
+    kind: TokenKind,
+    token: Option<String>,
+    /// The value of `Synod-User`, with the code that refuses to act as that user, if any.
+    act_as: Option<(&'static str, Option<&'static str>)>,
+}
+
+impl Credential {
+    fn new(name: &str, kind: TokenKind, token: &str) -> Self {
+        let token = (!token.is_empty()).then(|| token.to_owned());
+        Self { name: name.to_owned(), kind, token, act_as: None }
+    }
+
+    fn acting_as(&self, user: &'static str, refusal: Option<&'static str>) -> Self {
+        let name = format!("{} with Synod-User: {user}", self.name);
+        Self { name, act_as: Some((user, refusal)), ..self.clone() }
+    }
+
+    fn expected(&self, rule: Rule) -> Verdict {
+        use TokenKind::{Invalid, Key, Operator, User};
+        let refusal = match (rule, &self.kind) {
+            (Rule::Public, _) | (Rule::Operator | Rule::Backend(_), Operator) => None,
+            (Rule::Operator, _) | (_, Invalid | Operator) => Some("unauthenticated"),
+            (Rule::Backend(_), User(_)) => Some("not_allowed"),
+            (Rule::Backend(scope), Key(scopes)) => {
+                (!scopes.contains(&scope)).then_some("insufficient_scope")
+            }
+            (_, User(_)) if self.act_as.is_some() => Some("not_allowed"),
+            (_, User(refusal)) => *refusal,
+            (_, Key(scopes)) if !scopes.contains(&"messages") => Some("insufficient_scope"),
+            (Rule::OwnSession, Key(_)) => Some("not_allowed"),
+            (Rule::User, Key(_)) => self.act_as.map_or(Some("invalid_request"), |(_, code)| code),
+        };
+        refusal.map_or(Verdict::Allowed, Verdict::refused)
+    }
+
+    /// Sends a request, and retries while the node is unavailable.
+    async fn send(&self, node: SocketAddr, call: (&str, &str), body: &str) -> HttpResponse {
+        let bearer = self.token.as_ref().map(|token| format!("Bearer {token}"));
+        let mut headers = Vec::from_iter(bearer.as_deref().map(|value| ("Authorization", value)));
+        headers.extend(self.act_as.map(|(user, _)| ("Synod-User", user)));
+        with_timeout(async {
+            loop {
+                let response = http::request_raw(node, call, &headers, body.as_bytes()).await;
+                match response.expect("the node responds") {
+                    HttpResponse { status: 429 | 503 | 504, .. } => {
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                    }
+                    response => return response,
+                }
+            }
+        })
+        .await
+    }
+
+    async fn send_ok(&self, node: SocketAddr, call: (&str, &str), body: &Value) -> Value {
+        let response = self.send(node, call, &body.to_string()).await;
+        assert_eq!(response.status / 100, 2, "{call:?}: {}", response.json());
+        response.json()
+    }
+}
+
+async fn start_cluster() -> Cluster {
+    let options = ClusterOptions { nodes: 1, shards: 1, ..ClusterOptions::default() };
+    let mut cluster = Cluster::prepare_named("test", options, ISSUER_CONFIG);
+    let pair = Ed25519KeyPair::from_seed_unchecked(&ISSUER_SEED).expect("32 bytes");
+    let x = URL_SAFE_NO_PAD.encode(pair.public_key());
+    let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "kid": "app", "x": x }] });
+    std::fs::write(cluster.node_dir(1).join("app.json"), keys.to_string()).expect("writable");
+    cluster.start_all().await;
+    cluster
+}
+
+fn issuer_token(user: &str) -> String {
+    let now = SystemClock.now().0 / 1000;
+    let claims =
+        json!({ "iss": "app", "aud": "synod", "sub": user, "iat": now, "exp": now + 3600 });
+    let header = forged::build_header("EdDSA", Some(&json!("app")));
+    forged::sign_token(&header, &claims, forged::ed25519_signer(&ISSUER_SEED))
+}
+
+/// Creates the users `active`, `suspended` and `deleted`, and returns their tokens and others.
+async fn user_credentials(node: SocketAddr, operator: &Credential) -> Vec<Credential> {
+    let user = |name, refusal, token: &str| Credential::new(name, TokenKind::User(refusal), token);
+    let active = ExternalClient::register(node, "active").await;
+    let ended = active.new_device("ended").await;
+    ended.request_ok("DELETE", "/v1/sessions/current", None).await;
+    let suspended = ExternalClient::register(node, "suspended").await;
+    let deleted = ExternalClient::register(node, "deleted").await;
+    for call in [
+        ("PUT", "/v1/admin/users/suspended/suspension"),
+        ("DELETE", "/v1/admin/users/deleted"),
+        ("PUT", "/v1/admin/users/app-suspended"),
+        ("PUT", "/v1/admin/users/app-suspended/suspension"),
+        ("PUT", "/v1/admin/users/app-deleted"),
+        ("DELETE", "/v1/admin/users/app-deleted"),
+    ] {
+        operator.send_ok(node, call, &json!({})).await;
+    }
+    vec![
+        user("a user", None, &active.token),
+        user("an ended session", Some("session_ended"), &ended.token),
+        user("a suspended user", Some("suspended"), &suspended.token),
+        user("a deleted user", Some("session_ended"), &deleted.token),
+        user("an issuer's user", None, &issuer_token("app-active")),
+        user("an issuer's suspended user", Some("suspended"), &issuer_token("app-suspended")),
+        user("an issuer's deleted user", Some("session_ended"), &issuer_token("app-deleted")),
+    ]
+}
+
+async fn all_credentials(cluster: &Cluster) -> Vec<Credential> {
+    let node = cluster.plain_address(1);
+    let operator = cluster.create_operator("ada").await;
+    let operator = Credential::new("an operator", TokenKind::Operator, &operator);
+    let create_key = async |name: &str, scopes: Vec<&'static str>| {
+        let request = json!({ "name": name, "scopes": scopes });
+        let created = operator.send_ok(node, ("POST", "/v1/cluster/api-keys"), &request).await;
+        let key = created["key"].as_str().expect("a key");
+        Credential::new(&format!("the key {name}"), TokenKind::Key(scopes), key)
+    };
+    let full_key = create_key("full", SCOPES.into()).await;
+    let revoked_key = create_key("revoked", SCOPES.into()).await;
+    operator.send_ok(node, ("DELETE", "/v1/cluster/api-keys/revoked"), &json!({})).await;
+    let mut credentials = vec![
+        Credential::new("no token", TokenKind::Invalid, ""),
+        Credential::new("garbage", TokenKind::Invalid, "garbage"),
+        Credential::new(
+            "a made-up key",
+            TokenKind::Invalid,
+            &format!("synod_sk_{}", "A".repeat(43)),
+        ),
+        Credential { kind: TokenKind::Invalid, ..revoked_key },
+        full_key.clone(),
+        operator.clone(),
+    ];
+    for scope in SCOPES {
+        let others = SCOPES.into_iter().filter(|other| *other != scope).collect();
+        credentials.push(create_key(&format!("only-{scope}"), vec![scope]).await);
+        credentials.push(create_key(&format!("without-{scope}"), others).await);
+    }
+    credentials.extend(user_credentials(node, &operator).await);
+    let with_header: Vec<_> = credentials.iter().map(|it| it.acting_as("active", None)).collect();
+    credentials.extend(with_header);
+    credentials.extend([
+        full_key.acting_as("suspended", Some("suspended")),
+        full_key.acting_as("deleted", Some("user_deleted")),
+        full_key.acting_as("nobody", Some("no_such_user")),
+    ]);
+    credentials
+}
+
+/// Returns the `security` that the OpenAPI document must state for `rule`.
+fn documented_security(rule: Rule) -> Value {
+    match rule {
+        Rule::Public => json!([]),
+        Rule::User => json!([{ "bearer": [] }, { "apiKey": ["messages"], "actAs": [] }]),
+        Rule::OwnSession => json!([{ "bearer": [] }]),
+        Rule::Backend(scope) => json!([{ "apiKey": [scope] }, { "operator": [] }]),
+        Rule::Operator => json!([{ "operator": [] }]),
+    }
+}
+
+/// Returns every operation of `document` as `METHOD /path`, with its rule.
+///
+/// # Panics
+/// Unless the document, the node's routers and the rules have the same routes, and the document
+/// states each rule.
+fn operations(document: &Value) -> Vec<(String, Rule)> {
+    let rules = RULES.iter().flat_map(|(rule, routes)| routes.iter().map(|route| (*route, *rule)));
+    let mut rules: BTreeMap<&str, Rule> = rules.collect();
+    let mut operations = Vec::new();
+    for (path, methods) in document["paths"].as_object().expect("paths") {
+        for (method, operation) in methods.as_object().expect("operations") {
+            let route = format!("{} {path}", method.to_uppercase());
+            let rule = rules.remove(route.as_str());
+            let rule = rule.unwrap_or_else(|| panic!("add {route} to RULES in route_rules.rs"));
+            // One empty requirement also means that none is needed.
+            let security = Some(operation["security"].clone()).filter(|it| *it != json!([{}]));
+            assert_eq!(security.unwrap_or(json!([])), documented_security(rule), "{route}");
+            operations.push((route, rule));
+        }
+    }
+    assert!(rules.is_empty(), "rules without a documented route: {rules:?}");
+    let [client, cluster, _] = node::http_routes();
+    let served = client.iter().chain(&cluster).map(|(method, path)| format!("{method} {path}"));
+    let documented = operations.iter().map(|(route, _)| route.clone());
+    assert_eq!(served.collect::<BTreeSet<_>>(), documented.collect(), "all routes are documented");
+    // Signing out ends the sessions that the other routes need.
+    operations.sort_by_key(|(route, _)| route == "DELETE /v1/sessions/current");
+    operations
+}
+
+/// Returns whether authentication let the request through, or how it refused it.
+fn verdict(method: &str, response: &HttpResponse, expected: &Verdict) -> Verdict {
+    let status = response.status;
+    if method == "HEAD" {
+        // Without a body there is only the status. 412 is the handler's: the tus version is missing.
+        return match status {
+            _ if expected.status() == Some(status) => expected.clone(),
+            412 => Verdict::Allowed,
+            _ => Verdict::refused(status.to_string()),
+        };
+    }
+    if status < 400 {
+        return Verdict::Allowed;
+    }
+    let problem = response.json();
+    let code = problem["code"].as_str().unwrap_or("no code");
+    let is_broken = matches!(status, 405 | 500) || problem["detail"] == "no such path";
+    match REFUSALS.contains(&code) || problem["field"] == "Synod-User" || is_broken {
+        true => Verdict::refused(code),
+        false => Verdict::Allowed,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_accepts_exactly_the_credentials_of_its_rule() {
+    let cluster = start_cluster().await;
+    let node = cluster.plain_address(1);
+    let (_, document) = http::json(node, "GET", "/openapi.json", None, None).await;
+    let operations = operations(&document);
+    let credentials = Box::pin(all_credentials(&cluster)).await;
+    let matrix = AuthzMatrix::default();
+    for (route, rule) in &operations {
+        let (method, pattern) = route.split_once(' ').expect("a method and a path");
+        let segments = pattern.split('/').map(|it| if it.starts_with('{') { "%20" } else { it });
+        let path = segments.collect::<Vec<_>>().join("/");
+        let cells = credentials.iter().map(async |credential| {
+            let response = credential.send(node, (method, &path), "{ not JSON").await;
+            let expected = credential.expected(*rule);
+            let actual = verdict(method, &response, &expected);
+            matrix.check_cell(route, &credential.name, &expected, &actual);
+            let id = response.header("x-request-id");
+            let is_problem = response.status >= 400 && method != "HEAD";
+            let has_id =
+                id.is_some() && (!is_problem || response.json()["request_id"].as_str() == id);
+            matrix.check_invariant(has_id, || format!("{route}: the request id is missing"));
+        });
+        join_all(cells).await;
+    }
+    cluster.stop().await;
+    matrix.assert_passed(CELLS_MIN);
+}
