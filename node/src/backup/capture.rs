@@ -14,9 +14,9 @@
 //! unless the message was erased since.
 //!
 //! User rows may be newer than the conversations: a device may start after messages that are not in
-//! the backup, a push mark may be too high, or a list may lack a group that its user left since. A
-//! restore reconciles these. Each group is read linearizably, so the backup contains everything
-//! acknowledged before it started.
+//! the backup, a push mark may be too high, a list may lack a group that its user left since, or a
+//! user's erasure may count as finished. A restore reconciles these. Each group is read
+//! linearizably, so the backup contains everything acknowledged before it started.
 
 mod asset_list;
 mod segment;

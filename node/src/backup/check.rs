@@ -250,7 +250,7 @@ impl StateChecker<'_> {
     fn check_user_row(&mut self, key: Key, value: &[u8]) -> Result<(), DecodeError> {
         match key {
             Key::User(user) => {
-                row::decode_account(value)?;
+                self.reconcile_deletion(&user, row::decode_account(value)?);
                 self.report.users += 1;
                 self.user = Some(user);
             }
@@ -333,6 +333,16 @@ impl StateChecker<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Requests another cleanup after a deleted user, because the finished one may be newer than the
+    /// conversations.
+    fn reconcile_deletion(&mut self, user: &UserId, mut account: row::Account) {
+        if account.state == chat::AccountState::Deleted && !account.cleanup.is_pending() {
+            account.cleanup.requested += 1;
+            self.queue_fix(&keys::user(user), row::encode_account(&account));
+            self.fixes.put(keys::pending_cleanup(user), Bytes::new());
+        }
     }
 
     /// Lowers each of a device's start positions to the conversation's last seq if it is beyond it.

@@ -280,6 +280,21 @@ fn device_start_beyond_the_last_message_is_lowered() {
 }
 
 #[test]
+fn user_erased_during_backup_is_erased_again() {
+    let (tables, anna) = (valid_tables(), user("anna"));
+    let read = |key: Bytes| tables.get(&key).expect("readable");
+    let account = || row::decode_account(&read(keys::user(&anna)).expect("present")).expect("valid");
+    let cleanup = chat::Cleanup { requested: 1, finished: 1, erase: true, ..Default::default() };
+    let deleted = Account { state: chat::AccountState::Deleted, cleanup, ..account() };
+    put(&*tables, keys::user(&anna), row::encode_account(&deleted));
+    let report = run_check(&*tables);
+    assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
+    assert!(account().cleanup.is_pending() && account().cleanup.erase);
+    assert!(read(keys::pending_cleanup(&anna)).is_some());
+    assert_eq!(run_check(&*tables).reconciled, 0, "once");
+}
+
+#[test]
 fn member_removed_during_backup_gets_the_list_entry_back() {
     let tables = valid_tables();
     let group = GroupId::parse("team").expect("valid");
