@@ -378,6 +378,10 @@ pub fn apply(
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let before = state.as_ref().map(|conversation| HeadBefore::from_head(&conversation.head));
+    let invitee = match &command {
+        Command::AcceptInvitation { user, .. } => Some(user.clone()),
+        _ => None,
+    };
     let mut applied = match command {
         Command::CreateGroup { group, name, owner, members, history, passive, custom } => {
             let (group, name, owner, members) = (&group, &name, &owner, &members);
@@ -436,7 +440,7 @@ pub fn apply(
         }),
     };
     if let Some(conversation) = state {
-        usage::account(conversation, id, at, prefetched, &mut applied);
+        usage::account(conversation, id, at, invitee.as_ref(), prefetched, &mut applied);
     }
     assert_transition(before, state.as_ref(), &applied);
     applied

@@ -59,11 +59,13 @@ impl Conversation {
 }
 
 /// Charges and refunds what an applied command stored and erased, and adds the resulting rows and
-/// reports to `applied`.
+/// reports to `applied`. An `invitee` pays for their own admission, although the change names the
+/// inviter: otherwise they could use up the inviter's quota by joining and leaving.
 pub(super) fn account(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
+    invitee: Option<&UserId>,
     prefetched: &PrefetchedRows,
     applied: &mut ApplyResult,
 ) {
@@ -107,7 +109,7 @@ pub(super) fn account(
         adjust_row(owner, GROUP_OVERHEAD_BYTES + rows + custom as u64, 0);
     }
     if let Some(written) = &writes.change {
-        adjust_row(&written.change.by, change_bytes(&written.change.kind), 0);
+        adjust_row(invitee.unwrap_or(&written.change.by), change_bytes(&written.change.kind), 0);
         if let (Some(_), Some(target)) = (&written.erased_message, &prefetched.target) {
             adjust_row(&target.message.sender, 0, erasable_bytes(target));
         }
@@ -139,5 +141,36 @@ fn change_bytes(kind: &ChangeKind) -> u64 {
         | ChangeKind::Renamed { name: text } => ROW_OVERHEAD_BYTES + text.len() as u64,
         ChangeKind::Added { members } => ROW_OVERHEAD_BYTES * (1 + members.len() as u64),
         _ => ROW_OVERHEAD_BYTES,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ChangeNumber, Command, GroupId, HistoryVisibility, InvitationId, apply};
+
+    #[test]
+    fn joining_by_invitation_costs_the_inviter_nothing() {
+        let [alice, bob] = ["alice", "bob"].map(|name| UserId::parse(name).expect("valid"));
+        let group = GroupId::parse("team").expect("valid");
+        let (id, mut state) = (ConversationId::group(&group), None);
+        let mut bytes_after = |command| {
+            apply(&mut state, id, Timestamp(1), command, &PrefetchedRows::default());
+            let usage = &state.as_ref().expect("created").usage;
+            [&alice, &bob].map(|user| usage.get(user).map_or(0, |usage| usage.current.bytes))
+        };
+        let [created, _] = bytes_after(Command::CreateGroup {
+            group,
+            name: String::new(),
+            owner: alice.clone(),
+            members: [].into(),
+            history: HistoryVisibility::All,
+            passive: true,
+            custom: None,
+        });
+        let invitation = InvitationId { expires_at: Timestamp(2), change: ChangeNumber(0) };
+        let accept =
+            Command::AcceptInvitation { user: bob.clone(), inviter: alice.clone(), invitation };
+        assert_eq!(bytes_after(accept), [created, 2 * ROW_OVERHEAD_BYTES]);
     }
 }
