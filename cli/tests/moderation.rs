@@ -94,6 +94,7 @@ fn users_and_admins_can_defend_themselves() {
         muting_shows_in_the_list(&ann, text(&rude, "conversationId")).await;
         reports_keep_the_text((&ann, &bob, &backend), text(&rude, "canonicalId")).await;
         departures_hold(&ann, &bob, &backend_as_ann).await;
+        suspended_inviter_admits_nobody(&ann, &bob, &backend).await;
         deleted_group_is_gone(&ann, (&bob, &mut bob_conn)).await;
     });
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -143,6 +144,9 @@ async fn muting_shows_in_the_list(ann: &Caller, conversation: &str) {
 
 async fn reports_keep_the_text((ann, bob, backend): (&Caller, &Caller, &Caller), message: &str) {
     let report = json!({ "canonicalId": message, "reason": "abuse", "messageText": "forged" });
+    let (conversation, _) = message.split_once('-').expect("a canonical id");
+    let beyond = json!({ "canonicalId": format!("{conversation}-{}", u64::MAX), "reason": "" });
+    assert_eq!(ann.refused("POST /v1/reports", beyond).await, "no_such_message");
     let first = ann.ok("POST /v1/reports", report.clone()).await;
     let second = bob.ok("POST /v1/reports", report.clone()).await;
     bob.ok(&format!("DELETE /v1/messages/{message}"), json!({})).await;
@@ -181,6 +185,20 @@ async fn departures_hold(ann: &Caller, bob: &Caller, backend_as_ann: &Caller) {
     assert_eq!(backend_as_ann.refused(add, only_bob).await, "banned");
     ann.ok("DELETE /v1/groups/club/bans/bob", json!({})).await;
     bob.ok("POST /v1/invitations", invitation).await;
+}
+
+async fn suspended_inviter_admits_nobody(ann: &Caller, bob: &Caller, backend: &Caller) {
+    let invitation = ann.ok("POST /v1/groups/club/invitations", json!({})).await;
+    backend.ok("PUT /v1/admin/users/ann/suspension", json!({})).await;
+    bob.ok("POST /v1/invitations", invitation.clone()).await;
+    bob.ok("DELETE /v1/groups/club/members/bob", json!({})).await;
+    let refused = bob.refused("POST /v1/invitations", invitation.clone()).await;
+    assert_eq!(refused, "inviter_not_allowed");
+    backend.ok("DELETE /v1/admin/users/ann/suspension", json!({})).await;
+    bob.ok("POST /v1/invitations", invitation).await;
+    while ann.call("GET /v1/groups/club", json!({})).await.0 != 200 {
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 async fn deleted_group_is_gone(ann: &Caller, (bob, bob_conn): (&Caller, &mut FramedConnection)) {

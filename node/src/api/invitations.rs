@@ -104,6 +104,7 @@ pub(super) async fn show(
 ) -> Result<Json<InvitationPreview>, ApiError> {
     let invitation = state.verify_invitation(&token)?;
     let id = ConversationId::group(&invitation.group);
+    state.require_active_inviter(&invitation).await?;
     state.history.catch_up(id, Consistency::Linearizable).await?;
     let store_error = |error| problems::from_store(&error);
     let group = state.replica.conversation(id).map_err(store_error)?;
@@ -153,6 +154,13 @@ pub(super) async fn accept(
 ) -> Result<Json<GroupIds>, ApiError> {
     let invitation = state.verify_invitation(&request.token)?;
     let id = ConversationId::group(&invitation.group);
+    if let Err(problem) = state.require_active_inviter(&invitation).await {
+        // A retry by a user who has already joined must still succeed.
+        state.history.catch_up(id, Consistency::Linearizable).await?;
+        if !state.history.is_member(&caller.user, id)? {
+            return Err(problem.into());
+        }
+    }
     let (user, inviter) = (caller.user.clone(), invitation.by.clone());
     let command = Command::AcceptInvitation { user, inviter, invitation: invitation.id() };
     let proposed = state.propose_to_conversation(id, &command).await?;
@@ -203,6 +211,14 @@ impl ApiState {
             TokenError::NewerKey => problems::from_token(error),
             _ => Problem::from_code(ProblemCode::NoSuchInvitation),
         })
+    }
+
+    /// Refuses the invitation of a suspended or deleted user, which the group's shard cannot check.
+    async fn require_active_inviter(&self, invitation: &Invitation) -> Result<(), Problem> {
+        match self.current_account(&invitation.by).await?.map(|account| account.state) {
+            Some(chat::AccountState::Active) => Ok(()),
+            _ => Err(Problem::from_code(ProblemCode::InviterNotAllowed)),
+        }
     }
 
     /// Checks on the local replica that `user` is an owner or admin of the group, and returns the

@@ -158,9 +158,12 @@ impl ApiState {
         let visible = self.history.visible_history(&reporter, id.conversation)?;
         let visible = visible.ok_or_else(not_found)?;
         visible.check_not_expired(id.seq)?;
+        if !visible.contains(id.seq) {
+            return Err(not_found());
+        }
         let found = self.replica.messages(id.conversation, MessageRange::single(id.seq));
         let found = found.map_err(|error| problems::from_store(&error))?.pop();
-        let message = found.filter(|_| visible.contains(id.seq)).ok_or_else(not_found)?;
+        let message = found.ok_or_else(not_found)?;
         if message.erased.is_some() {
             return Err(Problem::from_code(ProblemCode::MessageDeleted));
         }

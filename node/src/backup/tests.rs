@@ -283,7 +283,8 @@ fn device_start_beyond_the_last_message_is_lowered() {
 fn user_erased_during_backup_is_erased_again() {
     let (tables, anna) = (valid_tables(), user("anna"));
     let read = |key: Bytes| tables.get(&key).expect("readable");
-    let account = || row::decode_account(&read(keys::user(&anna)).expect("present")).expect("valid");
+    let account =
+        || row::decode_account(&read(keys::user(&anna)).expect("present")).expect("valid");
     let cleanup = chat::Cleanup { requested: 1, finished: 1, erase: true, ..Default::default() };
     let deleted = Account { state: chat::AccountState::Deleted, cleanup, ..account() };
     put(&*tables, keys::user(&anna), row::encode_account(&deleted));
