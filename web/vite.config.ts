@@ -3,7 +3,6 @@ import { readFileSync } from 'node:fs'
 import { svelte } from '@sveltejs/vite-plugin-svelte'
 import type { Plugin } from 'vite'
 import { defineConfig } from 'vitest/config'
-import { patchTsMls } from './patch-ts-mls.ts'
 
 const node = process.env.SYNOD_URL ?? 'https://127.0.0.1:7400'
 const proxied = { target: node, secure: false, ws: true }
@@ -39,10 +38,8 @@ const copyApiViewer: Plugin = {
 }
 
 export default defineConfig({
-  plugins: [svelte(), patchTsMls, listLazyChunks, copyApiViewer, stripCspInDev],
+  plugins: [svelte(), listLazyChunks, copyApiViewer, stripCspInDev],
   build: { target: 'es2022', assetsInlineLimit: 0, modulePreload: false, reportCompressedSize: true },
-  server: { proxy: { '/v1': proxied, '/v1.0': proxied, '/asset': proxied, '/chat': proxied, '/messages': proxied } },
-  // Pre-bundling would bypass the patch.
-  optimizeDeps: { exclude: ['ts-mls'] },
-  test: { include: ['src/**/*.test.ts'], testTimeout: 60_000, server: { deps: { inline: [/ts-mls/] } } },
+  server: { fs: { allow: ['.', '../sdk'] }, proxy: { '/v1': proxied, '/v1.0': proxied, '/asset': proxied, '/chat': proxied, '/messages': proxied } },
+  test: { include: ['src/**/*.test.ts'] },
 })

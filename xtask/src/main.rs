@@ -6,6 +6,7 @@
 
 mod deploy;
 mod edges;
+mod examples;
 mod external_clients;
 mod finding;
 mod fuzz;
@@ -124,7 +125,15 @@ enum Task {
         #[arg(long)]
         built: Option<PathBuf>,
     },
-    /// Check the web application: types, unit tests, committed build output and browser tests.
+    /// Run the examples, with the packed TypeScript SDK, against a real cluster.
+    ///
+    /// Needs Node.js, Chromium, curl, and Python with venv and pip.
+    Examples {
+        /// Use the `synod` binary in this directory instead of building it.
+        #[arg(long)]
+        built: Option<PathBuf>,
+    },
+    /// Check the TypeScript SDK and the web application: types, generated files and all tests.
     ///
     /// Needs Node.js and Chromium.
     Web {
@@ -154,6 +163,7 @@ fn main() -> ExitCode {
         Task::S3 => s3::run(),
         Task::Sim { arguments } => sim::run(&arguments),
         Task::ExternalClients { built } => external_clients::run(built),
+        Task::Examples { built } => examples::run(built),
         Task::Web { built } => web::run(built),
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -1,9 +1,9 @@
-//! `cargo xtask web`: installs, checks, builds and tests the web application, ending with browser
-//! tests against a real cluster.
+//! `cargo xtask web`: installs, checks, builds and tests the TypeScript SDK and the web
+//! application, ending with tests against a real cluster.
 //!
-//! The build output and the code generated from the schema are committed, so that building a node
-//! needs no Node.js. This task checks that both are up to date. Unlike `cargo test`, it needs
-//! Node.js and Chromium; CI runs both.
+//! The application's build output and the code generated from the schemas are committed, so that
+//! building a node needs no Node.js. This task checks that both are up to date. Unlike
+//! `cargo test`, it needs Node.js and Chromium; CI runs both.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,50 +14,65 @@ use crate::subprocess::{self, succeeds};
 /// The default browser path, as on Debian. The `CHROMIUM` environment variable overrides it.
 const CHROMIUM: &str = "/usr/bin/chromium";
 
-/// Directories under `web/` whose contents are generated and committed.
-const GENERATED_DIRS: [&str; 2] = ["dist", "src/client/generated"];
+/// Directories whose contents are generated and committed.
+const GENERATED_DIRS: [&str; 2] = ["web/dist", "sdk/src/generated"];
 
 /// Runs all steps, stopping at the first failure.
 pub(crate) fn run(built: Option<PathBuf>) -> bool {
-    let browser = std::env::var_os("CHROMIUM").map_or_else(|| CHROMIUM.into(), PathBuf::from);
-    if !browser.exists() {
-        eprintln!(
-            "web: {} does not exist; install it with `apt-get install chromium`",
-            browser.display()
-        );
-        return false;
+    let committed = read_generated();
+    let check_and_build =
+        |package| ["check", "test", "build"].iter().all(|script| npm(package, &["run", script]));
+    has_browser()
+        && install("sdk")
+        && npm("sdk", &["run", "generate"])
+        && check_and_build("sdk")
+        && install("web")
+        && check_and_build("web")
+        && check_up_to_date(&committed, &read_generated())
+        && built.or_else(build).is_some_and(|bin_dir| {
+            run_cluster_tests("sdk", "test:cluster", &bin_dir)
+                && run_cluster_tests("web", "browser", &bin_dir)
+        })
+}
+
+fn browser() -> PathBuf {
+    std::env::var_os("CHROMIUM").map_or_else(|| CHROMIUM.into(), PathBuf::from)
+}
+
+/// Returns whether Chromium is installed, and says how to install it if not.
+pub(crate) fn has_browser() -> bool {
+    let exists = browser().exists();
+    if !exists {
+        eprintln!("{} does not exist; run `apt-get install chromium`", browser().display());
     }
-    let web_dir = paths::workspace_root().join("web");
-    let committed = read_generated(&web_dir);
-    npm(&web_dir, &["ci"])
-        && npm(&web_dir, &["run", "generate"])
-        && npm(&web_dir, &["run", "check"])
-        && npm(&web_dir, &["test"])
-        && npm(&web_dir, &["run", "build"])
-        && check_up_to_date(&committed, &read_generated(&web_dir))
-        && built
-            .or_else(build)
-            .is_some_and(|bin_dir| run_browser_tests(&web_dir, &browser, &bin_dir))
+    exists
 }
 
 /// Builds `synod` and the Rust test client in one cargo invocation, as `cargo test` does. Returns
 /// their directory.
-fn build() -> Option<PathBuf> {
+pub(crate) fn build() -> Option<PathBuf> {
     let arguments = ["build", "--workspace", "--bin", "synod", "--bin", "e2ee_peer"];
     succeeds(subprocess::cargo().args(arguments)).then(|| paths::target_dir().join("debug"))
 }
 
-fn run_browser_tests(web_dir: &Path, browser: &Path, bin_dir: &Path) -> bool {
+/// Installs the locked dependencies of the npm package in this directory of the workspace.
+pub(crate) fn install(package: &str) -> bool {
+    npm(package, &["ci", "--ignore-scripts", "--prefer-offline"])
+}
+
+/// Runs an npm script that starts the programs in `bin_dir`.
+pub(crate) fn run_cluster_tests(package: &str, script: &str, bin_dir: &Path) -> bool {
     let mut tests = subprocess::program("npm");
-    tests.args(["run", "browser"]).env("CHROMIUM", browser);
+    tests.args(["run", script]).env("CHROMIUM", browser());
     for (variable, program) in [("SYNOD_BINARY", "synod"), ("SYNOD_E2EE_PEER", "e2ee_peer")] {
         tests.env(variable, paths::workspace_root().join(bin_dir).join(program));
     }
-    succeeds(tests.current_dir(web_dir))
+    succeeds(tests.current_dir(paths::workspace_root().join(package)))
 }
 
-fn npm(web_dir: &Path, arguments: &[&str]) -> bool {
-    succeeds(subprocess::program("npm").args(arguments).current_dir(web_dir))
+fn npm(package: &str, arguments: &[&str]) -> bool {
+    let dir = paths::workspace_root().join(package);
+    succeeds(subprocess::program("npm").args(arguments).current_dir(dir))
 }
 
 /// Prints each generated file that differs from its committed version. Returns true if none does.
@@ -70,26 +85,27 @@ fn check_up_to_date(
     let changed: Vec<&PathBuf> =
         names.into_iter().filter(|name| committed.get(*name) != generated.get(*name)).collect();
     for name in &changed {
-        eprintln!("web/{} was out of date and has been regenerated; commit it", name.display());
+        eprintln!("{} was out of date and has been regenerated; commit it", name.display());
     }
     changed.is_empty()
 }
 
-/// Reads all generated files, keyed by their path under `web_dir`.
-fn read_generated(web_dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// Reads all generated files, keyed by their path in the workspace.
+fn read_generated() -> BTreeMap<PathBuf, Vec<u8>> {
+    let root = paths::workspace_root();
     let mut files = BTreeMap::new();
     for dir in GENERATED_DIRS {
-        collect_files(web_dir, &web_dir.join(dir), &mut files);
+        collect_files(root, &root.join(dir), &mut files);
     }
     files
 }
 
-fn collect_files(web_dir: &Path, dir: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) {
+fn collect_files(root: &Path, dir: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
-            collect_files(web_dir, &path, files);
-        } else if let (Ok(name), Ok(bytes)) = (path.strip_prefix(web_dir), std::fs::read(&path)) {
+            collect_files(root, &path, files);
+        } else if let (Ok(name), Ok(bytes)) = (path.strip_prefix(root), std::fs::read(&path)) {
             files.insert(name.to_owned(), bytes);
         }
     }
@@ -101,14 +117,15 @@ mod tests {
 
     #[test]
     fn generated_files_are_committed_and_differences_are_detected() {
-        let committed = read_generated(&paths::workspace_root().join("web"));
-        assert!(committed.contains_key(Path::new("dist/index.html")));
-        assert!(committed.contains_key(Path::new("src/client/generated/frames_pb.ts")));
+        let committed = read_generated();
+        assert!(committed.contains_key(Path::new("web/dist/index.html")));
+        assert!(committed.contains_key(Path::new("sdk/src/generated/frames_pb.ts")));
+        assert!(committed.contains_key(Path::new("sdk/src/generated/openapi.ts")));
         assert!(check_up_to_date(&committed, &committed));
         let mut changed = committed.clone();
-        changed.insert("dist/index.html".into(), Vec::new());
+        changed.insert("web/dist/index.html".into(), Vec::new());
         assert!(!check_up_to_date(&committed, &changed), "changed content is detected");
-        changed.remove(Path::new("dist/index.html"));
+        changed.remove(Path::new("web/dist/index.html"));
         assert!(!check_up_to_date(&committed, &changed), "a missing file is detected");
     }
 }

@@ -4,6 +4,7 @@
 -->
 <script lang="ts">
   import type { Chat } from './chat.svelte'
+  import { formatProblem } from './format'
   import Sidebar from './Sidebar.svelte'
   import SignIn from './SignIn.svelte'
   import Thread from './Thread.svelte'
@@ -16,6 +17,7 @@
 
 {#if chat.me}
   <main class="page" class:reading={chat.open}>
+    {#if chat.suspended && chat.connection.error}<p class="suspended problem" role="alert">{formatProblem(chat.connection.error.problem)}</p>{/if}
     <Sidebar {chat} />
     <div class="content">
       {#if chat.open}
@@ -36,6 +38,8 @@
 
 <style>
   .page { display: grid; grid-template-columns: minmax(17rem, 23rem) 1fr; height: 100dvh; }
+  .page:has(> .suspended) { grid-template-rows: auto minmax(0, 1fr); }
+  .suspended { grid-column: 1 / -1; padding: 0.7rem 1rem; border-bottom: 1px solid var(--line); background: var(--panel); font-weight: 600; text-align: center; }
   .content { min-width: 0; min-height: 0; display: grid; background: var(--paper); }
   .empty { place-self: center; text-align: center; display: grid; justify-items: center; gap: 0.4rem; padding: 2rem; }
   h1 { font-size: 1.4rem; margin-top: 0.6rem; }

@@ -3,7 +3,7 @@
   rendered as links and load nothing.
 -->
 <script lang="ts">
-  import { assetId, type Message } from '../client'
+  import { assetId, type Message } from '@synod/sdk'
   import type { Chat } from './chat.svelte'
   import Icon from './Icon.svelte'
   import { fileMetadata, formatSize } from './format'
@@ -28,7 +28,7 @@
     let objectUrl = ''
     let cancelled = false
     void chat.attempt(async () => {
-      const blob = await chat.client.file(uri)
+      const blob = await chat.client.download(uri)
       if (cancelled) return
       objectUrl = URL.createObjectURL(blob.slice(0, blob.size, type))
       url = objectUrl
@@ -39,7 +39,7 @@
   async function save() {
     problem = await chat.attempt(async () => {
       // Always downloaded, never opened, so the claimed type does not matter.
-      const saved = URL.createObjectURL((await chat.client.file(uri)).slice(0, undefined, 'application/octet-stream'))
+      const saved = URL.createObjectURL((await chat.client.download(uri)).slice(0, undefined, 'application/octet-stream'))
       Object.assign(document.createElement('a'), { href: saved, download: file.name }).click()
       setTimeout(() => URL.revokeObjectURL(saved), 60_000)
     })

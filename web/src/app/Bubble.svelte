@@ -1,7 +1,7 @@
 <!-- One message with its delivery state and actions. User content is always rendered as text. -->
 <script lang="ts">
   import { tick } from 'svelte'
-  import type { Conversation, Message } from '../client'
+  import type { Conversation, Message } from '@synod/sdk'
   import Attachment from './Attachment.svelte'
   import type { Chat } from './chat.svelte'
   import Icon from './Icon.svelte'
@@ -32,7 +32,7 @@
   const outgoing = $derived(item.kind === 'waiting' ? item.message : undefined)
   const own = $derived(item.kind === 'waiting' || item.own)
   const deleted = $derived(stored?.deleted ?? false)
-  const unreadable = $derived(UNREADABLE_REASONS[stored?.seal ?? ''])
+  const unreadable = $derived(UNREADABLE_REASONS[stored?.encryption ?? ''])
   const follows = $derived(item.kind === 'message' && item.follows)
   const reactions = $derived.by(() => {
     const usersByReaction = new Map<string, string[]>()
@@ -46,14 +46,14 @@
     if (open) tools?.querySelector('button')?.focus()
     else more?.focus()
   }
-  function change(kind: 'delete' | 'react', text = '') {
-    if (stored) void chat.client.changeMessage(conversation.id, stored.seq, kind, text)
+  function finish(change: Promise<void>) {
+    change.catch((error: unknown) => chat.showError(error))
     open = false
     more?.focus()
   }
   function react(text: string) {
     const mine = stored?.reactions.find((reaction) => reaction.user === chat.me)?.text
-    change('react', mine === text ? '' : text)
+    if (stored) finish(chat.client.react(stored, mine === text ? null : text))
   }
 </script>
 
@@ -74,8 +74,8 @@
       {#each outgoing?.files ?? [] as file, at (at)}
         <p class="file"><Icon name="file" /> <span class="cut">{file.name}</span> <span class="small soft">{formatSize(file.size)}</span></p>
       {/each}
-      {#if outgoing?.files.some((file) => !file.uri) && !outgoing.failed}
-        <progress value={chat.progress.get(outgoing.id) ?? 0} aria-label="Upload"></progress>
+      {#if outgoing?.files.some((file) => !file.uri) && !outgoing.problem}
+        <progress value={chat.progress.get(outgoing.messageId) ?? 0} aria-label="Upload"></progress>
       {/if}
       {#if item.message.text}
         <p class="text" dir="auto">{#each splitLinks(item.message.text) as piece, at (at)}{#if piece.href}<a href={piece.href} target="_blank" rel="noopener noreferrer">{piece.text}</a>{:else}{piece.text}{/if}{/each}</p>
@@ -105,17 +105,17 @@
       {/if}
       <button onclick={() => { open = false; reply(stored) }}>Reply</button>
       {#if own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>Edit</button>{/if}
-      {#if own}<button class="bad" onclick={() => change('delete')}>Delete for everybody</button>{/if}
+      {#if own}<button class="bad" onclick={() => finish(chat.client.delete(stored))}>Delete for everybody</button>{/if}
     </div>
   {/if}
-  {#if outgoing?.failed}
+  {#if outgoing?.problem}
     <div class="tools" role="alert">
-      <span class="problem small">{formatProblem(outgoing.failed)}</span>
-      <button onclick={() => chat.client.retry(outgoing.id)}>Try again</button>
-      <button class="bad" onclick={() => chat.client.discard(outgoing.id)}>Discard</button>
+      <span class="problem small">{formatProblem(outgoing.problem)}</span>
+      <button onclick={() => chat.client.retry(outgoing.messageId)}>Try again</button>
+      <button class="bad" onclick={() => chat.client.discard(outgoing.messageId)}>Discard</button>
     </div>
-  {:else if outgoing && !outgoing.tried}
-    <div class="tools late"><button class="small" onclick={() => chat.client.discard(outgoing.id)}>Do not send</button></div>
+  {:else if outgoing?.status === 'queued'}
+    <div class="tools late"><button class="small" onclick={() => chat.client.discard(outgoing.messageId)}>Do not send</button></div>
   {/if}
 </article>
 

@@ -3,7 +3,7 @@
 -->
 <script lang="ts">
   import { onMount, tick, untrack } from 'svelte'
-  import type { Conversation, Message } from '../client'
+  import { SynodError, type Conversation, type Message } from '@synod/sdk'
   import type { Chat } from './chat.svelte'
   import Icon from './Icon.svelte'
   import { stripPhotoMetadata } from './pictures'
@@ -12,8 +12,6 @@
 
   interface Props { chat: Chat; conversation: Conversation; replying: Message | undefined; editing: Message | undefined; sent: () => void }
   let { chat, conversation, replying = $bindable(), editing = $bindable(), sent }: Props = $props()
-  /** Minimum interval between typing notifications, which stay valid somewhat longer. */
-  const TYPING_MS = 3_000
   const TEXT_BYTES_MAX = 64 << 10
   const FILES_MAX = 32
   /** Marks a key that an input method handled. Safari clears `isComposing` before the last one. */
@@ -26,7 +24,6 @@
   let problem = $state('')
   let area: HTMLTextAreaElement
   let picker: HTMLInputElement
-  let typingSentAt = 0
   let saveTimer: ReturnType<typeof setTimeout> | undefined
   const tooLong = $derived(text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX)
   const empty = $derived(!text.trim() && (files.length === 0 || editing !== undefined))
@@ -49,19 +46,14 @@
 
   function saveDraft() {
     saveTimer = undefined
-    void chat.client.store.saveDraft(conversation.id, conversation.peer, savedDraft ?? text)
+    void chat.client.saveDraft(conversation.peer, savedDraft ?? text)
   }
   function onInput() {
     clearTimeout(saveTimer)
     saveTimer = setTimeout(saveDraft, 400)
-    if (Date.now() - typingSentAt < TYPING_MS || editing) return
-    typingSentAt = Date.now()
-    chat.client.request({ kind: 'typing', conversation: conversation.id, on: true })
+    if (!editing) chat.client.setTyping(conversation.peer)
   }
-  function stopTyping() {
-    if (typingSentAt > 0) chat.client.request({ kind: 'typing', conversation: conversation.id, on: false })
-    typingSentAt = 0
-  }
+  function stopTyping() { chat.client.setTyping(conversation.peer, false) }
 
   async function send(event?: Event) {
     event?.preventDefault()
@@ -76,10 +68,11 @@
     cancel()
     stopTyping()
     try {
-      if (edited) return await chat.client.changeMessage(conversation.id, edited.seq, 'edit', body)
-      await chat.client.send(conversation.peer, body, { replyTo: repliedTo?.seq ?? 0, files: attached })
+      if (edited) return await chat.client.edit(edited, body)
+      await chat.client.enqueue(conversation.peer, body, { replyTo: repliedTo?.seq ?? 0, files: attached })
       sent()
     } catch (error) {
+      if (error instanceof SynodError) return chat.showError(error)
       console.error('synod: the store write failed', error)
       problem = 'Not sent: this browser has no storage space left.'
       replying = repliedTo

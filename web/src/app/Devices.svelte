@@ -1,6 +1,6 @@
 <!-- Dialog that lists the user's sessions and signs them out, and has the presence setting. -->
 <script lang="ts">
-  import type { Device } from '../client'
+  import type { Device } from '@synod/sdk'
   import type { Chat } from './chat.svelte'
   import Sheet from './Sheet.svelte'
   import { formatShortDate } from './format'
@@ -14,20 +14,20 @@
 
   async function load() {
     problem = await chat.attempt(async () => {
-      devices = await chat.client.rest.devices()
-      hidden = (await chat.client.rest.settings()).hidePresence
+      devices = await chat.client.listDevices()
+      hidden = (await chat.client.getSettings()).hidePresence
       ready = true
     })
   }
   async function hide(value: boolean) {
     hidden = value
     ready = false
-    problem = await chat.attempt(() => chat.client.rest.hidePresence(value))
+    problem = await chat.attempt(() => chat.client.updateSettings({ hidePresence: value }))
     if (problem) hidden = !value
     ready = true
   }
   async function end(device: Device) {
-    problem = await chat.attempt(() => chat.client.rest.endSession(device.deviceId))
+    problem = await chat.attempt(() => chat.client.signOutDevice(device.deviceId))
     if (!problem) await load()
   }
   void load()
@@ -45,7 +45,7 @@
   <label><input type="checkbox" bind:checked={() => hidden, hide} disabled={!ready} /> Hide when I am online and when I was last seen</label>
   {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
   <p class="small soft">Signing out here removes all messages from this browser{waiting > 0 ? `, also ${waiting} that ${waiting === 1 ? 'was' : 'were'} not sent yet` : ''}. The server keeps its copies.</p>
-  <p class="small soft">{chat.online ? `Connected by ${chat.transport === 'webtransport' ? 'WebTransport' : 'WebSocket'}.` : 'Not connected.'}</p>
+  <p class="small soft">{chat.online ? `Connected by ${chat.connection.transport === 'webtransport' ? 'WebTransport' : 'WebSocket'}.` : 'Not connected.'}</p>
   <button class="bad" onclick={() => chat.client.signOut()}>Sign out of this browser</button>
 </Sheet>
 

@@ -2,7 +2,7 @@
   Dialog that shows a conversation's encryption state and safety number, or enables encryption.
 -->
 <script lang="ts">
-  import type { Conversation } from '../client'
+  import type { Conversation } from '@synod/sdk'
   import type { Chat } from './chat.svelte'
   import Sheet from './Sheet.svelte'
 
@@ -10,17 +10,17 @@
   let problem = $state('')
   let busy = $state(false)
   let number = $state<string | undefined>()
-  const { peer, encrypted, wanted } = $derived(conversation)
+  const { peer, encrypted, encryptionRequested } = $derived(conversation)
   const others = $derived(peer.kind === 'group' ? 'the members' : peer.name)
 
   $effect(() => {
-    void chat.messages // Rerun on new messages, which include handshakes.
-    if (encrypted) void chat.client.safetyNumber(conversation.id).then((found) => { number = found })
+    void conversation.last // Rerun on new messages, which include handshakes.
+    if (encrypted) void chat.client.safetyNumber(peer).then((found) => { number = found })
   })
 
   async function enable() {
     busy = true
-    problem = await chat.attempt(() => chat.client.encrypt(conversation.id, peer))
+    problem = await chat.attempt(() => chat.client.encrypt(peer))
     busy = false
   }
 </script>
@@ -35,8 +35,8 @@
       {:else if peer.kind === 'direct'}
         <p class="soft">This browser is waiting for the keys.</p>
       {/if}
-    {:else if wanted}
-      <p role="status">{conversation.alone ? `No other member can receive encrypted messages yet. Your messages are queued until one can.` : 'Setting up encryption. Your messages are queued until it is ready.'}</p>
+    {:else if encryptionRequested}
+      <p role="status">{conversation.encryptionStalled ? `No other member can receive encrypted messages yet. Your messages are queued until one can.` : 'Setting up encryption. Your messages are queued until it is ready.'}</p>
     {:else}
       <p>Only you and {others} will be able to read new messages, on your signed-in devices. This cannot be undone.</p>
       <p class="soft">A new device can read only messages sent after it was added. Messages can no longer be edited, reacted to or found by search.</p>

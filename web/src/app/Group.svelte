@@ -1,13 +1,13 @@
 <!-- Dialog for a group's members and roles. Offers only the actions that the user may take. -->
 <script lang="ts">
-  import type { Conversation, Group, Role } from '../client'
+  import type { Conversation, Group, Role } from '@synod/sdk'
   import type { Chat } from './chat.svelte'
   import { NAME_LENGTH_MAX } from './format'
   import Sheet from './Sheet.svelte'
 
   const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
   const name = $derived(conversation.peer.name)
-  const { rest } = $derived(chat.client)
+  const { client } = $derived(chat)
   let group = $state.raw<Group | undefined>()
   let title = $state('')
   let newcomers = $state('')
@@ -18,22 +18,22 @@
   async function runAndReload(call: () => Promise<unknown>) {
     problem = await chat.attempt(async () => {
       await call()
-      group = await rest.group(name)
+      group = await client.getGroup(name)
       title = group.name
     })
   }
   async function leave() {
-    problem = await chat.attempt(() => chat.client.leave(conversation.id, name))
+    problem = await chat.attempt(() => client.leaveGroup(name))
     if (!problem) { close(); chat.show(undefined) }
   }
   async function add(event: SubmitEvent) {
     event.preventDefault()
-    await runAndReload(() => rest.addMembers(name, newcomers.split(/[\s,;]+/).filter(Boolean)))
+    await runAndReload(() => client.addMembers(name, newcomers.split(/[\s,;]+/).filter(Boolean)))
     if (!problem) newcomers = ''
   }
   async function rename(event: SubmitEvent) {
     event.preventDefault()
-    await runAndReload(() => rest.renameGroup(name, title.trim()))
+    await runAndReload(() => client.renameGroup(name, title.trim()))
   }
   void runAndReload(() => Promise.resolve())
 </script>
@@ -57,12 +57,12 @@
       <li>
         <bdi class="cut">{userId === chat.me ? 'You' : userId}</bdi>
         {#if ownRole === 'owner' && userId !== chat.me}
-          <select value={role} onchange={(event) => runAndReload(() => rest.setRole(name, userId, event.currentTarget.value as Role))} aria-label="Role of {userId}">
+          <select value={role} onchange={(event) => runAndReload(() => client.setRole(name, userId, event.currentTarget.value as Role))} aria-label="Role of {userId}">
             <option value="member">Member</option><option value="admin">Admin</option><option value="owner">Owner</option>
           </select>
         {:else}<span class="small soft">{role}</span>{/if}
         {#if userId !== chat.me && (ownRole === 'owner' || (canManage && role === 'member'))}
-          <button class="bad" onclick={() => runAndReload(() => rest.removeMember(name, userId))} aria-label="Remove {userId}">Remove</button>
+          <button class="bad" onclick={() => runAndReload(() => client.removeMember(name, userId))} aria-label="Remove {userId}">Remove</button>
         {/if}
       </li>
     {/each}

@@ -19,7 +19,7 @@
       } else {
         const name = people[0]!
         const isKnown = chat.conversations.some(({ peer }) => peer.kind === 'direct' && peer.name === name)
-        if (!isKnown) await chat.client.rest.user(name)
+        if (!isKnown) await chat.client.getUser(name)
         chat.show({ kind: 'direct', name })
       }
     })

@@ -1,6 +1,6 @@
 <!-- The conversation list, search results, and buttons for devices and new conversations. -->
 <script lang="ts">
-  import type { Conversation, Message } from '../client'
+  import type { Conversation, Message } from '@synod/sdk'
   import Avatar from './Avatar.svelte'
   import NewConversation from './NewConversation.svelte'
   import Boundary from './Boundary.svelte'
@@ -17,7 +17,7 @@
   let found = $state.raw<Message[] | undefined>()
   let problem = $state('')
   const names = $derived(chat.conversations.filter((row) => containsText(row.title, query.trim())))
-  const waiting = $derived(chat.waiting.filter((message) => !message.failed).length)
+  const waiting = $derived(chat.waiting.filter((message) => message.status !== 'failed').length)
 
   /** Debounced search. */
   $effect(() => {
@@ -27,7 +27,7 @@
     if (!term) return
     const timer = setTimeout(async () => {
       const result = { found: [] as Message[] }
-      const failure = await chat.attempt(async () => { result.found = await chat.client.rest.search(term) })
+      const failure = await chat.attempt(async () => { result.found = await chat.client.search(term) })
       if (term !== query.trim()) return
       problem = failure
       found = result.found
@@ -35,12 +35,12 @@
     return () => clearTimeout(timer)
   })
 
-  function preview({ id, newest, peer }: Conversation): { who?: string; what: string } {
+  function preview({ id, lastMessage, peer }: Conversation): { who?: string; what: string } {
     const next = chat.waiting.findLast((message) => message.conversation === id)
     if (next) return { who: 'You', what: next.text || next.files[0]?.name || '' }
-    if (!newest) return { what: 'No messages yet' }
-    const who = newest.sender === chat.me ? 'You' : peer.kind === 'group' ? newest.sender : ''
-    return { who, what: messageSummary(newest) }
+    if (!lastMessage) return { what: 'No messages yet' }
+    const who = lastMessage.system ? '' : lastMessage.sender === chat.me ? 'You' : peer.kind === 'group' ? lastMessage.sender : ''
+    return { who, what: messageSummary(lastMessage) }
   }
 
   function titleOf(message: Message): string {
@@ -54,10 +54,10 @@
     <button class="icon" onclick={() => { sheet = 'devices' }} aria-label="Devices and sign out"><Icon name="gear" /></button>
     <button class="icon" onclick={() => { sheet = 'new' }} aria-label="New conversation"><Icon name="plus" /></button>
   </header>
-  {#if chat.showOffline}
+  {#if chat.showOffline && !chat.suspended}
     <p class="away" role="status">
       Offline{waiting > 0 ? `, ${waiting} waiting` : ''}
-      <button onclick={() => chat.client.request({ kind: 'retryNow' })}>Try now</button>
+      <button onclick={() => chat.client.reconnect()}>Try now</button>
     </p>
   {/if}
   <input type="search" bind:value={query} placeholder="Search" aria-label="Search names and messages" />
@@ -67,7 +67,7 @@
         <li>
           <Boundary what="conversation">
             <a href="#{row.peer.kind === 'group' ? '+' : '@'}{encodeURIComponent(row.peer.name)}" aria-current={chat.open?.id === row.id ? 'page' : undefined}>
-              <Avatar name={row.title} group={row.peer.kind === 'group'} online={chat.online && chat.presence.get(row.peer.name)?.online} />
+              <Avatar name={row.title} group={row.peer.kind === 'group'} online={chat.online && chat.presence[row.peer.name]?.online} />
               <span class="cut title" class:unread={row.unread > 0}><bdi>{row.title}</bdi></span>
               <time class="small soft" datetime={new Date(row.at).toISOString()}>{formatShortDate(row.at)}</time>
               <span class="small soft preview">

@@ -1,6 +1,7 @@
 <!-- The form for signing in and registering. -->
 <script lang="ts">
   import { untrack } from 'svelte'
+  import { SynodError } from '@synod/sdk'
   import type { Chat } from './chat.svelte'
 
   const { chat }: { chat: Chat } = $props()
@@ -13,9 +14,17 @@
   async function submit(event: SubmitEvent) {
     event.preventDefault()
     busy = true
-    const { client } = chat
-    problem = await chat.attempt(() => (registering ? client.register(user.trim(), password, device()) : client.signIn(user.trim(), password, device())))
+    problem = await chat.attempt(() => (registering ? register() : chat.client.signIn(user.trim(), password, device())))
     busy = false
+  }
+
+  async function register() {
+    try {
+      await chat.client.register(user.trim(), password, device())
+    } catch (error) {
+      if (!(error instanceof SynodError) || error.code !== 'not_allowed') throw error
+      throw new SynodError({ ...error.problem, code: 'registration_closed' })
+    }
   }
 
   /** Returns this browser's name for the session list. */
@@ -34,7 +43,7 @@
       <p class="soft" role="status">You were signed out. The messages of {chat.owner} stay in this browser until another user signs in.</p>
     {/if}
     <label>Name
-      <input bind:value={user} name="username" autocomplete="username" autocapitalize="none" spellcheck="false" required maxlength="64" pattern={'\\s*[A-Za-z0-9._=+\\/\\-]+\\s*'} title="Letters, digits and . _ - = + /" />
+      <input bind:value={user} name="username" autocomplete="username" autocapitalize="none" spellcheck="false" required maxlength={registering ? 64 : 255} pattern={registering ? '\\s*[A-Za-z0-9._=+\\/\\-]+\\s*' : undefined} title={registering ? 'Letters, digits and . _ - = + /' : undefined} />
     </label>
     <label>Password
       <input bind:value={password} name="password" type="password" autocomplete={registering ? 'new-password' : 'current-password'} required minlength={registering ? 8 : 1} />

@@ -1,7 +1,7 @@
 <!-- One conversation: header, message log and composer. -->
 <script lang="ts">
   import { untrack } from 'svelte'
-  import type { Conversation, Message } from '../client'
+  import type { Conversation, Message } from '@synod/sdk'
   import Avatar from './Avatar.svelte'
   import Boundary from './Boundary.svelte'
   import Bubble from './Bubble.svelte'
@@ -31,7 +31,7 @@
   const typist = $derived(chat.typing.get(conversation.id))
   const subtitle = $derived(
     chat.showOffline ? 'No connection' : typist ? (peer.kind === 'group' ? `${typist} is typing…` : 'typing…')
-      : peer.kind === 'group' ? `${conversation.members} members` : chat.online ? formatPresence(chat.presence.get(peer.name)) : '',
+      : peer.kind === 'group' ? `${conversation.memberCount} members` : chat.online ? formatPresence(chat.presence[peer.name]) : '',
   )
 
   function onScroll() {
@@ -125,7 +125,9 @@
         <Boundary what="message">
           {#if item.kind === 'day'}<h2>{formatDay(item.at)}</h2>
           {:else if item.kind === 'unread'}<p class="new">New messages</p>
-          {:else if item.kind === 'note'}<p class="note">{item.text}</p>
+          {:else if item.kind === 'note'}<p class="note" dir="auto">{item.text}</p>
+          {:else if item.kind === 'partial'}
+            <p class="partial" dir="auto" aria-busy="true">{#if peer.kind === 'group'}<bdi class="small">{item.message.sender}</bdi>{/if}{item.message.text}</p>
           {:else}<Bubble {chat} {conversation} {item} {reply} {edit} />{/if}
         </Boundary>
       {:else}
@@ -157,6 +159,10 @@
   .back { display: none; margin-inline-start: -0.6rem; }
   .log { flex: 1; overflow-y: auto; overflow-anchor: none; padding: 1rem clamp(0.8rem, 4vw, 3rem); }
   .log:focus-visible { outline-offset: -3px; }
+  .partial { width: fit-content; max-width: min(38rem, 74vw); margin-top: 0.7rem; padding: 0.5rem 0.85rem; border: 1px dashed var(--line); border-radius: var(--round); background: var(--panel); white-space: pre-wrap; overflow: clip; overflow-wrap: anywhere; }
+  .partial bdi { display: block; font-weight: 600; color: var(--accent); }
+  .partial::after { content: ' ▍' / ''; color: var(--accent); }
+  .note { overflow-wrap: anywhere; }
   h2, .note, .new { margin: 1rem auto 0.6rem; font-size: 0.82rem; font-weight: 500; color: var(--soft); text-align: center; }
   .new { display: flex; align-items: center; gap: 0.8rem; color: var(--accent); font-weight: 600; }
   .new::before, .new::after { content: ''; flex: 1; border-top: 1px solid currentColor; opacity: 0.5; }

@@ -1,6 +1,6 @@
 // Formatting of times, sizes, problems and messages for display.
 
-import { assetId, type Attachment, type Message, type Problem, type UserPresence } from '../client'
+import { assetId, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
 
 const clock = new Intl.DateTimeFormat(undefined, { hour: '2-digit', minute: '2-digit' })
 const weekday = new Intl.DateTimeFormat(undefined, { weekday: 'short' })
@@ -29,7 +29,7 @@ export function formatDay(at: number, now = Date.now()): string {
   return days === 0 || days === -1 ? capitalize(relative.format(days, 'day')) : long.format(at)
 }
 
-export function formatPresence(presence: UserPresence | undefined, now = Date.now()): string {
+export function formatPresence(presence: Presence | undefined, now = Date.now()): string {
   if (!presence?.allowed) return ''
   if (presence.online) return 'Online'
   if (presence.lastSeen === 0) return 'Offline'
@@ -46,11 +46,14 @@ export function formatSize(bytes: number): string {
 
 const PROBLEMS: Record<string, string> = {
   wrong_credentials: 'Wrong name or password.',
+  registration_closed: 'Registration is closed. Ask the administrators of this service for an account.',
   name_taken: 'This name is taken. Choose another one, or sign in if it is yours.',
   not_allowed: 'You may not do this here.',
+  suspended: 'This account is suspended. Contact the administrators of this service.',
+  blocked: 'You cannot write to this person.',
   not_a_member: 'You are not a member of this conversation any more.',
   too_large: 'This is too large to be sent.',
-  quota_exceeded: 'Your file storage is full.',
+  quota_exceeded: 'Your storage is full.',
   too_many_devices: 'You have reached the device limit. Sign out on one of them first.',
   rate_limited: 'That was a little too fast. Try again in a moment.',
   unsupported_media_type: 'The type of this file is not valid.',
@@ -63,10 +66,10 @@ const PROBLEMS: Record<string, string> = {
 export function formatProblem({ code, detail }: Problem): string { return PROBLEMS[code] ?? `${capitalize(detail)}${/[.!?]$/.test(detail) ? '' : '.'}` }
 
 /** Returns a one-line summary, for previews and quotes. */
-export function messageSummary({ deleted, seal, text, uris, attachments }: Message): string {
+export function messageSummary({ deleted, encryption, text, uris, attachments }: Message): string {
   if (deleted) return 'Message deleted'
-  if (seal === 'invalid') return 'Invalid key change'
-  if (seal && seal !== 'opened') return 'Encrypted message'
+  if (encryption === 'invalid') return 'Invalid key change'
+  if (encryption && encryption !== 'opened') return 'Encrypted message'
   return text || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
 }
 

@@ -1,15 +1,15 @@
 // Entry point: opens the store and renders the app without waiting for the network.
 
 import { mount } from 'svelte'
-import { Client } from '../client'
+import { createClient } from '@synod/sdk'
 import App from './App.svelte'
 import { Chat } from './chat.svelte'
 import './page.css'
 
 const target = document.getElementById('app')!
 try {
-  const chat = new Chat(await Client.open())
-  await chat.refresh()
+  const chat = new Chat(await createClient({ url: location.origin }))
+  await chat.ready
   mount(App, { target, props: { chat } })
 } catch (error) {
   console.error('synod: cannot start the app', error)

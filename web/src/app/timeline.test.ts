@@ -1,8 +1,8 @@
 // Tests of the timeline and of display formatting.
 
 import { expect, test } from 'vitest'
-import { newConversation, type Message, type OutgoingMessage } from '../client'
-import { nextPageToFetch, timeline, type TimelineInput } from './timeline'
+import type { Message, PendingMessage } from '@synod/sdk'
+import { timeline, type TimelineInput } from './timeline'
 import { formatShortDate, formatDay, fileMetadata, splitLinks, messageSummary } from './format'
 
 const peer = { kind: 'direct' as const, name: 'bob' }
@@ -10,29 +10,29 @@ const NOON = new Date(2026, 5, 10, 12).getTime()
 function message(seq: number, sender: string, over: Partial<Message> = {}): Message {
   return {
     conversation: 'c', seq, sender, peer, messageId: `m${seq}`, at: NOON + seq * 1_000, text: `${seq}`, uris: [], replyTo: 0,
-    edits: 0, deleted: false, reactions: [], chain: '', ...over,
+    edits: 0, deleted: false, reactions: [], ...over,
   }
 }
-function waiting(id: string, over: Partial<OutgoingMessage> = {}): OutgoingMessage {
-  return { id, conversation: 'c', peer, order: 1, place: 1, text: id, replyTo: 0, files: [], at: NOON, tried: false, ...over }
+function pending(messageId: string, status: PendingMessage['status']): PendingMessage {
+  return { messageId, conversation: 'c', peer, text: messageId, replyTo: 0, files: [], at: NOON, status }
 }
 function input(over: Partial<TimelineInput>): TimelineInput {
-  const conversation = { ...newConversation('c', peer), last: 4, reached: 3, seen: 1 }
-  return { me: 'alice', conversation, messages: [], changes: [], waiting: [], ops: [], online: true, readBefore: 0, atEnd: true, ...over }
+  const conversation = { id: 'c', peer, title: 'bob', memberCount: 2, first: 1, last: 4, at: 0, read: 0, unread: 0, deliveredToAll: 3, readByAll: 1, draft: '', left: false }
+  return { me: 'alice', conversation, messages: [], changes: [], partials: [], pending: [], online: true, readBefore: 0, hasNewer: false, ...over }
 }
 const states = (items: ReturnType<typeof timeline>) => items.flatMap((item) => ('state' in item ? [item.state] : []))
 
 test('only own messages have a delivery state', () => {
   const messages = [message(1, 'alice'), message(2, 'bob'), message(3, 'alice'), message(4, 'alice')]
   expect(states(timeline(input({ messages })))).toEqual(['read', undefined, 'delivered', 'sent'])
-  const failed = { code: 'too_large', detail: '', retryable: false, retryAfter: 0, unknown: false, expected: 0 }
-  const out = [waiting('a', { tried: true }), waiting('b'), waiting('x', { failed })]
-  expect(states(timeline(input({ waiting: out, online: false })))).toEqual(['sending', 'queued', 'failed'])
+  const out = [pending('a', 'sending'), pending('b', 'queued'), pending('x', 'failed')]
+  expect(states(timeline(input({ pending: out, online: false })))).toEqual(['sending', 'queued', 'failed'])
 })
 
-test('a message in both the outbox and the history is shown once', () => {
-  const items = timeline(input({ messages: [message(1, 'alice', { messageId: 'same' })], waiting: [waiting('same')] }))
-  expect(items.map((item) => item.key)).toEqual(['day 1', 'id same'])
+test('a system message is a note, and a partial comes before pending messages', () => {
+  const messages = [message(1, 'bob', { system: true }), message(2, 'bob')]
+  const partials = [{ conversation: 'c', sender: 'bob', messageId: 'p', text: 'so far' }]
+  expect(timeline(input({ messages, partials, pending: [pending('a', 'queued')] })).map((item) => item.kind)).toEqual(['day', 'note', 'message', 'partial', 'waiting'])
 })
 
 test('no message id collides with the key of another item', () => {
@@ -57,22 +57,7 @@ test('trailing changes appear only after the newest message', () => {
   const added = { conversation: 'c', number: 1, after: 4, by: 'bob', at: 0, what: { kind: 'added' as const, members: ['eve'] } }
   const kinds = (over: Partial<TimelineInput>) => timeline(input({ messages: [message(1, 'bob')], changes: [added], ...over })).map((item) => item.kind)
   expect(kinds({})).toEqual(['day', 'message', 'note'])
-  expect(kinds({ atEnd: false })).toEqual(['day', 'message'])
-})
-
-test('pending operations are shown optimistically', () => {
-  const ops = [{ id: 'w', conversation: 'c', seq: 1, kind: 'edit' as const, text: 'better', place: 1 }]
-  expect(timeline(input({ messages: [message(1, 'alice')], ops }))[1]).toMatchObject({ message: { text: 'better' } })
-})
-
-test('an incomplete history yields the page to fetch', () => {
-  const { conversation } = input({})
-  expect(nextPageToFetch(conversation, [message(3, 'bob'), message(4, 'bob')], 2)).toBe(0)
-  expect(nextPageToFetch(conversation, [message(1, 'bob'), message(4, 'bob')], 2)).toBe(4)
-  expect(nextPageToFetch(conversation, [message(3, 'bob'), message(4, 'bob')], 50)).toBe(3)
-  expect(nextPageToFetch(conversation, [message(1, 'bob'), message(2, 'bob')], 2, 3)).toBe(0)
-  expect(nextPageToFetch(conversation, [message(1, 'bob')], 2, 3)).toBe(3)
-  expect(nextPageToFetch({ ...conversation, first: 3 }, [message(3, 'bob'), message(4, 'bob')], 50)).toBe(0)
+  expect(kinds({ hasNewer: true })).toEqual(['day', 'message'])
 })
 
 test('only http(s) URLs become links, and file metadata is parsed as text', () => {
@@ -87,7 +72,7 @@ test('only http(s) URLs become links, and file metadata is parsed as text', () =
 
 test('a summary shows the text, the file name or a placeholder', () => {
   const uris = ['/v1.0/asset/1#name=a.png']
-  const lines = [{}, { text: '', uris }, { deleted: true, text: '' }, { seal: 'before' as const, text: '' }, { seal: 'opened' as const }]
+  const lines = [{}, { text: '', uris }, { deleted: true, text: '' }, { encryption: 'before' as const, text: '' }, { encryption: 'opened' as const }]
   expect(lines.map((over) => messageSummary(message(1, 'bob', over)))).toEqual(['1', 'a.png', 'Message deleted', 'Encrypted message', '1'])
 })
 
@@ -96,7 +81,7 @@ test('recent days are formatted relatively', () => {
   expect(formatShortDate(0)).toBe('')
 })
 
-test('enabling encryption is shown, but later handshakes are not', () => {
-  const messages = [message(1, 'bob'), message(2, 'bob', { seal: 'beginning' }), message(3, 'bob'), message(4, 'alice', { seal: 'keys' }), message(5, 'bob')]
+test('enabling encryption is shown as a note', () => {
+  const messages = [message(1, 'bob'), message(2, 'bob', { encryption: 'beginning' }), message(3, 'bob'), message(5, 'bob')]
   expect(timeline(input({ messages })).map((item) => item.kind)).toEqual(['day', 'message', 'note', 'message', 'message'])
 })

@@ -1,6 +1,6 @@
 // Builds the list of items shown in a conversation, as a pure function of the stored data.
 
-import { findGap, withPendingOps, type Change, type Conversation, type Message, type OutgoingMessage, type MessageOp } from '../client'
+import type { Change, Conversation, Message, PartialMessage, PendingMessage, TimelineSnapshot } from '@synod/sdk'
 
 /** Delivery state of an own message. */
 export type DeliveryState = 'queued' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
@@ -10,24 +10,22 @@ export type TimelineItem =
   | { kind: 'unread'; key: string }
   | { kind: 'note'; key: string; text: string }
   | { kind: 'message'; key: string; message: Message; own: boolean; state: DeliveryState | undefined; follows: boolean; repliedTo: Message | undefined }
-  | { kind: 'waiting'; key: string; message: OutgoingMessage; state: DeliveryState; repliedTo: Message | undefined }
+  | { kind: 'partial'; key: string; message: PartialMessage }
+  | { kind: 'waiting'; key: string; message: PendingMessage; state: DeliveryState; repliedTo: Message | undefined }
 
 /** Consecutive messages of one sender within this time are grouped. */
 const GROUPING_WINDOW_MS = 5 * 60_000
 
-export interface TimelineInput {
-  me: string; conversation: Conversation; messages: Message[]; changes: Change[]; waiting: OutgoingMessage[]; ops: MessageOp[]
+export interface TimelineInput extends Pick<TimelineSnapshot, 'conversation' | 'messages' | 'changes' | 'partials' | 'pending' | 'hasNewer'> {
+  me: string
   /** Connected, so queued messages are being sent. */
   online: boolean
   /** How far this user had read when the conversation was opened. */
   readBefore: number
-  /** The newest messages are included, so queued messages and later changes follow them. */
-  atEnd: boolean
 }
 
 export function timeline(input: TimelineInput): TimelineItem[] {
-  const { me, conversation, ops, readBefore } = input
-  const messages = input.messages.map((message) => withPendingOps(message, ops, me))
+  const { me, conversation, messages, readBefore } = input
   const bySeq = new Map(messages.map((message) => [message.seq, message]))
   const notes = input.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, me) }))
   const items: TimelineItem[] = []
@@ -35,12 +33,11 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   let before: Message | undefined
   let marked = false
   for (const message of messages) {
-    if (message.seal === 'keys') continue // Routine key changes are not shown.
-    if (message.seal === 'beginning') {
+    if (message.encryption === 'beginning') {
       items.push({ kind: 'note', key: `at ${message.seq}`, text: `${message.sender === me ? 'You' : message.sender} made this conversation end-to-end encrypted` })
       continue
     }
-    if (message.seal === 'invalid') {
+    if (message.encryption === 'invalid') {
       items.push({ kind: 'note', key: `at ${message.seq}`, text: `${message.sender} broke the encryption with an invalid key change. The keys are replaced automatically.` })
       continue
     }
@@ -53,6 +50,11 @@ export function timeline(input: TimelineInput): TimelineItem[] {
       items.push({ kind: 'unread', key: 'unread' })
       marked = true
     }
+    if (message.system) {
+      if (!message.deleted) items.push({ kind: 'note', key: `at ${message.seq}`, text: message.text })
+      before = message
+      continue
+    }
     const follows = sameDay && before?.sender === message.sender && message.at - before.at < GROUPING_WINDOW_MS && items.at(-1)?.kind === 'message'
     const state = own ? deliveryState(message.seq, conversation) : undefined
     // Keying own messages by id keeps the element stable when a queued message is stored.
@@ -61,12 +63,12 @@ export function timeline(input: TimelineInput): TimelineItem[] {
     items.push({ kind: 'message', key, message, own, state, follows, repliedTo: bySeq.get(message.replyTo) })
     before = message
   }
-  if (!input.atEnd) return items
+  if (input.hasNewer) return items
   for (const note of notes) if (note.after >= (before?.seq ?? 0)) items.push({ kind: 'note', key: note.key, text: note.text })
-  for (const message of input.waiting) {
-    if (keys.has(keyOf(message.id))) continue // It was stored between two reads of the store.
-    const state = message.failed ? 'failed' : input.online || message.tried ? 'sending' : 'queued'
-    items.push({ kind: 'waiting', key: keyOf(message.id), message, state, repliedTo: bySeq.get(message.replyTo) })
+  for (const message of input.partials) items.push({ kind: 'partial', key: `partial ${message.sender} ${message.messageId}`, message })
+  for (const message of input.pending) {
+    const state = message.status === 'queued' && input.online ? 'sending' : message.status
+    items.push({ kind: 'waiting', key: keyOf(message.messageId), message, state, repliedTo: bySeq.get(message.replyTo) })
   }
   return items
 }
@@ -74,18 +76,8 @@ export function timeline(input: TimelineInput): TimelineItem[] {
 /** A sender chooses its ids freely: the prefix keeps them apart from all other keys. */
 function keyOf(messageId: string): string { return `id ${messageId}` }
 
-export function deliveryState(seq: number, { seen, reached }: Conversation): DeliveryState {
-  return seq <= seen ? 'read' : seq <= reached ? 'delivered' : 'sent'
-}
-
-/**
- * Returns the sequence number before which to fetch history, or 0. A fetch is needed if there is a
- * gap, or fewer than `wanted` messages below `before`.
- */
-export function nextPageToFetch(conversation: Conversation, messages: Message[], wanted: number, before = Infinity): number {
-  const gap = findGap(messages.map((message) => message.seq), Math.min(conversation.last, before - 1), conversation.first)
-  const oldest = messages[0]?.seq ?? 0
-  return gap || (messages.length < wanted && oldest > conversation.first ? oldest : 0)
+export function deliveryState(seq: number, { readByAll, deliveredToAll }: Conversation): DeliveryState {
+  return seq <= readByAll ? 'read' : seq <= deliveredToAll ? 'delivered' : 'sent'
 }
 
 function dayOf(at: number): string { return new Date(at).toDateString() }

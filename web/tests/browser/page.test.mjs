@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { after, before, describe, test } from 'node:test'
+import { createServerClient } from '@synod/sdk/server'
 import { startCluster, startProxy } from './cluster.mjs'
 import { openBrowser, person, until } from './people.mjs'
 
@@ -536,6 +537,38 @@ describe('the page', { timeout: 20 * TEST_MS }, () => {
     await rex.page.getByRole('button', { name: 'Sign out of this browser' }).click()
     await rex.page.getByRole('heading', { name: 'Sign in to Synod' }).waitFor()
     await until('no name is kept', async () => await rex.page.getByLabel('Name').inputValue() === '')
+  })
+
+  scenario('system messages, streamed answers, a suspension and closed registration are shown', async () => {
+    const vic = await join('vic')
+    const ca = await readFile(`${cluster.data}/ca.pem`)
+    const synod = createServerClient({ url: `https://127.0.0.1:${cluster.ports[0]}`, ca, apiKey: await readFile(`${cluster.data}/api-key`, 'utf8') })
+    await synod.putUser('auth0|shop')
+    const shop = synod.asUser('auth0|shop')
+    await shop.send({ receiverId: 'vic', messageText: 'Your order has shipped', system: true })
+    await vic.page.getByRole('link', { name: /auth0\|shop/ }).click()
+    await vic.page.getByRole('log').locator('.note', { hasText: 'Your order has shipped' }).waitFor()
+    const answer = { receiverId: 'vic', messageId: 'answer' }
+    await shop.sendPartial({ ...answer, messageText: 'It arrives on' })
+    await vic.page.locator('.partial', { hasText: 'It arrives on' }).waitFor()
+    await shop.send({ ...answer, messageText: 'It arrives on Monday' })
+    await vic.sees('It arrives on Monday')
+    assert.equal(await vic.page.locator('.partial').count(), 0)
+    await synod.suspendUser('vic')
+    await vic.page.getByRole('alert').getByText('This account is suspended').waitFor()
+
+    // The demo's registration is open, so this is the answer of a cluster on which it is not.
+    const page = await (await browser.newContext({ serviceWorkers: 'block' })).newPage()
+    people.push({ name: 'wes', errors: [], context: page.context() })
+    await page.route('**/v1/users', (route) => route.fulfill({ status: 403, json: { code: 'not_allowed', detail: '', retryable: false } }))
+    await page.goto(proxy.url)
+    await page.getByLabel('Name').fill('vic')
+    await page.getByLabel('Password').fill('vic has a long password')
+    await page.getByRole('button', { name: 'Sign in' }).click()
+    await page.getByText('This account is suspended').waitFor()
+    await page.getByRole('button', { name: 'Create an account' }).click()
+    await page.getByRole('button', { name: 'Create account' }).click()
+    await page.getByText('Registration is closed').waitFor()
   })
 
   // Must run last: the demo does not restart a killed node.

@@ -1,0 +1,578 @@
+// The chat client: the public methods and events, on top of the store, the REST client and the
+// leader tab's engine.
+
+import { createNetwork } from '#network'
+import { Activity } from './activity.js'
+import { Consumer } from './consumer.js'
+import type { LiveEvent } from './core.js'
+import { Engine } from './engine.js'
+import { CLOSED, invalid, localProblem, SIGNED_OUT, SynodError, type Problem } from './errors.js'
+import { parseOrigin, pathSegment } from './http.js'
+import { checkName, checkPeer, deriveConversationId, generateId, group, type ConversationId, type Peer } from './ids.js'
+import { decryptFile, directSafetyNumber, type StoredGroup } from './keys/index.js'
+import type { Network } from './network.js'
+import { shareUnchanged } from './observable.js'
+import { assetId, newConversation, parseCustom, type CustomData, type Message, type MessageOpKind } from './records.js'
+import { groupPath, RestClient } from './rest.js'
+import { indexedDbStorage } from './storage/indexed-db.js'
+import { memoryStorage } from './storage/memory.js'
+import { Store, type Session, type StoreUpdate } from './store.js'
+import { canShare, Tabs, WATCHED_USERS_MAX, type TabEvent } from './tabs.js'
+import { conversationList, timeline, type ViewSource } from './timeline.js'
+import type {
+  ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, Observable, Presence, Role, SendOptions, Settings,
+  Timeline, TimelineOptions, User,
+} from './types.js'
+
+/** Names a stored message. A `Message` is one. */
+export interface MessageRef { conversation: ConversationId; seq: number }
+
+const CACHED_FILE_BYTES_MAX = 4 << 20
+/** Minimum interval between typing indicators, which stay valid somewhat longer. */
+const TYPING_INTERVAL_MS = 3_000
+/** Minimum interval between the partials of one answer. */
+const PARTIAL_INTERVAL_MS = 100
+/** A partial is ignored if one of this many newest messages is its final form. */
+const PARTIAL_LOOKBACK = 20
+
+/**
+ * Creates a client, which connects in the background. With a stored session it needs no network.
+ * Otherwise it calls `token` first, and rejects if that or the cluster fails.
+ */
+export function createClient(options: ClientOptions): Promise<Client> { return Client.open(options) }
+
+/** One user's chat. Calls reject with a `SynodError`, unless the storage itself fails. */
+export class Client {
+  readonly #network: Network
+  readonly #store: Store
+  readonly #rest: RestClient
+  readonly #tabs: Tabs
+  readonly #source: ViewSource
+  readonly #activity = new Activity((event) => { this.#emit('typing', event); this.#changed() }, () => this.#changed())
+  readonly #listeners = new Map<keyof ClientEvents, Set<(event: never) => unknown>>()
+  readonly #changeListeners = new Set<() => void>()
+  /** Calls that wait for the cluster's response, by the id of their message or operation. */
+  readonly #waiting = new Map<string, { resolve(message: Message | undefined): void; reject(error: Error): void }[]>()
+  readonly #presence = new Map<string, Presence>()
+  readonly #watchLists = new Set<{ users: string[] }>()
+  #typing: { conversation: ConversationId; sentAt: number } | undefined
+  #session: Session | undefined
+  #lastUserId: string | undefined
+  #connection: ConnectionState = { status: 'offline' }
+  #consumer: Consumer | undefined
+  #isOpen = false
+  #closing: Promise<void> | undefined
+
+  /** The conversation list and the outbox. */
+  readonly conversations: Loadable<ConversationList>
+  readonly connection: Observable<ConnectionState> = {
+    subscribe: (listener) => this.on('connection', listener),
+    getSnapshot: () => this.#connection,
+  }
+
+  private constructor({ url, ca, userId, token, storage }: ClientOptions) {
+    const origin = parseOrigin(url)
+    if (token !== undefined || userId !== undefined) {
+      if (typeof token !== 'function') throw invalid('token', 'must be a function that fetches a token')
+      checkName('userId', userId)
+    }
+    storage ??= canShare() ? indexedDbStorage(['synod', origin !== location.origin && origin, userId].filter(Boolean).join(' ')) : memoryStorage()
+    this.#network = createNetwork(ca)
+    this.#store = new Store(storage)
+    this.#tabs = new Tabs(storage.sharedName, (event) => this.#onTabEvent(event))
+    this.#rest = new RestClient(origin, this.#store, {
+      network: this.#network, provider: token && { userId: userId!, token },
+      exclusively: (body) => this.#tabs.exclusively(body),
+      onSessionChanged: () => this.#tabs.broadcast({ kind: 'session' }),
+    })
+    const client = this
+    this.#source = {
+      store: this.#store, activity: this.#activity,
+      get userId() { return client.userId },
+      get isClosed() { return client.#closing !== undefined },
+      onChange: (listener) => {
+        this.#changeListeners.add(listener)
+        return () => this.#changeListeners.delete(listener)
+      },
+      request: (event) => this.#tabs.request(event),
+      report: (error) => this.#report(error),
+    }
+    this.conversations = conversationList(this.#source)
+  }
+
+  /** @internal */
+  static async open(options: ClientOptions): Promise<Client> {
+    const client = new Client(options)
+    try {
+      await client.#rest.start()
+      client.#isOpen = true
+      await client.#reloadSession()
+      return client
+    } catch (error) {
+      await client.close()
+      throw error
+    }
+  }
+
+  /** The signed-in user; undefined while signed out. */
+  get userId(): string | undefined { return this.#session?.user }
+
+  /** The user whose data is stored. It outlasts a session that was ended from elsewhere. */
+  get lastUserId(): string | undefined { return this.#lastUserId }
+
+  /** Calls `listener` for each event of this type, until the returned function is called. */
+  on<Type extends keyof ClientEvents>(type: Type, listener: (event: ClientEvents[Type]) => unknown): () => void {
+    const listeners = this.#listeners.get(type) ?? new Set()
+    const entry = (event: ClientEvents[Type]) => listener(event)
+    this.#listeners.set(type, listeners.add(entry))
+    return () => { listeners.delete(entry) }
+  }
+
+  /** Reconnects now, instead of after the backoff. */
+  reconnect(): void { this.#tabs.retryNow() }
+
+  /** Disconnects and releases every socket and timer. The session and the outbox stay in the storage. */
+  close(): Promise<void> {
+    return (this.#closing ??= (async () => {
+      this.#consumer?.stop()
+      await this.#tabs.close()
+      for (const id of this.#waiting.keys()) this.#settle({ id, problem: CLOSED })
+      this.#activity.clear()
+      this.#changed()
+      this.#rest.close()
+      this.#network.close()
+      this.#store.close()
+    })())
+  }
+
+  // Sessions
+
+  /** Creates an account and signs in. Rejects with `not_allowed` if registration is closed. */
+  async register(userId: string, password: string, deviceName?: string): Promise<void> {
+    await this.#rest.register(userId, password)
+    await this.signIn(userId, password, deviceName)
+  }
+
+  /** Signs in with a password, as a new device. Erases the stored data of any other user. */
+  async signIn(userId: string, password: string, deviceName = ''): Promise<void> {
+    await this.#store.signIn(await this.#rest.signIn(userId, password, deviceName))
+    // The outbox exists only here: ask the browser not to evict it.
+    if (canShare()) void navigator.storage?.persist?.()
+    this.#tabs.broadcast({ kind: 'session' })
+    await this.#reloadSession()
+  }
+
+  /** Ends the session and erases all of its local data, in every tab. */
+  async signOut(): Promise<void> {
+    await this.#rest.signOut()
+    this.#tabs.broadcast({ kind: 'session' })
+    await this.#reloadSession()
+  }
+
+  // Reading
+
+  /** Returns a window on the conversation with `peer`. It does nothing until it is subscribed to or loaded. */
+  timeline(peer: Peer, options: TimelineOptions = {}): Timeline { return timeline(this.#source, checkPeer(peer), options) }
+
+  /** Returns the id of the conversation with `peer`, which events and records use. */
+  conversationId(peer: Peer): ConversationId { return deriveConversationId(this.#requireUser(), checkPeer(peer)) }
+
+  /** Marks a message and all before it as read. */
+  markRead({ conversation, seq }: MessageRef): void { this.#tabs.request({ kind: 'read', conversation, seq }) }
+
+  /**
+   * For bots: calls `handler` with each unread message of other users, in order within each
+   * conversation, and marks it read when the handler resolves. This includes what arrived while the
+   * bot was down, even with empty storage. It skips system messages and messages that this user has
+   * replied to, so a handler that answers with `replyTo` does not answer again after a crash.
+   *
+   * If the handler throws, it is called again after a backoff, unless the cluster refused one of its
+   * calls for good. Run one consumer for each user. Returns a function that stops it.
+   */
+  consume(handler: (message: Message) => unknown): () => void {
+    this.#requireUser()
+    if (this.#consumer) throw new SynodError(localProblem('conflict', 'This client already has a consumer.'))
+    const consumer = (this.#consumer = new Consumer(this.#source, () => this.#syncList(), handler))
+    return () => {
+      consumer.stop()
+      if (this.#consumer === consumer) this.#consumer = undefined
+    }
+  }
+
+  /** Returns the 50 newest messages that contain all the words. Encrypted ones are not searched. */
+  async search(query: string): Promise<Message[]> { return this.#rest.search(query, this.#requireUser()) }
+
+  /** Returns the decrypted contents of one of a message's `uris`. Small files are cached. */
+  async download(uri: string): Promise<Blob> {
+    const asset = assetId(uri)
+    // The sender chooses the URI, and the request carries this user's token.
+    if (!asset) throw invalid('uri', 'must be the URI of a file in this cluster')
+    const cached = await this.#store.file(uri)
+    if (cached) return cached
+    const blob = await decryptFile(await this.#rest.download(uri.split('#')[0]!), uri)
+    if (blob.size <= CACHED_FILE_BYTES_MAX) await this.#store.cacheFile(uri, blob, Date.now())
+    return blob
+  }
+
+  /** Returns the presence of these users, by user id. They are watched while it is subscribed to. */
+  presence(users: string[]): Observable<Record<string, Presence | undefined>> {
+    if (users.length > WATCHED_USERS_MAX) throw invalid('users', `must have at most ${WATCHED_USERS_MAX} entries`)
+    let snapshot: Record<string, Presence | undefined> = {}
+    const getSnapshot = () => (snapshot = shareUnchanged(snapshot, Object.fromEntries(users.map((user) => [user, this.#presence.get(user)]))))
+    return {
+      getSnapshot,
+      subscribe: (listener) => {
+        const list = { users }
+        this.#watchLists.add(list)
+        this.#watch()
+        const off = this.on('presence', ({ user }) => { if (users.includes(user)) listener(getSnapshot()) })
+        return () => {
+          off()
+          if (this.#watchLists.delete(list)) this.#watch()
+        }
+      },
+    }
+  }
+
+  // Writing
+
+  /**
+   * Sends a message, and resolves once a quorum has stored it. It waits in the outbox while the
+   * client is offline, and is stored exactly once however often it is retried. If the cluster
+   * refuses it, this rejects and the message stays pending as `failed`, for `retry` or `discard`.
+   */
+  async send(to: Peer, text: string, options: SendOptions = {}): Promise<Message> {
+    const messageId = options.messageId ?? generateId()
+    return (await this.#waitFor(messageId, () => this.enqueue(to, text, { ...options, messageId })))!
+  }
+
+  /** Like `send`, but resolves with the message id as soon as the message is in the outbox. */
+  async enqueue(to: Peer, text: string, { custom, replyTo = 0, files = [], messageId = generateId() }: SendOptions = {}): Promise<string> {
+    const conversation = this.conversationId(to)
+    if (typeof text !== 'string') throw invalid('text', 'must be a string')
+    if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
+    if (!Number.isSafeInteger(replyTo) || replyTo < 0) throw invalid('replyTo', 'must be the seq of a message')
+    const parts = files.map((file) => ({ name: file.name, type: file.type, size: file.size, blob: file as Blob }))
+    await this.#store.enqueue({ id: messageId, conversation, peer: checkPeer(to), text, custom: copyCustom(custom), replyTo, files: parts, at: Date.now() })
+    this.#tabs.outboxChanged()
+    return messageId
+  }
+
+  /**
+   * Shows the text to connected members while `chunks` yields it, then sends it as one message. If
+   * `chunks` throws, nothing is stored. An encrypted conversation gets only the final message.
+   */
+  async stream(to: Peer, chunks: AsyncIterable<string> | Iterable<string>, options: SendOptions = {}): Promise<Message> {
+    const id = this.conversationId(to)
+    const messageId = options.messageId ?? generateId()
+    let [text, shown, isDone] = ['', '', false]
+    let posting: Promise<void> | undefined
+    const post = async () => {
+      while (!isDone && shown !== text) {
+        shown = text
+        // The next partial, or the message, makes up for one that is lost.
+        if (await this.#allowsPartials(id)) await this.#rest.sendPartial(to, messageId, shown).catch(() => {})
+        await new Promise((resolve) => setTimeout(resolve, PARTIAL_INTERVAL_MS))
+      }
+    }
+    try {
+      for await (const chunk of chunks) {
+        text += chunk
+        posting ??= post().catch((error: unknown) => this.#report(error)).finally(() => { posting = undefined })
+      }
+    } finally {
+      isDone = true
+    }
+    return this.send(to, text, { ...options, messageId })
+  }
+
+  /** Queues a failed message again, behind the others. */
+  async retry(messageId: string): Promise<void> {
+    await this.#store.retry(messageId)
+    this.#tabs.outboxChanged()
+  }
+
+  /** Removes a pending message that failed or was not attempted yet. Returns whether it did. */
+  async discard(messageId: string): Promise<boolean> {
+    const message = (await this.#store.outbox()).messages.find((item) => item.id === messageId)
+    if (!message || !(await this.#store.discard(messageId))) return false
+    this.#tabs.broadcast({ kind: 'changed', updates: [{ type: 'settled', event: { id: messageId, problem: DISCARDED } }] })
+    this.#tabs.outboxChanged()
+    // A partial upload would count against the user's quota for a day.
+    for (const { upload } of message.files) if (upload) void this.#rest.cancelUpload(upload.at).catch(() => {})
+    return true
+  }
+
+  /** Replaces the text of an own message. Like `delete` and `react`, it is queued and resolves when acknowledged. */
+  edit(message: MessageRef, text: string): Promise<void> { return this.#change(message, 'edit', text) }
+  /** Deletes a message for all members. */
+  delete(message: MessageRef): Promise<void> { return this.#change(message, 'delete', '') }
+  /** Sets this user's one reaction to a message; `null` removes it. */
+  react(message: MessageRef, reaction: string | null): Promise<void> { return this.#change(message, 'react', reaction ?? '') }
+
+  /** Tells the others that this user is typing, or has stopped. It may be called on every keystroke. */
+  setTyping(peer: Peer, typing = true): void {
+    if (!this.userId) return
+    const conversation = this.conversationId(peer)
+    const sentAt = this.#typing?.conversation === conversation ? this.#typing.sentAt : 0
+    if (typing ? Date.now() - sentAt < TYPING_INTERVAL_MS : sentAt === 0) return
+    this.#typing = typing ? { conversation, sentAt: Date.now() } : undefined
+    this.#tabs.request({ kind: 'typing', conversation, on: typing })
+  }
+
+  /** Stores the conversation's `draft` on this device. Sending a message clears it. */
+  async saveDraft(peer: Peer, text: string): Promise<void> {
+    if (!this.userId) return
+    await this.#store.saveDraft(this.conversationId(peer), checkPeer(peer), text)
+    this.#tabs.broadcast({ kind: 'changed', updates: [] })
+  }
+
+  // Safety
+
+  /** Stops a user from writing to this user, adding them to groups and seeing their presence. */
+  async block(userId: string): Promise<void> { await this.#rest.call('PUT', `/v1/blocks/${pathSegment('userId', userId)}`) }
+  async unblock(userId: string): Promise<void> { await this.#rest.call('DELETE', `/v1/blocks/${pathSegment('userId', userId)}`) }
+  /** Returns the ids of the blocked users. */
+  blockedUsers(): Promise<string[]> { return this.#rest.blockedUsers() }
+
+  /** Stops push notifications for a conversation, and sets its `muted`. */
+  mute(peer: Peer): Promise<void> { return this.#setMuted(peer, true) }
+  unmute(peer: Peer): Promise<void> { return this.#setMuted(peer, false) }
+
+  /** Reports a message to the application's moderators. */
+  async report({ conversation, seq }: MessageRef, reason: string): Promise<void> {
+    await this.#rest.call('POST', '/v1/reports', { canonicalId: `${conversation}-${seq}`, reason })
+  }
+
+  // Groups
+
+  /** Creates a group that this user owns. The `name` of the result is the group's id. */
+  async createGroup(name: string, members: string[], { custom }: { custom?: CustomData } = {}): Promise<Peer> {
+    const { groupId, conversationId } = await this.#rest.call<Group>('POST', '/v1/groups', { name, members, custom })
+    const peer = group(groupId)
+    await this.#store.addGroup({ ...newConversation(conversationId, peer), title: name, memberCount: members.length + 1, at: Date.now() })
+    this.#tabs.outboxChanged()
+    return peer
+  }
+
+  async getGroup(groupId: string): Promise<Group> { return this.#rest.group(groupId) }
+  async renameGroup(groupId: string, name: string): Promise<void> { await this.#rest.call('PATCH', groupPath(groupId), { name }) }
+  async addMembers(groupId: string, members: string[]): Promise<void> { await this.#rest.call('POST', `${groupPath(groupId)}/members`, { members }) }
+  async removeMember(groupId: string, userId: string): Promise<void> { await this.#rest.call('DELETE', memberPath(groupId, userId)) }
+  async setRole(groupId: string, userId: string, role: Role): Promise<void> { await this.#rest.call('PUT', memberPath(groupId, userId), { role }) }
+
+  async leaveGroup(groupId: string): Promise<void> {
+    await this.removeMember(groupId, this.#requireUser())
+    await this.#store.update(this.conversationId(group(groupId)), { left: true })
+    this.#tabs.outboxChanged()
+  }
+
+  // Users and devices
+
+  async getUser(userId: string): Promise<User> { return this.#rest.call('GET', `/v1/users/${pathSegment('userId', userId)}`) }
+  getSettings(): Promise<Settings> { return this.#rest.call('GET', '/v1/users/me/settings') }
+  updateSettings(settings: Partial<Settings>): Promise<Settings> { return this.#rest.call('PUT', '/v1/users/me/settings', settings) }
+  listDevices(): Promise<Device[]> { return this.#rest.devices() }
+  async signOutDevice(deviceId: string): Promise<void> { await this.#rest.call('DELETE', `/v1/sessions/${pathSegment('deviceId', deviceId)}`) }
+
+  // End-to-end encryption
+
+  /**
+   * Enables end-to-end encryption permanently; later messages wait until the keys exist. In a group
+   * this needs an owner or admin. Rejects with `no_reader`, changing nothing, if no other member has
+   * a device that could decrypt.
+   */
+  async encrypt(peer: Peer): Promise<void> {
+    const conversation = this.conversationId(peer)
+    await this.#rest.checkCanEncrypt(conversation, peer, this.#requireUser())
+    await this.#store.requestEncryption(conversation, checkPeer(peer))
+    this.#tabs.outboxChanged()
+    this.#tabs.request({ kind: 'encrypt', conversation })
+  }
+
+  /**
+   * Returns the 60-digit safety number of a direct conversation, which is equal on both sides
+   * unless the conversation is intercepted. Undefined while this device has no keys.
+   */
+  async safetyNumber(peer: Peer): Promise<string | undefined> {
+    const id = this.conversationId(peer)
+    const row = (await this.#store.keys()).find((item): item is StoredGroup => item.id === id)
+    return row && this.#session ? directSafetyNumber(row, this.#session) : undefined
+  }
+
+  #requireUser(): string {
+    if (this.#closing) throw new SynodError(CLOSED)
+    if (!this.#session) throw new SynodError(SIGNED_OUT)
+    return this.#session.user
+  }
+
+  async #change({ conversation, seq }: MessageRef, kind: MessageOpKind, text: string): Promise<void> {
+    this.#requireUser()
+    // What is queued must be possible to encode, or it would block the outbox.
+    if (!/^[0-9a-f]{32}$/.test(conversation) || !Number.isSafeInteger(seq) || seq < 1) throw invalid('message', 'must be a stored message')
+    if (typeof text !== 'string') throw invalid('text', 'must be a string')
+    const id = generateId()
+    await this.#waitFor(id, async () => {
+      await this.#store.enqueueOp({ id, conversation, seq, kind, text })
+      this.#tabs.outboxChanged()
+    })
+  }
+
+  /** Runs `enqueue`, and waits for the response to the message or operation that it queues. */
+  #waitFor(id: string, enqueue: () => Promise<unknown>): Promise<Message | undefined> {
+    return new Promise((resolve, reject) => {
+      const waiter = { resolve, reject }
+      this.#waiting.set(id, [...(this.#waiting.get(id) ?? []), waiter])
+      enqueue().catch((error: Error) => {
+        const others = this.#waiting.get(id)?.filter((other) => other !== waiter) ?? []
+        if (others.length > 0) this.#waiting.set(id, others)
+        else this.#waiting.delete(id)
+        reject(error)
+      })
+    })
+  }
+
+  /** Returns whether a call was waiting. */
+  #settle({ id, message, problem }: { id: string; message?: Message | undefined; problem?: Problem | undefined }): boolean {
+    for (const { resolve, reject } of this.#waiting.get(id) ?? []) {
+      if (problem) reject(new SynodError(problem))
+      else resolve(message)
+    }
+    return this.#waiting.delete(id)
+  }
+
+  async #setMuted(peer: Peer, muted: boolean): Promise<void> {
+    const id = this.conversationId(peer)
+    await this.#rest.call(muted ? 'PUT' : 'DELETE', `/v1/conversations/${id}/mute`)
+    await this.#store.update(id, { muted })
+    this.#tabs.broadcast({ kind: 'changed', updates: [] })
+  }
+
+  async #syncList(): Promise<void> {
+    const { all, complete } = await this.#rest.conversations(this.#requireUser())
+    this.#tabs.broadcast({ kind: 'changed', updates: await this.#store.mergeList(all, complete, Date.now()) })
+  }
+
+  /** A partial is plaintext, so the conversation must be known not to be encrypted. */
+  async #allowsPartials(id: ConversationId): Promise<boolean> {
+    const row = await this.#store.conversation(id)
+    return row !== undefined && (row.listed === true || row.last > 0) && !row.encrypted && !row.encryptionRequested
+  }
+
+  #watch(): void { this.#tabs.watch([...new Set([...this.#watchLists].flatMap(({ users }) => users))]) }
+
+  async #reloadSession(): Promise<void> {
+    const [session, owner, { messages }] = await Promise.all([this.#store.session(), this.#store.owner(), this.#store.outbox()])
+    if (this.#closing) return
+    const previous = this.#session
+    this.#session = session
+    this.#lastUserId = owner
+    if (session?.device !== previous?.device || session?.user !== previous?.user) {
+      this.#tabs.elect(session && (() => new Engine(session, this.#store, this.#rest, this.#network, {
+        onStoreChanged: (updates) => this.#tabs.broadcast({ kind: 'changed', updates }),
+        onLiveEvent: (update) => this.#tabs.broadcast({ kind: 'live', update }),
+        onError: (error) => this.#report(error),
+      })))
+      this.#setConnection({ status: session ? 'connecting' : 'offline' })
+      // A new device does not repeat what its predecessor may have sent.
+      for (const { id, failed } of messages) if (failed) this.#settle({ id, problem: failed })
+    }
+    if (session?.user !== previous?.user) {
+      for (const id of this.#waiting.keys()) this.#settle({ id, problem: { ...SIGNED_OUT, unknown: true } })
+      this.#activity.clear()
+      this.#presence.clear()
+      this.#emit('session', { userId: session?.user })
+    }
+    this.#changed()
+  }
+
+  #onTabEvent(event: TabEvent): void {
+    if (!this.#isOpen) return
+    if (event.kind === 'session') this.#reloadSession().catch((error: unknown) => this.#report(error))
+    else if (event.kind === 'live') this.#onLiveEvent(event.update).catch((error: unknown) => this.#report(error))
+    else {
+      for (const update of event.updates) this.#onUpdate(update)
+      this.#changed()
+    }
+  }
+
+  #onUpdate(update: StoreUpdate): void {
+    if (update.type === 'settled') {
+      const { message, problem } = update.event
+      if (!this.#settle(update.event) && problem && update.event.isOperation) this.#report(new SynodError(problem))
+      if (message) this.#emit('sent', { message })
+      return
+    }
+    if (update.type === 'message') this.#activity.onMessage(update.event.message)
+    this.#emit(update.type, update.event)
+  }
+
+  async #onLiveEvent(update: LiveEvent): Promise<void> {
+    if (this.#closing) return
+    switch (update.kind) {
+      case 'connection':
+        // REST calls of all tabs follow the connection, since the first node may be gone.
+        this.#rest.baseUrl = update.origin ?? this.#rest.origin
+        if (update.state === 'off') return this.#setConnection({ status: 'offline', error: update.problem && new SynodError(update.problem) })
+        this.#setConnection({ status: 'online', transport: update.transport })
+        // The leader may be new, and requests made while offline were dropped.
+        this.#watch()
+        return this.#changed()
+      case 'presence':
+        for (const presence of update.users) {
+          this.#presence.set(presence.user, presence)
+          this.#emit('presence', presence)
+        }
+        return
+      case 'progress': return this.#emit('progress', { messageId: update.id, fraction: update.part })
+      case 'typing': return update.user === this.userId ? undefined : this.#activity.setTyping(update.conversation, update.user, update.on)
+      case 'partial': {
+        const { partial } = update
+        const [row, latest] = await Promise.all([this.#store.conversation(partial.conversation), this.#store.latestMessages(partial.conversation, PARTIAL_LOOKBACK)])
+        // Nothing authenticates a partial, so an encrypted conversation shows none.
+        if (this.#closing || row?.encrypted || latest.some(({ sender, messageId }) => sender === partial.sender && messageId === partial.messageId)) return
+        this.#activity.setPartial(partial)
+        this.#emit('partial', partial)
+        return this.#changed()
+      }
+    }
+  }
+
+  #setConnection(state: ConnectionState): void {
+    const { status, transport, error } = this.#connection
+    if (state.status === status && state.transport === transport && state.error?.code === error?.code) return
+    this.#connection = state
+    this.#emit('connection', state)
+  }
+
+  #changed(): void { for (const listener of [...this.#changeListeners]) listener() }
+
+  /** A listener that throws or rejects disturbs neither the client nor the other listeners. */
+  #emit<Type extends keyof ClientEvents>(type: Type, event: ClientEvents[Type]): void {
+    for (const listener of [...(this.#listeners.get(type) ?? [])]) {
+      (async () => listener(event as never))().catch((error: unknown) => (type === 'error' ? console.error('synod:', error) : this.#report(error)))
+    }
+  }
+
+  #report(error: unknown): void {
+    if (this.#closing) return
+    if (this.#listeners.get('error')?.size) this.#emit('error', error instanceof Error ? error : new Error(String(error)))
+    else console.error('synod:', error)
+  }
+}
+
+const DISCARDED = localProblem('discarded', 'The message was discarded before it was sent.')
+
+function memberPath(groupId: string, userId: string): string { return `${groupPath(groupId)}/members/${pathSegment('userId', userId)}` }
+
+/** Returns the data as its recipients will read it. */
+function copyCustom(custom: CustomData | undefined): CustomData | undefined {
+  if (custom === undefined) return undefined
+  try {
+    const copy = parseCustom(JSON.stringify(custom))
+    if (copy) return copy
+  } catch {
+    // It has a cycle or a BigInt.
+  }
+  throw invalid('custom', 'must be a JSON object')
+}

@@ -1,0 +1,159 @@
+// A connection to a node: WebTransport where it works, WebSocket otherwise. It only transports
+// frames; the protocol logic is in core.ts.
+
+import type { Network } from './network.js'
+import { decode, encode, type ClientFrame, type ServerFrame } from './wire.js'
+
+export interface Connection {
+  readonly transport: 'webtransport' | 'websocket'
+  readonly origin: string
+  send(frame: ClientFrame): void
+  close(): void
+  onFrame: (frame: ServerFrame) => void
+  onClose: (code: number) => void
+}
+
+/** A node's WebTransport URL, with the SHA-256 hashes of self-signed certificates to accept. */
+export interface WebTransportInfo { url: string; certificateHashes: string[] }
+/** Fetches a node's WebTransport info; undefined if it offers none. */
+export type WebTransportLookup = (origin: string) => Promise<WebTransportInfo | undefined>
+
+/**
+ * Head start of WebTransport over WebSocket. Where UDP is dropped, its failure would take seconds.
+ */
+const HEAD_START_MS = 400
+/**
+ * Head start of each node over the next. Some browsers prompt the user before a page connects to
+ * the local network, where other nodes may be.
+ */
+const NODE_HEAD_START_MS = 2_000
+/** A node refuses longer frames, and sends none. */
+const FRAME_BYTES_MAX = 1 << 20
+const CONNECT_TIMEOUT_MS = 6_000
+
+/** Connects to the first origin that responds, over whichever transport opens first. */
+export function connect(origins: string[], lookup: WebTransportLookup, network: Network): Promise<Connection> {
+  const nodes = origins.map((origin) => () => raceStaggered([() => openWebTransport(origin, lookup), () => openWebSocket(origin, network)], HEAD_START_MS))
+  return raceStaggered(nodes, NODE_HEAD_START_MS)
+}
+
+/**
+ * Starts each attempt when the previous one has failed or used its head start. Resolves with the
+ * first success and closes later ones.
+ */
+export function raceStaggered<T extends { close(): void }>(attempts: (() => Promise<T>)[], headStartMs: number): Promise<T> {
+  return new Promise((resolve, reject) => {
+    let started = 0
+    let failed = 0
+    let won = false
+    const startNext = () => {
+      const attempt = attempts[started]
+      if (won || !attempt) return
+      started += 1
+      const position = started
+      const next = () => { if (position === started) startNext() }
+      const timer = setTimeout(next, headStartMs)
+      attempt().then((opened) => {
+        clearTimeout(timer)
+        if (won) return opened.close()
+        won = true
+        resolve(opened)
+      }, (error: unknown) => {
+        clearTimeout(timer)
+        failed += 1
+        if (failed === attempts.length) reject(error)
+        else next()
+      })
+    }
+    startNext()
+  })
+}
+
+async function openWebTransport(origin: string, lookup: WebTransportLookup): Promise<Connection> {
+  if (typeof WebTransport === 'undefined') throw new Error('this runtime has no WebTransport')
+  const info = await lookup(origin)
+  if (!info) throw new Error('this node has no WebTransport')
+  const serverCertificateHashes = info.certificateHashes.map((hash) => ({
+    algorithm: 'sha-256', value: Uint8Array.from(atob(hash), (char) => char.charCodeAt(0)),
+  }))
+  const session = new WebTransport(info.url, serverCertificateHashes.length > 0 ? { serverCertificateHashes } : {})
+  session.closed.catch(() => {}) // Reported through `onClose` below.
+  const timer = setTimeout(() => session.close(), CONNECT_TIMEOUT_MS)
+  await session.ready.finally(() => clearTimeout(timer))
+  const stream = await session.createBidirectionalStream()
+  const writer = stream.writable.getWriter()
+  const conn: Connection = {
+    transport: 'webtransport', origin,
+    send: (frame) => void writer.write(withLengthPrefix(encode(frame))).catch(() => {}),
+    close: () => session.close(),
+    onFrame: () => {}, onClose: () => {},
+  }
+  void readFrames(stream.readable, conn)
+  session.closed.then((info) => conn.onClose(info.closeCode ?? 0), () => conn.onClose(0))
+  return conn
+}
+
+/** Prefixes a frame with its length (32 bits, big-endian) for a stream transport. */
+export function withLengthPrefix(frame: Uint8Array): Uint8Array<ArrayBuffer> {
+  const bytes = new Uint8Array(4 + frame.length)
+  new DataView(bytes.buffer).setUint32(0, frame.length)
+  bytes.set(frame, 4)
+  return bytes
+}
+
+/** Reassembles length-prefixed frames from stream chunks. */
+export class FrameSplitter {
+  #bytes: Uint8Array<ArrayBuffer> = new Uint8Array(0);
+
+  *push(chunk: Uint8Array): Generator<Uint8Array> {
+    const joined = new Uint8Array(this.#bytes.length + chunk.length)
+    joined.set(this.#bytes)
+    joined.set(chunk, this.#bytes.length)
+    const view = new DataView(joined.buffer)
+    let offset = 0
+    while (joined.length - offset >= 4) {
+      const length = view.getUint32(offset)
+      if (length > FRAME_BYTES_MAX) throw new RangeError(`frame of ${length} bytes exceeds the limit`)
+      if (joined.length - offset - 4 < length) break
+      yield joined.subarray(offset + 4, offset + 4 + length)
+      offset += 4 + length
+    }
+    this.#bytes = joined.slice(offset)
+  }
+}
+
+async function readFrames(readable: ReadableStream<Uint8Array>, conn: Connection): Promise<void> {
+  const reader = readable.getReader()
+  const splitter = new FrameSplitter()
+  try {
+    for (;;) {
+      const { value, done } = await reader.read()
+      if (done) break
+      for (const frame of splitter.push(value)) conn.onFrame(decode(frame))
+    }
+  } catch {
+    // The session's close event reports the reason.
+  }
+  conn.close()
+}
+
+function openWebSocket(origin: string, network: Network): Promise<Connection> {
+  return new Promise((resolve, reject) => {
+    const socket = network.openWebSocket(`${origin.replace(/^http/, 'ws')}/chat?encoding=binary`)
+    socket.binaryType = 'arraybuffer'
+    const timer = setTimeout(() => socket.close(), CONNECT_TIMEOUT_MS)
+    const conn: Connection = {
+      transport: 'websocket', origin,
+      send: (frame) => { if (socket.readyState === socket.OPEN) socket.send(encode(frame)) },
+      close: () => socket.close(),
+      onFrame: () => {}, onClose: () => {},
+    }
+    socket.onopen = () => { clearTimeout(timer); resolve(conn) }
+    socket.onmessage = (event) => conn.onFrame(decode(new Uint8Array(event.data as ArrayBuffer)))
+    socket.onclose = (event) => {
+      clearTimeout(timer)
+      reject(new Error(`the connection was refused (${event.code})`))
+      conn.onClose(event.code)
+    }
+  })
+}

@@ -1,0 +1,549 @@
+// The client's protocol state machine: events in, actions out. It has no IO, clock or randomness of
+// its own, so tests can replay any order of events.
+//
+// Invariants: records are persisted before frames are sent; at most one message per conversation is
+// in flight, with the id and order number it got when queued; an unanswered request is retried
+// unchanged; a message is confirmed only after in-order delivery.
+
+import { isAuthProblem, type Problem } from './errors.js'
+import { fingerprint, type ConversationId } from './ids.js'
+import type { StoredIdentity, StoredGroup } from './keys/index.js'
+import type { Change, Message, OutgoingMessage, EncryptedPayload, MessageOp } from './records.js'
+import type { PartialMessage, Presence } from './types.js'
+import type { ClientFrame, ServerFrame } from './wire.js'
+
+export type CoreEvent =
+  /** A connection opened; authenticate with these credentials. */
+  | { kind: 'opened'; token: string; resume: string; renewAt: number }
+  /** The access token was refreshed; the next refresh is due at `renewAt`. */
+  | { kind: 'tokenRefreshed'; renewAt: number }
+  | { kind: 'frame'; frame: ServerFrame }
+  | { kind: 'closed'; code: number }
+  /** A connection attempt failed. */
+  | { kind: 'dialFailed'; problem?: Problem | undefined }
+  /** The current contents of the outbox. */
+  | { kind: 'outbox'; messages: OutgoingMessage[]; ops: MessageOp[] }
+  /** A message's attachments were uploaded, or the upload failed. */
+  | { kind: 'uploaded'; message: OutgoingMessage; problem?: Problem }
+  | { kind: 'read'; conversation: ConversationId; seq: number }
+  | { kind: 'fetch'; conversation: ConversationId; before: number }
+  | { kind: 'typing'; conversation: ConversationId; on: boolean }
+  | { kind: 'watch'; users: string[] }
+  /**
+   * Retry enabling encryption now, even if it was given up. Handled by the engine, not the core.
+   */
+  | { kind: 'encrypt'; conversation: ConversationId }
+  /** The network is back or the page became visible: skip all backoffs. */
+  | { kind: 'retryNow' }
+  | { kind: 'tick' }
+
+/** An update to the store. All records of one batch are written in one transaction. */
+export type StoreRecord =
+  | { type: 'messages'; messages: Message[]; page?: { conversation: ConversationId; before: number; expired: number; last: number } }
+  | { type: 'changes'; changes: Change[] }
+  | { type: 'tried'; id: string }
+  | { type: 'stored'; id: string; seq: number; at: number; order: number }
+  | { type: 'failed'; id: string; problem: Problem }
+  | { type: 'renumber'; conversation: ConversationId; next: number }
+  | { type: 'unnumbered'; id: string }
+  /** `encrypted` saves the ciphertext to send; `ciphertextRefused` discards it. */
+  | { type: 'encrypted'; id: string; sealed: EncryptedPayload }
+  | { type: 'ciphertextRefused'; id: string; conversation: ConversationId; problem: Problem }
+  | { type: 'keys'; rows: (StoredGroup | StoredIdentity)[] }
+  /** No other member could decrypt, or this user may not enable encryption. */
+  | { type: 'encryptionStalled'; conversation: ConversationId }
+  | { type: 'opCompleted'; id: string; problem?: Problem | undefined }
+  | { type: 'status'; conversation: ConversationId; delivered: number; read: number }
+  | { type: 'read'; conversation: ConversationId; seq: number }
+  | { type: 'left'; conversation: ConversationId }
+  | { type: 'resume'; token: string }
+
+export type Action =
+  | { type: 'record'; entry: StoreRecord }
+  | { type: 'sendFrame'; frame: ClientFrame }
+  /** Connect to the first address that responds: `host:port`, or empty for the configured URL. */
+  | { type: 'dial'; addresses: string[] }
+  | { type: 'disconnect' }
+  /** The access token was rejected. */
+  | { type: 'invalidateToken' }
+  /** The access token expires soon. */
+  | { type: 'refreshToken' }
+  | { type: 'upload'; message: OutgoingMessage }
+  /** Fetch the cluster's conversation list, which may have changed. */
+  | { type: 'syncList' }
+  | { type: 'emit'; update: LiveEvent }
+
+/** A transient event, which is never stored. */
+export type LiveEvent =
+  /** `problem` says why the connection is off, if that is known. */
+  | { kind: 'connection'; state: 'on' | 'off'; retryAt: number; transport?: 'webtransport' | 'websocket'; origin?: string; problem?: Problem | undefined }
+  /** Upload progress of a message's attachments, from 0 to 1. */
+  | { kind: 'progress'; id: string; part: number }
+  | { kind: 'typing'; conversation: ConversationId; user: string; on: boolean }
+  | { kind: 'presence'; users: Presence[] }
+  | { kind: 'partial'; partial: PartialMessage }
+
+/** Nodes respond or refuse within five seconds; after this long the connection is dropped. */
+const REQUEST_TIMEOUT_MS = 15_000
+/** Timeout for hello and ping, which a node answers immediately. */
+const PING_TIMEOUT_MS = 2_500
+/**
+ * Timeouts double after each timed-out connection, up to this factor: the network may just be slow.
+ * The largest history page takes 40 s at 64 kbit/s.
+ */
+const TIMEOUT_FACTOR_MAX = 16
+/** Silence before a ping is sent: with requests in flight, and without. */
+const BUSY_PING_INTERVAL_MS = 1_500
+const IDLE_PING_INTERVAL_MS = 8_000
+/** The longest throttle period honoured. A node repeats the notice every two seconds. */
+const THROTTLE_MS_MAX = 5_000
+const BACKOFF_INITIAL_MS = 250
+const BACKOFF_MS_MAX = 30_000
+/** Minimum interval between requests for the same history page. */
+const PAGE_REFETCH_INTERVAL_MS = 10_000
+/** Initial backoff after a retryable refusal, unless the node asks for longer. */
+const RETRY_INITIAL_MS = 1_000
+/** How long `not_a_member` is retried, since the user may be being added right now. */
+const MEMBERSHIP_GRACE_MS = 3_000
+const REFRESH_INTERVAL_MS_MIN = 5_000
+const FALLBACK_NODES_MAX = 3
+
+/** Close code for an invalid token. Any other code just leads to a reconnect. */
+const UNAUTHENTICATED = 4401
+/** Refusals caused by the keys alone: the same message is encrypted again and retried. */
+const KEY_REFUSAL_CODES = new Set(['stale_epoch', 'stale_members', 'rekey_due', 'encrypted_only'])
+
+type PendingRequest = { at: number } & (
+  | { kind: 'message'; id: string; conversation: ConversationId; counted: boolean }
+  | { kind: 'op'; id: string }
+  | { kind: 'page'; conversation: ConversationId; before: number }
+  | { kind: 'ping' }
+  | { kind: 'other' }
+)
+
+export class Core {
+  #state: 'off' | 'authenticating' | 'on' = 'off'
+  #dialling = false
+  #attempts = 0
+  #closeReason: Problem | undefined
+  #retryAt = 0
+  /** When the last frame arrived, or when throttling ends. */
+  #lastReceivedAt = 0
+  #timeoutFactor = 1
+  #lastTag = 0
+  #inFlight = new Map<number, PendingRequest>()
+  #messages: OutgoingMessage[] = []
+  #ops: MessageOp[] = []
+  /** The outbox copy is out of date: nothing is sent until it is reloaded. */
+  #outboxStale = true
+  #backoffs = new Map<string, { until: number; times: number }>()
+  /** Time of the first `not_a_member` refusal, by message id. */
+  readonly #notMemberSince = new Map<string, number>()
+  /**
+   * The fingerprint of this device's last stored message, as far as is known. Every send names it,
+   * so a delayed attempt is never stored after a later message. A refusal corrects a wrong guess.
+   */
+  readonly #lastStored = new Map<ConversationId, number>()
+  #uploading = new Set<string>()
+  /** This user's read cursors, and how far they were confirmed on this connection. */
+  #readSeqs = new Map<ConversationId, number>()
+  #confirmedReadSeqs = new Map<ConversationId, number>()
+  /** The last sequence number delivered in order on this connection. */
+  #deliveredSeqs = new Map<ConversationId, number>()
+  /** The backlog from before this connection has been delivered. */
+  #caughtUp = false
+  #renewAt = Infinity
+  #fallbackNodes: string[] = []
+  /** The connected node, and the node that sent `goAway`; 0 for none. */
+  #node = 0
+  #drainingNode = 0
+  readonly #pageRequestedAt = new Map<string, number>()
+  #watched: string[] = []
+  #actions: Action[] = []
+
+  /** `random` returns a number in [0, 1). */
+  constructor(private readonly random: () => number) {}
+
+  /** The time by which the caller must deliver a `tick`. */
+  get wakeAt(): number {
+    const times = [...this.#backoffs.values()].map((backoff) => backoff.until)
+    if (this.#state === 'off' && !this.#dialling) times.push(this.#retryAt)
+    if (this.#state === 'on') times.push(this.#renewAt)
+    if (this.#state === 'authenticating') times.push(this.#lastReceivedAt + PING_TIMEOUT_MS * this.#timeoutFactor)
+    if (this.#state !== 'off') {
+      let pingAt = this.#lastReceivedAt + (this.#inFlight.size > 0 ? BUSY_PING_INTERVAL_MS : IDLE_PING_INTERVAL_MS)
+      for (const pending of this.#inFlight.values()) {
+        times.push(pending.at + REQUEST_TIMEOUT_MS * this.#timeoutFactor)
+        if (pending.kind !== 'ping') continue
+        times.push(Math.max(pending.at, this.#lastReceivedAt) + PING_TIMEOUT_MS * this.#timeoutFactor)
+        pingAt = Math.max(pingAt, pending.at + PING_TIMEOUT_MS)
+      }
+      if (this.#state === 'on') times.push(pingAt)
+    }
+    return Math.min(Infinity, ...times)
+  }
+
+  handle(event: CoreEvent, now: number): Action[] {
+    this.#actions = []
+    switch (event.kind) {
+      case 'opened': this.#onOpened(event, now); break
+      case 'frame': this.#onFrame(event.frame, now); break
+      case 'closed': this.#onClosed(event.code, now); break
+      case 'dialFailed':
+        this.#closeReason = event.problem
+        // If an older connection is still up, retry only when it closes.
+        if (this.#state === 'off') this.#onClosed(0, now)
+        this.#dialling = false
+        break
+      case 'outbox':
+        this.#messages = event.messages
+        this.#ops = event.ops
+        this.#outboxStale = false
+        break
+      case 'uploaded': this.#onUploaded(event.message, event.problem, now); break
+      case 'read': this.#markRead(event.conversation, event.seq, now); break
+      case 'fetch': this.#fetch(event.conversation, event.before, now); break
+      case 'typing': if (this.#state === 'on') this.#sendFrame({ type: 'typing', conversation: event.conversation, on: event.on }); break
+      case 'watch': this.#watch(event.users, now); break
+      case 'retryNow':
+        this.#retryAt = now
+        this.#attempts = 0
+        this.#backoffs.clear()
+        if (this.#state !== 'on') break
+        this.#actions.push({ type: 'syncList' }) // Picks up reads and departures from other devices.
+        if (now - this.#lastReceivedAt > BUSY_PING_INTERVAL_MS) this.#ping(now)
+        break
+      case 'tokenRefreshed': this.#renewAt = Math.max(event.renewAt, now + REFRESH_INTERVAL_MS_MIN); break
+      case 'encrypt': case 'tick': break
+    }
+    this.#checkConnection(now)
+    this.#checkToken(now)
+    this.#flushOutbox(now)
+    return this.#actions
+  }
+
+  #onOpened({ token, resume, renewAt }: Extract<CoreEvent, { kind: 'opened' }>, now: number): void {
+    this.#state = 'authenticating'
+    this.#node = 0
+    this.#renewAt = renewAt
+    this.#dialling = false
+    this.#lastReceivedAt = now
+    this.#inFlight.clear()
+    this.#sendRequest({ kind: 'other', at: now }, () => ({ type: 'hello', token, resume }))
+  }
+
+  #onClosed(code: number, now: number): void {
+    const wasOn = this.#state === 'on'
+    this.#state = 'off'
+    this.#dialling = false
+    this.#inFlight.clear()
+    if (wasOn) this.#attempts = 0
+    const backoff = Math.min(BACKOFF_MS_MAX, BACKOFF_INITIAL_MS * 2 ** this.#attempts)
+    // Jitter keeps all clients from reconnecting at once. The first retry is almost immediate.
+    this.#retryAt = now + this.random() * backoff + (this.#attempts === 0 ? 0 : backoff / 2)
+    this.#attempts += 1
+    // A suspension can be lifted, so it must not cost the session.
+    if (code === UNAUTHENTICATED && this.#closeReason?.code !== 'suspended') this.#actions.push({ type: 'invalidateToken' })
+    this.#emit({ kind: 'connection', state: 'off', retryAt: this.#retryAt, problem: this.#closeReason })
+    this.#closeReason = undefined
+  }
+
+  #checkConnection(now: number): void {
+    if (this.#state === 'off') {
+      if (!this.#dialling && now >= this.#retryAt) this.#dial()
+      return
+    }
+    const silent = now - this.#lastReceivedAt
+    const pending = [...this.#inFlight.values()]
+    const pingTimeout = PING_TIMEOUT_MS * this.#timeoutFactor
+    const unresponsive = silent >= pingTimeout && (this.#state === 'authenticating' || pending.some((item) => item.kind === 'ping' && now - item.at >= pingTimeout))
+    if (unresponsive || pending.some((item) => now - item.at >= REQUEST_TIMEOUT_MS * this.#timeoutFactor)) {
+      this.#timeoutFactor = Math.min(TIMEOUT_FACTOR_MAX, this.#timeoutFactor * 2)
+      this.#actions.push({ type: 'disconnect' })
+      this.#onClosed(0, now)
+    } else if (this.#state === 'on' && silent >= (pending.length > 0 ? BUSY_PING_INTERVAL_MS : IDLE_PING_INTERVAL_MS)) {
+      this.#ping(now)
+    }
+  }
+
+  /**
+   * Refreshes the token when due. A device that stops refreshing counts as offline, however long
+   * its connection lives.
+   */
+  #checkToken(now: number): void {
+    if (this.#state !== 'on' || now < this.#renewAt) return
+    this.#renewAt = now + REFRESH_INTERVAL_MS_MIN
+    this.#actions.push({ type: 'refreshToken' })
+  }
+
+  /**
+   * Sends a ping, at most one per ping timeout. A node answers pings immediately, so silence means
+   * that it is dead or that the pong is behind a large frame on a slow network. In that case the
+   * node needs further pings, or it considers this client offline.
+   */
+  #ping(now: number): void {
+    if ([...this.#inFlight.values()].some((pending) => pending.kind === 'ping' && now - pending.at < PING_TIMEOUT_MS)) return
+    this.#sendRequest({ kind: 'ping', at: now }, (tag) => ({ type: 'ping', tag }))
+  }
+
+  /** The configured URL is tried first, since it may route to any live node. */
+  #dial(addresses = ['', ...this.#fallbackNodes]): void {
+    if (this.#dialling || addresses.length === 0) return
+    this.#dialling = true
+    this.#actions.push({ type: 'dial', addresses })
+  }
+
+  #onFrame(frame: ServerFrame, now: number): void {
+    this.#lastReceivedAt = Math.max(this.#lastReceivedAt, now)
+    const pending = 'tag' in frame ? this.#inFlight.get(frame.tag) : undefined
+    if ('tag' in frame) this.#inFlight.delete(frame.tag)
+    switch (frame.type) {
+      case 'welcome': this.#onWelcome(frame, now); break
+      case 'sent': if (pending?.kind === 'message') this.#onSent(pending, frame, now); break
+      case 'changed': if (pending?.kind === 'op') this.#onOpResponse(pending.id, frame.problem, now); break
+      case 'page':
+        if (pending?.kind === 'page' && !frame.problem) {
+          const page = { conversation: pending.conversation, before: pending.before, expired: frame.expired, last: frame.last }
+          this.#record({ type: 'messages', messages: frame.messages, page })
+        }
+        break
+      case 'deliver': this.#onDeliver(frame.messages, now); break
+      case 'changes': this.#onChanges(frame.changes, now); break
+      case 'status': this.#record({ type: 'status', ...statusFields(frame) }); break
+      case 'confirmed': if (frame.read > 0) this.#record({ type: 'read', conversation: frame.conversation, seq: frame.read }); break
+      case 'typing': this.#emit({ kind: 'typing', conversation: frame.conversation, user: frame.user, on: frame.on }); break
+      case 'presence': this.#emit({ kind: 'presence', users: frame.users }); break
+      case 'partial': this.#emit({ kind: 'partial', partial: frame.partial }); break
+      case 'left': this.#record({ type: 'left', conversation: frame.conversation }); break
+      case 'resume': if (frame.token) this.#record({ type: 'resume', token: frame.token }); break
+      case 'goAway': this.#onGoAway(frame); break
+      case 'nodes': this.#fallbackNodes = frame.nodes.slice(0, FALLBACK_NODES_MAX); break
+      case 'problem':
+        // The connection is about to close, and a proxy may not forward the close code.
+        this.#closeReason = frame.problem
+        if (isAuthProblem(frame.problem)) this.#actions.push({ type: 'invalidateToken' })
+        break
+      case 'caughtUp':
+        this.#caughtUp = true
+        for (const conversation of this.#readSeqs.keys()) this.#confirmRead(conversation, now)
+        break
+      case 'pong': if (pending && now - pending.at < PING_TIMEOUT_MS) this.#timeoutFactor = 1; break
+      case 'throttled': this.#onThrottled(now + Math.min(frame.for, THROTTLE_MS_MAX)); break
+      case 'other': break
+    }
+  }
+
+  /** Postpones all timeouts until throttling ends. A new connection would be throttled too. */
+  #onThrottled(until: number): void {
+    this.#lastReceivedAt = until
+    for (const pending of this.#inFlight.values()) pending.at = until
+  }
+
+  /** Dials another node. The old connection stays in use until the new one opens. */
+  #onGoAway({ resume, nodes }: Extract<ServerFrame, { type: 'goAway' }>): void {
+    if (resume) this.#record({ type: 'resume', token: resume })
+    if (nodes.length > 0) this.#fallbackNodes = nodes.slice(0, FALLBACK_NODES_MAX)
+    // The configured URL routes to this node.
+    const isSameNode = this.#drainingNode > 0 && this.#node === this.#drainingNode
+    this.#drainingNode = this.#node
+    this.#dial(isSameNode ? this.#fallbackNodes : undefined)
+  }
+
+  #onWelcome({ resume, node, nodes }: Extract<ServerFrame, { type: 'welcome' }>, now: number): void {
+    this.#state = 'on'
+    this.#node = node
+    if (nodes.length > 0) this.#fallbackNodes = nodes.slice(0, FALLBACK_NODES_MAX)
+    if (node !== this.#drainingNode) this.#drainingNode = 0
+    else this.#dial(this.#fallbackNodes) // The configured URL routed to the draining node.
+    this.#attempts = 0
+    this.#inFlight.clear()
+    this.#backoffs.clear()
+    this.#pageRequestedAt.clear()
+    // Earlier confirmations may not have been persisted, so start over.
+    this.#confirmedReadSeqs.clear()
+    this.#deliveredSeqs.clear()
+    this.#caughtUp = false
+    if (resume) this.#record({ type: 'resume', token: resume })
+    this.#actions.push({ type: 'syncList' })
+    this.#emit({ kind: 'connection', state: 'on', retryAt: 0 })
+    if (this.#watched.length > 0) this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'watch', tag, users: this.#watched }))
+  }
+
+  /** Records the messages, then confirms the last one of each conversation. */
+  #onDeliver(messages: Message[], now: number): void {
+    this.#record({ type: 'messages', messages })
+    const last = new Map(messages.map((message) => [message.conversation, message.seq]))
+    for (const [conversation, seq] of last) {
+      this.#deliveredSeqs.set(conversation, seq)
+      this.#confirmRead(conversation, now)
+      if ((this.#confirmedReadSeqs.get(conversation) ?? 0) < seq) this.#confirm(conversation, seq, false, now)
+    }
+  }
+
+  #onChanges(changes: Change[], now: number): void {
+    this.#record({ type: 'changes', changes })
+    const last = new Map(changes.map((change) => [change.conversation, change.number]))
+    for (const [conversation, change] of last) {
+      this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'confirmChanges', tag, conversation, change }))
+    }
+    if (changes.some(({ what }) => ['added', 'removed', 'renamed', 'role'].includes(what.kind))) this.#actions.push({ type: 'syncList' })
+  }
+
+  #markRead(conversation: ConversationId, seq: number, now: number): void {
+    if (seq <= (this.#readSeqs.get(conversation) ?? 0)) return
+    this.#readSeqs.set(conversation, seq)
+    this.#record({ type: 'read', conversation, seq })
+    this.#confirmRead(conversation, now)
+  }
+
+  /**
+   * Confirms the read cursor, capped at in-order delivery. History pages can show messages that are
+   * not delivered yet; a node never delivers confirmed messages, so encrypted ones would stay
+   * unreadable. If nothing was delivered after catching up, there is no cap.
+   */
+  #confirmRead(conversation: ConversationId, now: number): void {
+    const delivered = this.#deliveredSeqs.get(conversation) ?? (this.#caughtUp ? Infinity : 0)
+    const seq = Math.min(this.#readSeqs.get(conversation) ?? 0, delivered)
+    if (this.#state !== 'on' || seq <= (this.#confirmedReadSeqs.get(conversation) ?? 0)) return
+    this.#confirmedReadSeqs.set(conversation, seq)
+    this.#confirm(conversation, seq, true, now)
+  }
+
+  #confirm(conversation: ConversationId, seq: number, read: boolean, now: number): void {
+    this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'confirm', tag, conversation, seq, read }))
+  }
+
+  #fetch(conversation: ConversationId, before: number, now: number): void {
+    const page = `${conversation} ${before}`
+    if (this.#state !== 'on' || now - (this.#pageRequestedAt.get(page) ?? -Infinity) < PAGE_REFETCH_INTERVAL_MS) return
+    this.#pageRequestedAt.set(page, now)
+    this.#sendRequest({ kind: 'page', conversation, before, at: now }, (tag) => ({ type: 'history', tag, conversation, before }))
+  }
+
+  #watch(users: string[], now: number): void {
+    const wanted = [...users].sort()
+    if (wanted.join('\n') === this.#watched.join('\n')) return
+    this.#watched = wanted
+    if (this.#state === 'on') this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'watch', tag, users: wanted }))
+  }
+
+  /**
+   * Sends the first queued message of each conversation that has none in flight, and queued
+   * operations.
+   */
+  #flushOutbox(now: number): void {
+    for (const [key, backoff] of this.#backoffs) if (backoff.until <= now) this.#backoffs.set(key, { ...backoff, until: Infinity })
+    if (this.#state !== 'on' || this.#outboxStale) return
+    const busy = new Set<string>()
+    for (const pending of this.#inFlight.values()) {
+      if (pending.kind === 'message') busy.add(pending.conversation)
+      if (pending.kind === 'op') busy.add(pending.id)
+    }
+    for (const message of this.#messages) {
+      if (message.failed || busy.has(message.conversation)) continue
+      busy.add(message.conversation)
+      if (!this.#isBackingOff(message.conversation)) this.#sendMessage(message, now)
+    }
+    for (const op of this.#ops) {
+      if (busy.has(op.id) || this.#isBackingOff(op.id)) continue
+      this.#sendRequest({ kind: 'op', id: op.id, at: now }, (tag) => ({ type: 'change', tag, op }))
+    }
+  }
+
+  #sendMessage(message: OutgoingMessage, now: number): void {
+    if (message.files.some((file) => !file.uri)) {
+      if (!this.#uploading.has(message.id)) this.#actions.push({ type: 'upload', message })
+      this.#uploading.add(message.id)
+      return
+    }
+    if (!message.tried) this.#record({ type: 'tried', id: message.id })
+    message.tried = true
+    const { id, conversation, order } = message
+    const predecessor = this.#lastStored.get(conversation) ?? 0
+    this.#sendRequest({ kind: 'message', id, conversation, counted: order > 0, at: now }, (tag) => ({ type: 'send', tag, message, predecessor }))
+  }
+
+  #onUploaded(message: OutgoingMessage, problem: Problem | undefined, now: number): void {
+    this.#uploading.delete(message.id)
+    // It may have been discarded meanwhile.
+    const isQueued = this.#messages.some((item) => item.id === message.id)
+    if (problem?.retryable) this.#backOff(message.conversation, problem.retryAfter, now)
+    else if (problem && isQueued) this.#onRefused(message.id, message.conversation, message.order, problem)
+    this.#outboxStale = true
+  }
+
+  #onSent(pending: Extract<PendingRequest, { kind: 'message' }>, frame: Extract<ServerFrame, { type: 'sent' }>, now: number): void {
+    const { id, conversation, counted } = pending
+    const { stored, problem } = frame
+    const message = this.#messages.find((item) => item.id === id)
+    const notMemberSince = this.#notMemberSince.get(id) ?? now
+    this.#notMemberSince.delete(id)
+    if (stored) {
+      this.#backoffs.delete(conversation)
+      this.#lastStored.set(conversation, fingerprint(id))
+      // A device's own message is not echoed on the same connection.
+      if (this.#deliveredSeqs.get(conversation) === stored.seq - 1) this.#deliveredSeqs.set(conversation, stored.seq)
+      this.#record({ type: 'stored', id, ...stored })
+    } else if (!problem || problem.retryable || problem.unknown) {
+      this.#backOff(conversation, problem?.retryAfter ?? 0, now)
+      return
+    } else if (problem.code === 'wrong_predecessor') {
+      this.#lastStored.set(conversation, problem.expected)
+      return
+    } else if (problem.code === 'not_a_member' && now - notMemberSince < MEMBERSHIP_GRACE_MS) {
+      this.#notMemberSince.set(id, notMemberSince)
+      this.#backOff(conversation, 0, now)
+      return
+    } else if (KEY_REFUSAL_CODES.has(problem.code)) {
+      this.#record({ type: 'ciphertextRefused', id, conversation, problem })
+      this.#backOff(conversation, problem.retryAfter, now) // The handshake may still be in flight.
+    } else if (problem.code === 'out_of_order') {
+      this.#record({ type: 'renumber', conversation, next: problem.expected })
+    } else if (problem.code === 'conflict' && counted) {
+      // The order number is taken. Retry with the id alone; the response reports the counter.
+      this.#record({ type: 'unnumbered', id })
+    } else {
+      this.#onRefused(id, conversation, message?.order ?? 0, problem)
+    }
+    this.#outboxStale = true
+  }
+
+  /** The message was definitely not stored, so the next one reuses its order number. */
+  #onRefused(id: string, conversation: ConversationId, order: number, problem: Problem): void {
+    this.#record({ type: 'failed', id, problem })
+    if (problem.code === 'not_a_member') this.#actions.push({ type: 'syncList' })
+    if (order > 0) this.#record({ type: 'renumber', conversation, next: order })
+  }
+
+  #onOpResponse(id: string, problem: Problem | undefined, now: number): void {
+    if (problem && (problem.retryable || problem.unknown)) return this.#backOff(id, problem.retryAfter, now)
+    this.#record({ type: 'opCompleted', id, problem })
+    this.#outboxStale = true
+  }
+
+  #isBackingOff(key: string): boolean {
+    const backoff = this.#backoffs.get(key)
+    return backoff !== undefined && backoff.until !== Infinity
+  }
+
+  /** Exponential backoff with jitter. */
+  #backOff(key: string, retryAfter: number, now: number): void {
+    const times = (this.#backoffs.get(key)?.times ?? 0) + 1
+    const backoff = Math.min(BACKOFF_MS_MAX, RETRY_INITIAL_MS * 2 ** (times - 1))
+    this.#backoffs.set(key, { times, until: now + Math.max(retryAfter, backoff / 2) + (this.random() * backoff) / 2 })
+  }
+
+  #sendRequest(pending: PendingRequest, frame: (tag: number) => ClientFrame): void {
+    const tag = ++this.#lastTag
+    this.#inFlight.set(tag, pending)
+    this.#sendFrame(frame(tag))
+  }
+
+  #sendFrame(frame: ClientFrame): void { this.#actions.push({ type: 'sendFrame', frame }) }
+  #record(entry: StoreRecord): void { this.#actions.push({ type: 'record', entry }) }
+  #emit(update: LiveEvent): void { this.#actions.push({ type: 'emit', update }) }
+}
+
+function statusFields({ conversation, delivered, read }: { conversation: ConversationId; delivered: number; read: number }) {
+  return { conversation, delivered, read }
+}

@@ -1,0 +1,355 @@
+// The IO driver in the leader tab: feeds events to the core and executes its actions. Each batch's
+// records are persisted before any of its frames is sent.
+
+import { Core, type Action, type StoreRecord, type CoreEvent, type LiveEvent } from './core.js'
+import { connect, type Connection } from './connection.js'
+import { localProblem, SynodError } from './errors.js'
+import { generateFileKey, Keys, loadMls, encryptFile, type KeyResponse, type KeyRequest } from './keys/index.js'
+import type { Network } from './network.js'
+import type { Conversation, Message, OutgoingMessage } from './records.js'
+import type { RestClient } from './rest.js'
+import type { Session, Store, StoreUpdate } from './store.js'
+import type { ServerFrame } from './wire.js'
+
+/** Events per batch, so that a burst of frames takes one transaction. */
+const BATCH_EVENTS_MAX = 64
+/** Delay after a store failure, such as a full disk. */
+const STORE_RETRY_DELAY_MS = 1_000
+/** `setTimeout` fires at once for a longer delay. */
+const TIMER_MS_MAX = 2 ** 31 - 1
+const LIST_RETRY_DELAY_MS = 3_000
+/** Records that make the core's copy of the outbox stale. */
+const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>(['stored', 'failed', 'renumber', 'unnumbered', 'ciphertextRefused', 'opCompleted', 'keys'])
+/**
+ * Limit on concurrent key requests, so that a device with hundreds of conversations does not flood
+ * the cluster.
+ */
+const KEY_REQUESTS_MAX = 4
+
+export interface EngineListener {
+  onStoreChanged(updates: StoreUpdate[]): void
+  onError(error: unknown): void
+  onLiveEvent(update: LiveEvent): void
+}
+
+export class Engine {
+  readonly #core = new Core(Math.random)
+  readonly #events: CoreEvent[] = []
+  /** Connections whose `opened` events are still queued, in order. */
+  readonly #opened: Connection[] = []
+  #conn: Connection | undefined
+  /** The access token that the connection was opened with. */
+  #token = ''
+  #outboxDirty = true
+  #running: Promise<void> | undefined
+  #listTimer: ReturnType<typeof setTimeout> | undefined
+  #stopped = false
+  #timer: ReturnType<typeof setTimeout> | undefined
+  /** Reloaded from the store after a failed batch. */
+  #keys: Keys | undefined
+  /** The backlog has been delivered, so keys that are still missing must be requested. */
+  #caughtUp = false
+  #keyRequestsInFlight = 0
+  readonly #keyResponses: { request: KeyRequest; response: KeyResponse }[] = []
+  #encrypted: Conversation[] = []
+  #isReady = false
+
+  constructor(private readonly session: Session, private readonly store: Store, private readonly rest: RestClient, private readonly network: Network, private readonly listener: EngineListener) {
+    this.dispatch({ kind: 'tick' })
+    void this.#loadCrypto()
+  }
+
+  get me(): string { return this.session.user }
+
+  /**
+   * Loads the MLS library in the background; retried on the next connection if it fails. A browser
+   * that lacks the ciphers publishes no key package and otherwise works normally.
+   */
+  async #loadCrypto(): Promise<void> {
+    if (this.#isReady) return
+    this.#isReady = await loadMls().then((mls) => mls.newSigner()).then(() => true, () => false)
+    this.dispatch({ kind: 'tick' })
+  }
+
+  dispatch(event: CoreEvent): void {
+    this.#events.push(event)
+    this.#wake()
+  }
+
+  /** Signals that some tab changed the outbox. */
+  reloadOutbox(): void {
+    this.#outboxDirty = true
+    this.#wake()
+  }
+
+  /** Resolves once the events so far have been handled, or after a second. */
+  flush(): Promise<void> {
+    return new Promise((resolve) => {
+      const timer = setTimeout(resolve, STORE_RETRY_DELAY_MS)
+      void Promise.resolve(this.#running).then(() => { clearTimeout(timer); resolve() })
+    })
+  }
+
+  /** Resolves once the batch in progress has ended. */
+  async stop(): Promise<void> {
+    this.#stopped = true
+    clearTimeout(this.#timer)
+    clearTimeout(this.#listTimer)
+    for (const conn of this.#opened) conn.close()
+    this.#disconnect()
+    await this.#running
+  }
+
+  #wake(): void { this.#running ??= Promise.resolve().then(() => this.#run()) }
+
+  async #run(): Promise<void> {
+    while (!this.#stopped && (this.#outboxDirty || this.#events.length > 0 || this.#keyResponses.length > 0)) {
+      try {
+        await this.#processBatch()
+      } catch (error) {
+        // Nothing unrecorded was confirmed, so a new connection delivers it again.
+        this.listener.onError(error)
+        this.#keys = undefined
+        this.#outboxDirty = true
+        this.#disconnect()
+        this.#events.push({ kind: 'closed', code: 0 })
+        await new Promise((resolve) => setTimeout(resolve, STORE_RETRY_DELAY_MS))
+      }
+    }
+    this.#running = undefined
+    clearTimeout(this.#timer)
+    const now = Date.now()
+    const wait = Math.min(this.#core.wakeAt, this.#caughtUp ? (this.#keys?.wakeAt(now) ?? Infinity) : Infinity) - now
+    if (!this.#stopped && wait !== Infinity) this.#timer = setTimeout(() => this.dispatch({ kind: 'tick' }), Math.min(TIMER_MS_MAX, Math.max(10, wait)))
+  }
+
+  async #processBatch(): Promise<void> {
+    const keys = (this.#keys ??= await this.#loadKeys())
+    keys.isReady = this.#isReady
+    for (const { request, response } of this.#keyResponses.splice(0)) await keys.onResponse(request, response, Date.now())
+    await keys.joinListed(this.#encrypted.splice(0), Date.now())
+    const events: CoreEvent[] = []
+    if (this.#outboxDirty) {
+      this.#outboxDirty = false
+      const { messages, ops } = await this.store.outbox()
+      for (const { id, peer } of await this.store.encryptionRequests()) await keys.requestEncryption(id, peer)
+      events.push({ kind: 'outbox', messages: await keys.sendable(messages), ops })
+    } else {
+      // End the batch before the next `opened`, so its frames go to the connection they are meant
+      // for.
+      const next = this.#events.findIndex((event, at) => at > 0 && event.kind === 'opened')
+      events.push(...this.#events.splice(0, next > 0 ? Math.min(next, BATCH_EVENTS_MAX) : BATCH_EVENTS_MAX))
+    }
+    if (events[0]?.kind === 'opened') {
+      const old = this.#conn
+      this.#conn = this.#opened.shift()
+      old?.close()
+    }
+    const actions: Action[] = []
+    for (const event of events) {
+      if (event.kind === 'opened' || event.kind === 'closed') this.#caughtUp = false
+      if (event.kind === 'encrypt') keys.retryNow(event.conversation)
+      const read = event.kind === 'frame' ? { ...event, frame: await this.#decryptFrame(event.frame, keys) } : event
+      actions.push(...this.#core.handle(read, Date.now()))
+    }
+    const entries = await this.#encryptSends(actions, keys)
+    const requests = await this.#collectKeyRequests(keys)
+    const rows = keys.takeChanges()
+    if (rows.length > 0) entries.push({ type: 'keys', rows }, ...keys.stalledConversations().map((conversation) => ({ type: 'encryptionStalled' as const, conversation })))
+    if (this.#stopped) return
+    const result = entries.length > 0 ? await this.store.record(entries, this.me, this.session.device) : undefined
+    if (result && entries.some((entry) => entry.type !== 'resume')) this.listener.onStoreChanged(result.updates)
+    if (this.#stopped) return
+    if (result?.rewritten) this.#keys = undefined
+    if (result?.updates.some(({ type, event }) => type === 'conversation' && event.type === 'added')) void this.#syncList()
+    for (const action of actions) this.#execute(action)
+    for (const request of requests) void this.#runKeyRequest(request)
+    if (entries.some((entry) => OUTBOX_RECORD_TYPES.has(entry.type)) || events.some((event) => event.kind === 'uploaded')) this.#outboxDirty = true
+  }
+
+  /**
+   * Loads the keys. A conversation known to be encrypted stays so for every session of this
+   * browser, whatever a node claims.
+   */
+  async #loadKeys(): Promise<Keys> {
+    const [rows, all] = await Promise.all([this.store.keys(), this.store.conversations()])
+    this.#encrypted = all.filter((row) => row.encrypted)
+    return new Keys(this.session, loadMls, rows)
+  }
+
+  /** Passes an incoming frame through the encryption layer. */
+  async #decryptFrame(frame: ServerFrame, keys: Keys): Promise<ServerFrame> {
+    switch (frame.type) {
+      case 'deliver': return { ...frame, messages: await keys.decryptIncoming(frame.messages, Date.now()) }
+      case 'page': return { ...frame, messages: keys.sanitizeHistory(frame.messages) }
+      case 'changes': return { ...frame, changes: keys.processChanges(frame.changes) }
+      case 'caughtUp': this.#caughtUp = true; return frame
+      case 'welcome': void this.#loadCrypto(); return frame
+      default: return frame
+    }
+  }
+
+  /**
+   * Encrypts the batch's first-attempt sends and returns its records. A ciphertext is reused until
+   * the node responds.
+   */
+  async #encryptSends(actions: Action[], keys: Keys): Promise<StoreRecord[]> {
+    const entries = actions.flatMap((action) => (action.type === 'record' ? [action.entry] : []))
+    const now = Date.now()
+    const handshakes: Message[] = []
+    for (const entry of entries) {
+      if (entry.type === 'stored') handshakes.push(...[keys.onStored(entry.id, entry.seq, entry.at) ?? []].flat())
+      if (entry.type === 'failed') keys.onRefused(entry.id, undefined, entry.problem, now)
+      if (entry.type === 'ciphertextRefused') keys.onRefused(entry.id, entry.conversation, entry.problem, now)
+    }
+    if (handshakes.length > 0) entries.push({ type: 'messages', messages: handshakes })
+    for (const [at, action] of [...actions.entries()].reverse()) {
+      if (action.type !== 'sendFrame' || action.frame.type !== 'send') continue
+      const { message, tag } = action.frame
+      const first = entries.findIndex((entry) => entry.type === 'tried' && entry.id === message.id)
+      if (message.sealed || first < 0) continue // A retry is sent unchanged.
+      if (keys.canSend(message.conversation)) {
+        const sealed = await keys.encrypt(message)
+        if (sealed) entries.push({ type: 'encrypted', id: message.id, sealed })
+        if (sealed) message.sealed = sealed
+      } else {
+        // The keys changed since it was queued: undo the attempt and requeue it.
+        entries.splice(first, 1)
+        actions.splice(at, 1)
+        message.tried = false
+        this.#events.push({ kind: 'frame', frame: { type: 'sent', tag, problem: KEYS_PENDING } })
+        this.#outboxDirty = true
+      }
+    }
+    return entries
+  }
+
+  async #collectKeyRequests(keys: Keys): Promise<KeyRequest[]> {
+    const requests: KeyRequest[] = []
+    while (this.#caughtUp && this.#keyRequestsInFlight + requests.length < KEY_REQUESTS_MAX) {
+      const request = await keys.nextRequest(Date.now())
+      if (!request) break
+      requests.push(request)
+    }
+    this.#keyRequestsInFlight += requests.length
+    return requests
+  }
+
+  async #runKeyRequest(request: KeyRequest): Promise<void> {
+    const response = await this.rest.executeKeyRequest(request, this.me)
+    this.#keyRequestsInFlight -= 1
+    this.#keyResponses.push({ request, response })
+    this.#wake()
+  }
+
+  #execute(action: Action): void {
+    switch (action.type) {
+      case 'record': break
+      case 'sendFrame': this.#conn?.send(action.frame); break
+      case 'dial': void this.#dial(action.addresses); break
+      case 'disconnect': this.#disconnect(); break
+      case 'invalidateToken': this.rest.invalidateToken(this.#token); break
+      case 'refreshToken': void this.#refreshToken(); break
+      case 'upload': void this.#upload(action.message); break
+      case 'syncList': void this.#syncList(); break
+      case 'emit': this.listener.onLiveEvent(action.update.kind === 'connection' ? { ...action.update, ...this.#connectionInfo() } : action.update)
+    }
+  }
+
+  #connectionInfo(): Partial<Pick<Connection, 'transport' | 'origin'>> {
+    return this.#conn ? { transport: this.#conn.transport, origin: this.#conn.origin } : {}
+  }
+
+  /** Closes the connection without waiting; its close event is ignored. */
+  #disconnect(): void {
+    const conn = this.#conn
+    this.#conn = undefined
+    conn?.close()
+  }
+
+  async #dial(addresses: string[]): Promise<void> {
+    let conn: Connection | undefined
+    try {
+      const origins = addresses.map((address) => (address ? `https://${address}` : this.rest.origin))
+      conn = await connect(origins, (origin) => this.rest.webTransport(origin), this.network)
+      // Refresh the token, if due, at the node that responded.
+      const session = await this.rest.session(conn.origin)
+      const resume = await this.store.resumeToken()
+      // Another device's session gets its own engine.
+      if (session?.device === this.session.device && !this.#stopped) this.#attach(conn, session, resume)
+      else conn.close()
+    } catch (error) {
+      conn?.close()
+      this.dispatch({ kind: 'dialFailed', problem: error instanceof SynodError ? error.problem : undefined })
+    }
+  }
+
+  #attach(conn: Connection, session: Session, resume: string): void {
+    this.#token = session.access
+    this.#opened.push(conn)
+    conn.onFrame = (frame) => { if (conn === this.#conn) this.dispatch({ kind: 'frame', frame }) }
+    conn.onClose = (code) => {
+      if (conn !== this.#conn) return
+      this.#conn = undefined
+      this.dispatch({ kind: 'closed', code })
+    }
+    this.dispatch({ kind: 'opened', token: session.access, resume, renewAt: session.renewAt })
+  }
+
+  /** Refreshes the access token for all tabs. */
+  async #refreshToken(): Promise<void> {
+    const session = await this.rest.session().catch(() => undefined)
+    if (session?.device !== this.session.device) return
+    // A connection ends with an issuer's token, but outlives the access token of a session.
+    if (!session.refresh && session.access !== this.#token) {
+      this.#token = session.access
+      this.#conn?.send({ type: 'hello', token: session.access, resume: '' })
+    }
+    this.dispatch({ kind: 'tokenRefreshed', renewAt: session.renewAt })
+  }
+
+  async #syncList(): Promise<void> {
+    clearTimeout(this.#listTimer)
+    try {
+      const { all, complete } = await this.rest.conversations(this.me)
+      if (this.#stopped) return
+      const updates = await this.store.mergeList(all, complete, Date.now())
+      this.#encrypted = all.filter((row) => row.encrypted)
+      this.dispatch({ kind: 'tick' })
+      this.listener.onStoreChanged(updates)
+      // Confirm reads that happened offline, possibly in a tab that has since closed.
+      const local = new Map((await this.store.conversations()).map((row) => [row.id, row.read]))
+      for (const { id, read } of all) {
+        const seq = local.get(id) ?? 0
+        if (seq > read) this.dispatch({ kind: 'read', conversation: id, seq })
+      }
+    } catch {
+      clearTimeout(this.#listTimer)
+      if (this.#conn) this.#listTimer = setTimeout(() => void this.#syncList(), LIST_RETRY_DELAY_MS)
+    }
+  }
+
+  async #upload(message: OutgoingMessage): Promise<void> {
+    try {
+      for (const [at, file] of message.files.entries()) {
+        if (file.uri || !file.blob) continue
+        // Until the keys are loaded, it is unknown whether to encrypt.
+        if (!this.#keys) throw new SynodError(KEYS_PENDING)
+        // An upload resumes only if its key, or lack of one, is unchanged.
+        const key = this.#keys.hasKeys(message.conversation) ? file.upload?.key || generateFileKey() : ''
+        const uri = await this.rest.upload(key ? await encryptFile(file.blob, key) : file.blob, key ? { name: '', type: '' } : file, {
+          resumeFrom: file.upload?.key === key ? file.upload.at : undefined,
+          onCreated: (upload) => this.store.saveUploadState(message.id, at, { at: upload, key }),
+          onProgress: (part) => this.listener.onLiveEvent({ kind: 'progress', id: message.id, part: (at + part) / message.files.length }),
+        })
+        await this.store.finishUpload(message.id, at, key ? `${uri}#key=${key}` : uri)
+      }
+      this.dispatch({ kind: 'uploaded', message })
+    } catch (error) {
+      const problem = error instanceof SynodError ? error.problem : localProblem('internal', String(error))
+      this.dispatch({ kind: 'uploaded', message, problem })
+    }
+  }
+}
+
+const KEYS_PENDING = localProblem('keys_pending', 'The conversation keys are being updated.', { retryable: true })

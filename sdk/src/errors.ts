@@ -1,0 +1,57 @@
+// The error that calls reject with, and the plain record in which it is stored.
+
+/** Why a request failed. `code` is listed in docs/reference/protocol.md, Problem codes. */
+export interface Problem {
+  code: string
+  detail: string
+  /** Whether the same request may succeed later. */
+  retryable: boolean
+  /** Milliseconds to wait before a retry; 0 if the node did not say. */
+  retryAfter: number
+  /** The request may have taken effect. */
+  unknown: boolean
+  /** A limit or an expected number, depending on the code. */
+  expected: number
+  status?: number | undefined
+  field?: string | undefined
+  requestId?: string | undefined
+}
+
+/** A request was refused, or the cluster could not be reached. */
+export class SynodError extends Error {
+  override readonly name = 'SynodError'
+  /** A stable code such as `blocked` or `rate_limited`. Branch on this, not on the message. */
+  readonly code: string
+  /** The HTTP status; undefined if the error did not come in an HTTP response. */
+  readonly status: number | undefined
+  /** Whether the same call may succeed later. */
+  readonly retryable: boolean
+  /** The part of the request that is invalid. */
+  readonly field: string | undefined
+  /** Identifies the request in the node's log. */
+  readonly requestId: string | undefined
+
+  constructor(readonly problem: Problem, options?: { cause?: unknown }) {
+    super(problem.detail, options)
+    this.code = problem.code
+    this.status = problem.status
+    this.retryable = problem.retryable
+    this.field = problem.field
+    this.requestId = problem.requestId
+  }
+}
+
+/** Returns a problem that arose in this process. It is permanent unless `rest` says otherwise. */
+export function localProblem(code: string, detail: string, rest: Partial<Problem> = {}): Problem {
+  return { code, detail, retryable: false, retryAfter: 0, unknown: false, expected: 0, ...rest }
+}
+
+export function invalid(field: string, detail: string): SynodError {
+  return new SynodError(localProblem('invalid_request', `\`${field}\` ${detail}.`, { field }))
+}
+
+export const SIGNED_OUT = localProblem('unauthenticated', 'You are signed out.')
+export const CLOSED = localProblem('closed', 'The client is closed.', { unknown: true })
+
+/** Whether the request might succeed with a new access token. */
+export function isAuthProblem({ code }: Problem): boolean { return ['unauthenticated', 'session_ended', 'user_deleted'].includes(code) }

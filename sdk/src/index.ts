@@ -1,0 +1,12 @@
+// The chat client for browsers and Node.js. Start with `createClient`.
+
+export { createClient, type Client, type MessageRef } from './client.js'
+export { SynodError, type Problem } from './errors.js'
+export { direct, group, isValidId, type ConversationId, type Peer } from './ids.js'
+export {
+  assetId, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type PendingMessage, type Reaction,
+} from './records.js'
+export { indexedDbStorage } from './storage/indexed-db.js'
+export { memoryStorage } from './storage/memory.js'
+export { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
+export type * from './types.js'

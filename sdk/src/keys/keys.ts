@@ -1,0 +1,351 @@
+// End-to-end encryption state of one device, without IO: its MLS groups, the key requests they
+// need, and message encryption and decryption. The conversation's log orders key changes.
+//
+// Invariants: nothing is encrypted for a non-member, and no plaintext is sent where encryption is
+// requested or may be on. A ciphertext is resent unchanged until the node responds. State changes
+// are persisted before a ciphertext is sent, and in one transaction with decrypted messages. An
+// unreadable message is marked as such and blocks nothing. After an invalid handshake the device
+// replaces the MLS group (decision 55).
+
+import type { ConversationId, Peer } from '../ids.js'
+import type { Problem } from '../errors.js'
+import type { Change, Message, OutgoingMessage, EncryptedPayload } from '../records.js'
+import { MlsGroupState, type Mls, type StoredIdentity, type StoredGroup } from './group-state.js'
+import { PendingKeyWork, type KeyResponse, type KeyRequest } from './requests.js'
+import type { DeviceIdentity } from './identity.js'
+import type { VerifiedPackage, OwnKeyPackage } from './mls.js'
+
+/** A key package is replaced at this age, well within its 80-day lifetime. */
+const PACKAGE_RENEWAL_MS = 30 * 24 * 3600 * 1000
+/**
+ * Secrets are retained for the current package and two earlier ones that others may have fetched.
+ */
+const PACKAGES_RETAINED = 3
+
+export class Keys {
+  #identity: StoredIdentity | undefined
+  #identityChanged = false
+  readonly #groups = new Map<ConversationId, MlsGroupState>()
+  readonly #pendingWork = new Map<ConversationId, PendingKeyWork>()
+  readonly #dirty = new Set<ConversationId>()
+  readonly #publishing = new PendingKeyWork()
+  /** The MLS library is loaded. Until then no key package is published, so nothing waits for it. */
+  isReady = false
+
+  /** Restores the state from stored rows, if any. */
+  constructor(private readonly me: DeviceIdentity, private readonly mls: () => Promise<Mls>, rows: (StoredGroup | StoredIdentity)[]) {
+    for (const row of rows) {
+      if (row.id === '') {
+        this.#identity = row as StoredIdentity
+      } else {
+        this.#groups.set(row.id, new MlsGroupState(row.id, me, mls, row as StoredGroup))
+        this.#pendingWork.set(row.id, new PendingKeyWork())
+      }
+    }
+  }
+
+  /** Returns the rows that changed since the last call, to be persisted. */
+  takeChanges(): (StoredGroup | StoredIdentity)[] {
+    const rows: (StoredGroup | StoredIdentity)[] = [...this.#dirty].map((id) => this.#groupForUpdate(id).row)
+    if (this.#identityChanged && this.#identity) rows.push(this.#identity)
+    this.#dirty.clear()
+    this.#identityChanged = false
+    return rows
+  }
+
+  #groupForUpdate(id: ConversationId): MlsGroupState {
+    const known = this.#groups.get(id) ?? new MlsGroupState(id, this.me, this.mls)
+    this.#groups.set(id, known)
+    this.#dirty.add(id)
+    return known
+  }
+
+  #workFor(id: ConversationId): PendingKeyWork {
+    const known = this.#pendingWork.get(id) ?? new PendingKeyWork()
+    this.#pendingWork.set(id, known)
+    return known
+  }
+
+  /** Returns the device's key package, generating one if it is missing, old or used. */
+  async #currentPackage(now: number, used = false): Promise<OwnKeyPackage> {
+    const newest = this.#identity?.packages.at(-1)
+    if (newest && !used && now < newest.madeAt + PACKAGE_RENEWAL_MS) return newest
+    const mls = await this.mls()
+    const signer = this.#identity?.signer ?? (await mls.newSigner())
+    const made = await mls.newPackage(this.me, signer, now)
+    this.#identity = { id: '', signer, packages: [...(this.#identity?.packages ?? []), made].slice(-PACKAGES_RETAINED), published: false }
+    this.#identityChanged = true
+    return made
+  }
+
+  /** Requests encryption for a conversation: no more plaintext is sent. */
+  async requestEncryption(id: ConversationId, peer: Peer): Promise<void> {
+    const known = this.#groups.get(id)
+    if (known?.wanted) return
+    const group = this.#groupForUpdate(id)
+    group.wanted = true
+    await group.setPeer(peer)
+    this.#workFor(id).retryNow()
+  }
+
+  /**
+   * Starts joining the conversations that the cluster lists as encrypted, so that this device can
+   * read their next message.
+   */
+  async joinListed(all: { id: ConversationId; peer: Peer }[], now: number): Promise<void> {
+    for (const { id, peer } of all) {
+      const membership = this.#groups.get(id)?.membership ?? 'unknown'
+      if (membership !== 'unknown' && membership !== 'open') continue
+      const group = this.#groupForUpdate(id)
+      await group.setPeer(peer)
+      group.setEncrypted(true)
+      this.#workFor(id).waitForWelcome(now)
+    }
+  }
+
+  /** Retries key work that was given up. */
+  retryNow(id: ConversationId): void { this.#workFor(id).retryNow() }
+
+  /** Returns the pending handshakes, followed by the messages that can be sent now. */
+  async sendable(messages: OutgoingMessage[]): Promise<OutgoingMessage[]> {
+    const now: OutgoingMessage[] = [...this.#groups.values()].flatMap((group) => group.pendingHandshake ?? [])
+    for (const message of messages) {
+      const { conversation } = message
+      const known = this.#groups.get(conversation)
+      if (!known) await this.#groupForUpdate(conversation).setPeer(message.peer)
+      if (message.failed || this.canSend(conversation)) now.push(message)
+      else this.#workFor(conversation)
+    }
+    return now
+  }
+
+  /** Whether a message can be sent now, encrypted or not. */
+  canSend(id: ConversationId): boolean {
+    const group = this.#groups.get(id)
+    if (group?.membership === 'open') return !group.wanted
+    const work = this.#pendingWork.get(id)
+    // Newly added members must be able to read the next message.
+    const isAddingMembers = work !== undefined && work.usersToAdd.size > 0 && !work.givenUp
+    return group?.membership === 'inside' && !isAddingMembers && group.nonMemberLeaves().length === 0
+  }
+
+  /** Returns the conversations where encryption was requested but is given up for now. */
+  stalledConversations(): ConversationId[] {
+    const isAlone = ([id, group]: [ConversationId, MlsGroupState]) => group.wanted && group.membership !== 'inside' && this.#pendingWork.get(id)?.givenUp
+    return [...this.#groups].filter(isAlone).map(([id]) => id)
+  }
+
+  hasKeys(id: ConversationId): boolean { return this.#groups.get(id)?.membership === 'inside' }
+
+  /** Encrypts a message; returns undefined if the conversation has no keys. Requires `canSend`. */
+  async encrypt(message: OutgoingMessage): Promise<EncryptedPayload | undefined> {
+    return this.hasKeys(message.conversation) ? this.#groupForUpdate(message.conversation).encrypt(message) : undefined
+  }
+
+  /** Processes messages that were delivered in order. */
+  async decryptIncoming(messages: Message[], now: number): Promise<Message[]> {
+    const decrypted: Message[] = []
+    for (const message of messages) decrypted.push(await this.#decryptMessage(message, now))
+    return decrypted
+  }
+
+  async #decryptMessage(incoming: Message, now: number): Promise<Message> {
+    const { sealed, ...message } = incoming
+    const id = message.conversation
+    if (!sealed) return this.#hideUnexpectedPlaintext(message)
+    message.system = undefined // Nothing authenticates the flag.
+    const group = this.#groupForUpdate(id)
+    await group.setPeer(message.peer.kind === 'direct' && message.sender !== this.me.user ? { kind: 'direct', name: message.sender } : message.peer)
+    const isOwn = message.sender === this.me.user && message.device === this.me.device
+    // Redelivered messages and this device's own are already stored as plaintext.
+    if (!group.markProcessed(message.seq) || (isOwn && !sealed.handshake)) return withoutContent(incoming)
+    if (!sealed.handshake) {
+      const opened = await group.decrypt(message, sealed.epoch, sealed.message ?? new Uint8Array())
+      if (group.membership !== 'inside') this.#workFor(id)
+      return { ...message, ...opened }
+    }
+    const result = await group.processHandshake(message, sealed.epoch, sealed.handshake, this.#identity?.packages ?? [])
+    if (result === 'welcomed') await this.#currentPackage(now, true)
+    if (group.membership !== 'inside') this.#workFor(id).waitForWelcome(now)
+    return result === 'invalid' ? { ...withoutContent(incoming), encryption: 'invalid' } : withoutContent(incoming)
+  }
+
+  /**
+   * Strips ciphertext from a history page, which is out of order. Whatever is readable is already
+   * stored.
+   */
+  sanitizeHistory(messages: Message[]): Message[] { return messages.map((message) => (message.sealed ? withoutContent(message) : this.#hideUnexpectedPlaintext(message))) }
+
+  #hideUnexpectedPlaintext(message: Message): Message {
+    const isWrong = !message.deleted && !message.encryption && this.#groups.get(message.conversation)?.isEncryptedAt(message.seq)
+    return isWrong ? { ...message, text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, encryption: 'clear' } : message
+  }
+
+  /** Applies membership changes, and strips the text from edits of encrypted messages. */
+  processChanges(changes: Change[]): Change[] {
+    return changes.map((change) => {
+      const { what, conversation, number } = change
+      const group = this.#groups.get(conversation)
+      if (!group) return change
+      if (what.kind === 'edited' && group.isEncryptedAt(what.seq)) return { ...change, what: { kind: 'edited', seq: what.seq } }
+      if (what.kind === 'added' || what.kind === 'removed') {
+        const users = what.kind === 'added' ? what.members : [what.member]
+        this.#groupForUpdate(conversation).applyMembershipChange(users, what.kind === 'added', number)
+        if (what.kind === 'added' && change.by === this.me.user && group.membership === 'inside') {
+          for (const user of users) this.#workFor(conversation).usersToAdd.add(user)
+        } else if (group.membership === 'inside') {
+          this.#workFor(conversation)
+        }
+      }
+      return change
+    })
+  }
+
+  #groupOfHandshake(id: string): MlsGroupState | undefined { return [...this.#groups.values()].find((group) => group.pendingHandshake?.id === id) }
+
+  /** Handles a stored message. If it was a pending handshake, returns it as a message. */
+  onStored(id: string, seq: number, at: number): Message | undefined {
+    const group = this.#groupOfHandshake(id)
+    if (!group?.peer) return undefined
+    const isFirst = group.pendingHandshake?.sealed?.epoch === 0
+    this.#groupForUpdate(group.id).onHandshakeAccepted(seq)
+    this.#workFor(group.id).complete()
+    return {
+      conversation: group.id, seq, sender: this.me.user, device: this.me.device, peer: group.peer, messageId: id, at, text: '', uris: [],
+      replyTo: 0, edits: 0, deleted: false, reactions: [], encryption: isFirst ? 'beginning' : 'keys', chain: '',
+    }
+  }
+
+  /** Handles a message that was refused permanently or because of its keys. */
+  onRefused(id: string, conversation: ConversationId | undefined, { code, expected }: Problem, now: number): void {
+    const step = this.#groupOfHandshake(id)
+    if (step) {
+      const group = this.#groupForUpdate(step.id)
+      group.discardHandshake()
+      const work = this.#workFor(step.id)
+      if (code === 'stale_members') group.advanceLastChange(expected)
+      else if (code === 'stale_epoch') {
+        // The winning handshake may have done the same work.
+        group.setEncrypted(true)
+        work.needsRekey = false
+        work.waitForWelcome(now)
+      } else work.giveUp(now)
+    } else if (conversation) {
+      if (code === 'rekey_due') this.#workFor(conversation).needsRekey = true
+      if (code === 'encrypted_only') this.#groupForUpdate(conversation).setEncrypted(true)
+      this.#workFor(conversation)
+    }
+  }
+
+  /** Returns the next key request that is due, if any. */
+  async nextRequest(now: number): Promise<KeyRequest | undefined> {
+    if (this.isReady && this.#publishing.isDue(now)) {
+      const { bytes } = await this.#currentPackage(now)
+      if (!this.#identity?.published) {
+        this.#publishing.inFlight = true
+        return { kind: 'publish', package: bytes }
+      }
+    }
+    for (const [id, work] of this.#pendingWork) {
+      const group = this.#groups.get(id)
+      // Publish first: other members remove a device that joins unpublished.
+      const isEarly = group?.membership === 'outside' && !this.#identity?.published
+      if (!work.isDue(now) || group?.hasPendingHandshake || isEarly) continue
+      const request = this.#neededRequest(id, work)
+      if (request) {
+        work.inFlight = true
+        work.changeAtRequest = group?.lastChange ?? 0
+        return request
+      }
+      this.#pendingWork.delete(id) // Recreated on demand.
+    }
+    return undefined
+  }
+
+  /** Returns when the next request may become due. */
+  wakeAt(now: number): number {
+    const waiting = [...this.#pendingWork.values(), this.#publishing].filter((work) => !work.inFlight && work.notBefore > now)
+    return Math.min(Infinity, ...waiting.map((work) => work.notBefore))
+  }
+
+  #neededRequest(id: ConversationId, work: PendingKeyWork): KeyRequest | undefined {
+    const group = this.#groups.get(id)
+    if (!group) return undefined
+    const { membership, peer } = group
+    if (membership === 'outside' && group.needsReset && peer) return { kind: 'roster', id, peer }
+    if (membership === 'unknown' || membership === 'outside') return { kind: 'groupInfo', id }
+    if (!peer) return undefined
+    if (membership === 'open') return group.wanted ? { kind: 'roster', id, peer } : undefined
+    if (!work.needsRekey && work.usersToAdd.size === 0 && group.nonMemberLeaves().length === 0) return undefined
+    return { kind: 'roster', id, peer, ...(group.isSmall ? {} : { of: [...new Set([...work.usersToAdd, ...group.unverifiedUsers()])] }) }
+  }
+
+  /** Handles the response to a key request, or its failure. */
+  async onResponse(request: KeyRequest, response: KeyResponse, now: number): Promise<void> {
+    if (request.kind === 'publish') {
+      if (response.kind === 'unavailable') return this.#publishing.recordFailure(now)
+      this.#publishing.recordSuccess()
+      if (this.#identity?.packages.at(-1)?.bytes === request.package) this.#identity = { ...this.#identity, published: true }
+      this.#identityChanged = true
+      return
+    }
+    const work = this.#workFor(request.id)
+    const group = this.#groupForUpdate(request.id)
+    // The response may not reflect membership changes since the request.
+    if (response.kind === 'unavailable' || group.lastChange !== work.changeAtRequest || isRosterIncomplete(request, response, group)) return work.recordFailure(now)
+    work.recordSuccess()
+    try {
+      await this.#handleResponse(request, response, work, now)
+    } catch (error) {
+      // The response is unusable; it may work after the next handshake.
+      console.warn('synod: cannot process a key response', error)
+      work.recordFailure(now)
+    }
+  }
+
+  async #handleResponse(request: Exclude<KeyRequest, { kind: 'publish' }>, response: KeyResponse, work: PendingKeyWork, now: number): Promise<void> {
+    const group = this.#groupForUpdate(request.id)
+    if (group.hasPendingHandshake) return
+    const { membership } = group
+    if (response.kind === 'refused' || (response.kind === 'notEncrypted' && membership === 'outside')) {
+      work.giveUp(now) // A removed member gets no further updates.
+    } else if (response.kind === 'notEncrypted') {
+      group.setEncrypted(false)
+    } else if (response.kind === 'encrypted' && membership === 'outside') {
+      if (!group.needsReset) await group.join(await this.#currentPackage(now), response.epoch, response.groupInfo)
+    } else if (response.kind === 'encrypted') {
+      group.setEncrypted(true)
+      work.waitForWelcome(now) // A Welcome may be in flight.
+    } else if (response.kind === 'roster' && request.kind === 'roster') {
+      const mls = await this.mls()
+      // Ignore packages published under another device's name.
+      const published = response.packages.flatMap(({ user, device, bytes }) => {
+        const item = mls.claimedIdentity(bytes)
+        return item?.user === user && item.device === device ? [{ ...item, bytes }] : []
+      })
+      group.updateRoster(response.members, published, request.of)
+      // A device with an unusable package cannot be added; it joins by external commit.
+      const read = await Promise.all(published.map(({ bytes }) => mls.verifyPackage(bytes, now)))
+      const offers = read.filter((item): item is VerifiedPackage => item !== undefined)
+      const isDue = work.needsRekey || work.usersToAdd.size > 0 || group.unauthorizedLeaves().length > 0
+      if (membership === 'inside' && isDue) await group.commit(await this.#currentPackage(now), offers)
+      else if (membership === 'outside') await group.reset(await this.#currentPackage(now), offers)
+      else if (membership === 'open' && group.wanted && !(await group.create(await this.#currentPackage(now), offers))) work.giveUp(now)
+    }
+  }
+}
+
+/**
+ * Whether members' devices joined during a request that did not cover their users. The response
+ * then cannot distinguish them from unpublished devices.
+ */
+function isRosterIncomplete(request: KeyRequest, response: KeyResponse, group: MlsGroupState): boolean {
+  if (request.kind !== 'roster' || response.kind !== 'roster' || !request.of) return false
+  const { of } = request
+  return group.unverifiedUsers().some((user) => response.members.includes(user) && !of.includes(user))
+}
+
+/** Returns an encrypted message without content. Its plaintext may already be stored. */
+function withoutContent({ sealed, ...message }: Message): Message {
+  return { ...message, text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, replyTo: 0, encryption: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys' }
+}

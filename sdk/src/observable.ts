@@ -1,0 +1,101 @@
+// An observable value that is read again whenever the client's state changes.
+
+import type { Loadable } from './types.js'
+
+/** Delay before a read is repeated without a change: the store failed, or a node was too busy. */
+const RETRY_DELAY_MS = 11_000
+
+/** What a query needs from the client. */
+export interface ChangeSource {
+  readonly isClosed: boolean
+  /** Calls `listener` after anything changed, and when the client closes. */
+  onChange(listener: () => void): () => void
+  report(error: unknown): void
+}
+
+/** It holds no resources without a subscriber, so creating one has no effect. */
+export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
+  readonly #listeners = new Set<{ listener: (snapshot: T) => void }>()
+  readonly #loads: ((snapshot: T) => void)[] = []
+  #snapshot: T
+  #hasRead = false
+  #isDirty = false
+  #isReading = false
+  #unsubscribe: (() => void) | undefined
+  #retryTimer: ReturnType<typeof setTimeout> | undefined
+
+  /** `read` returns undefined if its result is already out of date. */
+  constructor(private readonly source: ChangeSource, initial: T, private readonly read: () => Promise<T | undefined>) { this.#snapshot = initial }
+
+  readonly getSnapshot = (): T => this.#snapshot
+
+  readonly subscribe = (listener: (snapshot: T) => void): (() => void) => {
+    const entry = { listener }
+    this.#listeners.add(entry)
+    void this.#refresh()
+    return () => {
+      this.#listeners.delete(entry)
+      this.#releaseIfUnused()
+    }
+  }
+
+  readonly load = (): Promise<T> => new Promise((resolve) => {
+    this.#loads.push(resolve)
+    // The read in progress may predate what the caller is waiting for.
+    this.#isLoadStale = this.#isReading
+    void this.#refresh()
+  })
+  #isLoadStale = false
+
+  /** Calls during a read cause one more read. */
+  async #refresh(): Promise<void> {
+    this.#unsubscribe ??= this.source.onChange(() => void this.#refresh())
+    this.#isDirty = true
+    if (this.#isReading) return
+    this.#isReading = true
+    let isComplete = false
+    while (this.#isDirty && !this.source.isClosed) {
+      this.#isDirty = this.#isLoadStale = false
+      const next = await this.read().catch((error: unknown) => this.source.report(error))
+      isComplete = next?.loading === false
+      if (next) this.#publish(next)
+      if (isComplete && !this.#isLoadStale) this.#resolveLoads()
+    }
+    this.#isReading = false
+    clearTimeout(this.#retryTimer)
+    if (this.source.isClosed) this.#resolveLoads()
+    else if (!isComplete) this.#retryTimer = setTimeout(() => void this.#refresh(), RETRY_DELAY_MS)
+    this.#releaseIfUnused()
+  }
+
+  #publish(next: T): void {
+    const previous = this.#snapshot
+    this.#snapshot = shareUnchanged(previous, next)
+    if (this.#snapshot === previous && this.#hasRead) return
+    this.#hasRead = true
+    for (const { listener } of [...this.#listeners]) {
+      try { listener(this.#snapshot) } catch (error) { this.source.report(error) }
+    }
+  }
+
+  #resolveLoads(): void { for (const resolve of this.#loads.splice(0)) resolve(this.#snapshot) }
+
+  #releaseIfUnused(): void {
+    if (this.#listeners.size > 0 || this.#loads.length > 0) return
+    clearTimeout(this.#retryTimer)
+    this.#unsubscribe?.()
+    this.#unsubscribe = undefined
+  }
+}
+
+/** Returns `next`, with the parts that equal those of `previous` replaced by them. */
+export function shareUnchanged<T>(previous: unknown, next: T): T {
+  if (!isPlain(previous) || !isPlain(next) || Array.isArray(previous) !== Array.isArray(next)) return next
+  const entries = Object.entries(next).map(([key, value]) => [key, shareUnchanged(previous[key], value)] as const)
+  if (entries.length === Object.keys(previous).length && entries.every(([key, value]) => key in previous && previous[key] === value)) return previous as T
+  return (Array.isArray(next) ? entries.map(([, value]) => value) : Object.fromEntries(entries)) as T
+}
+
+function isPlain(value: unknown): value is Record<string, unknown> {
+  return Array.isArray(value) || (value instanceof Object && Object.getPrototypeOf(value) === Object.prototype)
+}

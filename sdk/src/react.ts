@@ -1,0 +1,82 @@
+// React bindings: a provider, and hooks that render again when the client's state changes.
+
+import { createContext, createElement, useContext, useEffect, useMemo, useRef, useState, useSyncExternalStore, type ReactElement, type ReactNode } from 'react'
+import { createClient, type Client } from './client.js'
+import type { Peer } from './ids.js'
+import type {
+  ClientEvents, ClientOptions, ConnectionState, ConversationList, Observable, Presence, Timeline, TimelineOptions, TimelineSnapshot,
+} from './types.js'
+
+const ClientContext = createContext<Client | undefined>(undefined)
+
+/**
+ * Creates a client, and closes it on unmount. Only a change of `url` or `userId` creates another,
+ * so `token` may be an inline function. Both results are undefined until it is ready or has failed.
+ */
+export function useCreateClient(options: ClientOptions): { client: Client | undefined; error: Error | undefined } {
+  const { url, userId } = options
+  const latest = useLatest(options)
+  const [result, setResult] = useState<{ url: string; userId: string | undefined; client?: Client; error?: Error }>()
+  useEffect(() => {
+    let isCurrent = true
+    const first = latest.current
+    const token: ClientOptions['token'] = first.token && ((request) => (latest.current.userId === userId ? latest.current : first).token!(request))
+    // StrictMode undoes its first run at once. Waiting a tick keeps that run from opening a session.
+    const opening = Promise.resolve().then(() => (isCurrent ? createClient({ ...first, token } as ClientOptions) : undefined))
+    opening.then((client) => { if (isCurrent) setResult({ url, userId, client }) }, (error: Error) => { if (isCurrent) setResult({ url, userId, error }) })
+    return () => {
+      isCurrent = false
+      setResult(undefined)
+      opening.then((client) => client?.close(), () => {})
+    }
+  }, [url, userId, latest])
+  const current = result?.url === url && result.userId === userId ? result : undefined
+  return { client: current?.client, error: current?.error }
+}
+
+/** Gives the hooks below it their client. */
+export function SynodProvider({ client, children }: { client: Client; children?: ReactNode }): ReactElement {
+  return createElement(ClientContext.Provider, { value: client }, children)
+}
+
+export function useClient(): Client {
+  const client = useContext(ClientContext)
+  if (!client) throw new Error('This hook needs a <SynodProvider client={…}> above it.')
+  return client
+}
+
+export function useConnection(): ConnectionState { return useObservable(useClient().connection) }
+
+export function useConversations(): ConversationList { return useObservable(useClient().conversations) }
+
+/** Returns the conversation with `peer`, which may be a new object on each render. */
+export function useTimeline({ kind, name }: Peer, { pageSize, maxMessages }: TimelineOptions = {}): TimelineSnapshot & Pick<Timeline, 'loadOlder' | 'loadNewer' | 'jumpTo' | 'markRead'> {
+  const client = useClient()
+  const timeline = useMemo(() => client.timeline({ kind, name }, { pageSize, maxMessages }), [client, kind, name, pageSize, maxMessages])
+  const snapshot = useObservable(timeline)
+  return useMemo(() => {
+    const { loadOlder, loadNewer, jumpTo, markRead } = timeline
+    return { ...snapshot, loadOlder, loadNewer, jumpTo, markRead }
+  }, [timeline, snapshot])
+}
+
+/** Watches a user's presence. Undefined until the cluster has reported it. */
+export function usePresence(userId: string): Presence | undefined {
+  const client = useClient()
+  return useObservable(useMemo(() => client.presence([userId]), [client, userId]))[userId]
+}
+
+/** Calls the latest `listener` for each event of this type, while the component is mounted. */
+export function useClientEvent<Type extends keyof ClientEvents>(type: Type, listener: (event: ClientEvents[Type]) => unknown): void {
+  const client = useClient()
+  const latest = useLatest(listener)
+  useEffect(() => client.on(type, (event) => latest.current(event)), [client, type, latest])
+}
+
+function useObservable<T>({ subscribe, getSnapshot }: Observable<T>): T { return useSyncExternalStore(subscribe, getSnapshot, getSnapshot) }
+
+function useLatest<T>(value: T): { readonly current: T } {
+  const ref = useRef(value)
+  useEffect(() => { ref.current = value })
+  return ref
+}

@@ -1,0 +1,348 @@
+// The records that a device stores, and pure functions that update them. Cursors never move
+// backwards, even on late or duplicate input.
+//
+// The fields of these records are persisted: renaming one needs a new schema version. Times are
+// milliseconds since the Unix epoch.
+
+import type { Problem } from './errors.js'
+import type { ConversationId, Peer } from './ids.js'
+
+/** The application's own data: a JSON object. */
+export type CustomData = Record<string, unknown>
+
+/** Parses the text of a JSON object. Anything else, which a member can encrypt, counts as absent. */
+export function parseCustom(text: string | undefined): CustomData | undefined {
+  try {
+    return text?.trimStart().startsWith('{') ? (JSON.parse(text) as CustomData) : undefined
+  } catch {
+    return undefined
+  }
+}
+
+export interface Reaction { user: string; text: string }
+
+/** An MLS handshake, which advances a conversation's keys by one epoch. */
+export interface Handshake { commit: Uint8Array; welcome: Uint8Array; groupInfo: Uint8Array; change: number }
+
+/** An MLS payload as sent on the wire: an application message or a handshake. */
+export interface EncryptedPayload { epoch: number; message?: Uint8Array; handshake?: Handshake }
+
+/**
+ * Encryption status of a message; absent for plaintext.
+ *
+ * Readable: `opened` (decrypted on this device).
+ *
+ * Handshakes, without content: `beginning` (enabled encryption), `keys` (a later key change),
+ * `invalid` (broke the MLS group, which the client re-establishes automatically).
+ *
+ * Unreadable: `before` (sent before this device had keys), `gone` (keys no longer available),
+ * `forged` (failed authentication), `clear` (plaintext in an encrypted conversation).
+ */
+export type EncryptionStatus = 'opened' | 'beginning' | 'keys' | 'before' | 'gone' | 'forged' | 'clear' | 'invalid'
+
+/** Whether the message is a valid handshake rather than user content. */
+export function isHandshake({ encryption }: Message): boolean { return encryption === 'keys' || encryption === 'beginning' }
+
+/** Describes an uploaded file. `asset` is its id in hexadecimal, and `size` is in bytes. */
+export interface Attachment { asset: string; name: string; type: string; size: number }
+
+/** Returns the id of the asset that a URI refers to, or undefined for any other URI. */
+export function assetId(uri: string): string | undefined {
+  return /^(?:\/v1\.0)?\/asset\/([0-9a-f]{32})(?:$|[?#])/.exec(uri)?.[1]
+}
+
+/** Describes those of the files that have been uploaded. */
+export function toAttachments(files: OutgoingFile[]): Attachment[] {
+  return files.flatMap(({ uri, name, type, size }) => {
+    const asset = assetId(uri ?? '')
+    return asset ? { asset, name, type, size } : []
+  })
+}
+
+/** A message with its permanent sequence number, in its current state. */
+export interface Message {
+  conversation: ConversationId
+  /** The position in the conversation: 1, 2, 3 and so on. */
+  seq: number
+  sender: string
+  /** The other side of the conversation as this user sees it, and so where a reply goes. */
+  peer: Peer
+  /** The id that the sender chose. */
+  messageId: string
+  /** When the cluster stored it. */
+  at: number
+  text: string
+  custom?: CustomData | undefined
+  /** The application's backend sent it as a notice. A user cannot set this. */
+  system?: boolean | undefined
+  /** The `seq` of the message that it answers; 0 for none. */
+  replyTo: number
+  /** The URIs of its attachments, for `download`. */
+  uris: string[]
+  /** Describes the assets among `uris`. */
+  attachments?: Attachment[] | undefined
+  /** Greater than 0 if it was edited. */
+  edits: number
+  deleted: boolean
+  reactions: Reaction[]
+  encryption?: EncryptionStatus
+  /** @internal The ciphertext, until it is processed. Never stored. */
+  sealed?: EncryptedPayload
+  /** @internal The sending device, if the node reported it. */
+  device?: string
+  /** @internal The conversation's hash chain after this message, if the node reported it. */
+  chain?: string | undefined
+}
+
+/** An entry of the conversation list, with all of the conversation's cursors. */
+export interface Conversation {
+  id: ConversationId
+  peer: Peer
+  /** The group's name, or the other user's id. */
+  title: string
+  memberCount: number
+  custom?: CustomData | undefined
+  /** The first visible sequence number. Earlier messages expired or predate this user's joining. */
+  first: number
+  /** The highest known sequence number; 0 before the first message. */
+  last: number
+  lastMessage?: Message
+  /** The time of the last activity. */
+  at: number
+  /** This user's read cursor. */
+  read: number
+  /** The number of other users' messages after `read`. */
+  unread: number
+  /** All other members have received the own messages up to this sequence number. */
+  deliveredToAll: number
+  /** All other members have read the own messages up to this sequence number. */
+  readByAll: number
+  draft: string
+  muted?: boolean | undefined
+  /** This user is no longer a member. */
+  left: boolean
+  /** The conversation is end-to-end encrypted. */
+  encrypted?: boolean
+  /** The user requested encryption: no more plaintext is sent. */
+  encryptionRequested?: boolean
+  /** No other member has a device that can decrypt, or this user may not enable encryption. */
+  encryptionStalled?: boolean
+  /** @internal Number of the last applied change. */
+  changes: number
+  /** @internal The order number that the next message of this device gets. */
+  nextOrder: number
+  /** @internal The cluster's list has had it, so `read` reflects the user's other devices. */
+  listed?: boolean
+  /** @internal The last sequence number that was delivered, and so must not be an event again. */
+  announced?: number
+}
+
+/** An own message that the cluster has not acknowledged. */
+export interface PendingMessage {
+  messageId: string
+  conversation: ConversationId
+  peer: Peer
+  text: string
+  custom?: CustomData | undefined
+  replyTo: number
+  /** A file has its `uri` once it is uploaded. */
+  files: { name: string; type: string; size: number; uri?: string | undefined }[]
+  /** When it was queued. */
+  at: number
+  /** A `queued` message was never attempted. A `sending` one may be stored, and cannot be discarded. */
+  status: 'queued' | 'sending' | 'failed'
+  /** Why it failed. */
+  problem?: Problem | undefined
+}
+
+export function toPending({ id, conversation, peer, text, custom, replyTo, files, at, tried, failed }: OutgoingMessage): PendingMessage {
+  return {
+    messageId: id, conversation, peer, text, custom, replyTo, at, files: files.map(({ name, type, size, uri }) => ({ name, type, size, uri })),
+    status: failed ? 'failed' : tried ? 'sending' : 'queued', problem: failed,
+  }
+}
+
+/** Replaces the receiver of a direct message, as a node names it, with the other user. */
+export function withOwnPeer(message: Message, me: string): Message {
+  return message.peer.kind === 'direct' && message.sender !== me ? { ...message, peer: { kind: 'direct', name: message.sender } } : message
+}
+
+/** The URL path at which an upload resumes, and its file key (empty if not encrypted). */
+export interface Upload { at: string; key: string }
+
+/** An attachment of an outgoing message. `upload` is set during the upload, `uri` after it. */
+export interface OutgoingFile { name: string; type: string; size: number; blob?: Blob; uri?: string; upload?: Upload }
+
+/**
+ * A message in the outbox. Its id and order number are assigned before the first attempt; `place`
+ * is its position in the outbox.
+ */
+export interface OutgoingMessage {
+  id: string; conversation: ConversationId; peer: Peer; order: number; place: number
+  text: string; custom?: CustomData | undefined; replyTo: number; files: OutgoingFile[]; at: number
+  /** The cluster may have stored it, so retries must use the same id and order number. */
+  tried: boolean
+  /** Set if it was refused permanently. */
+  failed?: Problem
+  /** The ciphertext, resent unchanged until the node responds. */
+  sealed?: EncryptedPayload
+}
+
+export type MessageOpKind = 'edit' | 'delete' | 'react'
+
+/** A queued edit, deletion or reaction. */
+export interface MessageOp { id: string; conversation: ConversationId; seq: number; kind: MessageOpKind; text: string; place: number }
+
+/**
+ * A change to a conversation or one of its messages, numbered per conversation. `after` is the
+ * conversation's last sequence number at the time. A `role` is 1 for member, 2 admin and 3 owner.
+ */
+export interface Change {
+  conversation: ConversationId; number: number; after: number; by: string; at: number
+  what:
+    | { kind: 'edited'; seq: number; text?: string }
+    | { kind: 'deleted'; seq: number }
+    | { kind: 'reacted'; seq: number; text: string }
+    | { kind: 'renamed'; name: string }
+    | { kind: 'role'; member: string; role: number }
+    | { kind: 'added'; members: string[] }
+    | { kind: 'removed'; member: string }
+    | { kind: 'retention'; seconds: number }
+    | { kind: 'unknown' }
+}
+
+export function newConversation(id: ConversationId, peer: Peer): Conversation {
+  return {
+    id, peer, title: peer.name, memberCount: 0, last: 0, at: 0, read: 0, unread: 0, deliveredToAll: 0, readByAll: 0,
+    first: 1, changes: 0, nextOrder: 1, draft: '', left: false,
+  }
+}
+
+/** Whether the message counts towards the conversation's `unread`. */
+export function isUnread({ read, first }: Conversation, message: Message, me: string): boolean {
+  return message.seq > read && message.seq >= first && message.sender !== me && !message.deleted && !isHandshake(message)
+}
+
+/** Applies a received message to its conversation. Idempotent. */
+export function withMessage(old: Conversation, message: Message, me: string): Conversation {
+  const next = { ...old }
+  if (message.seq > old.last) {
+    next.last = message.seq
+    next.at = message.at
+    next.lastMessage = message
+    next.left = false
+    // A handshake has no content and never counts as unread.
+    if (isHandshake(message)) {
+      next.lastMessage = old.lastMessage
+      if (old.read === message.seq - 1) next.read = message.seq
+    } else if (isUnread(old, message, me)) next.unread += 1
+  } else if (message.seq === old.last && !isHandshake(message)) {
+    next.lastMessage = message
+  }
+  return next
+}
+
+/** Advances the read cursor to `seq`, read on this or another device. */
+export function withRead(old: Conversation, seq: number): Conversation {
+  if (seq <= old.read) return old
+  return { ...old, read: seq, unread: Math.min(old.unread, Math.max(0, old.last - seq)) }
+}
+
+/** Merges an entry of the cluster's conversation list into the local one. */
+export function withListed(old: Conversation, listed: Conversation): Conversation {
+  // The local state is ahead after an unconfirmed read, or a message newer than the list.
+  const ahead = old.read > listed.read || old.last > listed.last
+  const { lastMessage } = listed
+  const isBehind = listed.last < old.last || (lastMessage !== undefined && isHandshake(lastMessage))
+  return {
+    ...old,
+    peer: listed.peer, title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
+    last: Math.max(old.last, listed.last), at: Math.max(old.at, listed.at),
+    lastMessage: isBehind ? old.lastMessage : lastMessage && lastMessage.seq === old.lastMessage?.seq ? mergeCopies(old.lastMessage, lastMessage) : lastMessage,
+    encrypted: old.encrypted || listed.encrypted,
+    read: Math.max(old.read, listed.read), unread: ahead ? old.unread : listed.unread,
+    deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll), readByAll: Math.max(old.readByAll, listed.readByAll),
+    first: Math.max(old.first, listed.first),
+  }
+}
+
+/**
+ * Merges two copies of a message. A history page read before a change may arrive after it and must
+ * not undo it.
+ */
+export function mergeCopies(old: Message | undefined, received: Message): Message {
+  if (!old) return received
+  // A decrypted or invalid message keeps that status, whatever a node sends later.
+  if ((old.encryption === 'opened' || old.encryption === 'invalid') && received.encryption !== old.encryption && !received.deleted) return { ...old, reactions: received.reactions, chain: received.chain || old.chain }
+  const latest = old.deleted || old.edits > received.edits ? old : received
+  return { ...latest, chain: received.chain || old.chain }
+}
+
+/**
+ * Whether two copies have different chains: the cluster was restored from a backup, and the local
+ * history is no longer the cluster's.
+ */
+export function hasDiverged(old: Message | undefined, received: Message): boolean {
+  return !!old?.chain && !!received.chain && old.chain !== received.chain
+}
+
+/** Resets a conversation whose history was rewritten. Keeps the draft and the outbox numbering. */
+export function resetConversation(old: Conversation): Conversation {
+  return { ...newConversation(old.id, old.peer), title: old.title, memberCount: old.memberCount, nextOrder: old.nextOrder, draft: old.draft, encryptionRequested: old.encryptionRequested }
+}
+
+/** Applies pending operations to a message optimistically. */
+export function withPendingOps(old: Message, ops: MessageOp[], me: string): Message {
+  return ops.filter((op) => op.conversation === old.conversation && op.seq === old.seq).reduce((message, op) => {
+    const what: Change['what'] = op.kind === 'edit' ? { kind: 'edited', seq: old.seq, text: op.text }
+      : op.kind === 'delete' ? { kind: 'deleted', seq: old.seq } : { kind: 'reacted', seq: old.seq, text: op.text }
+    return withChange(message, { conversation: old.conversation, number: 0, after: 0, by: me, at: 0, what })
+  }, old)
+}
+
+/** Applies a change to a message. Returns `old` if the change does not affect it. */
+export function withChange(old: Message, change: Change): Message {
+  const { what } = change
+  if (!('seq' in what) || what.seq !== old.seq || old.deleted) return old
+  if (what.kind === 'edited') return what.text === undefined ? old : { ...old, text: what.text, edits: old.edits + 1 }
+  if (what.kind === 'deleted') return { ...old, text: '', custom: undefined, uris: [], attachments: undefined, reactions: [], deleted: true }
+  const others = old.reactions.filter((reaction) => reaction.user !== change.by)
+  return { ...old, reactions: what.text ? [...others, { user: change.by, text: what.text }] : others }
+}
+
+/** Converts an outgoing message that the cluster accepted. */
+export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, at: number): Message {
+  return {
+    conversation: sent.conversation, seq, sender: me, peer: sent.peer, messageId: sent.id, at, text: sent.text, custom: sent.custom,
+    uris: sent.files.flatMap((file) => file.uri ?? []), attachments: toAttachments(sent.files), replyTo: sent.replyTo,
+    edits: 0, deleted: false, reactions: [], ...(sent.sealed ? { encryption: 'opened' as const } : {}), chain: '',
+  }
+}
+
+/** Numbers one conversation's pending messages consecutively from `next`, in outbox order. */
+export function renumber(pending: OutgoingMessage[], next: number): OutgoingMessage[] {
+  return pending.filter((message) => !message.failed).sort((a, b) => a.place - b.place).map((message, at) => ({ ...message, order: next + at }))
+}
+
+/**
+ * Returns the sequence number just above the newest gap in `seqs`, looking down from `last`.
+ * Returns 0 if there is no gap above the oldest of them, or nothing to fetch.
+ */
+export function findGap(seqs: number[], last: number, first: number): number {
+  let expected = last
+  for (const seq of [...seqs].sort((a, b) => b - a)) {
+    if (seq < expected) return expected + 1
+    expected = Math.min(expected, seq - 1)
+  }
+  return seqs.length === 0 && last >= first ? last + 1 : 0
+}
+
+/**
+ * Returns the sequence number before which to fetch history, or 0. A fetch is needed if there is a
+ * gap, or fewer than `wanted` messages below `before`.
+ */
+export function nextPageToFetch(conversation: Conversation, messages: Message[], wanted: number, before = Infinity): number {
+  const gap = findGap(messages.map((message) => message.seq), Math.min(conversation.last, before - 1), conversation.first)
+  const oldest = messages[0]?.seq ?? 0
+  return gap || (messages.length < wanted && oldest > conversation.first ? oldest : 0)
+}

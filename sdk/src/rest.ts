@@ -1,0 +1,420 @@
+// Client for the cluster's REST API (docs/openapi.json). It renews tokens, one tab at a time.
+
+import type { WebTransportInfo } from './connection.js'
+import { CLOSED, invalid, isAuthProblem, localProblem, SIGNED_OUT, SynodError } from './errors.js'
+import { fetchResponse, pathSegment, readError, type FetchOptions } from './http.js'
+import type { Peer } from './ids.js'
+import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
+import type { Network } from './network.js'
+import { newConversation, toAttachments, withOwnPeer, type Conversation, type CustomData, type Message } from './records.js'
+import type { Session, Store } from './store.js'
+import type { Device, Group, SessionTokens, TokenProvider, TokenRequest } from './types.js'
+
+export interface RestOptions {
+  network: Pick<Network, 'fetch'>
+  /** The source of sessions, unless the user signs in with a password. */
+  provider?: { userId: string; token: TokenProvider } | undefined
+  /** Runs `body` while no other tab renews the token. */
+  exclusively<T>(body: () => Promise<T>): Promise<T>
+  /** The session ended, or one of another device replaced it. */
+  onSessionChanged(): void
+}
+
+/**
+ * A token is refreshed this long before it expires, but not before the last quarter of its life.
+ */
+const REFRESH_MARGIN_MS = 90_000
+/** All tabs wait for the token callback, so it may not hang. */
+const TOKEN_TIMEOUT_MS = 30_000
+/** Upload chunk size. If a chunk times out, the node keeps the bytes it received. */
+const CHUNK_BYTES = 1 << 20
+const CHUNK_TIMEOUT_MS = 60_000
+/** 32 kbit/s. A transfer that cannot be resumed gets the time that it takes at this rate. */
+const BYTES_PER_MS_MIN = 4
+/** An upload's bytes are on one node. These retries last long enough for that node to restart. */
+const OFFSET_ATTEMPTS_MAX = 5
+const OFFSET_RETRY_DELAY_MS = 3_000
+const TUS_HEADERS = { 'tus-resumable': '1.0.0' }
+/** The most conversations to list. Others appear when their messages arrive. */
+const LISTED_MAX = 1_000
+
+/** Problem codes that mean that a conversation has no keys. */
+const NOT_ENCRYPTED_CODES = new Set(['not_encrypted', 'no_such_conversation', 'not_found'])
+
+/** `baseUrl` defaults to the client's. */
+type RequestOptions = RequestInit & FetchOptions & { baseUrl?: string }
+
+/** Upload callbacks. `resumeFrom` is the path that an earlier attempt passed to `onCreated`. */
+export interface UploadOptions {
+  resumeFrom: string | undefined
+  /** Receives the path at which the upload can be resumed. */
+  onCreated(at: string): Promise<void>
+  /** Receives the fraction uploaded, from 0 to 1. */
+  onProgress(part: number): void
+}
+
+export class RestClient {
+  #rejectedToken = ''
+  /** Where requests go: the connected node's origin, while there is one. */
+  baseUrl: string
+
+  readonly #closed = new AbortController()
+
+  constructor(readonly origin: string, private readonly store: Store, private readonly options: RestOptions) { this.baseUrl = origin }
+
+  close(): void { this.#closed.abort() }
+
+  /** Asks the token callback for a session, unless one of its user is stored. */
+  async start(): Promise<void> {
+    const { provider } = this.options
+    const isStored = async () => (await this.store.session())?.user === provider?.userId
+    if (!provider || (await isStored())) return
+    await this.options.exclusively(async () => {
+      if (await isStored()) return
+      const session = await this.#requestToken('start', this.baseUrl)
+      if (!session) throw new SynodError(SIGNED_OUT)
+      await this.store.signIn(session)
+      this.options.onSessionChanged()
+    })
+  }
+
+  register(userId: string, password: string): Promise<unknown> {
+    return this.#send('POST', '/v1/users', '', { userId, password })
+  }
+
+  signIn(userId: string, password: string, deviceName: string): Promise<Session> {
+    if (this.options.provider) throw invalid('token', 'is set, so this client does not sign in with a password')
+    return this.#requestSession('/v1/sessions', { userId, password, deviceName })
+  }
+
+  /** Ends the session and erases the store. If offline, the session lasts until a remote sign-out. */
+  async signOut(): Promise<void> {
+    await this.session().catch(() => {})
+    // The lock keeps a tab whose connection this closes from asking for a new session.
+    await this.options.exclusively(async () => {
+      const session = await this.store.session()
+      if (session) await this.#send('DELETE', '/v1/sessions/current', `Bearer ${session.access}`).catch(() => {})
+      await this.store.clear()
+    })
+  }
+
+  /** Marks an access token as rejected, which forces a renewal. */
+  invalidateToken(token: string): void { this.#rejectedToken = token }
+
+  /** Returns the session, renewing its access token if needed; undefined if signed out. */
+  async session(at = this.baseUrl): Promise<Session | undefined> {
+    const session = await this.store.session()
+    if (!session || this.#isFresh(session)) return session
+    // A tab that presented a token after another had used its successor would end the session.
+    return this.options.exclusively(async () => {
+      const old = await this.store.session()
+      if (!old || this.#isFresh(old)) return old
+      const renewed = await this.#renew(old, at).catch((error: unknown) => {
+        // What waits for the token, such as an upload, must not fail for good.
+        throw error instanceof SynodError && error.code !== 'closed' ? new SynodError({ ...error.problem, retryable: true }, { cause: error.cause }) : error
+      })
+      this.#rejectedToken = ''
+      if (!renewed) await this.store.clearSession()
+      else if (renewed.device === old.device) await this.store.saveSession(renewed)
+      else await this.store.signIn(renewed)
+      if (renewed?.device !== old.device) this.options.onSessionChanged()
+      return renewed
+    })
+  }
+
+  #isFresh(session: Session): boolean { return session.access !== this.#rejectedToken && session.renewAt > Date.now() }
+
+  /** The refresh token comes first, because it keeps the device and with it the encryption keys. */
+  async #renew(old: Session, at: string): Promise<Session | undefined> {
+    if (!old.refresh) return this.#requestToken(old.access === this.#rejectedToken ? 'rejected' : 'expiring', at)
+    try {
+      return await this.#requestSession('/v1/sessions/refresh', { refreshToken: old.refresh }, at)
+    } catch (error) {
+      // Only the cluster ends a session. A proxy's 403, 408 or 429 is a lost response.
+      if (!(error instanceof SynodError) || (error.code !== 'stale_refresh' && !isAuthProblem(error.problem))) throw error
+      return this.#requestToken('rejected', at)
+    }
+  }
+
+  async #requestSession(path: string, body: object, at = this.baseUrl): Promise<Session> {
+    const response = await this.#sendJson('POST', path, '', body, at)
+    const { userId, deviceId, accessToken, refreshToken, expiresAt } = (await response.json()) as SessionTokens
+    return { user: userId, device: deviceId, access: accessToken, refresh: refreshToken, renewAt: renewalTime(Date.parse(expiresAt), response) }
+  }
+
+  /** Returns the session that the token callback provides; undefined if there is none. */
+  async #requestToken(reason: TokenRequest['reason'], at: string): Promise<Session | undefined> {
+    const { provider } = this.options
+    if (!provider) return undefined
+    const result = await this.#callProvider(provider.token, { reason, installationId: await this.store.installationId() })
+    if (result === null) return undefined
+    const [access, refresh = ''] = typeof result === 'string' ? [result] : [result?.accessToken, result?.refreshToken]
+    const claims = readClaims(access)
+    if (!claims) throw invalid('token', 'must return a session, a JWT or null')
+    if (claims.sub !== provider.userId) throw invalid('token', `returned a token of ${claims.sub}, but userId is ${provider.userId}`)
+    // This checks the token, and tells which device it opens and what the node's time is.
+    const response = await this.#sendJson('GET', '/v1/sessions', `Bearer ${access}`, undefined, at)
+    const device = ((await response.json()) as { sessions: Device[] }).sessions.find(({ current }) => current)?.deviceId
+    if (!device) throw new SynodError({ ...SIGNED_OUT, retryable: true })
+    return { user: provider.userId, device, access, refresh, renewAt: renewalTime((claims.exp ?? Infinity) * 1_000, response) }
+  }
+
+  async #callProvider(token: TokenProvider, request: TokenRequest): Promise<Awaited<ReturnType<TokenProvider>>> {
+    const { signal } = this.#closed
+    if (signal.aborted) throw new SynodError(CLOSED)
+    let giveUp = () => {}
+    const timeout = new Promise<never>((_, reject) => { giveUp = () => reject(new Error('it did not answer in time')) })
+    const timer = setTimeout(giveUp, TOKEN_TIMEOUT_MS)
+    signal.addEventListener('abort', giveUp)
+    try {
+      return await Promise.race([token(request), timeout])
+    } catch (cause) {
+      const detail = `The token callback failed: ${cause instanceof Error ? cause.message : String(cause)}`
+      throw new SynodError(localProblem(cause instanceof SynodError && cause.code === 'suspended' ? cause.code : 'token_unavailable', detail, { retryable: true }), { cause })
+    } finally {
+      clearTimeout(timer)
+      signal.removeEventListener('abort', giveUp)
+    }
+  }
+
+  async conversations(me: string): Promise<{ all: Conversation[]; complete: boolean }> {
+    const all: Conversation[] = []
+    let after: string | null = ''
+    while (after !== null && all.length < LISTED_MAX) {
+      const page: ListPage = await this.call('GET', `/v1/conversations?limit=100${after && `&after=${after}`}`)
+      all.push(...page.conversations.map((entry) => toConversation(entry, me)))
+      after = page.next_after
+    }
+    return { all, complete: after === null }
+  }
+
+  async search(query: string, me: string): Promise<Message[]> {
+    const found = await this.call<{ messages: { payload: JsonMessage[] }[] }>('GET', `/v1/search?limit=50&q=${encodeURIComponent(query)}`)
+    return found.messages.flatMap((page) => page.payload.map((message) => toMessage(message, me)))
+  }
+
+  group(name: string): Promise<Group> { return this.call('GET', groupPath(name)) }
+
+  async devices(): Promise<Device[]> { return (await this.call<{ sessions: Device[] }>('GET', '/v1/sessions')).sessions }
+
+  async blockedUsers(): Promise<string[]> { return (await this.call<{ blocks: { userId: string }[] }>('GET', '/v1/blocks')).blocks.map(({ userId }) => userId) }
+
+  sendPartial({ kind, name }: Peer, messageId: string, messageText: string): Promise<unknown> {
+    return this.call('POST', '/v1/messages/partial', { [kind === 'group' ? 'groupId' : 'receiverId']: name, messageId, messageText })
+  }
+
+  /** Executes a key request. Failures are returned as responses, not thrown. */
+  async executeKeyRequest(request: KeyRequest, me: string): Promise<KeyResponse> {
+    try {
+      if (request.kind === 'groupInfo') return await this.#fetchGroupInfo(request.id)
+      if (request.kind === 'roster') return await this.#fetchRoster(request, me)
+      const body = request.package.slice()
+      await this.#withAuth((authorization) => this.#fetch('/v1/sessions/current/key-package', { method: 'PUT', headers: { authorization }, body }))
+      return { kind: 'published' }
+    } catch (error) {
+      const isPermanent = error instanceof SynodError && !error.problem.retryable && error.problem.code !== 'unauthenticated'
+      return { kind: isPermanent ? 'refused' : 'unavailable' }
+    }
+  }
+
+  /**
+   * Throws if this user may not enable encryption or no other member could decrypt. Messages would
+   * otherwise wait forever.
+   */
+  async checkCanEncrypt(id: string, peer: Peer, me: string): Promise<void> {
+    const members = peer.kind === 'group' ? (await this.group(peer.name)).members : [{ userId: peer.name, role: 'member' }]
+    const own = members.find((item) => item.userId === me)
+    if (own?.role === 'member') throw new SynodError(localProblem('not_allowed', 'Only an owner or an admin can enable encryption.'))
+    const response = await this.#fetchRoster({ kind: 'roster', id, peer, of: members.map((item) => item.userId).filter((user) => user !== me) }, me)
+    if (response.kind === 'roster' && response.packages.length === 0) throw new SynodError(localProblem('no_reader', 'No other member has a device that supports encryption.'))
+  }
+
+  async #fetchGroupInfo(id: string): Promise<KeyResponse> {
+    try {
+      const { epoch, groupInfo } = await this.call<{ epoch: number; groupInfo: string }>('GET', `/v1/conversations/${id}/encryption`)
+      return { kind: 'encrypted', epoch, groupInfo: decodeBase64(groupInfo) }
+    } catch (error) {
+      // Not encrypted, not created yet, or the cluster does not support encryption.
+      if (error instanceof SynodError && NOT_ENCRYPTED_CODES.has(error.problem.code)) return { kind: 'notEncrypted' }
+      throw error
+    }
+  }
+
+  async #fetchRoster({ peer, of }: Extract<KeyRequest, { kind: 'roster' }>, me: string): Promise<KeyResponse> {
+    const members = peer.kind === 'direct' ? [...new Set([me, peer.name])] : (await this.group(peer.name)).members.map((item) => item.userId)
+    const packages = await Promise.all(members.filter((user) => !of || of.includes(user)).map(async (user): Promise<PublishedPackage[]> => {
+      const path = `/v1/users/${encodeURIComponent(user)}/key-packages`
+      const { keyPackages } = await this.call<{ keyPackages: { deviceId: string; keyPackage: string }[] }>('GET', path)
+      return keyPackages.map((item) => ({ user, device: item.deviceId, bytes: decodeBase64(item.keyPackage) }))
+    }))
+    return { kind: 'roster', members, packages: packages.flat() }
+  }
+
+  /** Returns a node's WebTransport info; undefined if it offers none. */
+  async webTransport(at: string): Promise<WebTransportInfo | undefined> {
+    try {
+      return (await (await this.#fetch('/v1/web-transport', { baseUrl: at })).json()) as WebTransportInfo
+    } catch {
+      return undefined
+    }
+  }
+
+  async download(uri: string): Promise<Blob> {
+    const response = await this.#withAuth((authorization) => this.#fetch(uri, { headers: { authorization }, timeoutMs: CHUNK_TIMEOUT_MS, isStream: true }))
+    return response.blob()
+  }
+
+  /** Uploads a file in chunks (tus 1.0), resuming an earlier attempt. Returns the asset's URI. */
+  async upload(blob: Blob, { name, type }: { name: string; type: string }, { resumeFrom, onCreated, onProgress }: UploadOptions): Promise<string> {
+    let at = resumeFrom ?? ''
+    let received = resumeFrom ? await this.#uploadOffset(resumeFrom) : undefined
+    if (received === undefined) {
+      const filename = btoa(String.fromCharCode(...new TextEncoder().encode(name)))
+      const extraHeaders = { 'upload-length': String(blob.size), 'upload-metadata': `filetype ${btoa(type || 'application/octet-stream')},filename ${filename}` }
+      const response = await this.#uploadChunk('POST', '/v1/uploads', blob, 0, extraHeaders)
+      at = new URL(response.headers.get('location') ?? '', this.baseUrl).pathname
+      await onCreated(at)
+      received = CHUNK_BYTES
+    }
+    while (received < blob.size) {
+      onProgress(received / blob.size)
+      await this.#uploadChunk('PATCH', at, blob, received, { 'upload-offset': String(received) })
+      received += CHUNK_BYTES
+    }
+    return `/v1.0/asset/${at.slice(at.lastIndexOf('-') + 1)}`
+  }
+
+  /** Deletes a partial upload. */
+  cancelUpload(upload: string): Promise<unknown> {
+    return this.#withAuth((authorization) => this.#fetch(upload, { method: 'DELETE', headers: { ...TUS_HEADERS, authorization } }))
+  }
+
+  #uploadChunk(method: string, path: string, blob: Blob, from: number, extraHeaders: Record<string, string>): Promise<Response> {
+    const body = blob.slice(from, from + CHUNK_BYTES)
+    return this.#withAuth((authorization) => {
+      const headers = { ...TUS_HEADERS, ...extraHeaders, authorization, 'content-type': 'application/offset+octet-stream' }
+      // The POST cannot be resumed, because only its response has the upload's URL, so it gets time to finish.
+      const timeoutMs = CHUNK_TIMEOUT_MS + (method === 'POST' ? Math.ceil(body.size / BYTES_PER_MS_MIN) : 0)
+      return this.#fetch(path, { method, headers, body, timeoutMs })
+    })
+  }
+
+  /**
+   * Returns the bytes received so far; undefined if the upload is gone or its node stays
+   * unreachable.
+   */
+  async #uploadOffset(upload: string): Promise<number | undefined> {
+    for (let attempt = 0; attempt < OFFSET_ATTEMPTS_MAX; attempt += 1) {
+      const authorization = `Bearer ${await this.#accessToken()}`
+      const response = await this.#fetchRaw(upload, { method: 'HEAD', headers: { ...TUS_HEADERS, authorization } })
+      if (response.ok) return Number(response.headers.get('upload-offset'))
+      if (response.status < 500) return undefined
+      await new Promise((resolve) => setTimeout(resolve, OFFSET_RETRY_DELAY_MS))
+    }
+    return undefined
+  }
+
+  async #accessToken(): Promise<string> {
+    const session = await this.session()
+    if (!session) throw new SynodError(SIGNED_OUT)
+    return session.access
+  }
+
+  /** Makes an authenticated call. If the token is rejected, retries once with a new one. */
+  async #withAuth<T>(call: (authorization: string) => Promise<T>): Promise<T> {
+    const token = await this.#accessToken()
+    try {
+      return await call(`Bearer ${token}`)
+    } catch (error) {
+      if (!(error instanceof SynodError) || !isAuthProblem(error.problem)) throw error
+      this.invalidateToken(token)
+      return call(`Bearer ${await this.#accessToken()}`)
+    }
+  }
+
+  /** Makes an authenticated call with JSON bodies. */
+  call<T>(method: string, path: string, body?: object): Promise<T> {
+    return this.#withAuth((authorization) => this.#send<T>(method, path, authorization, body))
+  }
+
+  async #send<T>(method: string, path: string, authorization: string, body?: object): Promise<T> {
+    const response = await this.#sendJson(method, path, authorization, body)
+    return (response.status === 204 ? undefined : await response.json()) as T
+  }
+
+  #sendJson(method: string, path: string, authorization: string, body?: object, at = this.baseUrl): Promise<Response> {
+    const headers: Record<string, string> = body ? { 'content-type': 'application/json' } : {}
+    if (authorization) headers.authorization = authorization
+    return this.#fetch(path, { baseUrl: at, method, headers, ...(body ? { body: JSON.stringify(body) } : {}) })
+  }
+
+  async #fetch(path: string, init: RequestOptions): Promise<Response> {
+    const response = await this.#fetchRaw(path, init)
+    if (!response.ok) throw await readError(response)
+    return response
+  }
+
+  /** Returns the response whatever its status. */
+  async #fetchRaw(path: string, { baseUrl: at = this.baseUrl, timeoutMs, isStream, ...init }: RequestOptions): Promise<Response> {
+    if (this.#closed.signal.aborted) throw new SynodError(CLOSED)
+    return fetchResponse(this.options.network, at + path, init, { timeoutMs, isStream })
+  }
+}
+
+/**
+ * Returns when to renew a token, by the local clock. Its lifetime is computed with the clock of the
+ * node that sent `response`, since the local one may be wrong.
+ */
+function renewalTime(expiresAt: number, response: Response): number {
+  const left = expiresAt - (Date.parse(response.headers.get('date') ?? '') || Date.now())
+  const lifetime = left > 0 ? left : REFRESH_MARGIN_MS
+  return Date.now() + lifetime - Math.min(REFRESH_MARGIN_MS, lifetime / 4)
+}
+
+/** Reads the claims of a JWT without verifying it; undefined for anything else. */
+function readClaims(token: string): { sub?: string; exp?: number } | undefined {
+  try {
+    return JSON.parse(atob(token.split('.')[1]!.replaceAll('-', '+').replaceAll('_', '/'))) as object
+  } catch {
+    return undefined
+  }
+}
+
+function decodeBase64(base64: string): Uint8Array { return Uint8Array.from(atob(base64), (letter) => letter.charCodeAt(0)) }
+
+export function groupPath(name: string): string { return `/v1/groups/${pathSegment('groupId', name)}` }
+
+interface JsonMessage {
+  conversationId: string; sequence: number; senderId: string; receiverId?: string; groupId?: string; messageId: string
+  serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; edited?: boolean; deleted?: boolean
+  custom?: CustomData; system?: boolean; attachments?: { uri: string; name: string; type: string; size: number }[]
+  reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object }
+}
+interface JsonConversation {
+  conversationId: string; kind: 'direct' | 'group'; userId?: string; groupId?: string; name?: string; memberCount?: number; custom?: CustomData; muted?: boolean
+  encrypted?: boolean; lastSequence: number; lastActivity: string; lastMessage: JsonMessage | null; unread: number; read: number; expiredUpTo: number
+}
+interface ListPage { conversations: JsonConversation[]; next_after: string | null }
+
+function toMessage(from: JsonMessage, me: string): Message {
+  return withOwnPeer({
+    conversation: from.conversationId, seq: from.sequence, sender: from.senderId,
+    peer: from.groupId ? { kind: 'group', name: from.groupId } : { kind: 'direct', name: from.receiverId ?? '' },
+    messageId: from.messageId, at: Date.parse(from.serverTimestamp), text: from.messageText, uris: from.attachmentURI,
+    attachments: from.attachments && toAttachments(from.attachments), custom: from.custom, system: from.system,
+    replyTo: Number(from.replyTo?.split('-')[1] ?? 0), edits: from.edited ? 1 : 0, deleted: from.deleted ?? false,
+    reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({ user: userId, text: reaction })), chain: '',
+    ...(from.sealed ? { encryption: !from.sealed.handshake ? 'before' as const : Number(from.sealed.epoch) === 0 ? 'beginning' as const : 'keys' as const } : {}),
+  }, me)
+}
+
+function toConversation(entry: JsonConversation, me: string): Conversation {
+  const lastMessage = entry.lastMessage
+  const own = lastMessage?.senderId === me ? lastMessage : undefined
+  const row = newConversation(entry.conversationId, { kind: entry.kind, name: entry.userId ?? entry.groupId ?? '' })
+  return {
+    ...row, title: entry.name || row.peer.name, memberCount: entry.memberCount ?? 2, custom: entry.custom, muted: entry.muted, last: entry.lastSequence,
+    at: Date.parse(entry.lastActivity), ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}), read: entry.read, unread: entry.unread,
+    deliveredToAll: own?.delivered ? own.sequence : 0, readByAll: own?.read ? own.sequence : 0, first: entry.expiredUpTo + 1, encrypted: entry.encrypted ?? false,
+  }
+}

@@ -1,0 +1,303 @@
+// The client for an application's backend. It holds an API key, so it must never run in a browser.
+// Its request and response types are generated from docs/openapi.json.
+
+import { createNetwork } from '#network'
+import { Webhook } from 'standardwebhooks'
+import { CLOSED, invalid, localProblem, SynodError } from './errors.js'
+import type { components, paths } from './generated/openapi.js'
+import { fetchResponse, parseOrigin, pathSegment, readError, REQUEST_TIMEOUT_MS, unreachable } from './http.js'
+import { checkName, generateId } from './ids.js'
+import type { Network } from './network.js'
+
+export { SynodError, type Problem } from './errors.js'
+export type { components, paths }
+
+export type Schemas = components['schemas']
+type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
+type Operation<Path extends keyof paths, M extends Method> = NonNullable<paths[Path][M]>
+/** The paths that have this method. */
+type PathWith<M extends Method> = { [Path in keyof paths]: [Operation<Path, M>] extends [never] ? never : Path }[keyof paths]
+type Json<Part> = Part extends { content: { 'application/json': infer Value } } ? Value : void
+type Parameter<Op, Kind extends string> = Op extends { parameters: infer All } ? (Kind extends keyof All ? NonNullable<All[Kind]> : never) : never
+
+/** The JSON body of a route's request. */
+export type Body<Path extends keyof paths, M extends Method> = Operation<Path, M> extends { requestBody?: infer Part } ? Json<NonNullable<Part>> : never
+/** The query parameters of a route. */
+export type Query<Path extends keyof paths, M extends Method> = Parameter<Operation<Path, M>, 'query'>
+/** The JSON body of a route's successful response. */
+export type Result<Path extends keyof paths, M extends Method> = Operation<Path, M> extends { responses: infer All } ? Json<All[keyof All & (200 | 201 | 202 | 204)]> : never
+
+export interface RequestOptions<Path extends keyof paths, M extends Method> {
+  /** Values for the placeholders in the path. */
+  path?: Parameter<Operation<Path, M>, 'path'>
+  query?: Query<Path, M>
+  body?: Body<Path, M>
+  /** Whether to repeat a request that may have taken effect. By default, all but POST and PATCH. */
+  idempotent?: boolean
+  signal?: AbortSignal | undefined
+}
+
+type MessageEventType = 'message.created' | 'message.updated' | 'message.deleted' | 'reaction.changed'
+/** Of a message that has expired or whose group was deleted, only the required fields remain. */
+type EventMessage = Pick<Schemas['Message'], 'conversationId' | 'sequence' | 'canonicalId' | 'messageText'> & Partial<Schemas['Message']> & { userId?: string }
+/** An event of the feed or of a webhook. Checking `type` narrows `data`. */
+export type FeedEvent = Omit<Schemas['Event'], 'type' | 'data'> & (
+  | { type: MessageEventType; data: EventMessage }
+  | { type: Exclude<Schemas['EventType'], MessageEventType>; data: Schemas['Event']['data'] }
+)
+
+/** `messageId` defaults to a random id. Pass your own to make a repeated call safe too. */
+export type NewMessage = Omit<Body<'/v1/messages', 'post'>, 'messageId'> & { messageId?: string }
+
+export interface ServerOptions {
+  /** The address of a node or load balancer, or those of several nodes to fail over between. */
+  url: string | string[]
+  /** From `synod api-key create`. */
+  apiKey: string
+  /** The certificate authority to trust instead of the default ones, in PEM. */
+  ca?: string | Uint8Array | undefined
+  /** Attempts for each call. Defaults to 8, which outlasts the election of a new leader. */
+  maxAttempts?: number
+}
+
+export interface EventOptions {
+  /** Where to resume. Without it, the feed starts when the iteration does. */
+  cursor?: string | undefined
+  /** Gets the position after the events that the loop has finished with. Store it to resume there. */
+  onCursor?(cursor: string): unknown
+  /** Ends the iteration. */
+  signal?: AbortSignal
+}
+
+const BACKOFF_INITIAL_MS = 100
+const BACKOFF_MS_MAX = 5_000
+/** Longer waits that a node asks for are left to the caller. */
+const RETRY_AFTER_MS_MAX = 30_000
+const EVENT_WAIT_SECONDS = 20
+const EVENT_PAGE_SIZE = 1_000
+
+interface Call { path?: object; query?: object; body?: unknown; idempotent?: boolean; signal?: AbortSignal | undefined }
+
+/** Sends requests to one node until it fails, then to the next. */
+class Transport {
+  readonly #origins: string[]
+  readonly #network: Network
+  readonly #closed = new AbortController()
+  #current = 0
+
+  constructor(private readonly options: ServerOptions) {
+    this.#origins = [options.url].flat().map(parseOrigin)
+    if (this.#origins.length === 0) throw invalid('url', 'must have at least one address')
+    if (typeof options.apiKey !== 'string' || !options.apiKey.trim()) throw invalid('apiKey', 'must be a key from `synod api-key create`')
+    this.#network = createNetwork(options.ca)
+  }
+
+  close(): void {
+    this.#closed.abort(new SynodError(CLOSED))
+    this.#network.close()
+  }
+
+  /** Returns the response unread if `isStream`, else its JSON. */
+  async send(method: Method, template: string, call: Call, { user, isStream = false }: { user?: string | undefined; isStream?: boolean }): Promise<unknown> {
+    const { body, signal, idempotent = method !== 'post' && method !== 'patch' } = call
+    const path = template.replace(/\{(\w+)\}/g, (_, name: string) => pathSegment(name, (call.path as Record<string, unknown> | undefined)?.[name]))
+    const query = new URLSearchParams(Object.entries(call.query ?? {}).flatMap(([name, value]) => (value == null ? [] : [[name, String(value)]])))
+    const headers = { authorization: `Bearer ${this.options.apiKey.trim()}`, ...(user && { 'synod-user': user }), ...(body !== undefined && { 'content-type': 'application/json' }) }
+    const init = { method: method.toUpperCase(), headers, body: JSON.stringify(body) }
+    const timeoutMs = REQUEST_TIMEOUT_MS + 1_000 * Number(query.get('wait'))
+    for (let attempt = 1; ; attempt += 1) {
+      const node = this.#current
+      try {
+        this.#closed.signal.throwIfAborted()
+        const response = await fetchResponse(this.#network, `${this.#origins[node]}${path}${query.size > 0 ? `?${query}` : ''}`, { ...init, signal }, { timeoutMs, isStream })
+        if (!response.ok) throw await readError(response)
+        if (isStream) return response
+        return response.status === 204 ? undefined : await response.json().catch((cause: unknown) => { throw unreachable(cause) })
+      } catch (error) {
+        signal?.throwIfAborted()
+        if (!(error instanceof SynodError) || !error.retryable) throw error
+        const { unknown, retryAfter } = error.problem
+        if (error.code !== 'rate_limited') this.#current = (node + 1) % this.#origins.length
+        if ((unknown && !idempotent) || retryAfter > RETRY_AFTER_MS_MAX || attempt >= (this.options.maxAttempts ?? 8)) throw error
+        const backoff = Math.min(BACKOFF_MS_MAX, BACKOFF_INITIAL_MS * 2 ** (attempt - 1))
+        await this.sleep(Math.max(retryAfter, backoff * (0.5 + Math.random() / 2)), signal)
+      }
+    }
+  }
+
+  /** Ends early if `signal` aborts or the client closes. */
+  sleep(ms: number, signal: AbortSignal | undefined): Promise<void> {
+    const signals = signal ? [signal, this.#closed.signal] : [this.#closed.signal]
+    return new Promise((resolve) => {
+      const wake = () => {
+        clearTimeout(timer)
+        for (const one of signals) one.removeEventListener('abort', wake)
+        resolve()
+      }
+      const timer = setTimeout(wake, signals.some(({ aborted }) => aborted) ? 0 : ms)
+      for (const one of signals) one.addEventListener('abort', wake)
+    })
+  }
+}
+
+/** Calls reject with a `SynodError`, after retrying where that is safe. */
+class Routes {
+  /** @internal */
+  constructor(/** @internal */ protected readonly transport: Transport, /** @internal */ private readonly user?: string) {}
+
+  /** Calls any JSON route of docs/openapi.json. */
+  request<M extends Method, Path extends PathWith<M>>(method: M, path: Path, options: RequestOptions<Path, M> = {}): Promise<Result<Path, M>> {
+    return this.transport.send(method, path, options as Call, { user: this.user }) as Promise<Result<Path, M>>
+  }
+}
+
+/** Acts as one user. Needs the scope `messages`. */
+class UserClient extends Routes {
+  /** Sends a message to a `receiverId` or `groupId`. It is stored once for each `messageId`. */
+  send(message: NewMessage): Promise<Result<'/v1/messages', 'post'>> {
+    return this.request('post', '/v1/messages', { body: { ...message, messageId: message.messageId ?? generateId() }, idempotent: true })
+  }
+
+  /** Shows the whole text so far to connected members, until `send` stores a message with this id. */
+  sendPartial(body: Body<'/v1/messages/partial', 'post'>): Promise<void> { return this.request('post', '/v1/messages/partial', { body, idempotent: true }) }
+
+  edit(id: string, messageText: string): Promise<Schemas['AppliedChange']> {
+    return this.request('patch', '/v1/messages/{id}', { path: { id }, body: { messageText, changeId: generateId() }, idempotent: true })
+  }
+
+  delete(id: string): Promise<Schemas['AppliedChange']> { return this.request('delete', '/v1/messages/{id}', { path: { id }, query: { changeId: generateId() } }) }
+
+  react(id: string, reaction: string): Promise<Schemas['AppliedChange']> {
+    return this.request('put', '/v1/messages/{id}/reaction', { path: { id }, body: { reaction, changeId: generateId() } })
+  }
+
+  async markRead(conversation: string, sequence: number): Promise<void> {
+    await this.request('put', '/v1/conversations/{conversation}/read', { path: { conversation }, body: { sequence } })
+  }
+
+  listConversations(query?: Query<'/v1/conversations', 'get'>): Promise<Schemas['ConversationPage']> { return this.request('get', '/v1/conversations', { query }) }
+
+  listMessages(conversation: string, query?: Query<'/v1/conversations/{conversation}/messages', 'get'>): Promise<Schemas['HistoryPage']> {
+    return this.request('get', '/v1/conversations/{conversation}/messages', { path: { conversation }, query })
+  }
+
+  createGroup(body: Body<'/v1/groups', 'post'>): Promise<Schemas['GroupIds']> { return this.request('post', '/v1/groups', { body }) }
+
+  addMembers(group: string, members: string[]): Promise<Schemas['GroupIds']> {
+    return this.request('post', '/v1/groups/{group}/members', { path: { group }, body: { members }, idempotent: true })
+  }
+
+  removeMember(group: string, user: string): Promise<void> { return this.request('delete', '/v1/groups/{group}/members/{user}', { path: { group, user } }) }
+}
+
+type AdminUser = Result<'/v1/admin/users/{user}', 'get'>
+
+class ServerClient extends Routes {
+  /** Returns a client that acts as this user. */
+  asUser(userId: string): UserClient {
+    checkName('userId', userId)
+    return new UserClient(this.transport, userId)
+  }
+
+  /** Creates a user, or updates the fields that are given. */
+  putUser(user: string, body: Body<'/v1/admin/users/{user}', 'put'> = {}): Promise<AdminUser> { return this.request('put', '/v1/admin/users/{user}', { path: { user }, body }) }
+
+  getUser(user: string): Promise<AdminUser> { return this.request('get', '/v1/admin/users/{user}', { path: { user } }) }
+
+  /** Iterates over all users, or those whose id has a prefix. */
+  async *users({ prefix }: { prefix?: string } = {}): AsyncGenerator<AdminUser, void> {
+    for (let after: string | null | undefined; after !== null;) {
+      const page: Result<'/v1/admin/users', 'get'> = await this.request('get', '/v1/admin/users', { query: { prefix, after } })
+      yield* page.users
+      after = page.next
+    }
+  }
+
+  /** Opens a session for a new device. Return it whole to the chat client's `token` callback. */
+  createSession(user: string, body: Body<'/v1/admin/users/{user}/sessions', 'post'> = {}): Promise<Schemas['SessionTokens']> {
+    // A repetition can only leave a session that nobody uses.
+    return this.request('post', '/v1/admin/users/{user}/sessions', { path: { user }, body, idempotent: true })
+  }
+
+  /** Signs all of a user's devices out. */
+  signOutUser(user: string): Promise<void> { return this.request('delete', '/v1/admin/users/{user}/sessions', { path: { user } }) }
+
+  /** Sets a password, and signs all devices out. */
+  resetPassword(user: string, password: string): Promise<void> { return this.request('put', '/v1/admin/users/{user}/password', { path: { user }, body: { password } }) }
+
+  suspendUser(user: string): Promise<AdminUser> { return this.request('put', '/v1/admin/users/{user}/suspension', { path: { user } }) }
+  unsuspendUser(user: string): Promise<AdminUser> { return this.request('delete', '/v1/admin/users/{user}/suspension', { path: { user } }) }
+
+  /** Returns a response whose body streams all of a user's data as JSON lines. */
+  exportUser(user: string): Promise<Response> {
+    return this.transport.send('get', '/v1/admin/users/{user}/export' satisfies keyof paths, { path: { user } }, { isStream: true }) as Promise<Response>
+  }
+
+  /** Deletes an account for good. `messages` says what happens to those that it sent. */
+  deleteUser(user: string, { messages }: { messages: 'keep' | 'erase' }): Promise<Result<'/v1/admin/users/{user}', 'delete'>> {
+    return this.request('delete', '/v1/admin/users/{user}', { path: { user }, query: { messages } })
+  }
+
+  /** Deletes anyone's message, by its canonical id. */
+  deleteMessage(id: string): Promise<Result<'/v1/admin/messages/{id}', 'delete'>> { return this.request('delete', '/v1/admin/messages/{id}', { path: { id } }) }
+
+  /** Iterates over the reports, oldest first. */
+  async *reports(): AsyncGenerator<Schemas['Report'], void> {
+    for (let after: string | null | undefined; after !== null;) {
+      const page: Result<'/v1/admin/reports', 'get'> = await this.request('get', '/v1/admin/reports', { query: { after } })
+      yield* page.reports
+      after = page.next
+    }
+  }
+
+  deleteReport(id: string): Promise<void> { return this.request('delete', '/v1/admin/reports/{id}', { path: { id } }) }
+
+  /** The result has the `secret` for `verifyWebhook`, which is never shown again. */
+  createWebhook(body: Body<'/v1/admin/webhooks', 'post'>): Promise<Schemas['CreatedWebhook']> { return this.request('post', '/v1/admin/webhooks', { body }) }
+  async listWebhooks(): Promise<Schemas['Webhook'][]> { return (await this.request('get', '/v1/admin/webhooks')).webhooks }
+  deleteWebhook(id: string): Promise<void> { return this.request('delete', '/v1/admin/webhooks/{id}', { path: { id } }) }
+
+  /**
+   * Follows the event feed until `signal` aborts or the client closes. It waits out any outage, and
+   * throws only a permanent error such as `cursor_expired`.
+   */
+  async *events({ cursor, onCursor, signal }: EventOptions = {}): AsyncGenerator<FeedEvent, void> {
+    while (!signal?.aborted) {
+      let page: Schemas['EventPage']
+      try {
+        page = await this.request('get', '/v1/admin/events', { query: { cursor, limit: EVENT_PAGE_SIZE, wait: cursor ? EVENT_WAIT_SECONDS : 0 }, signal })
+      } catch (error) {
+        if (signal?.aborted || (error instanceof SynodError && error.code === 'closed')) return
+        if (!(error instanceof SynodError) || !error.retryable) throw error
+        await this.transport.sleep(Math.max(BACKOFF_MS_MAX, error.problem.retryAfter), signal)
+        continue
+      }
+      yield* page.events as FeedEvent[]
+      if (page.cursor !== cursor) await onCursor?.(page.cursor)
+      cursor = page.cursor
+    }
+  }
+
+  /** Ends the requests in flight. An idle client does not keep the process alive. */
+  close(): void { this.transport.close() }
+}
+
+export type { ServerClient, UserClient }
+
+export function createServerClient(options: ServerOptions): ServerClient { return new ServerClient(new Transport(options)) }
+
+/**
+ * Checks the signature and age of a webhook request, and returns its events. `body` must be the bytes
+ * as they arrived, not parsed JSON. Throws `invalid_signature`. An event can arrive twice; its `id`
+ * is then the same.
+ */
+export function verifyWebhook(secret: string, body: string | Uint8Array, headers: Headers | Record<string, string | string[] | undefined>): FeedEvent[] {
+  if (typeof body !== 'string' && !(body instanceof Uint8Array)) throw invalid('body', 'must be the raw body of the request, not parsed JSON')
+  const webhook = new Webhook(secret)
+  const fields = Object.fromEntries(typeof headers.entries === 'function' ? headers.entries() : Object.entries(headers)) as Record<string, string>
+  try {
+    return (webhook.verify(body, fields) as { events: FeedEvent[] }).events
+  } catch (cause) {
+    throw new SynodError(localProblem('invalid_signature', `The webhook request is not authentic: ${(cause as Error).message}.`), { cause })
+  }
+}

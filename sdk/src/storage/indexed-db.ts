@@ -1,0 +1,64 @@
+// Storage in a browser's IndexedDB, with one object store for each table.
+
+import { openDB, type IDBPDatabase, type IDBPTransaction } from 'idb'
+import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
+
+/** Raising the version discards the stored data. */
+const SCHEMA_VERSION = 3
+
+/** Returns the storage in the IndexedDB database `name`, which all tabs of an origin share. */
+export function indexedDbStorage(name: string): ClientStorage {
+  let opening: Promise<IDBPDatabase> | undefined
+  const close = () => {
+    opening?.then((db) => db.close(), () => {})
+    opening = undefined
+  }
+  const open = () => openDB(name, SCHEMA_VERSION, {
+    upgrade(db) {
+      for (const table of [...db.objectStoreNames]) db.deleteObjectStore(table)
+      for (const table of TABLES) db.createObjectStore(table)
+    },
+    blocking: close, // A newer page needs to upgrade the schema.
+    terminated: close,
+  })
+  return {
+    persistent: true, sharedName: name, close,
+    async transaction(mode, body) {
+      const db = await (opening ??= open())
+      const tx = db.transaction([...TABLES], mode === 'read' ? 'readonly' : 'readwrite', { durability: mode === 'durable' ? 'strict' : 'default' })
+      try {
+        const [result] = await Promise.all([body(wrap(tx as WriteTransaction)), tx.done])
+        return result
+      } catch (error) {
+        try { tx.abort() } catch { /* The failed request has aborted it. */ }
+        throw error
+      }
+    },
+  }
+}
+
+type WriteTransaction = IDBPTransaction<unknown, string[], 'readwrite'>
+
+const bounds = ({ from, to }: KeyRange) => IDBKeyRange.bound(from, to, false, true)
+
+function wrap(tx: WriteTransaction): Transaction {
+  return {
+    get: (table, key) => tx.objectStore(table).get(key),
+    async put(table, key, value) { await tx.objectStore(table).put(value, key) },
+    async delete(table, keys) {
+      if (typeof keys === 'string') await tx.objectStore(table).delete(keys)
+      else if (keys.from < keys.to) await tx.objectStore(table).delete(bounds(keys))
+    },
+    async scan(table, range, limit) {
+      if (range.from >= range.to) return []
+      if (limit === undefined) return tx.objectStore(table).getAll(bounds(range))
+      const found: unknown[] = []
+      let cursor = await tx.objectStore(table).openCursor(bounds(range), 'prev')
+      while (cursor && found.length < limit) {
+        found.push(cursor.value)
+        cursor = await cursor.continue()
+      }
+      return found.reverse()
+    },
+  }
+}

@@ -1,0 +1,248 @@
+// Tests of the store, on each storage.
+
+import 'fake-indexeddb/auto'
+import { beforeEach, describe, expect, test } from 'vitest'
+import type { StoreRecord } from './core.js'
+import type { Problem } from './errors.js'
+import { newConversation, type Message } from './records.js'
+import { indexedDbStorage } from './storage/indexed-db.js'
+import { memoryStorage } from './storage/memory.js'
+import type { ClientStorage } from './storage/storage.js'
+import { Store, type Session } from './store.js'
+
+const A = '0a'.repeat(16)
+const bob = { kind: 'direct' as const, name: 'bob' }
+const alice: Session = { user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: 0 }
+const refusal: Problem = { code: 'too_large', detail: '', retryable: false, retryAfter: 0, unknown: false, expected: 0 }
+
+let store: Store
+
+const write = (id: string) => store.enqueue({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })
+const record = (...entries: StoreRecord[]) => store.record(entries, 'alice', '1')
+const orders = async () => (await store.outbox()).messages.map(({ id, order }) => `${id}${order}`)
+function message(seq: number, over: Partial<Message> = {}): Message {
+  return {
+    conversation: A, seq, sender: 'bob', peer: { kind: 'direct', name: 'alice' }, messageId: `m${seq}`, at: seq, text: `${seq}`,
+    uris: [], replyTo: 0, edits: 0, deleted: false, reactions: [], chain: `c${seq}`, ...over,
+  }
+}
+
+let names = 0
+/** Each returns a function that opens the same, new storage. */
+const STORAGES: Record<string, () => () => ClientStorage> = {
+  IndexedDB: (name = `store ${(names += 1)}`) => () => indexedDbStorage(name),
+  memory: (storage = memoryStorage()) => () => storage,
+}
+
+describe.each(Object.entries(STORAGES))('%s', (_, create) => {
+  let reopen: () => ClientStorage
+  beforeEach(async () => {
+    reopen = create()
+    store = new Store(reopen())
+    await store.signIn(alice)
+  })
+
+  test('tabs that write at once get different numbers without a gap', async () => {
+    const other = new Store(reopen())
+    const draft = (id: string) => ({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })
+    await Promise.all([store.enqueue(draft('a')), other.enqueue(draft('b')), store.enqueue(draft('c')), other.enqueue(draft('d'))])
+    const { messages } = await store.outbox()
+    expect(messages.map((one) => one.order)).toEqual([1, 2, 3, 4])
+  })
+
+  test('a stored message moves from the outbox to the history', async () => {
+    await write('a')
+    await record({ type: 'tried', id: 'a' }, { type: 'stored', id: 'a', seq: 7, at: 5, order: 1 })
+    expect(await orders()).toEqual([])
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ seq: 7, sender: 'alice', messageId: 'a', text: 'a' }])
+    await write('b')
+    expect(await orders()).toEqual(['b2'])
+  })
+
+  test('any range of a conversation can be read', async () => {
+    await record({ type: 'messages', messages: [1, 2, 3, 4, 5].map((seq) => message(seq)) })
+    const seqs = async (limit: number, before?: number) => (await store.latestMessages(A, limit, before)).map((one) => one.seq)
+    expect([await seqs(2), await seqs(2, 4), await seqs(9, 3)]).toEqual([[4, 5], [2, 3], [1, 2]])
+  })
+
+  test('leaving takes effect immediately, and the next message undoes it', async () => {
+    await record({ type: 'messages', messages: [message(1)] })
+    await store.update(A, { left: true })
+    expect((await store.conversation(A))?.left).toBe(true)
+    await record({ type: 'messages', messages: [message(2)] })
+    expect((await store.conversation(A))?.left).toBe(false)
+    await record({ type: 'left', conversation: A })
+    expect((await store.conversation(A))?.left).toBe(true)
+  })
+
+  test('a refused message frees its number, and comes back as the newest', async () => {
+    for (const id of ['a', 'b', 'c']) await write(id)
+    await record({ type: 'failed', id: 'a', problem: refusal }, { type: 'renumber', conversation: A, next: 1 })
+    expect((await orders()).slice(1)).toEqual(['b1', 'c2'])
+    await store.retry('a')
+    expect(await orders()).toEqual(['b1', 'c2', 'a3'])
+  })
+
+  test('only unattempted messages can be discarded, leaving no gap', async () => {
+    for (const id of ['a', 'b', 'c']) await write(id)
+    await record({ type: 'tried', id: 'a' })
+    expect(await store.discard('a')).toBe(false)
+    expect(await store.discard('b')).toBe(true)
+    expect(await orders()).toEqual(['a1', 'c2'])
+    await write('d')
+    expect(await orders()).toEqual(['a1', 'c2', 'd3'])
+  })
+
+  test('the response to an unnumbered message restores the order counter', async () => {
+    for (const id of ['a', 'b']) await write(id)
+    await record({ type: 'unnumbered', id: 'a' })
+    await record({ type: 'stored', id: 'a', seq: 9, at: 1, order: 6 })
+    expect(await orders()).toEqual(['b7'])
+  })
+
+  test('a new session restarts numbering and does not resend attempted messages', async () => {
+    for (const id of ['a', 'b', 'c']) await write(id)
+    await record({ type: 'stored', id: 'a', seq: 1, at: 1, order: 1 }, { type: 'tried', id: 'b' }, { type: 'resume', token: 'r' })
+    await store.clearSession()
+    await store.signIn({ ...alice, device: '2' })
+    const { messages } = await store.outbox()
+    expect(messages).toMatchObject([{ id: 'b', failed: { unknown: true } }, { id: 'c', order: 1 }])
+    expect(await store.resumeToken()).toBe('')
+    expect(await store.latestMessages(A, 9)).toHaveLength(1)
+  })
+
+  test('upload state is persisted until the upload finishes', async () => {
+    const files = [{ name: 'a', type: '', size: 3 }]
+    await store.enqueue({ id: 'a', conversation: A, peer: bob, text: '', replyTo: 0, files, at: 1 })
+    await store.saveUploadState('a', 0, { at: '/v1/uploads/1-0a', key: 'k' })
+    const other = new Store(reopen())
+    expect((await other.outbox()).messages[0]?.files).toEqual([{ ...files[0], upload: { at: '/v1/uploads/1-0a', key: 'k' } }])
+    await store.finishUpload('a', 0, '/v1.0/asset/0a')
+    expect((await other.outbox()).messages[0]?.files).toEqual([{ ...files[0], uri: '/v1.0/asset/0a' }])
+  })
+
+  test('signing in as another user erases the data', async () => {
+    await write('a')
+    await store.signIn({ ...alice, user: 'eve' })
+    expect(await store.conversations()).toEqual([])
+    expect((await store.outbox()).messages).toEqual([])
+  })
+
+  test('messages may arrive late, twice and out of order', async () => {
+    await record({ type: 'messages', messages: [message(2), message(3)] })
+    await record({ type: 'messages', messages: [message(1), message(2)] })
+    expect((await store.latestMessages(A, 2)).map((one) => one.seq)).toEqual([2, 3])
+    expect(await store.conversation(A)).toMatchObject({ last: 3, unread: 2, peer: bob })
+  })
+
+  test('a diverged history replaces the stored one and keeps the outbox', async () => {
+    await write('mine')
+    await record({ type: 'messages', messages: [message(1), message(2), message(3)] }, { type: 'read', conversation: A, seq: 3 })
+    await record({ type: 'messages', messages: [message(2, { chain: 'another', text: 'restored' })] })
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ seq: 2, text: 'restored' }])
+    expect(await store.conversation(A)).toMatchObject({ last: 2, read: 0 })
+    expect(await orders()).toEqual(['mine1'])
+  })
+
+  test('a page that ends before the local history resets it, but an older page does not', async () => {
+    await record({ type: 'messages', messages: [message(8), message(9)] })
+    await record({ type: 'messages', messages: [message(7)], page: { conversation: A, before: 8, expired: 0, last: 9 } })
+    expect(await store.latestMessages(A, 9)).toHaveLength(3)
+    await record({ type: 'messages', messages: [message(4)], page: { conversation: A, before: 10, expired: 0, last: 4 } })
+    expect(await store.latestMessages(A, 9)).toHaveLength(1)
+  })
+
+  test('an empty page or expired messages advance the first sequence number', async () => {
+    await record({ type: 'messages', messages: [message(8), message(9)] })
+    await record({ type: 'messages', messages: [message(7)], page: { conversation: A, before: 8, expired: 5, last: 9 } })
+    expect((await store.conversation(A))?.first).toBe(6)
+    await record({ type: 'messages', messages: [], page: { conversation: A, before: 7, expired: 5, last: 9 } })
+    expect((await store.conversation(A))?.first).toBe(7)
+  })
+
+  test('expired messages are deleted when the list or a page reports them', async () => {
+    await record({ type: 'messages', messages: [1, 2, 3, 4, 5].map((seq) => message(seq)) })
+    const row = (await store.conversation(A))!
+    await store.mergeList([{ ...row, first: 3 }], true, 0)
+    expect((await store.latestMessages(A, 9)).map((one) => one.seq)).toEqual([3, 4, 5])
+    await record({ type: 'messages', messages: [message(5)], page: { conversation: A, before: 6, expired: 4, last: 5 } })
+    expect((await store.latestMessages(A, 9)).map((one) => one.seq)).toEqual([5])
+    const { lastMessage: _, ...all } = row
+    await store.mergeList([{ ...all, first: 6 }], true, 0)
+    expect(await store.latestMessages(A, 9)).toEqual([])
+    expect((await store.conversation(A))?.lastMessage).toBeUndefined()
+  })
+
+  test('a change is applied once, including to the list preview', async () => {
+    await record({ type: 'messages', messages: [message(1)] })
+    const edited: StoreRecord = { type: 'changes', changes: [{ conversation: A, number: 1, after: 1, by: 'bob', at: 1, what: { kind: 'edited', seq: 1, text: 'new' } }] }
+    await record(edited, edited)
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'new', edits: 1 }])
+    expect((await store.conversation(A))?.lastMessage?.text).toBe('new')
+  })
+
+  test('a ciphertext is kept until it is acknowledged or refused for its keys', async () => {
+    const sealed = { epoch: 1, message: Uint8Array.of(1, 2) }
+    await write('a')
+    await record({ type: 'tried', id: 'a' }, { type: 'encrypted', id: 'a', sealed })
+    expect((await store.outbox()).messages).toMatchObject([{ tried: true, sealed }])
+    await record({ type: 'ciphertextRefused', id: 'a', conversation: A, problem: refusal })
+    const [again] = (await store.outbox()).messages
+    expect(again).toMatchObject({ id: 'a', order: 1, tried: false })
+    expect(again).not.toHaveProperty('sealed')
+  })
+
+  test('a decrypted message is not overwritten by later copies', async () => {
+    const opened = message(2, { text: 'secret', encryption: 'opened', chain: '' })
+    await record({ type: 'messages', messages: [opened] })
+    await record({ type: 'messages', messages: [message(2, { text: '', encryption: 'before' })] })
+    await record({ type: 'messages', messages: [message(2, { text: 'something else' })] })
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'secret', encryption: 'opened' }])
+    expect((await store.conversation(A))?.lastMessage).toMatchObject({ text: 'secret' })
+  })
+
+  test('keys are deleted with their history and with the session', async () => {
+    const note = { 'standing': 'inside' as const, since: 1, members: [], change: 0, published: new Map(), sealedFrom: 1, heard: 1, retired: [] }
+    await record({ type: 'messages', messages: [message(1)] }, { type: 'keys', rows: [{ id: A, note }] })
+    expect((await store.conversation(A))?.encrypted).toBe(true)
+    expect(await record({ type: 'messages', messages: [message(1, { chain: 'another' })] })).toMatchObject({ rewritten: true })
+    expect(await store.keys()).toEqual([])
+    await record({ type: 'keys', rows: [{ id: A, note }] })
+    await store.requestEncryption(A, bob)
+    await store.signIn({ ...alice, device: '2' })
+    expect(await store.keys()).toEqual([])
+    // The request belongs to the user, not the device.
+    expect(await store.encryptionRequests()).toEqual([{ id: A, peer: bob }])
+  })
+
+  test('a failed transaction leaves nothing behind, and values are copies', async () => {
+    const storage = reopen()
+    const value = { count: 1 }
+    await storage.transaction('write', async (tx) => { for (const key of ['a', 'b', 'c']) await tx.put('files', key, value) })
+    value.count = 2
+    await expect(storage.transaction('write', async (tx) => {
+      await tx.put('files', 'a', value)
+      await tx.delete('files', { from: 'b', to: 'z' })
+      await tx.put('files', 'd', value)
+      throw new Error('undo')
+    })).rejects.toThrow('undo')
+    expect(await storage.transaction('read', (tx) => tx.scan('files', { from: '', to: 'z' }))).toEqual([{ count: 1 }, { count: 1 }, { count: 1 }])
+  })
+
+  test('a delivery is an event once, even if the list stored it first; history and own sends are none', async () => {
+    const events = async (entry: StoreRecord) => (await record(entry)).updates.flatMap(({ type, event }) => (type === 'message' ? [event.message.seq] : []))
+    await store.mergeList([{ ...newConversation(A, bob), last: 3, lastMessage: message(3) }], true, 0)
+    expect(await events({ type: 'messages', messages: [message(1)], page: { conversation: A, before: 2, expired: 0, last: 3 } })).toEqual([])
+    expect(await events({ type: 'messages', messages: [message(2), message(3)] })).toEqual([2, 3])
+    const own = (seq: number, device: string) => message(seq, { sender: 'alice', peer: bob, device })
+    expect(await events({ type: 'messages', messages: [message(3), own(4, '1'), own(5, '2')] })).toEqual([5])
+    expect((await store.latestMessages(A, 9)).map(({ peer }) => peer.name)).toEqual(Array(5).fill('bob'))
+  })
+
+  test('queueing a pending message again has no effect, and its id serves no other', async () => {
+    await write('a')
+    await write('a')
+    await expect(store.enqueue({ id: 'a', conversation: A, peer: bob, text: 'other', replyTo: 0, files: [], at: 1 })).rejects.toMatchObject({ field: 'messageId' })
+    expect(await orders()).toEqual(['a1'])
+  })
+})

@@ -1,0 +1,487 @@
+// The device's data, on top of a `ClientStorage` that all tabs may share. Any tab may add to the
+// outbox; the leader tab sends it.
+//
+// Order numbers are assigned inside transactions, which the storage serializes across tabs.
+
+import type { StoreRecord } from './core.js'
+import { invalid, localProblem, type Problem } from './errors.js'
+import { generateId, type ConversationId, type Peer } from './ids.js'
+import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
+import {
+  toStoredMessage, hasDiverged, isHandshake, newConversation, isUnread, mergeCopies, renumber, resetConversation, withChange, withListed, withMessage,
+  withOwnPeer, withRead, type Change, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
+} from './records.js'
+import { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
+import type { ClientEvents } from './types.js'
+
+/**
+ * The signed-in user and their tokens. The access token is due for renewal at `renewAt`, by the
+ * local clock. `refresh` is empty for an issuer's token.
+ */
+export interface Session { user: string; device: string; access: string; refresh: string; renewAt: number }
+
+type StoredEventType = 'message' | 'updated' | 'deleted' | 'reaction' | 'receipt' | 'conversation'
+
+/** What a write changed: a public event, or the cluster's response to a message or operation. */
+export type StoreUpdate =
+  | { [Type in StoredEventType]: { type: Type; event: ClientEvents[Type] } }[StoredEventType]
+  | { type: 'settled'; event: { id: string; message?: Message; problem?: Problem | undefined; isOperation?: boolean } }
+
+interface EncryptionRequest { id: ConversationId; peer: Peer }
+interface Outbox { messages: OutgoingMessage[]; ops: MessageOp[] }
+
+/** The rows of the table `meta`. */
+interface Meta {
+  session: Session
+  /** The user whose data is stored. */
+  owner: string
+  installation: string
+  resume: string
+  /** The outbox position that was assigned last. */
+  place: number
+  encryptionRequests: EncryptionRequest[]
+  listSynced: boolean
+}
+
+const ALL_KEYS: KeyRange = { from: '', to: '\uffff' }
+
+/** Returns the key of a message or change. Keys sort like their numbers, and Infinity sorts last. */
+function numbered(id: ConversationId, number: number): string { return `${id}/${number === Infinity ? '~' : String(number).padStart(16, '0')}` }
+
+function between(id: ConversationId, from: number, to: number): KeyRange { return { from: numbered(id, from), to: numbered(id, to) } }
+
+/** Gives the tables of a transaction their types and keys, and collects what it changes. */
+function openTables(tx: Transaction) {
+  const table = <Row>(name: Table, keyOf: (row: Row) => string) => ({
+    get: (key: string) => tx.get(name, key) as Promise<Row | undefined>,
+    getAll: (range = ALL_KEYS, limit?: number) => tx.scan(name, range, limit) as Promise<Row[]>,
+    put: (row: Row) => tx.put(name, keyOf(row), row),
+    delete: (keys: string | KeyRange) => tx.delete(name, keys),
+  })
+  return {
+    messages: table<Message>('messages', (row) => numbered(row.conversation, row.seq)),
+    changes: table<Change>('changes', (row) => numbered(row.conversation, row.number)),
+    conversations: table<Conversation>('conversations', (row) => row.id),
+    outbox: table<OutgoingMessage>('outbox', (row) => row.id),
+    operations: table<MessageOp>('operations', (row) => row.id),
+    files: table<{ uri: string; blob: Blob; at: number }>('files', (row) => row.uri),
+    /** The device's own identity is stored under the empty key. */
+    keys: table<StoredGroup | StoredIdentity>('keys', (row) => row.id),
+    meta: {
+      get: <Key extends keyof Meta>(key: Key) => tx.get('meta', key) as Promise<Meta[Key] | undefined>,
+      put: <Key extends keyof Meta>(key: Key, value: Meta[Key]) => tx.put('meta', key, value),
+      delete: (key: keyof Meta) => tx.delete('meta', key),
+    },
+    async clear() { for (const name of TABLES) await tx.delete(name, ALL_KEYS) },
+    updates: [] as StoreUpdate[],
+  }
+}
+type Tables = ReturnType<typeof openTables>
+
+/** Changes that are shown as lines between messages. */
+const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'retention'])
+/** Capacity of the offline file cache; the oldest file is evicted first. */
+const FILES_MAX = 200
+/** Upper bound on how far the cluster's conversation list lags behind. */
+const LIST_LAG_MS = 60_000
+
+export class Store {
+  constructor(private readonly storage: ClientStorage) {}
+
+  #run<T>(mode: TransactionMode, body: (tx: Tables) => Promise<T>): Promise<T> { return this.storage.transaction(mode, (tx) => body(openTables(tx))) }
+
+  close(): void { this.storage.close() }
+
+  session(): Promise<Session | undefined> { return this.#run('read', (tx) => tx.meta.get('session')) }
+  async resumeToken(): Promise<string> { return (await this.#run('read', (tx) => tx.meta.get('resume'))) ?? '' }
+  saveSession(session: Session): Promise<void> { return this.#run('write', (tx) => tx.meta.put('session', session)) }
+
+  /** Returns a random id that lasts until the user signs out. */
+  installationId(): Promise<string> {
+    return this.#run('write', async (tx) => {
+      const id = (await tx.meta.get('installation')) ?? generateId()
+      await tx.meta.put('installation', id)
+      return id
+    })
+  }
+
+  /**
+   * Starts a session. Data of the same user is kept and the outbox adopted; another user's is
+   * erased.
+   */
+  signIn(session: Session): Promise<void> {
+    return this.#run('durable', async (tx) => {
+      const installation = await tx.meta.get('installation')
+      if ((await tx.meta.get('owner')) !== session.user) await tx.clear()
+      else await adoptOutbox(tx)
+      await tx.keys.delete(ALL_KEYS) // The keys belong to the previous device.
+      if (installation) await tx.meta.put('installation', installation)
+      await Promise.all([tx.meta.put('session', session), tx.meta.put('owner', session.user), tx.meta.delete('resume')])
+    })
+  }
+
+  /** Returns the user whose data is stored, signed in or not. */
+  owner(): Promise<string | undefined> { return this.#run('read', (tx) => tx.meta.get('owner')) }
+
+  /** Removes an ended session, but keeps the data for the same user's next sign-in. */
+  clearSession(): Promise<void> { return this.#run('write', (tx) => tx.meta.delete('session')) }
+
+  clear(): Promise<void> { return this.#run('write', (tx) => tx.clear()) }
+
+  conversations(): Promise<Conversation[]> { return this.#run('read', (tx) => tx.conversations.getAll()) }
+  conversation(id: ConversationId): Promise<Conversation | undefined> { return this.#run('read', (tx) => tx.conversations.get(id)) }
+
+  /** Whether the cluster's conversation list has ever been merged. */
+  async isListSynced(): Promise<boolean> { return (await this.#run('read', (tx) => tx.meta.get('listSynced'))) ?? false }
+
+  /** Returns the newest `limit` stored messages below sequence number `before`, ascending. */
+  latestMessages(id: ConversationId, limit: number, before = Infinity): Promise<Message[]> {
+    return this.#run('read', (tx) => tx.messages.getAll(between(id, 0, before), limit))
+  }
+
+  /** Reads all that a timeline shows, in one transaction. */
+  window(id: ConversationId, before: number, limitFor: (row: Conversation | undefined) => number) {
+    return this.#run('read', async (tx) => {
+      const row = await tx.conversations.get(id)
+      const [messages, changes, outbox, isListSynced] = await Promise.all([
+        tx.messages.getAll(between(id, 0, before), limitFor(row)), tx.changes.getAll(between(id, 0, Infinity)), readOutbox(tx), tx.meta.get('listSynced'),
+      ])
+      return { row, messages, changes, outbox, isListSynced }
+    })
+  }
+
+  /** Frees memory by dropping the messages before `seq`. A persistent storage keeps them. */
+  async evict(id: ConversationId, seq: number): Promise<void> {
+    if (!this.storage.persistent) await this.#run('write', (tx) => deleteBefore(tx, id, seq))
+  }
+
+  keys(): Promise<(StoredGroup | StoredIdentity)[]> { return this.#run('read', (tx) => tx.keys.getAll()) }
+
+  /** Marks a conversation for encryption: nothing queued from now on is sent as plaintext. */
+  requestEncryption(id: ConversationId, peer: Peer): Promise<void> {
+    return this.#run('durable', async (tx) => {
+      await tx.conversations.put({ ...((await tx.conversations.get(id)) ?? newConversation(id, peer)), encryptionRequested: true, encryptionStalled: false })
+      const requests = (await tx.meta.get('encryptionRequests')) ?? []
+      await tx.meta.put('encryptionRequests', [...requests.filter((item) => item.id !== id), { id, peer }])
+    })
+  }
+
+  /**
+   * Call this after `outbox()`, so that it covers every message queued after an encryption request.
+   */
+  async encryptionRequests(): Promise<EncryptionRequest[]> { return (await this.#run('read', (tx) => tx.meta.get('encryptionRequests'))) ?? [] }
+
+  /** Returns all queued messages and operations, in the order they were queued. */
+  outbox(): Promise<Outbox> { return this.#run('read', readOutbox) }
+
+  /**
+   * Adds a message to the outbox and assigns its order number. Durable on return. Repeating a
+   * pending message has no effect, and a failed one is replaced.
+   */
+  enqueue(draft: Omit<OutgoingMessage, 'order' | 'place' | 'tried'>): Promise<void> {
+    return this.#run('durable', async (tx) => {
+      const pending = await tx.outbox.get(draft.id)
+      if (pending && !pending.failed) {
+        if (pending.conversation === draft.conversation && pending.text === draft.text) return
+        throw invalid('messageId', 'is the id of another pending message')
+      }
+      const row = (await tx.conversations.get(draft.conversation)) ?? newConversation(draft.conversation, draft.peer)
+      await tx.outbox.put({ ...draft, order: row.nextOrder, place: await nextPosition(tx), tried: false })
+      await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1, draft: '', at: Math.max(row.at, draft.at) })
+    })
+  }
+
+  enqueueOp(op: Omit<MessageOp, 'place'>): Promise<void> {
+    return this.#run('durable', async (tx) => tx.operations.put({ ...op, place: await nextPosition(tx) }))
+  }
+
+  /**
+   * Requeues a refused message at the end. It was definitely not stored, so its id can be reused.
+   */
+  retry(id: string): Promise<void> {
+    return this.#run('durable', async (tx) => {
+      const message = await tx.outbox.get(id)
+      const row = message && (await tx.conversations.get(message.conversation))
+      if (!message?.failed || !row) return
+      const { failed: _, sealed: __, ...again } = message
+      await tx.outbox.put({ ...again, tried: false, order: row.nextOrder, place: await nextPosition(tx) })
+      await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1 })
+    })
+  }
+
+  /** Removes a message that was never sent or was refused. Returns whether it was removed. */
+  discard(id: string): Promise<boolean> {
+    return this.#run('durable', async (tx) => {
+      const message = await tx.outbox.get(id)
+      if (!message || (message.tried && !message.failed)) return false
+      await tx.outbox.delete(id)
+      if (!message.failed) await renumberOutbox(tx, message.conversation, message.order)
+      return true
+    })
+  }
+
+  /** Records what this device did to a conversation, ahead of the cluster's list. */
+  update(id: ConversationId, fields: Pick<Partial<Conversation>, 'left' | 'muted'>): Promise<void> {
+    return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
+  }
+
+  /** Records a group that this device created, ahead of the cluster's list. */
+  addGroup(row: Conversation): Promise<void> {
+    return this.#run('write', async (tx) => tx.conversations.put(withListed((await tx.conversations.get(row.id)) ?? row, row)))
+  }
+
+  saveDraft(id: ConversationId, peer: Peer, draft: string): Promise<void> {
+    return this.#run('write', async (tx) => {
+      const row = (await tx.conversations.get(id)) ?? newConversation(id, peer)
+      if (row.draft !== draft) await tx.conversations.put({ ...row, draft })
+    })
+  }
+
+  /** Saves the state of an attachment upload, so that any tab can resume it. */
+  saveUploadState(id: string, at: number, upload: Upload): Promise<void> {
+    return this.#run('write', (tx) => updateOutgoing(tx, id, (old) => ({ ...old, files: old.files.map((file, other) => (other === at ? { ...file, upload } : file)) })))
+  }
+
+  /** Records an uploaded attachment's URI and moves its bytes to the file cache. */
+  finishUpload(id: string, at: number, uri: string): Promise<void> {
+    return this.#run('durable', async (tx) => {
+      const message = await tx.outbox.get(id)
+      const file = message?.files[at]
+      if (!message || !file) return
+      const { blob, upload: _, ...metadata } = file
+      if (blob) await cacheFile(tx, uri, blob, message.at)
+      message.files[at] = { ...metadata, uri }
+      await tx.outbox.put(message)
+    })
+  }
+
+  async file(uri: string): Promise<Blob | undefined> { return (await this.#run('read', (tx) => tx.files.get(assetPath(uri))))?.blob }
+
+  cacheFile(uri: string, blob: Blob, at: number): Promise<void> { return this.#run('write', (tx) => cacheFile(tx, uri, blob, at)) }
+
+  /**
+   * Merges the cluster's conversation list. A group missing from a complete list is marked as left,
+   * unless it is too recent to be listed.
+   */
+  mergeList(all: Conversation[], complete: boolean, now: number): Promise<StoreUpdate[]> {
+    return this.#run('write', async (tx) => {
+      const local = new Map((await tx.conversations.getAll()).map((row) => [row.id, row]))
+      for (const row of all) {
+        const old = local.get(row.id)
+        const conversation = withListed(old ?? newConversation(row.id, row.peer), row)
+        await tx.conversations.put(conversation)
+        if (!old || old.left) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
+        if (row.lastMessage) await putMessage(tx, row.lastMessage)
+        await deleteBefore(tx, row.id, row.first)
+        local.delete(row.id)
+      }
+      const gone = complete ? [...local.values()].filter((row) => row.peer.kind === 'group' && row.at < now - LIST_LAG_MS) : []
+      for (const row of gone) await applyLeft(tx, row.id)
+      await tx.meta.put('listSynced', true)
+      return tx.updates
+    })
+  }
+
+  /** Applies a batch of records atomically. Reports the updates, and whether a history was rewritten. */
+  record(entries: StoreRecord[], me: string, device: string): Promise<{ updates: StoreUpdate[]; rewritten: boolean }> {
+    // A refused message must stay refused after a power loss, or it would be sent after later ones.
+    return this.#run(entries.some((entry) => entry.type === 'failed') ? 'durable' : 'write', async (tx) => {
+      const rewritten = new Set<ConversationId>()
+      for (const entry of entries) await applyRecord(tx, entry, me, device, rewritten)
+      // Keys of a discarded history are useless.
+      for (const id of rewritten) await tx.keys.delete(id)
+      return { updates: tx.updates, rewritten: rewritten.size > 0 }
+    })
+  }
+}
+
+/** Returns an asset's URI without its query and fragment. */
+function assetPath(uri: string): string { return uri.split(/[?#]/)[0] ?? uri }
+
+async function cacheFile(tx: Tables, uri: string, blob: Blob, at: number): Promise<void> {
+  await tx.files.put({ uri: assetPath(uri), blob, at })
+  for (const old of (await tx.files.getAll()).sort((a, b) => b.at - a.at).slice(FILES_MAX)) await tx.files.delete(old.uri)
+}
+
+async function readOutbox(tx: Tables): Promise<Outbox> {
+  const [messages, ops] = await Promise.all([tx.outbox.getAll(), tx.operations.getAll()])
+  const byPlace = (a: { place: number }, b: { place: number }) => a.place - b.place
+  return { messages: messages.sort(byPlace), ops: ops.sort(byPlace) }
+}
+
+async function nextPosition(tx: Tables): Promise<number> {
+  const place = ((await tx.meta.get('place')) ?? 0) + 1
+  await tx.meta.put('place', place)
+  return place
+}
+
+/** Merges a message with its stored copy and returns the result. */
+async function putMessage(tx: Tables, message: Message): Promise<Message> {
+  const now = mergeCopies(await tx.messages.get(numbered(message.conversation, message.seq)), message)
+  await tx.messages.put(now)
+  return now
+}
+
+async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: string, rewritten: Set<ConversationId>): Promise<void> {
+  switch (entry.type) {
+    case 'messages': return applyMessages(tx, entry, me, device, rewritten)
+    case 'changes': for (const change of entry.changes) await applyChange(tx, change, me); return
+    case 'stored': return applyStored(tx, entry, me)
+    case 'tried': return updateOutgoing(tx, entry.id, (old) => ({ ...old, tried: true }))
+    case 'failed':
+      tx.updates.push({ type: 'settled', event: { id: entry.id, problem: entry.problem } })
+      return updateOutgoing(tx, entry.id, (old) => ({ ...old, failed: entry.problem }))
+    case 'unnumbered': return updateOutgoing(tx, entry.id, (old) => ({ ...old, order: 0 }))
+    case 'encrypted': return updateOutgoing(tx, entry.id, (old) => ({ ...old, sealed: entry.sealed }))
+    case 'ciphertextRefused': return updateOutgoing(tx, entry.id, ({ sealed: _, ...old }) => ({ ...old, tried: false }))
+    case 'encryptionStalled': return updateConversation(tx, entry.conversation, (old) => ({ ...old, encryptionStalled: true }))
+    case 'keys': for (const row of entry.rows) await applyKeys(tx, row); return
+    case 'renumber': return renumberOutbox(tx, entry.conversation, entry.next)
+    case 'opCompleted':
+      tx.updates.push({ type: 'settled', event: { id: entry.id, problem: entry.problem, isOperation: true } })
+      return tx.operations.delete(entry.id)
+    case 'resume': return tx.meta.put('resume', entry.token)
+    case 'read': return updateConversation(tx, entry.conversation, (old) => withRead(old, entry.seq))
+    case 'left': return applyLeft(tx, entry.conversation)
+    case 'status': return applyStatus(tx, entry)
+  }
+}
+
+async function applyLeft(tx: Tables, id: ConversationId): Promise<void> {
+  const row = await tx.conversations.get(id)
+  if (!row || row.left) return
+  const conversation = { ...row, left: true }
+  await tx.conversations.put(conversation)
+  tx.updates.push({ type: 'conversation', event: { type: 'left', conversation } })
+}
+
+async function applyStatus(tx: Tables, entry: Extract<StoreRecord, { type: 'status' }>): Promise<void> {
+  const row = await tx.conversations.get(entry.conversation)
+  if (!row || (entry.delivered <= row.deliveredToAll && entry.read <= row.readByAll)) return
+  const [delivered, read] = [Math.max(row.deliveredToAll, entry.delivered), Math.max(row.readByAll, entry.read)]
+  await tx.conversations.put({ ...row, deliveredToAll: delivered, readByAll: read })
+  tx.updates.push({ type: 'receipt', event: { conversation: row.id, delivered, read } })
+}
+
+async function updateConversation(tx: Tables, id: ConversationId, modify: (old: Conversation) => Conversation): Promise<void> {
+  const row = await tx.conversations.get(id)
+  if (row) await tx.conversations.put(modify(row))
+}
+
+async function updateOutgoing(tx: Tables, id: string, modify: (old: OutgoingMessage) => OutgoingMessage): Promise<void> {
+  const message = await tx.outbox.get(id)
+  if (message) await tx.outbox.put(modify(message))
+}
+
+async function applyKeys(tx: Tables, row: StoredGroup | StoredIdentity): Promise<void> {
+  await tx.keys.put(row)
+  const membership = 'note' in row ? row.note[MEMBERSHIP] : 'unknown'
+  if (membership === 'inside' || membership === 'outside') await updateConversation(tx, row.id, (old) => (old.encrypted && !old.encryptionStalled ? old : { ...old, encrypted: true, encryptionStalled: false }))
+}
+
+async function applyMessages(
+  tx: Tables, { messages, page }: Extract<StoreRecord, { type: 'messages' }>, me: string, device: string, rewritten: Set<ConversationId>,
+): Promise<void> {
+  // A page reflects every acknowledged write. If it ends before the local history, the cluster has
+  // lost those messages.
+  if (page && page.last < page.before - 1) await discardHistory(tx, page.conversation, rewritten)
+  const rows = new Map<string, Conversation>()
+  for (const message of messages) {
+    const id = message.conversation
+    if (hasDiverged(await tx.messages.get(numbered(id, message.seq)), message)) {
+      await discardHistory(tx, id, rewritten)
+      rows.delete(id)
+    }
+    const stored = await putMessage(tx, withOwnPeer(message, me))
+    const old = rows.get(id) ?? (await tx.conversations.get(id))
+    const row = withMessage(old ?? newConversation(id, stored.peer), stored, me)
+    rows.set(id, row)
+    if (!old) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation: row } })
+    // The list or a page may have stored the message first, so only this cursor shows a redelivery.
+    if (page || message.seq <= (row.announced ?? 0) || (message.sender === me && message.device === device)) continue
+    row.announced = message.seq
+    if (!isHandshake(stored)) tx.updates.push({ type: 'message', event: { message: stored, own: stored.sender === me } })
+  }
+  for (const row of rows.values()) await tx.conversations.put(row)
+  if (!page) return
+  await deleteBefore(tx, page.conversation, page.expired + 1)
+  // An empty page means that there are no earlier messages.
+  const first = messages.length === 0 ? page.before : page.expired + 1
+  await updateConversation(tx, page.conversation, (old) => ({ ...old, first: Math.max(old.first, Math.min(first, old.last + 1)) }))
+}
+
+/** Deletes the messages before `first`, for example because they expired in the cluster. */
+async function deleteBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
+  if (first > 1) await tx.messages.delete(between(id, 0, first))
+}
+
+/** Discards a conversation's history, to be fetched again. Two histories are never mixed. */
+async function discardHistory(tx: Tables, id: ConversationId, known: Set<ConversationId>): Promise<void> {
+  known.add(id)
+  const all = between(id, 0, Infinity)
+  await Promise.all([tx.messages.delete(all), tx.changes.delete(all)])
+  await updateConversation(tx, id, resetConversation)
+}
+
+async function applyChange(tx: Tables, change: Change, me: string): Promise<void> {
+  const { conversation, what } = change
+  const row = await tx.conversations.get(conversation)
+  if (row && change.number <= row.changes) return // Redelivered after a late confirmation.
+  if ('seq' in what) {
+    const old = await tx.messages.get(numbered(conversation, what.seq))
+    const now = old && withChange(old, change)
+    const event = { conversation, seq: what.seq, by: change.by, message: now }
+    if (what.kind === 'deleted') tx.updates.push({ type: 'deleted', event })
+    else if (what.kind === 'reacted') tx.updates.push({ type: 'reaction', event: { ...event, reaction: what.text } })
+    else if (what.text !== undefined) tx.updates.push({ type: 'updated', event: { ...event, text: what.text } })
+    if (now && now !== old) {
+      await tx.messages.put(now)
+      await updateConversation(tx, conversation, (row) => (row.lastMessage?.seq === now.seq ? { ...row, lastMessage: now } : row))
+      if (row && now.deleted && isUnread(row, old, me)) {
+        // The cluster's list may already reflect the deletion, so stored messages are a lower bound.
+        const stored = await tx.messages.getAll(between(conversation, row.read, Infinity))
+        const unread = Math.max(row.unread - 1, stored.filter((message) => isUnread(row, message, me)).length)
+        await updateConversation(tx, conversation, (row) => ({ ...row, unread }))
+      }
+    }
+  } else if (TIMELINE_CHANGE_KINDS.has(what.kind)) {
+    await tx.changes.put(change)
+    if (row) tx.updates.push({ type: 'conversation', event: { type: 'changed', conversation: what.kind === 'renamed' ? { ...row, title: what.name } : row, change } })
+  }
+  await updateConversation(tx, conversation, (row) => ({ ...row, changes: Math.max(row.changes, change.number) }))
+}
+
+async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stored' }>, me: string): Promise<void> {
+  const sent = await tx.outbox.get(entry.id)
+  if (!sent) return
+  await tx.outbox.delete(entry.id)
+  const message = toStoredMessage(sent, me, entry.seq, entry.at)
+  tx.updates.push({ type: 'settled', event: { id: entry.id, message: await putMessage(tx, message) } })
+  await updateConversation(tx, sent.conversation, (row) => withMessage(row, message, me))
+  if (sent.order === 0) await renumberOutbox(tx, sent.conversation, entry.order + 1, 1)
+}
+
+/** Renumbers a conversation's queued messages with order `from` or higher, starting at `next`. */
+async function renumberOutbox(tx: Tables, conversation: ConversationId, next: number, from = next): Promise<void> {
+  const all = await tx.outbox.getAll()
+  const renumbered = renumber(all.filter((item) => item.conversation === conversation && item.order >= from), next)
+  for (const item of renumbered) await tx.outbox.put(item)
+  await updateConversation(tx, conversation, (row) => ({ ...row, nextOrder: next + renumbered.length }))
+}
+
+/**
+ * Adopts the outbox for a new session. That is a new device: numbering restarts, and the outcome of
+ * attempted messages is unknown.
+ */
+async function adoptOutbox(tx: Tables): Promise<void> {
+  for (const row of await tx.conversations.getAll()) {
+    const waiting = (await tx.outbox.getAll()).filter((item) => item.conversation === row.id && !item.failed)
+    const attempted = waiting.filter((item) => item.tried)
+    for (const item of attempted) await tx.outbox.put({ ...item, failed: UNKNOWN_OUTCOME })
+    const unattempted = renumber(waiting.filter((item) => !item.tried), 1)
+    for (const { sealed: _, ...item } of unattempted) await tx.outbox.put(item)
+    await tx.conversations.put({ ...row, nextOrder: unattempted.length + 1 })
+  }
+}
+
+const UNKNOWN_OUTCOME = localProblem('unknown_outcome', 'You were signed out while this was being sent. It may have arrived.', { unknown: true })

@@ -1,0 +1,179 @@
+// Elects the one client that owns the connection, among the tabs that share a storage.
+//
+// The tab that holds a Web Lock is the leader; when it closes, another tab takes over. Durable data
+// goes through the store, and only transient messages pass between tabs. A frozen tab keeps its
+// lock, so a visible tab that gets no reply from the leader steals it. A client whose storage is not
+// shared is always the leader.
+
+import type { CoreEvent, LiveEvent } from './core.js'
+import type { Engine } from './engine.js'
+import { generateId } from './ids.js'
+import type { StoreUpdate } from './store.js'
+
+/** What every tab is told. */
+export type TabEvent =
+  | { kind: 'changed'; updates: StoreUpdate[] }
+  | { kind: 'live'; update: LiveEvent }
+  | { kind: 'session' }
+
+/** What a tab asks of the leader. */
+type LeaderRequest = { request: CoreEvent } | { outboxChanged: true } | { probe: true } | { tab: string; watch: string[] }
+type TabMessage = LeaderRequest | { leading: true } | { event: TabEvent }
+
+/** How long to wait for the leader's reply. Browsers throttle background tabs to once a second. */
+const LEADER_TIMEOUT_MS = 3_000
+/** The cluster's limit for one connection. */
+export const WATCHED_USERS_MAX = 500
+
+/** Whether this runtime can coordinate tabs. A page that is not a secure context cannot. */
+export function canShare(): boolean { return typeof document !== 'undefined' && typeof navigator !== 'undefined' && !!navigator.locks }
+
+const isHidden = () => typeof document !== 'undefined' && document.hidden
+
+export class Tabs {
+  readonly #id = generateId()
+  /** Undefined if no other tab can share the storage. */
+  readonly #name: string | undefined
+  #channel: BroadcastChannel | undefined
+  readonly #listening = new AbortController()
+  #createEngine: (() => Engine) | undefined
+  #engine: Engine | undefined
+  #release: (() => void) | undefined
+  #stopping: Promise<void> | undefined
+  #leaderProbe: ReturnType<typeof setTimeout> | undefined
+  #lastExclusive: Promise<unknown> = Promise.resolve()
+  /** The latest connection and presence events, replayed to tabs that open later. */
+  readonly #latestEvents = new Map<string, LiveEvent>()
+  /** The users whose presence each tab watches, the latest request last. */
+  readonly #watched = new Map<string, string[]>()
+
+  constructor(sharedName: string | undefined, private readonly onEvent: (event: TabEvent) => void) {
+    this.#name = canShare() ? sharedName : undefined
+    if (this.#name !== undefined) {
+      this.#channel = new BroadcastChannel(this.#name)
+      this.#channel.onmessage = ({ data }: MessageEvent<TabMessage>) => this.#onMessage(data)
+    }
+    if (typeof document === 'undefined') return
+    const { signal } = this.#listening
+    addEventListener('online', () => this.retryNow(), { signal })
+    document.addEventListener('visibilitychange', () => { if (!isHidden()) this.retryNow() }, { signal })
+  }
+
+  /** Competes for leadership of a session. Without `createEngine`, withdraws. */
+  elect(createEngine: (() => Engine) | undefined): void {
+    this.#release?.()
+    this.#release = undefined
+    this.#latestEvents.clear()
+    this.#createEngine = createEngine
+    this.#acquireLeadership()
+    this.#probeLeader()
+  }
+
+  /** Runs `body` while no other tab, and no other call, runs one. */
+  exclusively<T>(body: () => Promise<T>): Promise<T> {
+    if (this.#name !== undefined) return navigator.locks.request(`${this.#name}-token`, body) as Promise<T>
+    const result = this.#lastExclusive.then(body)
+    this.#lastExclusive = result.catch(() => {})
+    return result
+  }
+
+  /** Passes a transient request to the leader. */
+  request(event: CoreEvent): void { this.#ask({ request: event }) }
+
+  watch(users: string[]): void { this.#ask({ tab: this.#id, watch: users }) }
+
+  retryNow(): void {
+    this.request({ kind: 'retryNow' })
+    this.#probeLeader()
+  }
+
+  outboxChanged(): void {
+    this.broadcast({ kind: 'changed', updates: [] })
+    this.#ask({ outboxChanged: true })
+    this.#probeLeader()
+  }
+
+  /** Tells all tabs, including this one. */
+  broadcast(event: TabEvent): void {
+    if (event.kind === 'live') {
+      const { update } = event
+      if (update.kind === 'connection') this.#latestEvents.set('connection', update)
+      if (update.kind === 'presence') for (const presence of update.users) this.#latestEvents.set(`presence ${presence.user}`, { kind: 'presence', users: [presence] })
+    }
+    this.#post({ event })
+    this.onEvent(event)
+  }
+
+  async close(): Promise<void> {
+    this.#listening.abort()
+    clearTimeout(this.#leaderProbe)
+    await this.#engine?.flush()
+    if (!this.#engine) this.watch([])
+    this.elect(undefined)
+    await this.#stopping
+    this.#channel?.close()
+    this.#channel = undefined
+  }
+
+  /** Queues for the leader lock. `steal` takes it from an unresponsive tab. */
+  #acquireLeadership(steal = false): void {
+    const createEngine = this.#createEngine
+    if (!createEngine) return
+    const abort = new AbortController()
+    let resign = () => {}
+    this.#release?.()
+    this.#release = () => { abort.abort(); resign() }
+    const lead = () => new Promise<void>((resolve) => {
+      if (abort.signal.aborted) return resolve()
+      const engine = (this.#engine = createEngine())
+      resign = () => {
+        if (this.#engine === engine) this.#engine = undefined
+        resolve((this.#stopping = engine.stop()))
+      }
+    })
+    if (this.#name === undefined) return void lead()
+    // The lock name must not change: tabs of different releases share it.
+    navigator.locks.request(`${this.#name}-link`, steal ? { steal } : { signal: abort.signal }, lead).catch(() => {
+      // Either the request was aborted, or the lock was stolen and this tab queues again.
+      if (!abort.signal.aborted) this.#acquireLeadership()
+    })
+  }
+
+  #probeLeader(): void {
+    if (this.#engine || !this.#createEngine || this.#leaderProbe) return
+    this.#leaderProbe = setTimeout(() => {
+      this.#leaderProbe = undefined
+      if (!this.#engine && !isHidden()) this.#acquireLeadership(true)
+    }, LEADER_TIMEOUT_MS)
+    this.#post({ probe: true })
+  }
+
+  #ask(request: LeaderRequest): void {
+    if (this.#engine) this.#serve(this.#engine, request)
+    else this.#post(request)
+  }
+
+  #onMessage(message: TabMessage): void {
+    if ('event' in message) this.onEvent(message.event)
+    else if ('leading' in message) {
+      clearTimeout(this.#leaderProbe)
+      this.#leaderProbe = undefined
+    } else if (this.#engine) this.#serve(this.#engine, message)
+  }
+
+  #serve(engine: Engine, message: LeaderRequest): void {
+    if ('request' in message) engine.dispatch(message.request)
+    else if ('outboxChanged' in message) engine.reloadOutbox()
+    else if ('watch' in message) {
+      this.#watched.delete(message.tab)
+      if (message.watch.length > 0) this.#watched.set(message.tab, message.watch)
+      // A closed tab does not withdraw its list, so the latest lists come first.
+      engine.dispatch({ kind: 'watch', users: [...new Set([...this.#watched.values()].reverse().flat())].slice(0, WATCHED_USERS_MAX) })
+    } else {
+      this.#post({ leading: true })
+      for (const update of this.#latestEvents.values()) this.#post({ event: { kind: 'live', update } })
+    }
+  }
+
+  #post(message: TabMessage): void { this.#channel?.postMessage(message) }
+}

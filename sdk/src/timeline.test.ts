@@ -1,0 +1,143 @@
+// Tests of timelines and the consumer, on a store that a fake node fills on request.
+
+import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { Activity } from './activity.js'
+import { Consumer } from './consumer.js'
+import type { StoreRecord } from './core.js'
+import { localProblem, SynodError } from './errors.js'
+import { deriveConversationId, direct } from './ids.js'
+import { newConversation, nextPageToFetch, type Message } from './records.js'
+import { memoryStorage } from './storage/memory.js'
+import { Store } from './store.js'
+import { timeline, type ViewSource } from './timeline.js'
+import type { TimelineSnapshot } from './types.js'
+
+const bob = direct('auth0|bob')
+const ID = deriveConversationId('alice', bob)
+
+function message(seq: number, over: Partial<Message> = {}): Message {
+  return { conversation: ID, seq, sender: bob.name, peer: bob, messageId: `m${seq}`, at: seq, text: `${seq}`, uris: [], replyTo: 0, edits: 0, deleted: false, reactions: [], ...over }
+}
+
+/** A new device of alice, in a conversation whose log and read cursor are the cluster's. */
+class Device implements ViewSource {
+  readonly store = new Store(memoryStorage())
+  readonly activity = new Activity(() => {}, () => this.changed())
+  readonly userId = 'alice'
+  readonly listeners = new Set<() => void>()
+  readonly errors: unknown[] = []
+  isClosed = false
+
+  constructor(readonly log: Message[], public read = 0) {}
+
+  changed(): void { for (const listener of [...this.listeners]) listener() }
+  onChange(listener: () => void): () => void { this.listeners.add(listener); return () => this.listeners.delete(listener) }
+  report(error: unknown): void { this.errors.push(error) }
+  async record(entry: StoreRecord): Promise<void> { await this.store.record([entry], 'alice', ''); this.changed() }
+
+  request: ViewSource['request'] = (event) => {
+    if (event.kind === 'read') void this.record({ type: 'read', conversation: ID, seq: (this.read = event.seq) })
+    if (event.kind !== 'fetch') return
+    const page = { conversation: ID, before: event.before, expired: 0, last: this.log.length }
+    void this.record({ type: 'messages', messages: this.log.slice(0, event.before - 1).slice(-50), page })
+  }
+
+  async syncList(): Promise<void> {
+    await this.store.mergeList([{ ...newConversation(ID, bob), last: this.log.length, lastMessage: this.log.at(-1), read: this.read }], true, 0)
+    this.changed()
+  }
+
+  deliver(over: Partial<Message> = {}): Promise<void> {
+    this.log.push(message(this.log.length + 1, over))
+    return this.record({ type: 'messages', messages: this.log.slice(-1) })
+  }
+}
+
+const logOf = (length: number) => Array.from({ length }, (_, at) => message(at + 1))
+const range = ({ messages }: TimelineSnapshot) => [messages[0]?.seq, messages.at(-1)?.seq]
+
+beforeEach(() => { vi.useFakeTimers() })
+afterEach(() => { vi.useRealTimers() })
+
+test('an incomplete history yields the page to fetch', () => {
+  const conversation = { ...newConversation(ID, bob), last: 4 }
+  const next = (seqs: number[], wanted: number, before?: number, first = 1) => nextPageToFetch({ ...conversation, first }, seqs.map((seq) => message(seq)), wanted, before)
+  expect([next([3, 4], 2), next([1, 4], 2), next([3, 4], 50), next([1, 2], 2, 3), next([1], 2, 3), next([3, 4], 50, Infinity, 3)]).toEqual([0, 4, 3, 0, 3, 0])
+})
+
+test('a timeline pages both ways within its bound, and holds nothing afterwards', async () => {
+  const device = new Device(logOf(200))
+  await device.syncList()
+  const view = timeline(device, bob, { maxMessages: 120 })
+  expect(range(await view.load())).toEqual([151, 200])
+  await device.deliver()
+  expect(range(await view.load())).toEqual([151, 201])
+  expect(range(await view.loadOlder())).toEqual([101, 201])
+  expect(range(await view.loadOlder())).toEqual([51, 170])
+  expect(await view.jumpTo(3)).toMatchObject({ hasOlder: false, hasNewer: true })
+  expect(range(await view.loadNewer())).toEqual([1, 77])
+  expect(range(await view.jumpTo())).toEqual([152, 201])
+  await vi.advanceTimersByTimeAsync(0)
+  expect([device.listeners.size, vi.getTimerCount()]).toEqual([0, 0])
+})
+
+test('a snapshot keeps its identity until it changes, and so do its messages', async () => {
+  const device = new Device(logOf(2))
+  await device.syncList()
+  const view = timeline(device, bob, {})
+  const first = await view.load()
+  expect(await view.load()).toBe(first)
+  await device.store.enqueueOp({ id: 'op', conversation: ID, seq: 2, kind: 'edit', text: 'better' })
+  const { messages } = await view.load()
+  expect(messages[0]).toBe(first.messages[0])
+  expect(messages[1]?.text).toBe('better')
+})
+
+test('a stored message replaces its partial and its pending copy, and key changes are hidden', async () => {
+  const device = new Device([])
+  await device.syncList()
+  await device.store.enqueue({ id: 'own', conversation: ID, peer: bob, text: '', replyTo: 0, files: [], at: 1 })
+  for (const messageId of ['m2', 'abandoned']) device.activity.setPartial({ conversation: ID, sender: bob.name, messageId, text: 'so far' })
+  const view = timeline(device, bob, {})
+  expect(await view.load()).toMatchObject({ pending: [{ status: 'queued' }], partials: [{}, {}] })
+  for (const over of [{ sender: 'alice', messageId: 'own' }, {}, { encryption: 'keys' as const }]) await device.deliver(over)
+  expect(await view.load()).toMatchObject({ messages: [{ seq: 1 }, { seq: 2 }], pending: [], partials: [{ messageId: 'abandoned' }] })
+  await vi.advanceTimersByTimeAsync(30_000)
+  expect((await view.load()).partials).toEqual([])
+})
+
+test('a consumer with empty storage resumes at the read cursor and skips what was answered', async () => {
+  const log = [...logOf(120), message(121, { sender: 'alice', replyTo: 11 }), message(122, { system: true }), message(123, { deleted: true })]
+  const device = new Device(log, 10)
+  // A delivery can come before the list, which alone has the read cursor.
+  await device.deliver()
+  const handled: number[] = []
+  new Consumer(device, () => device.syncList(), ({ seq }) => handled.push(seq))
+  await vi.waitFor(() => expect(device.read).toBe(124))
+  expect(handled).toEqual([...logOf(120).slice(11).map(({ seq }) => seq), 124])
+  await vi.waitFor(async () => expect(await device.store.latestMessages(ID, 999)).toHaveLength(101))
+})
+
+test('a consumer repeats a failed message before later ones, but not a refused one', async () => {
+  const device = new Device(logOf(3))
+  await device.syncList()
+  const failures = [new Error('flaky'), undefined, new SynodError(localProblem('blocked', ''))]
+  const handled: number[] = []
+  new Consumer(device, () => device.syncList(), ({ seq }) => {
+    const failure = failures[handled.push(seq) - 1]
+    if (failure) throw failure
+  })
+  await vi.waitFor(() => expect(device.read).toBe(3), { timeout: 10_000 })
+  expect(handled).toEqual([1, 1, 2, 3])
+  expect(device.errors).toHaveLength(2)
+})
+
+test('a consumer waits for the delivery of a message that history shows only encrypted', async () => {
+  const device = new Device([message(1), message(2, { text: '', encryption: 'before' })])
+  await device.syncList()
+  const handled: string[] = []
+  new Consumer(device, () => device.syncList(), ({ text }) => handled.push(text))
+  await vi.waitFor(() => expect(device.read).toBeGreaterThan(0))
+  await device.record({ type: 'messages', messages: [message(2, { text: 'secret', encryption: 'opened' })] })
+  await vi.waitFor(() => expect(handled).toEqual(['1', 'secret']))
+})

@@ -1,0 +1,97 @@
+// The observable conversation list and timelines: views of the store that fetch what they lack.
+
+import type { Activity } from './activity.js'
+import type { CoreEvent } from './core.js'
+import { deriveConversationId, type Peer } from './ids.js'
+import { LiveQuery, type ChangeSource } from './observable.js'
+import { newConversation, nextPageToFetch, toPending, withPendingOps, type Conversation, type Message } from './records.js'
+import type { Store } from './store.js'
+import type { ConversationList, Loadable, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
+
+export interface ViewSource extends ChangeSource {
+  readonly store: Store
+  readonly activity: Activity
+  readonly userId: string | undefined
+  request(event: CoreEvent): void
+}
+
+export function conversationList(source: ViewSource): Loadable<ConversationList> {
+  return new LiveQuery<ConversationList>(source, { conversations: [], pending: [], loading: true }, async () => {
+    const { store, userId } = source
+    if (!userId) return { conversations: [], pending: [], loading: false }
+    const isSynced = await store.isListSynced()
+    const [all, { messages }] = await Promise.all([store.conversations(), store.outbox()])
+    const written = new Set(messages.map((message) => message.conversation))
+    const shown = all.filter((row) => !row.left && (row.peer.kind === 'group' || row.last > 0 || row.draft || written.has(row.id)))
+    return { conversations: shown.sort((a, b) => b.at - a.at), pending: messages.map(toPending), loading: !isSynced }
+  })
+}
+
+export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMessages = 1_000 }: TimelineOptions): Timeline {
+  /** The newest `limit` messages before `until`. It grows, so that messages from `since` on stay. */
+  let window = { limit: pageSize, until: Infinity, since: Infinity }
+  /** The stored messages in the window, including handshakes. */
+  let stored: Message[] = []
+
+  const empty = (loading: boolean): TimelineSnapshot => ({
+    conversation: newConversation(deriveConversationId(source.userId ?? '', peer), peer),
+    messages: [], partials: [], pending: [], changes: [], typing: [], loading, hasOlder: false, hasNewer: false,
+  })
+
+  async function read(): Promise<TimelineSnapshot | undefined> {
+    const me = source.userId
+    if (!me) return empty(false)
+    const id = deriveConversationId(me, peer)
+    const wanted = window
+    const { until } = wanted
+    const limitFor = (row?: Conversation) => Math.min(maxMessages, Math.max(wanted.limit, Math.min(row?.last ?? 0, until - 1) - wanted.since + 1))
+    const { row, messages, changes, outbox, isListSynced } = await source.store.window(id, until, limitFor)
+    if (wanted !== window) return undefined
+    const conversation = row ?? newConversation(id, peer)
+    const before = conversation.left ? 0 : nextPageToFetch(conversation, messages, limitFor(row), until)
+    if (before > 0) source.request({ kind: 'fetch', conversation: id, before })
+    else wanted.since = messages[0]?.seq ?? Infinity
+    stored = messages
+    const hasNewer = until !== Infinity
+    const isStored = (sender: string, messageId: string) => messages.some((message) => message.messageId === messageId && message.sender === sender)
+    return {
+      conversation, changes, hasNewer, loading: before > 0 || !isListSynced, typing: source.activity.typing(id),
+      hasOlder: !conversation.left && (messages[0]?.seq ?? 0) > conversation.first,
+      messages: messages.filter((message) => message.encryption !== 'keys').map((message) => withPendingOps(message, outbox.ops, me)),
+      partials: hasNewer ? [] : source.activity.partials(id).filter(({ sender, messageId }) => !isStored(sender, messageId)),
+      pending: hasNewer ? [] : outbox.messages.filter((message) => message.conversation === id && !isStored(me, message.id)).map(toPending),
+    }
+  }
+
+  const { subscribe, getSnapshot, load } = new LiveQuery(source, empty(true), read)
+  const move = (limit: number, until: number) => { window = { limit: Math.min(limit, maxMessages), until, since: Infinity } }
+  /** A window that would reach the newest message follows new ones. */
+  const endAt = (until: number) => (until > getSnapshot().conversation.last ? Infinity : until)
+
+  return {
+    subscribe, getSnapshot, load,
+    loadOlder() {
+      const limit = stored.length + pageSize
+      if (limit > window.limit && getSnapshot().hasOlder) move(limit, stored[Math.max(1, maxMessages - pageSize)]?.seq ?? window.until)
+      return load()
+    },
+    loadNewer() {
+      const next = (stored.at(-1)?.seq ?? 0) + 1
+      if (next >= window.until) move(stored.length + pageSize, endAt(next + pageSize))
+      return load()
+    },
+    async jumpTo(seq) {
+      if (seq === undefined) {
+        if (window.until !== Infinity) move(pageSize, Infinity)
+      } else if (!stored.some((message) => message.seq === seq)) {
+        if (getSnapshot().conversation.last < seq) await load()
+        move(pageSize, endAt(seq + Math.ceil(pageSize / 2)))
+      }
+      return load()
+    },
+    markRead() {
+      const { id, read, last } = getSnapshot().conversation
+      if (last > read && stored.at(-1)?.seq === last) source.request({ kind: 'read', conversation: id, seq: last })
+    },
+  }
+}

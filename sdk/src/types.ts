@@ -1,0 +1,165 @@
+// The public types of the chat client, apart from its records. Times are milliseconds since the
+// Unix epoch.
+
+import type { SynodError } from './errors.js'
+import type { ConversationId } from './ids.js'
+import type { Change, Conversation, CustomData, Message, PendingMessage } from './records.js'
+import type { ClientStorage } from './storage/storage.js'
+
+/** The response of `POST /v1/admin/users/{id}/sessions`. Pass it on whole. */
+export interface SessionTokens { userId: string; deviceId: string; accessToken: string; refreshToken: string; expiresAt: string }
+
+export interface TokenRequest {
+  /** No session is stored, the token expires soon, or the cluster refused it. */
+  reason: 'start' | 'expiring' | 'rejected'
+  /** A random id that lasts as long as the storage. An issuer puts it in the `device` claim. */
+  installationId: string
+}
+
+/**
+ * Asks the application's backend for a session that it minted, or for its issuer's JWT. Return
+ * `null` if the user is no longer signed in to the application. If it throws, the client tries
+ * again later.
+ */
+export type TokenProvider = (request: TokenRequest) => Promise<SessionTokens | string | null> | SessionTokens | string | null
+
+export type ClientOptions = {
+  /** The address of a node or of the load balancer, such as `https://chat.example.com`. */
+  url: string
+  /** Defaults to IndexedDB in browsers, and to memory elsewhere. */
+  storage?: ClientStorage
+  /** Node.js only: the certificate authority to trust instead of the default ones, in PEM. */
+  ca?: string | Uint8Array
+} & (
+  /** `userId` selects the stored session, so that a page load needs no new one. */
+  | { userId: string; token: TokenProvider }
+  /** Without a token callback, call `signIn` with a password. */
+  | { userId?: undefined; token?: undefined }
+)
+
+export interface SendOptions {
+  /** Any JSON object of up to 8 KiB. */
+  custom?: CustomData
+  /** The `seq` of the message that this one answers. */
+  replyTo?: number
+  /** Attachments. They are uploaded first, and an interrupted upload resumes. */
+  files?: File[]
+  /** Defaults to a random id. The cluster stores one message for each device and id. */
+  messageId?: string
+}
+
+/** A value that changes. Both functions are bound, and fit React's `useSyncExternalStore`. */
+export interface Observable<T> {
+  /** Calls `listener` after each change, until the returned function is called. */
+  subscribe(this: void, listener: (snapshot: T) => void): () => void
+  /** Returns the same object until the value changes. It is kept current only while subscribed to. */
+  getSnapshot(this: void): T
+}
+
+export interface Loadable<T> extends Observable<T> {
+  /** Resolves with a current snapshot once it is no longer `loading`, or the client is closed. */
+  load(this: void): Promise<T>
+}
+
+export interface ConnectionState {
+  /** While `offline` and signed in, the client keeps reconnecting and messages wait in the outbox. */
+  status: 'connecting' | 'online' | 'offline'
+  transport?: 'websocket' | 'webtransport' | undefined
+  /** Why the client is offline, if it knows: for example the code `suspended`. */
+  error?: SynodError | undefined
+}
+
+export interface ConversationList {
+  /** The most recently active first. */
+  conversations: Conversation[]
+  /** The outbox of all conversations, oldest first. */
+  pending: PendingMessage[]
+  /** The list has not been fetched yet. */
+  loading: boolean
+}
+
+/** The text so far of an answer that is being streamed. It is never stored. */
+export interface PartialMessage { conversation: ConversationId; sender: string; messageId: string; text: string }
+
+/** Show `messages`, then `partials`, then `pending`. */
+export interface TimelineSnapshot {
+  conversation: Conversation
+  /** Oldest first, with this user's queued edits, deletions and reactions applied. */
+  messages: Message[]
+  partials: PartialMessage[]
+  /** Own messages that the cluster has not acknowledged, including refused ones. */
+  pending: PendingMessage[]
+  /** Changes to the group, such as added members. Each belongs after the message `after`. */
+  changes: Change[]
+  /** The other users who are typing. */
+  typing: string[]
+  /** Messages of this window have yet to be fetched. */
+  loading: boolean
+  hasOlder: boolean
+  /** The window ends before the newest message. `partials` and `pending` are then empty. */
+  hasNewer: boolean
+}
+
+export interface TimelineOptions {
+  /** Messages at first, and added by each `loadOlder` and `loadNewer`. Defaults to 50. */
+  pageSize?: number
+  /** The most messages in a snapshot; the far end is dropped. Defaults to 1,000. */
+  maxMessages?: number
+}
+
+/** A window on one conversation, which starts at its end. All functions are bound. */
+export interface Timeline extends Loadable<TimelineSnapshot> {
+  /** Extends the window backwards. Resolves like `load`. */
+  loadOlder(this: void): Promise<TimelineSnapshot>
+  /** Extends the window forwards. Resolves like `load`. */
+  loadNewer(this: void): Promise<TimelineSnapshot>
+  /** Moves the window to a message, or without `seq` to the end. Resolves like `load`. */
+  jumpTo(this: void, seq?: number): Promise<TimelineSnapshot>
+  /** Marks the conversation as read if the window has its newest message. */
+  markRead(this: void): void
+}
+
+export interface Presence {
+  user: string
+  online: boolean
+  /** 0 if the user was never online. */
+  lastSeen: number
+  /** False if this user may not see it, in which case the other fields say nothing. */
+  allowed: boolean
+}
+
+/** `message` is the result of the change; undefined if this device does not have the message. */
+export interface MessageChangeEvent { conversation: ConversationId; seq: number; by: string; message: Message | undefined }
+
+/** Event names and their payloads. Every tab gets every event. */
+export interface ClientEvents {
+  /** A message from another device arrived; `own` if that device is this user's. History is no event. */
+  message: { message: Message; own: boolean }
+  /** The cluster acknowledged a message of this device. */
+  sent: { message: Message }
+  updated: MessageChangeEvent & { text: string }
+  deleted: MessageChangeEvent
+  /** An empty `reaction` removes the user's reaction. */
+  reaction: MessageChangeEvent & { reaction: string }
+  partial: PartialMessage
+  typing: { conversation: ConversationId; user: string; typing: boolean }
+  presence: Presence
+  /** All other members have received, and have read, the messages up to these sequence numbers. */
+  receipt: { conversation: ConversationId; delivered: number; read: number }
+  /** `changed` comes with the `change`. `left` also means a removal or a deleted group. */
+  conversation: { type: 'added' | 'changed' | 'left'; conversation: Conversation; change?: Change }
+  /** The part of a pending message's files that is uploaded, from 0 to 1. */
+  progress: { messageId: string; fraction: number }
+  connection: ConnectionState
+  /** A user signed in, or with undefined signed out, possibly in another tab. */
+  session: { userId: string | undefined }
+  /** A failure that no call is waiting for. Without a listener it is logged. */
+  error: Error
+}
+
+export type Role = 'owner' | 'admin' | 'member'
+export interface Group { groupId: string; conversationId: ConversationId; name: string; members: { userId: string; role: Role }[]; custom?: CustomData }
+export interface User { userId: string; displayName: string; custom?: CustomData }
+/** A session of this user. Its times are in RFC 3339. */
+export interface Device { deviceId: string; deviceName: string; createdAt: string; lastSeen: string; current: boolean }
+export interface Settings { hideRead: boolean; hidePresence: boolean }
