@@ -419,6 +419,7 @@ fn conversation_cases() -> Vec<RestCase> {
                 RestRequest { path: route.replace("{conversation}", id), body }
             }));
         }
+        let rule = [AccessRule::GroupMembers, AccessRule::DirectParties("no_such_message")][index];
         cases.push(case("POST", "/v1/reports", label, rule, move |fixtures, _| {
             let report = json!({ "canonicalId": fixtures.message_ids[index], "reason": "spam" });
             with_body("/v1/reports", report)
