@@ -281,6 +281,8 @@ export class Engine {
     } catch (error) {
       conn?.close()
       this.dispatch({ kind: 'dialFailed', problem: error instanceof SynodError ? error.problem : undefined })
+      // A network may pass requests but no connection, and a new device has nothing else to show.
+      if (!(await this.store.isListSynced().catch(() => true))) void this.#syncList()
     }
   }
 

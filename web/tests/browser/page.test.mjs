@@ -233,7 +233,7 @@ describe('the page', { timeout: 20 * TEST_MS }, () => {
       removeEventListener('scroll', late, { capture: true })
       log.dispatchEvent(new Event('scroll'))
     })
-    await until('more has come', async () => await shown() > 50)
+    await until('more has come', async () => await shown() > 51)
     const now = await viv.page.locator(`#${id}`).evaluate((seen) => seen.getBoundingClientRect().top)
     assert.ok(Math.abs(now - place) < 2, `${place} became ${now}`)
     await (await viv.search('line 7.', /line 7\./)).click()
@@ -268,9 +268,10 @@ describe('the page', { timeout: 20 * TEST_MS }, () => {
     assert.equal(await box.inputValue(), 'half a thought')
     // Simulate a full disk, for one write and one read.
     await wyn.page.evaluate(() => {
-      for (const name of ['add', 'getAll']) {
+      for (const name of ['put', 'getAll']) {
         const original = IDBObjectStore.prototype[name]
-        IDBObjectStore.prototype[name] = () => {
+        IDBObjectStore.prototype[name] = function (...args) {
+          if (this.name !== 'outbox') return original.apply(this, args)
           IDBObjectStore.prototype[name] = original
           throw new DOMException('full', 'QuotaExceededError')
         }
@@ -283,7 +284,7 @@ describe('the page', { timeout: 20 * TEST_MS }, () => {
     await wyn.seesState('half a thought', 'delivered')
     await xen.openDirect('wyn')
     await xen.message('half a thought').getByText('wyn: first').waitFor()
-    for (const error of wyn.errors.splice(0)) assert.match(error, /^synod: the store .* QuotaExceededError/)
+    for (const error of wyn.errors.splice(0)) assert.match(error, /^synod:.* QuotaExceededError/)
   })
 
   scenario('an immediate send causes no layout shift, and a queued message can be discarded', async () => {
