@@ -172,6 +172,9 @@ fn messages_by_rest_are_stored_once_and_reach_connections() {
             }
         };
         assert_eq!((delivered.custom.as_str(), delivered.system), (r#"{"k":1}"#, true));
+        let edit = format!("PATCH /v1/messages/{id}-2");
+        assert_eq!(one.call_raw(&edit, &ann, r#"{"messageText":"Forged"}"#).await.0, 403);
+        assert_eq!(one.call_raw(&edit, &bot, r#"{"messageText":"Done"}"#).await.0, 200);
 
         let item = format!(r#"{{"receiverId":"ann","messageId":"m3","custom":{CUSTOM}}}"#);
         ben_socket.send(format!(r#"{{"payload":[{item}]}}"#)).await;

@@ -7,8 +7,8 @@
 //!    may only delete.
 //! 3. A message that does not exist, is not visible to the user or has expired cannot be changed.
 //! 4. A deleted message stays deleted. A second deletion is a duplicate of the first.
-//! 5. Only the sender may edit. The sender and a group's admins and owners may delete. Any member
-//!    who can see the message may react.
+//! 5. Only the sender may edit, and a system message only from their backend device. The sender and
+//!    a group's admins and owners may delete. Any member who can see the message may react.
 //! 6. Size and count limits are enforced.
 //! 7. In an encrypted conversation, plaintext edits and reactions are refused and handshakes cannot
 //!    be deleted.
@@ -24,7 +24,7 @@ use crate::change::{
 };
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
-use crate::id::UserId;
+use crate::id::{DeviceId, UserId};
 use crate::limits::{EDITS_MAX, REACTION_BYTES_MAX, REACTIONS_MAX, TEXT_BYTES_MAX};
 use crate::message::{Body, Message};
 use crate::number::Timestamp;
@@ -158,6 +158,12 @@ fn check_op(
     let own = target.message.sender == command.by;
     match &command.op {
         MessageOp::Edit(_) if !own => Err(Refusal::NotAllowed),
+        // Otherwise a user could put their own words into a notice from the application.
+        MessageOp::Edit(_)
+            if target.message.body.system && command.device != DeviceId::backend(&command.by) =>
+        {
+            Err(Refusal::NotAllowed)
+        }
         MessageOp::Edit(text) if text.len() > TEXT_BYTES_MAX => {
             Err(Refusal::TooLarge { limit: TEXT_BYTES_MAX as u64 })
         }
