@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::api::{create_api_key, start_default_cluster};
+use crate::api::{as_user, create_api_key, start_default_cluster};
 use crate::load::user;
 use crate::synod::{TestHome, eventually, http_request, http_request_with_token, stdout};
 
@@ -232,6 +232,11 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     assert_eq!(cluster.run_ok(&["user", "delete", "me", "--erase"])["state"], "deleted");
     wait_for("me", "erase");
     assert!(me.text("GET /v1/conversations", &json!({})).0 >= 400);
+
+    // A key that deletes an account through the user route is audited too.
+    backend.ok("PUT /v1/admin/users/eve", json!({}));
+    caller(&as_user(&backend.token, "eve")).ok("DELETE /v1/users/me", json!({}));
+    assert!(cluster.run_ok(&["audit", "ls"]).to_string().contains("delete user eve and keep"));
 
     // Only Bob's first device has producers: in the old group and with each of the other users.
     // The last of them may be only in the log, because the tables are flushed later.

@@ -87,6 +87,18 @@ pub(crate) struct Backend {
     pub(crate) actor: String,
 }
 
+impl Backend {
+    /// Identifies the API key of a request to a user route, for an act that must be audited.
+    pub(super) async fn of_user_route(
+        state: &ApiState,
+        headers: &HeaderMap,
+    ) -> Result<Self, Problem> {
+        let token = bearer_token(headers).unwrap_or_default();
+        let key = state.api_keys.verify(token, ApiScope::Messages).await?;
+        Ok(Self { actor: format!("key:{}", key.name) })
+    }
+}
+
 impl FromRequestParts<Arc<ApiState>> for Backend {
     type Rejection = ApiError;
 

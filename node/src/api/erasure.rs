@@ -9,6 +9,7 @@ use api_types::erasure::{DeleteAccountRequest, DeleteUserQuery, DeletedMessage, 
 use api_types::scalars;
 use axum::Json;
 use axum::extract::State;
+use axum::http::HeaderMap;
 use chat::{AccountState, CanonicalId, CleanupCommand, Command, Outcome, UserCommand, UserId};
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
@@ -48,9 +49,13 @@ pub(super) async fn delete_user(
     let user = parse_user_id("userId", &user)?;
     let account = state.require_account(&user).await?;
     let erase = query.messages == Some(MessagePolicy::Erase);
-    let messages = if erase { "erase" } else { "keep" };
-    state.audit(&backend, format!("delete user {user} and {messages} their messages")).await?;
+    state.audit(&backend, describe_deletion(&user, erase)).await?;
     Ok(Json(state.delete_account(&user, &account, erase).await?))
+}
+
+fn describe_deletion(user: &UserId, erase: bool) -> String {
+    let messages = if erase { "erase" } else { "keep" };
+    format!("delete user {user} and {messages} their messages")
 }
 
 /// Delete your account.
@@ -66,10 +71,12 @@ pub(super) async fn delete_user(
     responses((status = 200, description = "The deleted account.", body = User)),
     extensions(("x-problem-codes" = json!(["wrong_credentials"]))),
 )]
+#[expect(clippy::too_many_arguments, reason = "each is an extractor")]
 pub(super) async fn delete_own_account(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
     ClientIp(address): ClientIp,
+    headers: HeaderMap,
     PathParam(name): PathParam,
     ApiQuery(query): ApiQuery<DeleteUserQuery>,
     ApiJson(request): ApiJson<DeleteAccountRequest>,
@@ -88,6 +95,10 @@ pub(super) async fn delete_own_account(
         state.verify_own_password(&caller, address, password, &account.password_hash).await?;
     }
     let erase = query.messages.or(request.messages) == Some(MessagePolicy::Erase);
+    if caller.is_backend() {
+        let backend = Backend::of_user_route(&state, &headers).await?;
+        state.audit(&backend, describe_deletion(&caller.user, erase)).await?;
+    }
     tracing::info!(user = %caller.user, erase, "deleting an account at its user's request");
     Ok(Json(state.delete_account(&caller.user, &account, erase).await?))
 }
