@@ -104,7 +104,7 @@ impl WebhookSender {
             webhook,
             retry_until: None,
             failures: 0,
-            limit: BATCH_EVENTS_MAX,
+            bytes_max: BATCH_BYTES_MAX,
         };
         while delivery.is_current() {
             delivery.step().await?;
@@ -125,8 +125,8 @@ struct Delivery<'a> {
     retry_until: Option<FeedCursor>,
     /// Failures since the last success.
     failures: u32,
-    /// Most events in a batch. It is halved when the endpoint finds a request too large.
-    limit: usize,
+    /// A batch ends with the event that makes it this long; see [`reduced_batch_bytes`].
+    bytes_max: usize,
 }
 
 impl Delivery<'_> {
@@ -140,8 +140,8 @@ impl Delivery<'_> {
             after: &self.cursor,
             until: self.retry_until.as_ref(),
             types: &self.webhook.types,
-            limit: self.limit,
-            bytes_max: BATCH_BYTES_MAX,
+            limit: BATCH_EVENTS_MAX,
+            bytes_max: self.bytes_max,
         };
         let mut delay = None;
         match self.sender.feed.next_page(&query, sleep(SAVE_INTERVAL)).await {
@@ -178,6 +178,7 @@ impl Delivery<'_> {
         let range = format!("{} {} {}", self.id, self.cursor, page.cursor);
         let id = format!("msg_{}", hex::encode(&digest(&SHA256, range.as_bytes()).as_ref()[..16]));
         let body = format!(r#"{{"events":[{}]}}"#, page.events);
+        let bytes = page.events.len();
         drop(page.events);
         let request =
             signed_request((&self.webhook.url, &self.webhook.secret), id, clock.now(), body);
@@ -205,7 +206,7 @@ impl Delivery<'_> {
         self.failures = self.failures.saturating_add(1);
         self.retry_until = (!is_too_large).then_some(page.cursor);
         if is_too_large {
-            self.limit = page.count.div_ceil(2);
+            self.bytes_max = reduced_batch_bytes(self.bytes_max, page.count, bytes);
         }
         Some(backoff::delay(RETRY_DELAY_MS, self.failures, retry_after, &**entropy))
     }
@@ -223,6 +224,12 @@ impl Delivery<'_> {
         }
         *tried_at = Instant::now();
     }
+}
+
+/// Returns the new size limit after an endpoint found a batch of `count` events and `bytes` too
+/// large. Limiting the count instead would let a few large events shrink every later batch.
+fn reduced_batch_bytes(bytes_max: usize, count: usize, bytes: usize) -> usize {
+    if count > 1 { bytes_max.min(bytes).div_ceil(2) } else { bytes_max }
 }
 
 /// Builds a request whose signature is the HMAC-SHA256 of `<id>.<timestamp>.<body>`.
@@ -248,6 +255,13 @@ pub(crate) fn signed_request(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_events_do_not_shrink_batches_of_small_ones() {
+        assert_eq!(reduced_batch_bytes(BATCH_BYTES_MAX, 2, 130_000), 65_000);
+        assert_eq!(reduced_batch_bytes(65_000, 9, 129_000), 32_500, "the last event overshoots");
+        assert_eq!(reduced_batch_bytes(65_000, 1, 200_000), 65_000, "one event cannot be split");
+    }
 
     /// The example that the reference libraries of Standard Webhooks test with.
     #[test]
