@@ -105,7 +105,7 @@ pub enum EventSubject {
     Conversation(ConversationId),
     /// An account.
     User(UserId),
-    /// The report with this number, of a message by a reporter.
+    /// A report: its number, the reported message and the reporter.
     Report(u64, CanonicalId, UserId),
 }
 

@@ -30,8 +30,8 @@ use crate::shard::state::{ShardEvent, ShardListener};
 
 /// How often a tracked user is checked again: after a failure, and while another node leads.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Most passes at once for ended devices, and again for deleted users, so that neither kind and no
-/// single long pass delays the others.
+/// Most concurrent passes of each kind: for ended devices, and for deleted users. Separate limits
+/// keep long erasures from delaying the removal of devices.
 const PASSES_MAX: usize = 16;
 /// Most passes that run or wait for their turn. Further users stay in the schedule.
 const QUEUED_MAX: usize = 1024;

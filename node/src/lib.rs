@@ -11,14 +11,14 @@
 //! | --- | --- | --- |
 //! | `runtime` | configuration, clocks, tasks, the data directory | |
 //! | `shard` | state machines, routing to leaders, history reads, peer RPCs | |
-//! | `auth` | tokens, external issuers, passwords, rate limits | |
+//! | `auth` | tokens, API keys, external issuers, passwords, rate limits | |
 //! | `control` | identity, bootstrap, membership, replica comparison, recovery | |
 //! | `assets` | uploaded files and object stores | |
 //! | `cleanup` | erasure of deleted users, removal of ended devices | `assets` |
 //! | `search` | the full-text index | |
-//! | `delivery` | fan-out, presence, typing, push, retention | `auth` |
+//! | `delivery` | fan-out, presence, typing, push, retention, the event feed, webhooks | `auth` |
 //! | `backup` | backup, log archive and restore | `control`, `assets` |
-//! | `send` | what precedes and follows a send, on every path | `auth`, `assets`, `delivery` |
+//! | `send` | policies, quota and hook before a send | `auth`, `assets`, `delivery` |
 //! | `session` | the protocol of a client connection | `auth`, `assets`, `delivery`, `send` |
 //! | `api` | the REST API | `auth`, `assets`, `search`, `delivery`, `send` |
 //! | `admin` | cluster API, operations port | `auth`, `control`, `delivery`, `backup`, `api` |

@@ -2,7 +2,10 @@
 
 import type { Loadable } from './types.js'
 
-/** Delay before a read is repeated without a change: the store failed, or a node was too busy. */
+/**
+ * Delay before a read is repeated without a change: the store failed, or a node was too busy.
+ * It exceeds `PAGE_REFETCH_INTERVAL_MS` in core.ts, so that a missing page is requested again.
+ */
 const RETRY_DELAY_MS = 11_000
 
 /** What a query needs from the client. */
@@ -13,7 +16,7 @@ export interface ChangeSource {
   report(error: unknown): void
 }
 
-/** It holds no resources without a subscriber, so creating one has no effect. */
+/** Runs `read` after each change. It holds no resources until it is subscribed to or loaded. */
 export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
   readonly #listeners = new Set<{ listener: (snapshot: T) => void }>()
   readonly #loads: ((snapshot: T) => void)[] = []

@@ -131,7 +131,7 @@ export interface Conversation {
   changes: number
   /** @internal The order number that the next message of this device gets. */
   nextOrder: number
-  /** @internal The cluster's list has had it, so `read` reflects the user's other devices. */
+  /** @internal It has appeared in the cluster's conversation list, so `read` reflects the user's other devices. */
   listed?: boolean
   /** @internal The last sequence number that was delivered, and so must not be an event again. */
   announced?: number

@@ -3,7 +3,7 @@
 //! The figure is exact. It is reported to the user's shard through the outbox, but only once it has
 //! moved by a step, so most messages cause no report. A message costs no extra row either: it saves
 //! the figure in its device's [`Producer`](super::Producer), which is rewritten anyway. Every other
-//! command saves it in the user's usage row. Whichever copy is newest holds.
+//! command saves it in the user's usage row. Loading takes the newest copy.
 
 use super::Conversation;
 use crate::change::{ChangeKind, MessageWithOverlay};
@@ -27,7 +27,7 @@ pub struct UsageReport {
     pub changed_at: Timestamp,
 }
 
-/// A conversation's account of one user's bytes.
+/// One user's storage usage in a conversation, and how much of it their shard knows of.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The current figure.

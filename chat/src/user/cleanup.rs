@@ -17,7 +17,7 @@ use crate::outcome::Refusal;
 pub struct Cleanup {
     /// The devices whose sessions have ended and whose rows may remain, with the time of the end.
     pub ended: BTreeMap<DeviceId, Timestamp>,
-    /// How often a pass over the conversations of the deleted user was requested.
+    /// How many times a pass over the conversations of the deleted user was requested.
     pub requested: u64,
     /// The value of `requested` at the start of the last complete pass.
     pub finished: u64,
@@ -97,6 +97,7 @@ pub(super) fn apply_to_deleted(
     accepted(at, None, cleanup_changed())
 }
 
+/// Records a complete pass: it covered `requested`, and the devices that ended up to `ended_up_to`.
 pub(super) fn finish(
     user: &mut User,
     at: Timestamp,

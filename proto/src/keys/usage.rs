@@ -12,7 +12,7 @@ pub(super) const CONVERSATION_USAGE: u8 = 0x09;
 /// The kind of a usage report.
 pub(super) const USAGE_REPORT: u8 = 0xd8;
 
-/// Returns the key of a conversation's account of one user's bytes.
+/// Returns the key of one user's storage usage in a conversation.
 pub fn usage(conversation: ConversationId, user: &UserId) -> Bytes {
     let key = KeyBuilder::conversation(STATE, conversation).byte(CONVERSATION_USAGE);
     key.bytes(user.as_str().as_bytes()).finish()

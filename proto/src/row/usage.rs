@@ -6,13 +6,13 @@ use prost::Message as _;
 
 use crate::{DecodeError, rows};
 
-/// Encodes a conversation's account of one user's bytes.
+/// Encodes one user's storage usage in a conversation.
 pub fn encode_usage(usage: &Usage) -> Bytes {
     let Usage { current: UsageReport { bytes, changed_at }, reported } = *usage;
     rows::Usage { bytes, changed_at_ms: changed_at.0, reported }.encode_to_vec().into()
 }
 
-/// Decodes a conversation's account of one user's bytes.
+/// Decodes one user's storage usage in a conversation.
 ///
 /// # Errors
 /// [`DecodeError`] if the row is malformed.

@@ -28,7 +28,7 @@ struct ShardStream<'a> {
     position: u64,
     /// The number of the last event that may be taken.
     end: u64,
-    /// Whether the parent's events from before the split have all been taken.
+    /// Whether events may be taken yet. They wait for the parent's events from before the split.
     is_open: bool,
     buffer: VecDeque<NumberedEvent>,
 }
