@@ -28,7 +28,7 @@ export function conversationList(source: ViewSource): Loadable<ConversationList>
 }
 
 export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMessages = 1_000 }: TimelineOptions): Timeline {
-  /** The newest `limit` messages before `until`. It grows, so that messages from `since` on stay. */
+  /** The newest `limit` messages before `until`. Once extended, it grows to keep those from `since` on. */
   let window = { limit: pageSize, until: Infinity, since: Infinity }
   /** The stored messages in the window, including handshakes. */
   let stored: Message[] = []
@@ -50,7 +50,7 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     const conversation = row ?? newConversation(id, peer)
     const before = conversation.left ? 0 : nextPageToFetch(conversation, messages, limitFor(row), until)
     if (before > 0) source.request({ kind: 'fetch', conversation: id, before })
-    else wanted.since = messages[0]?.seq ?? Infinity
+    else if (wanted.limit > pageSize) wanted.since = messages[0]?.seq ?? Infinity
     stored = messages
     const hasNewer = until !== Infinity
     const isStored = (sender: string, messageId: string) => messages.some((message) => message.messageId === messageId && message.sender === sender)

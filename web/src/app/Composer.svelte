@@ -17,6 +17,8 @@
   /** Marks a key that an input method handled. Safari clears `isComposing` before the last one. */
   const IME_KEY_CODE = 229
 
+  /** Blur and unmount handlers run when `conversation` is already another one, or none. */
+  const peer = untrack(() => conversation.peer)
   let text = $state(untrack(() => conversation.draft))
   /** The draft, saved while a message is being edited. */
   let savedDraft: string | undefined
@@ -46,14 +48,14 @@
 
   function saveDraft() {
     saveTimer = undefined
-    void chat.client.saveDraft(conversation.peer, savedDraft ?? text)
+    void chat.client.saveDraft(peer, savedDraft ?? text)
   }
   function onInput() {
     clearTimeout(saveTimer)
     saveTimer = setTimeout(saveDraft, 400)
-    if (!editing) chat.client.setTyping(conversation.peer)
+    if (!editing) chat.client.setTyping(peer)
   }
-  function stopTyping() { chat.client.setTyping(conversation.peer, false) }
+  function stopTyping() { chat.client.setTyping(peer, false) }
 
   async function send(event?: Event) {
     event?.preventDefault()
@@ -69,7 +71,7 @@
     stopTyping()
     try {
       if (edited) return await chat.client.edit(edited, body)
-      await chat.client.enqueue(conversation.peer, body, { replyTo: repliedTo?.seq ?? 0, files: attached })
+      await chat.client.enqueue(peer, body, { replyTo: repliedTo?.seq ?? 0, files: attached })
       sent()
     } catch (error) {
       if (error instanceof SynodError) return chat.showError(error)

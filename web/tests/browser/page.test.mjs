@@ -233,7 +233,7 @@ describe('the page', { timeout: 20 * TEST_MS }, () => {
       removeEventListener('scroll', late, { capture: true })
       log.dispatchEvent(new Event('scroll'))
     })
-    await until('more has come', async () => await shown() > 51)
+    await until('more has come', async () => await shown() > 50)
     const now = await viv.page.locator(`#${id}`).evaluate((seen) => seen.getBoundingClientRect().top)
     assert.ok(Math.abs(now - place) < 2, `${place} became ${now}`)
     await (await viv.search('line 7.', /line 7\./)).click()
