@@ -157,7 +157,9 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(admin_users::suspend)).with_scope(ApiScope::Users),
         Route::new(routes!(admin_users::unsuspend)).with_scope(ApiScope::Users),
         Route::new(routes!(users::set_profile)),
-        Route::new(routes!(erasure::delete_own_account)).with_class(RequestClass::SignIn),
+        Route::new(routes!(erasure::delete_own_account))
+            .with_class(RequestClass::SignIn)
+            .with_scope(ApiScope::Users),
         Route::new(routes!(erasure::delete_user)).with_scope(ApiScope::Users),
         Route::new(routes!(erasure::delete_message)).with_scope(ApiScope::Moderation),
         Route::new(routes!(export::export_user)).with_scope(ApiScope::Users),

@@ -88,13 +88,14 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    /// Identifies the API key of a request to a user route, for an act that must be audited.
+    /// Identifies the API key of a request to a user route that needs the scope `users`, for the
+    /// audit log.
     pub(super) async fn of_user_route(
         state: &ApiState,
         headers: &HeaderMap,
     ) -> Result<Self, Problem> {
         let token = bearer_token(headers).unwrap_or_default();
-        let key = state.api_keys.verify(token, ApiScope::Messages).await?;
+        let key = state.api_keys.verify(token, ApiScope::Users).await?;
         Ok(Self { actor: format!("key:{}", key.name) })
     }
 }

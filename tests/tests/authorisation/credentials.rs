@@ -80,9 +80,16 @@ impl Credential {
             }
             (_, User(_)) if self.act_as.is_some() => Some("not_allowed"),
             (_, User(refusal)) => *refusal,
-            (_, Key(scopes)) if !scopes.contains(&"messages") => Some("insufficient_scope"),
+            (Rule::OwnSession, Key(scopes)) if !scopes.contains(&"messages") => {
+                Some("insufficient_scope")
+            }
+            (Rule::User(scope), Key(scopes)) if !scopes.contains(&scope) => {
+                Some("insufficient_scope")
+            }
             (Rule::OwnSession, Key(_)) => Some("not_allowed"),
-            (Rule::User, Key(_)) => self.act_as.map_or(Some("invalid_request"), |(_, code)| code),
+            (Rule::User(_), Key(_)) => {
+                self.act_as.map_or(Some("invalid_request"), |(_, code)| code)
+            }
         };
         refusal.map_or(Verdict::Allowed, Verdict::refused)
     }
@@ -206,7 +213,7 @@ async fn all_credentials(cluster: &Cluster) -> Vec<Credential> {
 fn documented_security(rule: Rule) -> Value {
     match rule {
         Rule::Public => json!([]),
-        Rule::User => json!([{ "bearer": [] }, { "apiKey": ["messages"], "actAs": [] }]),
+        Rule::User(scope) => json!([{ "bearer": [] }, { "apiKey": [scope], "actAs": [] }]),
         Rule::OwnSession => json!([{ "bearer": [] }]),
         Rule::Backend(scope) => json!([{ "apiKey": [scope] }, { "operator": [] }]),
         Rule::Operator => json!([{ "operator": [] }]),

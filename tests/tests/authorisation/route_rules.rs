@@ -6,8 +6,8 @@
 pub(crate) enum Rule {
     /// Any credential or none.
     Public,
-    /// A user's token, or an API key with the scope `messages` and the header `Synod-User`.
-    User,
+    /// A user's token, or an API key with this scope and the header `Synod-User`.
+    User(&'static str),
     /// Only a user's token.
     OwnSession,
     /// An API key with this scope, or an operator's token.
@@ -34,7 +34,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
         ],
     ),
     (
-        Rule::User,
+        Rule::User("messages"),
         &[
             "POST /asset",
             "GET /asset/{id}",
@@ -87,7 +87,6 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
             "POST /v1/push/{push}/replay",
             "GET /v1/sessions",
             "DELETE /v1/sessions/{device}",
-            "DELETE /v1/users/me",
             "PUT /v1/users/me/profile",
             "GET /v1/users/me/settings",
             "PUT /v1/users/me/settings",
@@ -97,6 +96,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
             "GET /v1/presence/{user}",
         ],
     ),
+    (Rule::User("users"), &["DELETE /v1/users/me"]),
     (
         Rule::OwnSession,
         &[
