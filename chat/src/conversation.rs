@@ -440,7 +440,7 @@ pub fn apply(
         }),
     };
     if let Some(conversation) = state {
-        usage::account(conversation, id, at, invitee.as_ref(), prefetched, &mut applied);
+        usage::update_usage(conversation, id, at, invitee.as_ref(), prefetched, &mut applied);
     }
     assert_transition(before, state.as_ref(), &applied);
     applied

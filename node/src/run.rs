@@ -54,7 +54,7 @@ use crate::runtime::disk;
 use crate::runtime::reload::ConfigReloader;
 use crate::runtime::tasks::TaskSet;
 use crate::runtime::upgrade;
-use crate::search::{Search, SearchFeed};
+use crate::search::{Search, SearchListener};
 use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::meta::MetaClient;
 use crate::shard::peers::PeerClient;
@@ -485,7 +485,7 @@ impl RunningNode {
         let fanout = PushHintListener::new(fanout, self.node.push_hints.clone());
         let with_recent_changes =
             RecentChangesListener::new(fanout, self.node.recent_changes.clone());
-        let with_search = SearchFeed::new(with_recent_changes, self.search.clone());
+        let with_search = SearchListener::new(with_recent_changes, self.search.clone());
         // Outside the listeners that do not pass `on_applied` on.
         let with_feed = FeedListener { listener: with_search, applied: self.node.applied.clone() };
         Arc::new(TracingListener::new(with_feed, self.node.trace.clone(), Arc::clone(&self.clock)))

@@ -79,7 +79,7 @@ impl SendPipeline {
             *hidden = self.replica.settings(user).map_or(true, |settings| settings.hide_read);
         }
         if let Err(problem) = self.policies.check(proposal).await {
-            Box::pin(self.unless_stored(proposal, problem)).await?;
+            Box::pin(self.refuse_unless_duplicate(proposal, problem)).await?;
         }
         let Command::Send(message) = &proposal.command else { return Ok(()) };
         if let Some(encrypted) = &message.body.encrypted {
@@ -104,12 +104,12 @@ impl SendPipeline {
     /// The problem to answer with. The proposal must not be submitted.
     pub(crate) async fn approve(&self, proposal: &mut Proposal) -> Result<(), Problem> {
         if let Err(problem) = self.ask_hook(proposal).await {
-            return self.unless_stored(proposal, problem).await;
+            return self.refuse_unless_duplicate(proposal, problem).await;
         }
         match self.grant_assets(proposal).await {
             // The assets may be gone only because the stored message has since been deleted.
             Err(problem) if problem.code == ProblemCode::AssetNotAccessible => {
-                self.unless_stored(proposal, problem.with_field("attachmentURI")).await
+                self.refuse_unless_duplicate(proposal, problem.with_field("attachmentURI")).await
             }
             granted => granted,
         }
@@ -150,7 +150,11 @@ impl SendPipeline {
     /// Fails with `problem`, unless the device has already used this message or change id. Then the
     /// shard stores nothing new and answers with a duplicate or a conflict, whereas a refusal would
     /// wrongly promise that nothing was written.
-    async fn unless_stored(&self, proposal: &Proposal, problem: Problem) -> Result<(), Problem> {
+    async fn refuse_unless_duplicate(
+        &self,
+        proposal: &Proposal,
+        problem: Problem,
+    ) -> Result<(), Problem> {
         let slot = proposal.conversation.slot();
         self.router.linearize(slot).await.map_err(|error| from_route(&error))?;
         if self.is_stored(proposal)? { Ok(()) } else { Err(problem) }

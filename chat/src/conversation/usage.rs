@@ -61,7 +61,7 @@ impl Conversation {
 /// Charges and refunds what an applied command stored and erased, and adds the resulting rows and
 /// reports to `applied`. An `invitee` pays for their own admission, although the change names the
 /// inviter: otherwise they could use up the inviter's quota by joining and leaving.
-pub(super) fn account(
+pub(super) fn update_usage(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,

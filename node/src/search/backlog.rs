@@ -192,19 +192,19 @@ impl IndexBacklog {
 }
 
 /// Wraps a shard event listener and marks changed conversations as dirty for the search index.
-pub(crate) struct SearchFeed<P> {
+pub(crate) struct SearchListener<P> {
     listener: P,
     search: Option<Search>,
 }
 
-impl<P: ShardListener> SearchFeed<P> {
+impl<P: ShardListener> SearchListener<P> {
     /// Forwards everything to `listener`, and feeds `search` if it is enabled.
     pub(crate) fn new(listener: P, search: Option<Search>) -> Self {
         Self { listener, search }
     }
 }
 
-impl<P: ShardListener> ShardListener for SearchFeed<P> {
+impl<P: ShardListener> ShardListener for SearchListener<P> {
     fn on_events(&self, events: Vec<ShardEvent>) {
         self.listener.on_events(events);
     }

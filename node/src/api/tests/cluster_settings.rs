@@ -11,6 +11,7 @@ use super::*;
 use crate::auth::authenticator::VerifiedToken;
 use crate::auth::issuers::ExternalToken;
 use crate::auth::tokens::{KeySet, SigningSeed};
+use crate::delivery::fanout::SessionRegistry;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
