@@ -73,6 +73,10 @@ fn extract_commands(page: &str) -> Vec<DocumentedCommand> {
 fn extract_command(line: &str) -> Option<String> {
     let wrapped = WRAPPER_PREFIXES.iter().find_map(|prefix| Some(line.split_once(prefix)?.1));
     let arguments = wrapped.or_else(|| line.strip_prefix("synod "))?;
+    // An example in another language may assign to a variable of that name.
+    if arguments.starts_with("= ") {
+        return None;
+    }
     let end = TERMINATORS.iter().filter_map(|end| arguments.find(end)).min();
     Some(format!("synod {}", arguments[..end.unwrap_or(arguments.len())].trim_end()))
 }
