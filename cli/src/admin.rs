@@ -106,7 +106,10 @@ pub(crate) fn print_response<T: Serialize>(
 /// Prints each field of a response on its own line, except `schema`.
 pub(crate) fn print_fields(response: &impl Serialize) {
     let response = json!(response);
-    let fields = response.as_object().into_iter().flatten().filter(|(name, _)| *name != "schema");
+    let is_shown =
+        |name: &str, value: &Value| name != "schema" && (name != "dryRun" || value == true);
+    let fields = response.as_object().into_iter().flatten();
+    let fields = fields.filter(|(name, value)| is_shown(name, value));
     print_table(&[], fields.map(|(name, value)| row![name, format_value(value)]));
 }
 
@@ -115,6 +118,10 @@ fn format_value(value: &Value) -> String {
         Value::String(text) => text.clone(),
         Value::Null => "-".to_owned(),
         Value::Array(items) => join_ids(&items.iter().map(format_value).collect::<Vec<_>>()),
+        Value::Object(fields) => {
+            let fields = fields.iter().map(|(name, value)| format!("{name}={value}"));
+            fields.collect::<Vec<_>>().join(" ")
+        }
         other => other.to_string(),
     }
 }

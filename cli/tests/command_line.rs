@@ -237,7 +237,8 @@ const CLUSTER_CASES: &[JsonCase<'static>] = &[
 ];
 
 /// The commands that this test skips, each with the reason.
-const SKIPPED_COMMANDS: [(&str, &str); 3] = [
+const SKIPPED_COMMANDS: [(&str, &str); 4] = [
+    ("user export", "it prints JSON lines, which deleted_users.rs tests"),
     ("demo", "its verdict is tested in demo.rs"),
     ("backup fetch", "it needs an object store"),
     ("bench connect", "it waits until the node's memory has settled, as `bench asset` does"),
@@ -322,6 +323,16 @@ fn every_json_command_prints_one_object_with_its_schema() {
     let carol = format!("carol --ctx synod --password-file {password}");
     check(("register", &carol, "synod/user/v1"));
     check(("login", &format!("{carol} --token-file {dir}/carol.json"), "synod/login/v1"));
+    let reset = format!("dave --ctx synod --password-file {password}");
+    check(("user create", "dave --ctx synod", "synod/user/v1"));
+    check(("user show", "dave --ctx synod", "synod/user/v1"));
+    check(("user ls", "--ctx synod", "synod/users/v1"));
+    check(("user session", "dave --ctx synod", "synod/user-session/v1"));
+    check(("user reset-password", &reset, "synod/password-reset/v1"));
+    check(("user sign-out", "dave --ctx synod", "synod/user-signed-out/v1"));
+    check(("user suspend", "dave --ctx synod", "synod/user/v1"));
+    check(("user unsuspend", "dave --ctx synod", "synod/user/v1"));
+    check(("user delete", "dave --ctx synod", "synod/user/v1"));
     let sent = check(("send", "bob hello --ctx synod", "synod/sent/v1"));
     let id = sent["canonicalId"].as_str().expect("an id");
     check(("trace msg", &format!("{id} --ctx synod"), "synod/trace/v1"));

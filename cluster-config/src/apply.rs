@@ -291,7 +291,7 @@ fn describe(event: &Event, config: &ClusterConfig) -> String {
             format!("node {node}: {} -> {}", before.as_str(), after.as_str())
         }
         Event::AddressesChanged { node } => format!("node {node}: new addresses"),
-        Event::SettingChanged(setting) => format!("setting {setting:?}"),
+        Event::SettingChanged(setting) => format!("setting {setting}"),
         Event::TokenKeyAdded(id) => format!("token key {id} added"),
         Event::TokenKeyRetired(id) => format!("token key {id} retired"),
         Event::PushKeySet => "push key set".to_owned(),

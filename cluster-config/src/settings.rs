@@ -1,6 +1,7 @@
 //! Replicated cluster settings, on which all nodes must agree. Per-node settings are in each node's
 //! config file.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -180,6 +181,32 @@ impl Setting {
             | Setting::OpenRegistration(_)
             | Setting::Rebalance(_)
             | Setting::UpgradeAutomatic(_) => true,
+        }
+    }
+}
+
+/// Formats as `name=value`, with durations in seconds.
+impl fmt::Display for Setting {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}=", self.name())?;
+        match self {
+            Setting::AccessTokenTtl(time)
+            | Setting::RefreshTokenTtl(time)
+            | Setting::RepairAfter(time)
+            | Setting::AuditRetention(time)
+            | Setting::EventRetention(time)
+            | Setting::MessageRetention(time) => write!(out, "{}s", time.as_secs()),
+            Setting::StartDirect(who) | Setting::CreateGroup(who) | Setting::SetRetention(who) => {
+                out.write_str(match who {
+                    Policy::Anyone => "anyone",
+                    Policy::Contacts => "contacts",
+                    Policy::Backend => "backend",
+                })
+            }
+            Setting::StorageQuotaBytes(bytes) => write!(out, "{bytes}"),
+            Setting::OpenRegistration(on)
+            | Setting::Rebalance(on)
+            | Setting::UpgradeAutomatic(on) => write!(out, "{on}"),
         }
     }
 }

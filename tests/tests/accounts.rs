@@ -113,8 +113,10 @@ async fn unknown_user_and_wrong_password_get_the_same_response() {
             let mut headers = response.headers.clone();
             // The rate limit header depends on the number of attempts from this address, not on the
             // user.
-            headers.retain(|(name, _)| name != "date" && name != "ratelimit");
-            responses.push((headers, expect_problem(&response)));
+            headers.retain(|(name, _)| !["date", "ratelimit", "x-request-id"].contains(&&**name));
+            let mut problem = expect_problem(&response);
+            problem["request_id"].take();
+            responses.push((headers, problem));
         }
         assert_eq!(responses[0].1["retryable"], json!(false));
         assert!(responses.iter().all(|one| *one == responses[0]), "{responses:?}");

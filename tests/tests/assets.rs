@@ -48,7 +48,6 @@ fn refusal(status: u16, code: &str) -> (u16, String) {
     (status, code.to_owned())
 }
 
-/// Starts a cluster with `extra_config` appended to each node's config file.
 /// Sets the storage quota through node 1, and waits until every node has it.
 async fn set_quota(cluster: &Cluster, bytes: u64) {
     let (operator, body) =
@@ -66,6 +65,7 @@ async fn set_quota(cluster: &Cluster, bytes: u64) {
     }
 }
 
+/// Starts a cluster with `extra_config` appended to each node's config file.
 async fn start_with_config(extra_config: &str) -> Cluster {
     Cluster::start_named("test", ClusterOptions::default(), extra_config).await
 }
@@ -474,7 +474,8 @@ async fn upload_when_quota_allows(client: &ExternalClient, content: &[u8]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreferenced_assets_are_deleted_and_release_their_quota() {
     let cluster = start_with_config("[assets]\nsweep_seconds = 1\nunsent_seconds = 3\n").await;
-    set_quota(&cluster, 200_000).await;
+    // Room for two files and a few messages.
+    set_quota(&cluster, 210_000).await;
     let anna = ExternalClient::register(cluster.plain_address(1), "gc-anna").await;
     ExternalClient::register(cluster.plain_address(1), "gc-ben").await;
     let mut chat = anna.open_chat().await;

@@ -254,10 +254,10 @@ fn operations(document: &Value) -> Vec<(String, Rule)> {
 fn verdict(method: &str, response: &HttpResponse, expected: &Verdict) -> Verdict {
     let status = response.status;
     if method == "HEAD" {
-        // Without a body there is only the status. 412 is the handler's: the tus version is missing.
+        // Without a body there is only the status. 404 is the handler's: there is no such upload.
         return match status {
             _ if expected.status() == Some(status) => expected.clone(),
-            412 => Verdict::Allowed,
+            404 => Verdict::Allowed,
             _ => Verdict::refused(status.to_string()),
         };
     }

@@ -20,7 +20,9 @@ pub(crate) async fn guess_ids(node: &NodeProcess) {
     for conversation in [foreign, nonexistent] {
         for seq in [1, 2, 1_000_000] {
             let path = format!("/v1/messages/{conversation}-{seq}");
-            responses.push(eve.request_err("GET", &path, None).await);
+            let (status, mut problem) = eve.request_err("GET", &path, None).await;
+            problem["request_id"].take();
+            responses.push((status, problem));
         }
     }
     responses.dedup();
