@@ -185,8 +185,8 @@ pub(super) fn expire(
     if !conversation.head.prefix_retention(cluster_retention).is_some_and(has_expired) {
         return refused(Refusal::NotAllowed);
     }
-    conversation.head.expired = up_to;
     let pending = conversation.head.pending_retention();
+    conversation.head.expired = up_to;
     for span in &mut conversation.head.retention_spans {
         span.after = span.after.max(span.up_to.map_or(up_to, |end| end.min(up_to)));
     }

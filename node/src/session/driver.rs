@@ -501,7 +501,10 @@ impl Driver {
         while self.out.bytes < FLUSH_THRESHOLD_BYTES {
             match self.session.poll_action()? {
                 Action::Emit(output) => self.emit(output),
-                Action::Propose { ticket, proposal } => self.propose(ticket, proposal).await,
+                // Boxed, so that an idle connection does not carry this future's memory.
+                Action::Propose { ticket, proposal } => {
+                    Box::pin(self.propose(ticket, proposal)).await
+                }
                 Action::Close(reason) => return Some(reason),
                 Action::ReadMessages { conversation, after } => {
                     self.read_messages(conversation, after)

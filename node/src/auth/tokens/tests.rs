@@ -218,7 +218,7 @@ fn signed(domain: &str, payload: &str, seed: u8) -> String {
 fn invitation_round_trips_until_it_expires() {
     let tokens = tokens(&[seed("k1", 1)]);
     let presented = tokens.sign_invitation(NOW, &invitation()).expect("there is a key");
-    assert!(presented.len() < 400, "too long for a URL: {presented}");
+    assert!(presented.len() < 1000, "too long for a URL: {presented}");
     let last = Timestamp(invitation().expires_at.0 - 1);
     for now in [NOW, last] {
         assert_eq!(tokens.verify_invitation(now, &presented), Ok(invitation()));

@@ -227,7 +227,11 @@ impl RetentionWorker {
                 continue;
             };
             let (now, due) = (self.clock.now(), retention.expires_at(oldest));
-            let delay = Duration::from_millis(due.0.saturating_sub(now.0)).min(RECHECK_DELAY_MAX);
+            // The conversation's own period may end sooner, which only a check finds out.
+            let delay = match head.pending_retention() {
+                Some(_) => Duration::ZERO,
+                None => Duration::from_millis(due.0.saturating_sub(now.0)).min(RECHECK_DELAY_MAX),
+            };
             if is_due_soon(retention, now, due)
                 && !self.schedule.schedule_by(id, Instant::now() + delay)
             {

@@ -214,6 +214,9 @@ impl CommandExecutor {
         let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
         if let Some(state) = &cached.state {
             chat::conversation_events((id, existed), state, &applied, &mut pending.feed.events);
+            for user in &applied.writes.usage {
+                pending.put_usage(id, user, state.usage.get(user));
+            }
         }
         let skip_invalidation = planted::bug(planted::Bug::FanoutToRemovedMember);
         let renamed =

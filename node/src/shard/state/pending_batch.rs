@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chat::{
     Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, ConversationId, Departure, DeviceId,
     ExpiryWriteSet, Message, MessageWithOverlay, OutboxOp, Overlay, PushId, PushRegistration,
-    PushWriteSet, SendDedupRecord, Seq, User, UserId, UserWriteSet, WriteSet,
+    PushWriteSet, SendDedupRecord, Seq, Usage, User, UserId, UserWriteSet, WriteSet,
 };
 use proto::row::Account;
 use proto::{keys, row};
@@ -53,7 +53,6 @@ pub(super) struct PendingBatch {
     producers: BTreeSet<(ConversationId, DeviceId)>,
     cursors: BTreeSet<(ConversationId, DeviceId)>,
     ended_devices: BTreeSet<(ConversationId, UserId)>,
-    usage: BTreeSet<(ConversationId, UserId)>,
     accounts: BTreeSet<UserId>,
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
@@ -161,8 +160,13 @@ impl PendingBatch {
         self.producers.extend(changed.producer.map(|device| (id, device)));
         self.cursors.extend(changed.cursor.map(|device| (id, device)));
         self.ended_devices.extend(changed.ended_devices.clone().map(|user| (id, user)));
-        self.usage.extend(changed.usage.iter().map(|user| (id, user.clone())));
         *self.conversations.entry(id).or_default() |= changed.head;
+    }
+
+    /// Writes a user's usage row with its value at this command. Messages change the usage without
+    /// writing the row, so its value at the end of the batch would depend on where batches end.
+    pub(super) fn put_usage(&mut self, id: ConversationId, user: &UserId, usage: Option<&Usage>) {
+        put_or_delete(&mut self.encoded, keys::usage(id, user), usage.map(row::encode_usage));
     }
 
     fn record_moderation(&mut self, id: ConversationId, changed: &WriteSet) {
@@ -368,10 +372,6 @@ impl PendingBatch {
         for (id, user) in &self.ended_devices {
             let ended = conversation(id).ended_devices.get(user).map(row::encode_ended_devices);
             put_or_delete(&mut batch, keys::ended_devices(*id, user), ended);
-        }
-        for (id, user) in &self.usage {
-            let usage = conversation(id).usage.get(user).map(row::encode_usage);
-            put_or_delete(&mut batch, keys::usage(*id, user), usage);
         }
         for id in &self.retention_changed {
             let retained = conversation(id).head.pending_retention().map(row::encode_retention);

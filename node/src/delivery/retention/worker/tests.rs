@@ -171,7 +171,7 @@ async fn due_is_round_robin_and_skips_slots_led_elsewhere() {
 async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() {
     let (fake, worker, _) = setup(1);
     let carol = fake.create_user("carol", 3);
-    let group = chat::GroupId::parse("team").expect("valid");
+    let group = chat::GroupId::parse("doomed").expect("valid");
     let (id, by) = (ConversationId::group(&group), carol.user.clone());
     let (name, history) = (String::new(), chat::HistoryVisibility::All);
     let (owner, members) = (by.clone(), BTreeSet::new());

@@ -66,11 +66,11 @@ fn batch_writes_each_row_once() {
     shard.run(&sends);
     let (_, _, mut written) = tables.take_counts();
     // A message row and a deduplication record per send; plus the head, two members, the producer,
-    // two outbox items, one feed row and the applied state.
-    assert_eq!(written.len(), 2 * 50 + 8);
+    // five outbox items (two links, three usage reports), one feed row and the applied state.
+    assert_eq!(written.len(), 2 * 50 + 11);
     written.sort();
     written.dedup();
-    assert_eq!(written.len(), 2 * 50 + 8);
+    assert_eq!(written.len(), 2 * 50 + 11);
 }
 
 #[test]
@@ -160,13 +160,17 @@ fn change_adds_no_cost_to_other_messages() {
     shard.run(&[change("c1", MessageOp::Edit("one".to_owned()))]);
     let (gets, scans, written) = tables.take_counts();
     assert_eq!((gets, scans), (3, 0), "deduplication record, message, overlay");
-    assert_eq!(written.len(), 5, "change, deduplication record, overlay, head, applied state");
+    assert_eq!(
+        written.len(),
+        7,
+        "change, deduplication, overlay, head, usage, feed, applied state"
+    );
     shard.run(&[send("m2")]);
     let (gets, scans, written) = tables.take_counts();
-    assert_eq!((gets, scans, written.len()), (0, 1, 5), "the same cost as without any change");
+    assert_eq!((gets, scans, written.len()), (0, 1, 6), "the same cost as without any change");
     shard.run(&[change("c2", MessageOp::Delete)]);
     let (_, _, written) = tables.take_counts();
-    assert_eq!(written.len(), 8, "also the erased message, its deduplication record and its edit");
+    assert_eq!(written.len(), 10, "also the erased message, its deduplication record and its edit");
 }
 
 #[test]

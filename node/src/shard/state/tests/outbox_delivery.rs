@@ -10,7 +10,7 @@ use proto::keys::{self, Key};
 use super::*;
 
 /// A route that returns the scripted results, then accepts everything, and records the submitted
-/// commands.
+/// list updates.
 #[derive(Default)]
 struct ScriptedRoute {
     script: Mutex<VecDeque<Result<Outcome, RouteError>>>,
@@ -29,8 +29,10 @@ impl ScriptedRoute {
 
 impl RouterBackend for ScriptedRoute {
     fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
-        let Ok(Command::User { user, command }) = proto::decode_command(&command) else {
-            panic!("an outbox only submits user commands");
+        let Command::User { user, command } = proto::decode_command(&command).expect("encoded")
+        else {
+            // A usage report.
+            return Box::pin(async { Ok(Outcome::Accepted(CommitInfo::default())) });
         };
         assert_eq!(slot, user.slot(), "the command is routed to the user's slot");
         let is_unreachable = self.unreachable.lock().contains(&user);
@@ -107,7 +109,11 @@ fn outbox_items_are_enqueued_once() {
     assert_eq!(outbox_numbers(&shard), [1, 2], "one for each user, for the first message only");
     let mut shard = shard.reopen();
     shard.run(&[first, create_group("team", "alice", &["bob"]), remove_member("alice", "bob")]);
-    assert_eq!(outbox_numbers(&shard), [1, 2, 3, 4, 5], "alice and bob linked, bob unlinked");
+    assert_eq!(
+        outbox_numbers(&shard),
+        [1, 2, 3, 4, 5, 6],
+        "two links, a usage report and an unlink"
+    );
 }
 
 #[test]
@@ -115,18 +121,18 @@ fn outbox_done_is_idempotent_and_ignores_future_items() {
     let mut shard = TestShard::new();
     shard.run(&[create_group("team", "alice", &["bob", "carol"])]);
     shard.run(&[Command::OutboxDone(2)]);
-    assert_eq!(outbox_numbers(&shard), [3]);
+    assert_eq!(outbox_numbers(&shard), [3, 4], "a link and the owner's usage report");
     shard.run(&[Command::OutboxDone(1), Command::OutboxDone(2)]);
-    assert_eq!(outbox_numbers(&shard), [3], "repeated acknowledgements change nothing");
+    assert_eq!(outbox_numbers(&shard), [3, 4], "repeated acknowledgements change nothing");
     shard.run(&[Command::OutboxDone(99), add_member("alice", "dave")]);
     assert_eq!(
         outbox_numbers(&shard),
-        [4],
+        [5],
         "an acknowledgement does not cover items enqueued after it"
     );
     let mut shard = shard.reopen();
-    shard.run(&[Command::OutboxDone(4), add_member("alice", "erin")]);
-    assert_eq!(outbox_numbers(&shard), [5], "item numbers are never reused");
+    shard.run(&[Command::OutboxDone(5), add_member("alice", "erin")]);
+    assert_eq!(outbox_numbers(&shard), [6], "item numbers are never reused");
 }
 
 #[tokio::test]
@@ -252,7 +258,7 @@ async fn link_and_its_unlink_are_never_in_flight_together() {
         remove_member("alice", "bob"),
         add_member("alice", "bob"),
     ]);
-    assert_eq!(outbox_numbers(&shard).len(), 4);
+    assert_eq!(outbox_numbers(&shard).len(), 5, "with the owner's usage report");
     shard.machine.set_leader_term(Some(1));
     drain(shard).await;
     let submitted = route.submitted.lock();

@@ -145,6 +145,7 @@ struct ReferenceModel {
     messages: BTreeMap<(ConversationId, Seq), Arc<Message>>,
     overlays: BTreeMap<(ConversationId, Seq), Overlay>,
     expired: BTreeMap<ConversationId, Seq>,
+    departures: BTreeMap<ConversationId, BTreeMap<UserId, chat::Departure>>,
 }
 
 impl ReferenceModel {
@@ -161,7 +162,8 @@ impl ReferenceModel {
     }
 
     fn prefetch(&self, id: ConversationId, command: &chat::Command) -> PrefetchedRows {
-        let mut prefetched = PrefetchedRows::default();
+        let departures = self.departures.get(&id).cloned().unwrap_or_default();
+        let mut prefetched = PrefetchedRows { departures, ..PrefetchedRows::default() };
         match command {
             chat::Command::Send(send) => {
                 let key = (id, send.device, send.message_id.clone());
@@ -184,6 +186,7 @@ impl ReferenceModel {
     }
 
     fn record(&mut self, id: ConversationId, command: &chat::Command, applied: &ApplyResult) {
+        self.departures.entry(id).or_default().extend(applied.writes.departures.clone());
         if let (Some(message), Some(dedup_record)) = (&applied.writes.message, applied.writes.dedup)
         {
             let key = (id, message.device, message.message_id.clone());
