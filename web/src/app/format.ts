@@ -54,7 +54,6 @@ const PROBLEMS: Record<string, string> = {
   not_a_member: 'You are not a member of this conversation any more.',
   too_large: 'This is too large to be sent.',
   quota_exceeded: 'Your storage is full.',
-  too_many_devices: 'You have reached the device limit. Sign out on one of them first.',
   rate_limited: 'That was a little too fast. Try again in a moment.',
   unsupported_media_type: 'The type of this file is not valid.',
   unavailable: 'The server cannot be reached right now.',
