@@ -82,6 +82,38 @@ fn result_is_independent_of_cache_size() {
     }
 }
 
+/// Generates a block, a ban, a moderator's deletion, or a step of deleting a user or a group.
+fn moderation(generator: &CommandGenerator) -> Command {
+    let (one, other) = (generator.name(), generator.name());
+    let (by, target, on) = (user(one), user(other), generator.below(2) == 0);
+    let pair = direct(one, other);
+    let any = if generator.below(2) == 0 { team() } else { pair };
+    let seq = Seq(1 + generator.below(4));
+    let (id, command) = match generator.below(20) {
+        0..6 => (pair, chat::Command::SetBlock { by, user: target, blocked: on }),
+        6..11 => (team(), chat::Command::SetBan { by, user: target, banned: on }),
+        11..17 => (any, chat::Command::Cleanup(chat::CleanupCommand::DeleteMessage { seq })),
+        17 => (pair, chat::Command::Cleanup(chat::CleanupCommand::CloseDirect { user: by })),
+        18 => (team(), chat::Command::DeleteGroup { by }),
+        _ => return Command::User { user: by, command: UserCommand::Delete { erase: on } },
+    };
+    Command::Conversation { id, command }
+}
+
+#[test]
+fn moderation_is_independent_of_batching_and_restarts() {
+    for seed in 0..20 {
+        let generator = CommandGenerator::new(seed);
+        let next_entry = |number: u64| {
+            let commands = [generator.command(), moderation(&generator), generator.command()];
+            entry(1000 + 50 * number, &commands)
+        };
+        let entries: Vec<_> = (0..100).map(next_entry).collect();
+        let one_batch = replay(&entries, &generator, u64::MAX, |shard| shard);
+        assert_eq!(replay(&entries, &generator, 2, TestShard::reopen), one_batch, "seed {seed}");
+    }
+}
+
 /// The reference is `chat` itself, on an in-memory model without rows or caches.
 #[test]
 fn shard_matches_the_reference_model() {
