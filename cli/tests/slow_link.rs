@@ -8,7 +8,6 @@ use std::time::Duration;
 use chat::{Seq, UserId};
 use client::{Client, Config, Consistency, HistoryQuery, Inbox, Recipient, Transport};
 use futures::future::join_all;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -90,17 +89,38 @@ async fn slow_reader_goes_offline_but_keeps_its_connection(api: RestClient, user
 }
 
 async fn websocket_over_http2_delivers(api: RestClient, user: &str) {
-    let request = hyper::Request::connect("http://localhost/chat?encoding=text")
-        .extension(hyper::ext::Protocol::from_static("websocket"))
+    let request = http::Request::connect("http://localhost/chat?encoding=text")
+        .extension(h2::ext::Protocol::from_static("websocket"))
         .header("sec-websocket-version", "13")
         .header("authorization", format!("Bearer {}", api.session(user, PASSWORD).await))
-        .body(String::new());
+        .body(());
     let link = TcpStream::connect(slow_tcp_link(api.node).await).await.expect("the link listens");
-    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(link));
-    let (mut sender, connection) = handshake.await.expect("the node speaks HTTP/2");
+    let (mut sender, connection) = h2::client::handshake(link).await.expect("HTTP/2");
     tokio::spawn(connection);
-    let response = sender.send_request(request.expect("a request")).await.expect("a response");
-    let mut socket = TokioIo::new(hyper::upgrade::on(response).await.expect("a WebSocket"));
+    // The setting that enables extended CONNECT arrives in the node's first frame.
+    while !sender.is_extended_connect_protocol_enabled() {
+        sleep(Duration::from_millis(20)).await;
+    }
+    let stream = sender.send_request(request.expect("a request"), false);
+    let (response, mut upload) = stream.expect("a stream");
+    let mut download = response.await.expect("a response").into_body();
+    let (mut socket, mut pipe) = tokio::io::duplex(1 << 16);
+    tokio::spawn(async move {
+        let mut written = [0; 256];
+        loop {
+            tokio::select! {
+                chunk = download.data() => {
+                    let chunk = chunk?.ok()?;
+                    download.flow_control().release_capacity(chunk.len()).ok()?;
+                    pipe.write_all(&chunk).await.ok()?;
+                }
+                length = pipe.read(&mut written) => match length.ok()? {
+                    0 => return Some(()),
+                    length => upload.send_data(written[..length].to_vec().into(), false).ok()?,
+                },
+            }
+        }
+    });
     let mut received = 0;
     while received < SLOW_MESSAGES {
         received += read_frame(&mut socket, false).await.matches(&text()).count();

@@ -1,3 +1,5 @@
+//! Tests of the steps that precede a send.
+
 use chat::{Body, DeviceId, MessageId};
 use proto::frame::{SendRequest, SendTarget};
 
