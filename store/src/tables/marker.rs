@@ -245,8 +245,8 @@ mod tests {
         for text in ["", "synod-tables 3 fjall plain", "synod-tables 3 fjall\n", "x\n", "\n"] {
             assert_eq!(decode(text), Err(MarkerError::Damaged), "{text:?}");
         }
-        let future = decode("synod-tables 3 fjall plain zoned\n");
-        assert_eq!(future, Err(MarkerError::Version(3)));
+        let future = decode("synod-tables 4 fjall plain zoned\n");
+        assert_eq!(future, Err(MarkerError::Version(4)));
     }
 
     #[test]
