@@ -1,4 +1,4 @@
-"""Provisions a user, and thanks whoever writes to that user, as told by a webhook."""
+"""Provisions a user, and replies to each message for that user that a webhook reports."""
 
 import os
 from http.server import BaseHTTPRequestHandler, HTTPServer

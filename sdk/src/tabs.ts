@@ -10,7 +10,7 @@ import type { Engine } from './engine.js'
 import { generateId } from './ids.js'
 import type { StoreUpdate } from './store.js'
 
-/** What every tab is told. */
+/** An event that is broadcast to all tabs. */
 export type TabEvent =
   | { kind: 'changed'; updates: StoreUpdate[] }
   | { kind: 'live'; update: LiveEvent }

@@ -1,6 +1,6 @@
 //! Checks the event feed. One consumer starts before the first message and follows cursors across
-//! nodes. It must see each conversation's messages exactly once and in order, and before it is told
-//! that there is nothing new, it must have seen every message acknowledged before it asked.
+//! nodes. It must see each conversation's messages exactly once and in order. When a node reports
+//! no new events, the consumer must have seen every message acknowledged before its request.
 
 use std::collections::VecDeque;
 
