@@ -19,6 +19,7 @@ mod progress;
 mod retention;
 mod send;
 mod usage;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,9 +35,10 @@ pub use admission::{Departure, InvitationId};
 pub use blocks::Blocks;
 pub use cleanup::{CleanupCommand, EndedDevices};
 pub use encryption::EncryptionState;
-pub use progress::{ReceiptFloors, UserProgress};
+pub use progress::{LowestTwo, ReceiptFloors, UserProgress};
 pub use retention::{Retention, RetentionSpan};
 pub use usage::{Usage, UsageReport};
+pub use view::{ConversationView, ReceiptSummary, SCANNED_MEMBERS_MAX, SeqHistogram};
 
 /// The state of one conversation.
 ///
@@ -89,6 +91,23 @@ pub struct ConversationHead {
     pub deleted: bool,
     /// The end-to-end encryption state; `None` while the conversation is unencrypted.
     pub encryption: Option<EncryptionState>,
+}
+
+impl ConversationHead {
+    fn first_visible_seq(&self, member: &Member) -> Seq {
+        self.history_start(member).max(self.expired.next())
+    }
+
+    /// The first seq that the history visibility allows the member to see, ignoring expiry.
+    fn history_start(&self, member: &Member) -> Seq {
+        match self.kind {
+            ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {
+                member.joined_at.next()
+            }
+            ConversationKind::Group { history: HistoryVisibility::All, .. }
+            | ConversationKind::Direct { .. } => Seq(1),
+        }
+    }
 }
 
 /// The kind of a conversation, with the data specific to it.
@@ -227,7 +246,7 @@ impl Conversation {
     /// Checks that message `seq` exists, is visible to `user` and has not expired.
     pub(crate) fn check_visible(&self, user: &UserId, seq: Seq) -> Result<(), Refusal> {
         let in_history =
-            self.members.get(user).is_some_and(|member| self.history_start(member) <= seq);
+            self.members.get(user).is_some_and(|member| self.head.history_start(member) <= seq);
         match in_history && seq <= self.head.last_seq {
             true if seq <= self.head.expired => Err(Refusal::MessageExpired),
             true => Ok(()),
@@ -237,22 +256,7 @@ impl Conversation {
 
     /// Returns the first seq that `user` may see, or `None` for a non-member.
     pub fn visible_from(&self, user: &UserId) -> Option<Seq> {
-        self.members.get(user).map(|member| self.first_visible_seq(member))
-    }
-
-    fn first_visible_seq(&self, member: &Member) -> Seq {
-        self.history_start(member).max(self.head.expired.next())
-    }
-
-    /// The first seq that the history visibility allows the member to see, ignoring expiry.
-    fn history_start(&self, member: &Member) -> Seq {
-        match self.head.kind {
-            ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {
-                member.joined_at.next()
-            }
-            ConversationKind::Group { history: HistoryVisibility::All, .. }
-            | ConversationKind::Direct { .. } => Seq(1),
-        }
+        self.members.get(user).map(|member| self.head.first_visible_seq(member))
     }
 
     /// Returns the other user of a direct conversation, which is `user` in a conversation with
@@ -315,7 +319,7 @@ impl Conversation {
         position: impl Fn(&UserProgress) -> Seq,
     ) -> Vec<&UserId> {
         let has_reached = |(user, member): &(&UserId, &Member)| {
-            self.first_visible_seq(member) <= seq && position(&self.user_progress(user)) >= seq
+            self.head.first_visible_seq(member) <= seq && position(&self.user_progress(user)) >= seq
         };
         self.members.iter().filter(has_reached).map(|(user, _)| user).collect()
     }

@@ -58,9 +58,10 @@ pub use change::{
 };
 pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
-    Blocks, CleanupCommand, Conversation, ConversationHead, ConversationKind, Cursor, Departure,
-    EncryptionState, EndedDevices, HistoryVisibility, InvitationId, Member, Producer,
-    ReceiptFloors, Retention, RetentionSpan, Role, Usage, UsageReport, UserProgress, apply,
+    Blocks, CleanupCommand, Conversation, ConversationHead, ConversationKind, ConversationView,
+    Cursor, Departure, EncryptionState, EndedDevices, HistoryVisibility, InvitationId, LowestTwo,
+    Member, Producer, ReceiptFloors, ReceiptSummary, Retention, RetentionSpan, Role,
+    SCANNED_MEMBERS_MAX, SeqHistogram, Usage, UsageReport, UserProgress, apply,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{

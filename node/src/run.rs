@@ -423,6 +423,10 @@ impl RunningNode {
         let supervisor = ShardSupervisor {
             raft: self.node.raft.clone(),
             tables: Arc::clone(&self.tables),
+            cache_bytes: self
+                .config
+                .storage
+                .state_cache_size(crate::runtime::memory::limit_bytes()),
             publish: self.build_event_listeners(),
             router: router.clone(),
             owners,

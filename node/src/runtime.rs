@@ -11,6 +11,7 @@ pub(crate) mod corruption;
 pub(crate) mod descriptors;
 pub(crate) mod disk;
 pub(crate) mod log_queue;
+pub(crate) mod memory;
 pub mod node_key;
 pub(crate) mod pool;
 pub(crate) mod reload;

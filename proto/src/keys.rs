@@ -10,6 +10,7 @@
 //! [slot u16] 0x10 [conversation 14] 0x02 [device u64]              producer state
 //! [slot u16] 0x10 [conversation 14] 0x03 [device u64]              cursor
 //! [slot u16] 0x10 [conversation 14] 0x04                           blocks
+//! [slot u16] 0x10 [conversation 14] 0x05                           receipt summary
 //! [slot u16] 0x10 [conversation 14] 0x07 [user]                    ended devices
 //! [slot u16] 0x10 [conversation 14] 0x09 [user]                    usage
 //! [slot u16] 0x20 [conversation 14] [seq u64]                      message
@@ -89,6 +90,7 @@ mod overlay;
 mod parser;
 mod producer;
 mod push;
+mod receipts;
 mod retention;
 mod scrub;
 mod settings;
@@ -138,6 +140,7 @@ pub use push::{
     decode_push_registration, decode_push_user, push_mark, push_notification, push_range,
     push_registration, push_user, push_user_range,
 };
+pub use receipts::receipts;
 pub use retention::{decode_retention, retention, retention_range};
 pub use scrub::scrub;
 pub use settings::{decode_settings, settings};

@@ -12,6 +12,7 @@ mod group_custom;
 mod message;
 mod moderation;
 mod push;
+mod receipts;
 mod scrub;
 mod usage;
 mod user;
@@ -27,8 +28,9 @@ pub use change::{
 };
 pub use conversation::{
     GroupInfo, decode_cursor, decode_ended_devices, decode_group_info, decode_head, decode_member,
-    decode_producer, decode_retention, encode_cursor, encode_ended_devices, encode_group_info,
-    encode_head, encode_member, encode_producer, encode_retention,
+    decode_member_progress, decode_producer, decode_retention, encode_cursor, encode_ended_devices,
+    encode_group_info, encode_head, encode_member, encode_member_progress, encode_producer,
+    encode_retention,
 };
 pub use feed::{FeedRow, decode_feed, decode_webhooks, encode_feed, encode_webhooks};
 pub use group::{
@@ -51,6 +53,7 @@ pub use push::{
     encode_push_registration, encode_push_user,
 };
 pub(crate) use push::{push_target_from_wire, push_target_to_wire};
+pub use receipts::{decode_receipts, encode_receipts};
 pub use scrub::{ScrubProgress, decode_scrub, encode_scrub};
 pub use usage::{decode_usage, decode_usage_report, encode_usage, encode_usage_report};
 pub(crate) use usage::{usage_report_from_wire, usage_report_to_wire};

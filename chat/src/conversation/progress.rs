@@ -39,9 +39,9 @@ impl UserProgress {
 /// excluded. Small enough to be included in events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceiptFloors {
-    delivered: LowestTwo,
-    read: LowestTwo,
-    last_seq: Seq,
+    pub(super) delivered: LowestTwo,
+    pub(super) read: LowestTwo,
+    pub(super) last_seq: Seq,
 }
 
 impl ReceiptFloors {
@@ -76,9 +76,11 @@ impl ReceiptFloors {
 /// The two members who are furthest behind, which suffices to compute the minimum with any one
 /// member excluded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct LowestTwo {
-    lowest: Option<(Seq, UserId)>,
-    second: Option<(Seq, UserId)>,
+pub struct LowestTwo {
+    /// The lowest position, and the least id among the members there.
+    pub lowest: Option<(Seq, UserId)>,
+    /// The next member by position and id.
+    pub second: Option<(Seq, UserId)>,
 }
 
 impl LowestTwo {
@@ -156,6 +158,10 @@ impl Progress {
         }
         progress.recompute_floors(members);
         progress
+    }
+
+    pub(super) fn users(&self) -> &BTreeMap<UserId, UserProgress> {
+        &self.users
     }
 
     pub(super) fn user_progress(&self, user: &UserId) -> UserProgress {

@@ -8,12 +8,13 @@ use api_types::reads::{ConsistencyQuery, LimitQuery};
 use axum::Json;
 use axum::extract::State;
 use chat::{
-    Conversation, ConversationId, ConversationKind, EncryptedPayload, Handshake, Message,
-    MlsContent, Overlay, Seq, Timestamp, UserId,
+    ConversationId, ConversationKind, ConversationView, EncryptedPayload, Handshake, Message,
+    MlsContent, Seq, Timestamp, UserId,
 };
 use futures::future::try_join_all;
 use proto::spec_json::MessageView;
 use proto::{Destination, Problem};
+use store::StoreError;
 
 use super::ApiState;
 use super::caller::Caller;
@@ -108,14 +109,14 @@ impl ApiState {
     }
 
     /// Builds one entry of the list. Returns `None` if the user is no longer a member.
-    fn conversation_summary(
+    pub(crate) fn conversation_summary(
         &self,
         user: &UserId,
         id: ConversationId,
         muted: bool,
     ) -> Result<Option<api::Conversation>, Problem> {
         let store_error = |error| problems::from_store(&error);
-        let Some(conversation) = self.replica.conversation(id).map_err(store_error)? else {
+        let Some(conversation) = self.replica.view(id, &[user]).map_err(store_error)? else {
             return Ok(None);
         };
         let Some(visible_from) = conversation.visible_from(user) else { return Ok(None) };
@@ -126,10 +127,13 @@ impl ApiState {
         let unread =
             history::unread_count(&*self.replica, id, &conversation, user).map_err(store_error)?;
         let head = &conversation.head;
-        let (kind, group_id, name) = match &head.kind {
-            ConversationKind::Direct { .. } => (api::ConversationKind::Direct, None, None),
+        let (kind, peer, group_id, name) = match &head.kind {
+            ConversationKind::Direct { low, high } => {
+                let peer = if user == low { high } else { low };
+                (api::ConversationKind::Direct, Some(peer.into()), None, None)
+            }
             ConversationKind::Group { group, name, .. } => {
-                (api::ConversationKind::Group, Some(group.into()), Some(name.clone()))
+                (api::ConversationKind::Group, None, Some(group.into()), Some(name.clone()))
             }
         };
         let is_group = kind == api::ConversationKind::Group;
@@ -138,11 +142,11 @@ impl ApiState {
         let mut entry = api::Conversation {
             conversation_id: id.into(),
             kind,
-            user_id: conversation.peer_of(user).filter(|_| !is_group).map(Into::into),
+            user_id: peer,
             group_id,
             name,
             custom: custom.as_ref().map(Into::into),
-            member_count: is_group.then_some(conversation.members.len()),
+            member_count: is_group.then(|| conversation.member_count()),
             last_sequence: head.last_seq.0,
             last_change: head.last_change.0,
             last_activity: head.last_at.into(),
@@ -155,15 +159,34 @@ impl ApiState {
             retention: head.retention.map(Into::into),
             expired_up_to: head.expired.0,
         };
-        if let Some(mut last) = last {
-            // Strip the key material from a handshake: a page full of handshakes would be very
-            // large.
-            last.body.encrypted = last.body.encrypted.take().map(strip_key_material);
-            let overlays = history::overlays(&*self.replica, id, head, std::slice::from_ref(&last))
-                .map_err(store_error)?;
-            entry.last_message = Some(last_message(conversation, &last, overlays.get(&last.seq)));
+        if let Some(last) = last {
+            entry.last_message = Some(self.last_message(conversation, last).map_err(store_error)?);
         }
         Ok(Some(entry))
+    }
+
+    /// Builds the newest message of a list entry.
+    fn last_message(
+        &self,
+        view: ConversationView,
+        mut message: Message,
+    ) -> Result<api_types::messages::Message, StoreError> {
+        // Strip the key material from a handshake: a page full of handshakes would be very large.
+        message.body.encrypted = message.body.encrypted.take().map(strip_key_material);
+        let (replica, messages) = (&*self.replica, std::slice::from_ref(&message));
+        let overlays = history::overlays(replica, message.conversation, &view.head, messages)?;
+        let kind = view.head.kind.clone();
+        // Only a group's counts need the sender's progress.
+        let statuses = match kind {
+            ConversationKind::Direct { .. } => DeliveryStatuses::new(Some(view)),
+            ConversationKind::Group { .. } => DeliveryStatuses::read(replica, messages)?,
+        };
+        Ok(message_response(MessageView {
+            message: &message,
+            overlay: overlays.get(&message.seq),
+            to: Destination::for_sender(&kind, &message.sender),
+            status: statuses.status_of(&message),
+        }))
     }
 }
 
@@ -178,15 +201,4 @@ fn strip_key_material(sealed: Arc<EncryptedPayload>) -> Arc<EncryptedPayload> {
             })
         }
     }
-}
-
-fn last_message(
-    conversation: Conversation,
-    message: &Message,
-    overlay: Option<&Overlay>,
-) -> api_types::messages::Message {
-    let kind = conversation.head.kind.clone();
-    let to = Destination::for_sender(&kind, &message.sender);
-    let status = DeliveryStatuses::new(Some(conversation)).status_of(message);
-    message_response(MessageView { message, overlay, to, status })
 }

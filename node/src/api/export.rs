@@ -109,7 +109,7 @@ impl Export {
         self.write(line("membership", &membership)).await?;
         let mut messages = SentMessages::new(id, &conversation, &self.user);
         let head = conversation.head.clone();
-        let statuses = DeliveryStatuses::new(Some(conversation));
+        let statuses = DeliveryStatuses::new(Some(conversation.view([&self.user])));
         while let Some(page) = messages.next_page(&*self.state.replica).await? {
             let overlays = history::overlays(&*self.state.replica, id, &head, &page);
             let overlays = overlays.map_err(|error| problems::from_store(&error))?;

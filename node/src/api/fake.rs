@@ -100,6 +100,8 @@ pub(crate) struct FakeCluster {
     pub(crate) lists_read: AtomicU64,
     /// Number of times a whole conversation was read, with its members and cursors.
     pub(crate) conversations_read: AtomicU64,
+    /// Number of times one membership was looked up.
+    pub(crate) members_read: AtomicU64,
     pub(crate) clock: Arc<ManualClock>,
     /// The replicated cluster settings.
     pub(crate) settings: Mutex<Settings>,
@@ -176,6 +178,7 @@ fn fake_cluster(session_registry: SessionRegistry) -> Arc<FakeCluster> {
         command_count: Mutex::new(0),
         lists_read: AtomicU64::new(0),
         conversations_read: AtomicU64::new(0),
+        members_read: AtomicU64::new(0),
         clock: Arc::new(ManualClock::at(1_700_000_000_000)),
         settings: Mutex::new(Settings { open_registration: true, ..Settings::default() }),
         feed_tables: feed::empty_tables(),

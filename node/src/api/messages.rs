@@ -140,14 +140,8 @@ async fn history_response(
         PagePosition::Before(_) => NextPage::Before(page.next_before()),
         PagePosition::Around(_) => NextPage::Around(page.next_before(), page.next_after()),
     };
-    let conversation = match page.messages.is_empty() {
-        true => None,
-        false => state
-            .replica
-            .conversation(page.conversation)
-            .map_err(|error| problems::from_store(&error))?,
-    };
-    let statuses = DeliveryStatuses::new(conversation);
+    let statuses = DeliveryStatuses::read(&*state.replica, &page.messages)
+        .map_err(|error| problems::from_store(&error))?;
     let items = page.kind.iter().flat_map(|kind| {
         page.messages.iter().map(|message| MessageView {
             message,
@@ -201,7 +195,8 @@ pub(super) async fn show(
         let delivered_to = without_sender(conversation.delivered_to(message.seq), &message);
         (delivered_to, without_sender(conversation.read_by(message.seq), &message))
     });
-    let status = DeliveryStatuses::new(Some(conversation.clone())).status_of(&message);
+    let statuses = DeliveryStatuses::new(Some(conversation.view([&message.sender])));
+    let status = statuses.status_of(&message);
     let overlays = state.history.overlays(&readable, std::slice::from_ref(&message))?;
     let overlay = overlays.get(&message.seq);
     let mut trail = Vec::new();

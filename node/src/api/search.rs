@@ -152,7 +152,7 @@ struct MatchCollector<'a> {
     user: &'a UserId,
     terms: &'a SearchQuery,
     /// Cache of what the user may read in each conversation that had a hit; `None` if nothing.
-    access: BTreeMap<ConversationId, Option<(VisibleHistory, DeliveryStatuses)>>,
+    access: BTreeMap<ConversationId, Option<VisibleHistory>>,
     /// The verified matches, newest first.
     matches: Vec<(SearchHit, Message)>,
 }
@@ -243,16 +243,9 @@ impl MatchCollector<'_> {
                 }) => None,
                 other => other?,
             };
-            let access = match readable {
-                Some(readable) => {
-                    let conversation = state.replica.conversation(id).map_err(store_error)?;
-                    Some((readable, DeliveryStatuses::new(conversation)))
-                }
-                None => None,
-            };
-            self.access.insert(id, access);
+            self.access.insert(id, readable);
         }
-        let Some(Some((readable, statuses))) = self.access.get(&id) else { return Ok(()) };
+        let Some(Some(readable)) = self.access.get(&id) else { return Ok(()) };
         if !readable.contains(hit.seq) {
             return Ok(());
         }
@@ -263,6 +256,8 @@ impl MatchCollector<'_> {
         let overlay = overlays.get(&message.seq);
         if search::searchable_text(message, overlay).is_some_and(|text| self.terms.matches(text)) {
             let to = Destination::for_sender(&readable.kind, &message.sender);
+            let statuses =
+                DeliveryStatuses::read(&*state.replica, &messages).map_err(store_error)?;
             let view = MessageView { message, overlay, to, status: statuses.status_of(message) };
             self.matches.push((hit, message_response(view)));
         }

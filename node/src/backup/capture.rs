@@ -389,6 +389,7 @@ fn is_user_row(key: &Key) -> bool {
         Key::Head(_)
         | Key::Member(..)
         | Key::Blocks(_)
+        | Key::Receipts(_)
         | Key::Departure(..)
         | Key::Ban(..)
         | Key::RevokedInvitations(..)

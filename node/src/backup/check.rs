@@ -169,6 +169,10 @@ impl StateChecker<'_> {
                 self.require_account(&user, "a block list entry");
                 self.reconcile_block_list_entry(key, (&user, &other), value)?
             }
+            Key::Receipts(id) => {
+                self.require_conversation(id, "a receipt summary");
+                row::decode_receipts(value).map(drop)
+            }
             Key::Blocks(_) => row::decode_blocks(value).map(drop),
             Key::Departure(id, _) => {
                 self.require_conversation(id, "a departure");

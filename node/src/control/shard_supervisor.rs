@@ -33,6 +33,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct ShardSupervisor {
     pub(crate) raft: Raft,
     pub(crate) tables: Arc<dyn Tables>,
+    /// The size of the state caches of all shards together.
+    pub(crate) cache_bytes: u64,
     /// Receives the events that the shards' state machines emit.
     pub(crate) publish: Arc<dyn ShardListener>,
     /// Routes the outboxes' commands to other shards.
@@ -135,7 +137,8 @@ impl ShardSupervisor {
             Arc::clone(&self.publish),
             outbox.handle(),
             self.owners.clone(),
-        )?;
+        )?
+        .with_cache_bytes(self.cache_bytes);
         let mode = start_mode(config, id, self.membership.node);
         let leader = preferred_leader(config, id).unwrap_or(self.membership.node);
         let group = self.raft.start(id, Box::new(state_machine), mode, leader).await?;

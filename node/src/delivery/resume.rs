@@ -4,8 +4,10 @@
 //! Each connection receives a [`ResumeToken`]. It holds the applied index of each shard at a moment
 //! when all events up to there had reached the connection, and the conversations that still had
 //! unacknowledged messages. The next connection, on any node, checks those conversations and the
-//! ones that changed after those indexes. Every node tracks recent changes ([`RecentChanges`]), so
-//! unchanged conversations cost nothing. If the node's record does not reach back far enough or the
+//! ones on the user's list that changed after those indexes. Every node tracks recent changes
+//! ([`RecentChanges`]), so an unchanged conversation costs only its list entry, and other users'
+//! conversations cost nothing. If the node's record of a shard does not reach back far enough, all
+//! of the user's conversations in that shard are checked. If that is the user's own shard, or the
 //! token is invalid, the connection starts as if it had no token, and the client is informed.
 //!
 //! Invariant: a connection with a token is sent exactly what one without would be. A token only

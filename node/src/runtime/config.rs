@@ -277,6 +277,13 @@ pub struct StorageConfig {
     /// Bandwidth limit for all snapshots that this node sends, in bytes per second (at least 1
     /// MiB/s). The default is 64 MiB/s, about half of a gigabit link.
     pub snapshot_bytes_per_s: u64,
+    /// Size of the storage engine's cache of table blocks, in bytes (at least 1 MiB). If unset,
+    /// 1/32 of the memory of the machine or its cgroup, within 16 to 64 MiB.
+    pub block_cache_bytes: Option<u64>,
+    /// Approximate size of the cache of decoded conversations and users, which all shards share, in
+    /// bytes (at least 1 MiB). If unset, 1/16 of the memory of the machine or its cgroup, within 32
+    /// to 160 MiB.
+    pub state_cache_bytes: Option<u64>,
     /// File with the 32-byte node key, which encrypts the data keys. Created on first start if
     /// missing. Defaults to `node.key` in the data directory; put it elsewhere so that a copy of
     /// that directory cannot be decrypted.
@@ -305,8 +312,32 @@ impl Default for StorageConfig {
             keep_entries: 50_000,
             // About half of a gigabit link.
             snapshot_bytes_per_s: 64 << 20,
+            block_cache_bytes: None,
+            state_cache_bytes: None,
             node_key: None,
         }
+    }
+}
+
+impl StorageConfig {
+    /// Returns `block_cache_bytes`, or its default for a process that may use `memory_bytes`.
+    pub(crate) fn block_cache_size(&self, memory_bytes: u64) -> u64 {
+        self.block_cache_bytes.unwrap_or((memory_bytes / 32).clamp(16 << 20, 64 << 20))
+    }
+
+    /// Returns `state_cache_bytes`, or its default for a process that may use `memory_bytes`.
+    pub(crate) fn state_cache_size(&self, memory_bytes: u64) -> u64 {
+        self.state_cache_bytes.unwrap_or((memory_bytes / 16).clamp(32 << 20, 160 << 20))
+    }
+
+    fn validate_caches(&self) -> Result<(), String> {
+        let sizes = [("block", self.block_cache_bytes), ("state", self.state_cache_bytes)];
+        sizes.into_iter().try_for_each(|(cache, bytes)| {
+            require(
+                bytes.is_none_or(|bytes| bytes >= CACHE_BYTES_MIN),
+                format_args!("storage.{cache}_cache_bytes: must be at least {CACHE_BYTES_MIN}"),
+            )
+        })
     }
 }
 
@@ -408,6 +439,9 @@ pub const SNAPSHOT_ENTRIES_MIN: u64 = 100;
 /// receiver times out.
 pub const SNAPSHOT_BYTES_PER_S_MIN: u64 = 1 << 20;
 
+/// Minimum size of a cache, in bytes. A smaller value was probably meant in another unit.
+const CACHE_BYTES_MIN: u64 = 1 << 20;
+
 /// Maximum number of addresses in `peers`. Each can add a second to every attempt to locate a node.
 pub const PEERS_MAX: usize = 8;
 
@@ -503,6 +537,7 @@ impl Config {
         self.auth.validate()?;
         self.limits.validate()?;
         self.listen.validate()?;
+        self.storage.validate_caches()?;
         self.push.validate()?;
         self.telemetry.validate()?;
         self.backup.validate()?;

@@ -220,7 +220,8 @@ fn open_node_tables(
     cipher: &Arc<DataCipher>,
 ) -> Result<Arc<dyn Tables>, StoreError> {
     let options = TablesOptions::for_node(data_dir.node);
-    let options = TablesOptions { cipher: Some(cipher.clone()), ..options };
+    let cache_bytes = data_dir.storage.block_cache_size(super::memory::limit_bytes());
+    let options = TablesOptions { cache_bytes, cipher: Some(cipher.clone()), ..options };
     open_tables(store_engine(data_dir.storage.engine), data_dir.path.join(TABLES_DIR), &options)
 }
 

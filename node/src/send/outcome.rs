@@ -75,7 +75,7 @@ pub(crate) async fn catch_up_for_duplicate(router: &Router, slot: u16) -> Result
 }
 
 /// Returns the status to put in a message's acknowledgement: `known`, advanced by what the local
-/// replica has. Loads the whole conversation, so a new message that no member has received uses
+/// replica has. Reads several rows, so a new message that no member has received uses
 /// `known` as it is.
 pub(crate) fn acknowledged_status(
     replica: &dyn Replica,
@@ -84,8 +84,8 @@ pub(crate) fn acknowledged_status(
 ) -> DeliveryStatus {
     let message = replica.messages(id.conversation, MessageRange::single(id.seq));
     let Some(message) = message.unwrap_or_default().pop() else { return known };
-    let Ok(conversation) = replica.conversation(id.conversation) else { return known };
-    let current = DeliveryStatuses::new(conversation).status_of(&message);
+    let Ok(view) = replica.view(id.conversation, &[&message.sender]) else { return known };
+    let current = DeliveryStatuses::new(view).status_of(&message);
     DeliveryStatus {
         delivered: current.delivered || known.delivered,
         read: current.read || known.read,

@@ -2,6 +2,7 @@
 //! user's conversations.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ pub(super) async fn authenticate(
         presented.and_then(|presented| ResumeToken::decode(presented, &identity, &context.tokens));
     let resume_from = resume_from.filter(|resume_from| {
         resume_from.unacked.is_some()
-            && context.recent_activity.changed_since(&resume_from.indexes).is_some()
+            && context.recent_activity.covers(&resume_from.indexes, identity.user.slot())
     });
     let reset = presented.is_some() && resume_from.is_none();
     let next_token = match (&resume_from, presented) {
@@ -168,6 +169,8 @@ pub(super) enum LoadMode {
     Full,
     /// Only those that are unconfirmed in the resume token or have changed since.
     Resumed,
+    /// Those, and all conversations in the shards of which this node no longer knows what changed.
+    PartlyResumed,
     /// All conversations, because this node no longer knows what changed since the resume token.
     Reset,
 }
@@ -217,7 +220,8 @@ async fn catch_up_user(
     user: &UserId,
 ) -> Result<(BTreeSet<u16>, Vec<ConversationId>), StoreError> {
     let mut fresh = linearize_slots(context, [user.slot()].into()).await;
-    let newest = conversations_by_recency(&*context.replica, user).await?;
+    let links = context.replica.links(user)?.into_iter().map(|(id, link)| (link.at, id));
+    let newest = sort_by_recency(&*context.replica, links.collect()).await?;
     let slots = newest.iter().map(|(_, id)| id.slot()).collect::<BTreeSet<u16>>();
     fresh.extend(match slots.len() <= FRESH_SLOTS_MAX {
         true => linearize_slots(context, slots).await,
@@ -288,52 +292,67 @@ fn skip_own_messages(
     Ok(next)
 }
 
-/// Loads the positions in the conversations that changed since the resume token, or that it lists
-/// as unconfirmed. Returns `None` if this node no longer knows what changed.
+/// Loads the positions in those of the user's conversations that may have changed since the resume
+/// token, or that it lists as unconfirmed. Returns `None` if this node no longer knows which
+/// conversations joined the user's list.
 ///
-/// Catches up with every shard first, so that everything acknowledged before this connection opened
-/// is included.
+/// Catches up with the list and with the shards of its conversations first, so that everything
+/// acknowledged before this connection opened is included. As without a token, a conversation that
+/// joins the list later is announced by a hint.
 async fn load_changed_positions(
     context: &SessionContext,
     identity: &Identity,
     resume_from: ResumeToken,
     initial_heads: Option<&InitialHeads>,
 ) -> Result<Option<LoadedPositions>, StoreError> {
-    let all_slots = || {
-        context
-            .recent_activity
-            .one_slot_per_shard()
-            .into_iter()
-            .chain([identity.user.slot()])
-            .collect()
-    };
-    let (mut slots, mut caught_up): (BTreeSet<u16>, bool) = (all_slots(), true);
-    let mut attempted = BTreeSet::new();
-    // Catching up may apply a split, which adds another shard to catch up with.
-    while caught_up && !slots.is_subset(&attempted) {
-        caught_up = linearize_slots(context, slots.clone()).await == slots;
-        attempted = std::mem::replace(&mut slots, all_slots());
-    }
-    let Some(mut changed) = context.recent_activity.changed_since(&resume_from.indexes) else {
-        return Ok(None);
-    };
-    changed.extend(resume_from.unacked.into_iter().flatten());
-    let changed: Vec<ConversationId> = changed.into_iter().collect();
-    let positions = read_positions(&*context.replica, identity, &changed, initial_heads).await?;
+    let (user, replica) = (&identity.user, &*context.replica);
+    let mut fresh = linearize_slots(context, [user.slot()].into()).await;
+    let listed: BTreeSet<_> = replica.links(user)?.into_iter().map(|(id, _)| id).collect();
+    let unacked = resume_from.unacked.unwrap_or_default();
+    let slots = listed.iter().chain(&unacked).map(|id| id.slot()).collect();
+    let caught_up = linearize_shards(context, &slots).await;
+    let changed = context.recent_activity.changed_since(&resume_from.indexes, user, &listed);
+    let Some(changed) = changed else { return Ok(None) };
+    let to_load = changed.ids.union(&unacked).map(|id| (Timestamp(0), *id)).collect();
+    let to_load: Vec<_> =
+        sort_by_recency(replica, to_load).await?.into_iter().map(|(_, id)| id).collect();
+    let positions = read_positions(replica, identity, &to_load, initial_heads).await?;
     let loaded_ids = || positions.iter().map(|(id, _)| *id);
-    let fresh = loaded_ids().filter(|_| caught_up).map(|id| id.slot()).collect();
+    let is_fresh = |slot: &u16| caught_up.iter().any(|shard| shard.contains(slot));
+    fresh.extend(loaded_ids().map(|id| id.slot()).filter(is_fresh));
     let recent = loaded_ids().take(RECENT_CONVERSATIONS_MAX).collect();
-    Ok(Some(LoadedPositions { fresh, positions, recent, mode: LoadMode::Resumed }))
+    let mode = if changed.has_untracked { LoadMode::PartlyResumed } else { LoadMode::Resumed };
+    Ok(Some(LoadedPositions { fresh, positions, recent, mode }))
 }
 
-async fn conversations_by_recency(
+/// Catches up with the shards of `slots`, with one read barrier each. Returns slot ranges that
+/// contain those of `slots` that caught up in time.
+async fn linearize_shards(context: &SessionContext, slots: &BTreeSet<u16>) -> Vec<Range<u16>> {
+    let (mut caught_up, mut timed_out) = (BTreeSet::new(), false);
+    // Catching up may apply a split, which adds another shard to catch up with.
+    loop {
+        let mut shards = context.recent_activity.shard_ranges(slots);
+        let starts = shards.iter().map(|shard| shard.start);
+        let behind: BTreeSet<u16> = starts.filter(|slot| !caught_up.contains(slot)).collect();
+        if behind.is_empty() || timed_out {
+            shards.retain(|shard| caught_up.contains(&shard.start));
+            return shards;
+        }
+        let wanted = behind.len();
+        let done = linearize_slots(context, behind).await;
+        timed_out = done.len() < wanted;
+        caught_up.extend(done);
+    }
+}
+
+/// Sorts conversations by their last activity, newest first. The given time applies to those that
+/// the local replica lacks.
+async fn sort_by_recency(
     replica: &dyn Replica,
-    user: &UserId,
+    mut all: Vec<(Timestamp, ConversationId)>,
 ) -> Result<Vec<(Timestamp, ConversationId)>, StoreError> {
-    let mut all = Vec::new();
-    for (count, (id, link)) in replica.links(user)?.into_iter().enumerate() {
-        let at = replica.head(id)?.map_or(link.at, |head| head.last_at);
-        all.push((at, id));
+    for (count, (at, id)) in all.iter_mut().enumerate() {
+        *at = replica.head(*id)?.map_or(*at, |head| head.last_at);
         if count % YIELD_EVERY == YIELD_EVERY - 1 {
             tokio::task::yield_now().await;
         }

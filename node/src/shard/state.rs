@@ -39,7 +39,6 @@ mod split;
 mod state_machine;
 
 pub(crate) use applied::{decode_applied, decode_owned_slots, encode_applied, rebase_applied_row};
-pub(crate) use cache::scaled_capacity;
 pub(crate) use event::{Audience, ShardEvent, ShardListener};
 pub(crate) use feed::ShardFeed;
 pub(crate) use install::is_installing;

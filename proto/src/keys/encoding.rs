@@ -79,6 +79,7 @@ pub(super) const MEMBER: u8 = 0x01;
 pub(super) const PRODUCER: u8 = 0x02;
 pub(super) const CURSOR: u8 = 0x03;
 pub(super) const BLOCKS: u8 = 0x04;
+pub(super) const RECEIPTS: u8 = 0x05;
 pub(super) const ENDED_DEVICES: u8 = 0x07;
 
 /// Subkinds of [`CHANGES`].

@@ -27,6 +27,8 @@ pub enum Key {
     Producer(ConversationId, DeviceId),
     /// A device's cursor.
     Cursor(ConversationId, DeviceId),
+    /// The receipt summary of a large group.
+    Receipts(ConversationId),
     /// What remains of a user's ended devices in a conversation.
     EndedDevices(ConversationId, UserId),
     /// A conversation that a user was in.
@@ -173,6 +175,7 @@ fn parse_state(key: &[u8]) -> Result<Key, DecodeError> {
     let conversation = reader.conversation(STATE)?;
     match reader.array()? {
         [BLOCKS] => reader.finish(Key::Blocks(conversation)),
+        [super::encoding::RECEIPTS] => reader.finish(Key::Receipts(conversation)),
         [HEAD] => super::decode_head(key).map(Key::Head),
         [MEMBER] => super::decode_member(key).map(|(id, user)| Key::Member(id, user)),
         [ENDED_DEVICES] => {

@@ -30,6 +30,7 @@ fn sample_keys(
         (Key::FormerLink(user_id.clone(), id), former_link(&user_id, id)),
         (Key::PendingCleanup(user_id.clone()), pending_cleanup(&user_id)),
         (Key::Blocks(id), blocks(id)),
+        (Key::Receipts(id), receipts(id)),
         (
             Key::BlockListEntry(user_id.clone(), user_id.clone()),
             block_list_entry(&user_id, &user_id),
@@ -157,7 +158,7 @@ proptest! {
                 key,
                 Key::Head(_) | Key::Member(..) | Key::Producer(..) | Key::Cursor(..)
                     | Key::EndedDevices(..)
-                    | Key::Usage(..) | Key::Blocks(_)
+                    | Key::Usage(..) | Key::Blocks(_) | Key::Receipts(_)
             );
             prop_assert_eq!(within(&state, &bytes), is_state_key, "{:?}", key);
             prop_assert_eq!(within(&member_range(id), &bytes), matches!(key, Key::Member(..)));

@@ -156,11 +156,19 @@ pub fn decode_group_info(bytes: &[u8]) -> Result<GroupInfo, DecodeError> {
 
 /// Encodes a conversation member.
 pub fn encode_member(member: &Member) -> Bytes {
+    encode_member_progress(member, UserProgress::default())
+}
+
+/// Encodes a member of a group that [stores receipts](chat::Conversation::stores_receipts).
+pub fn encode_member_progress(member: &Member, progress: UserProgress) -> Bytes {
     let row = rows::Member {
         role: change::role_to_wire(member.role),
         joined_at_seq: member.joined_at.0,
         joined_change: member.joined_change.0,
         passive: member.passive,
+        delivered: progress.delivered.0,
+        read: progress.read.0,
+        public_read: progress.public_read.0,
     };
     row.encode_to_vec().into()
 }
@@ -170,13 +178,24 @@ pub fn encode_member(member: &Member) -> Bytes {
 /// # Errors
 /// [`DecodeError`] naming the invalid field.
 pub fn decode_member(bytes: &[u8]) -> Result<Member, DecodeError> {
+    decode_member_progress(bytes).map(|(member, _)| member)
+}
+
+/// Decodes a member with their progress, which is zero unless the group
+/// [stores receipts](chat::Conversation::stores_receipts).
+///
+/// # Errors
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_member_progress(bytes: &[u8]) -> Result<(Member, UserProgress), DecodeError> {
     let row = rows::Member::decode(bytes).map_err(DecodeError::for_field("member"))?;
-    Ok(Member {
+    let member = Member {
         role: change::role_from_wire("member.role", row.role)?,
         joined_at: Seq(row.joined_at_seq),
         joined_change: ChangeNumber(row.joined_change),
         passive: row.passive,
-    })
+    };
+    let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
+    Ok((member, UserProgress { delivered, read, public_read }))
 }
 
 /// Encodes a device's producer state. It is written for every message, so it is encoded by hand to

@@ -41,6 +41,7 @@ fn key_kind(key: &Key) -> &'static str {
         Key::EndedDevices(..) => "ended-devices",
         Key::FormerLink(..) => "former-link",
         Key::PendingCleanup(_) => "pending-cleanup",
+        Key::Receipts(_) => "receipts",
         Key::Blocks(_) => "blocks",
         Key::BlockListEntry(..) => "block-list-entry",
         Key::Departure(..) => "departure",

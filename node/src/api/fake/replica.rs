@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationListEntry, Cursor, Device, DeviceId, Fence, Member, Message,
-    MessageId, NameClaim, Overlay, PushId, PushRegistration, Seq, StorageUsage, UserId,
+    ConversationId, ConversationListEntry, ConversationView, Cursor, Device, DeviceId, Fence,
+    Member, Message, MessageId, NameClaim, Overlay, PushId, PushRegistration, Seq, StorageUsage,
+    UserId,
 };
 use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
@@ -22,11 +23,20 @@ impl Replica for FakeCluster {
         Ok(conversation)
     }
 
+    fn view(
+        &self,
+        id: ConversationId,
+        users: &[&UserId],
+    ) -> Result<Option<ConversationView>, StoreError> {
+        Ok(self.conversation(id)?.map(|conversation| conversation.view(users.iter().copied())))
+    }
+
     fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
         Ok(self.state.lock().conversations.get(&id).map(|stored| stored.head.clone()))
     }
 
     fn member(&self, id: ConversationId, user: &UserId) -> Result<Option<Member>, StoreError> {
+        self.members_read.fetch_add(1, Ordering::Relaxed);
         let member = |stored: &Conversation| stored.members.get(user).copied();
         let member = self.state.lock().conversations.get(&id).and_then(member);
         self.run_pending_removal();

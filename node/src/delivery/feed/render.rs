@@ -1,6 +1,7 @@
 //! Reads what events refer to, and writes them as JSON.
 //!
-//! A conversation is loaded once per page, and its new messages are read in ranges.
+//! A conversation's head is read once per page, its receipts once per page and sender, and its new
+//! messages in ranges.
 
 use std::collections::{BTreeMap, btree_map};
 use std::fmt::Write as _;
@@ -11,7 +12,7 @@ use chat::{
     FeedEvent, Message, Overlay, Seq, UserId,
 };
 use proto::Destination;
-use proto::spec_json::{self, MessageDetail, MessageView, rfc3339};
+use proto::spec_json::{self, DeliveryStatus, MessageDetail, MessageView, rfc3339};
 use serde_json::json;
 use store::StoreError;
 
@@ -24,8 +25,8 @@ use crate::shard::state::ShardReader;
 const READ_AHEAD_MAX: u64 = 64;
 /// Messages are read one by one while this many bytes of them have been read ahead.
 const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
-/// A page ends once its conversations have this many members and cursors, which bounds its memory.
-const LOADED_ROWS_MAX: usize = 100_000;
+/// A page ends once the receipts that it has read cover this many members, which bounds its memory.
+const LOADED_MEMBERS_MAX: usize = 100_000;
 
 /// Renders as many of `events` as fit a page, but at least one.
 pub(super) fn page(
@@ -37,7 +38,7 @@ pub(super) fn page(
     let mut renderer = Renderer::new(reader, events);
     let mut page = FeedPage { events: String::new(), count: 0, cursor: query.after.clone() };
     for NumberedEvent { group, number, at, event } in events {
-        if page.events.len() >= query.bytes_max || renderer.loaded_rows >= LOADED_ROWS_MAX {
+        if page.events.len() >= query.bytes_max || renderer.loaded_members >= LOADED_MEMBERS_MAX {
             break;
         }
         page.cursor.set_position(*group, *number);
@@ -62,13 +63,14 @@ struct LoadedConversation {
     /// The messages up to this one have expired, or are about to because their group was deleted.
     expired: Seq,
     has_changes: bool,
-    statuses: DeliveryStatuses,
 }
 
 struct Renderer<'a> {
     reader: &'a ShardReader,
     conversations: BTreeMap<ConversationId, Option<LoadedConversation>>,
-    loaded_rows: usize,
+    /// The statuses of each sender's messages.
+    statuses: BTreeMap<(ConversationId, UserId), DeliveryStatuses>,
+    loaded_members: usize,
     /// The last new message of each conversation in the page.
     last_created: BTreeMap<ConversationId, Seq>,
     read_ahead: BTreeMap<CanonicalId, (Message, Option<Overlay>)>,
@@ -88,7 +90,8 @@ impl<'a> Renderer<'a> {
         Self {
             reader,
             conversations: BTreeMap::new(),
-            loaded_rows: 0,
+            statuses: BTreeMap::new(),
+            loaded_members: 0,
             last_created,
             read_ahead: BTreeMap::new(),
             read_ahead_bytes: 0,
@@ -157,7 +160,10 @@ impl<'a> Renderer<'a> {
             }
             _ => None,
         };
-        let (Some((message, overlay)), Some(state)) = (found, self.load(id.conversation)?) else {
+        let status = found.as_ref().map(|(message, _)| self.status_of(message)).transpose()?;
+        let (Some((message, overlay)), Some(status), Some(state)) =
+            (found, status, self.load(id.conversation)?)
+        else {
             let data = json!({
                 "conversationId": id.conversation.to_string(),
                 "sequence": id.seq.0,
@@ -171,9 +177,21 @@ impl<'a> Renderer<'a> {
             message: &message,
             overlay: overlay.as_ref(),
             to: Destination::for_sender(&state.kind, &message.sender),
-            status: state.statuses.status_of(&message),
+            status,
         };
         Ok(spec_json::message_detail(&MessageDetail { view, trail: None, receipts: None }))
+    }
+
+    fn status_of(&mut self, message: &Message) -> Result<DeliveryStatus, StoreError> {
+        let statuses = match self.statuses.entry((message.conversation, message.sender.clone())) {
+            btree_map::Entry::Occupied(loaded) => loaded.into_mut(),
+            btree_map::Entry::Vacant(vacant) => {
+                let view = self.reader.view(message.conversation, &[&message.sender])?;
+                self.loaded_members += view.as_ref().map_or(0, |view| view.member_count());
+                vacant.insert(DeliveryStatuses::new(view))
+            }
+        };
+        Ok(statuses.status_of(message))
     }
 
     /// Reads a message with its overlay and, for a new one, those that follow it in the page.
@@ -218,18 +236,10 @@ impl<'a> Renderer<'a> {
             btree_map::Entry::Occupied(loaded) => return Ok(loaded.into_mut().as_ref()),
             btree_map::Entry::Vacant(vacant) => vacant,
         };
-        let loaded = self.reader.conversation(id)?.map(|conversation| {
-            self.loaded_rows += conversation.members.len() + conversation.cursors.len();
-            LoadedConversation {
-                kind: conversation.head.kind.clone(),
-                expired: if conversation.head.deleted {
-                    Seq(u64::MAX)
-                } else {
-                    conversation.head.expired
-                },
-                has_changes: conversation.head.last_change > ChangeNumber(0),
-                statuses: DeliveryStatuses::new(Some(conversation)),
-            }
+        let loaded = self.reader.head(id)?.map(|head| LoadedConversation {
+            expired: if head.deleted { Seq(u64::MAX) } else { head.expired },
+            has_changes: head.last_change > ChangeNumber(0),
+            kind: head.kind,
         });
         Ok(vacant.insert(loaded).as_ref())
     }

@@ -93,7 +93,7 @@ impl<'a> PendingScan<'a> {
         id: ConversationId,
         covered_seq: Seq,
     ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
-        let Some(conversation) = self.replica.conversation(id)? else { return Ok(None) };
+        let Some(conversation) = self.replica.view(id, &[self.user])? else { return Ok(None) };
         let Some(visible_from) = conversation.visible_from(self.user) else { return Ok(None) };
         let best = conversation.user_progress(self.user).delivered;
         let after = covered_seq.max(best).max(Seq(visible_from.0 - 1));
@@ -122,7 +122,7 @@ pub(super) fn is_obsolete(
     user: &UserId,
     notification: &PushNotification,
 ) -> Result<bool, StoreError> {
-    let conversation = replica.conversation(notification.conversation)?;
+    let conversation = replica.view(notification.conversation, &[user])?;
     let is_pending = conversation.is_some_and(|conversation| {
         // The user is still a member, and the message is neither delivered nor expired.
         let is_pending = |from: Seq| from <= notification.seq;
@@ -138,7 +138,7 @@ pub(super) fn unread_count(
     user: &UserId,
     id: ConversationId,
 ) -> Result<u64, StoreError> {
-    let Some(conversation) = replica.conversation(id)? else { return Ok(0) };
+    let Some(conversation) = replica.view(id, &[user])? else { return Ok(0) };
     history::unread_count(replica, id, &conversation, user)
 }
 

@@ -16,16 +16,20 @@ use raft::GroupId;
 use super::AppliedIndexes;
 use super::cursor_history::{CursorAdvance, CursorHistory};
 use crate::shard::history::SeqRanges;
-use crate::shard::state::{ShardEvent, ShardListener, scaled_capacity};
+use crate::shard::state::{ShardEvent, ShardListener};
 
 /// Number of conversations tracked per shard with 16 shards. Each takes about 130 bytes, plus up to
 /// 400 if cursors move: about 35 MB in total and 140 MB at most. With more shards the total stays
-/// the same and each gets its [`scaled_capacity`]. A device whose token is older than the tracked
-/// changes does a full resync.
+/// the same and each gets its [`scaled_capacity`]. A device whose token is older than a shard's
+/// tracked changes checks all of its conversations in that shard.
 const TRACKED_MAX: usize = 16_384;
-/// Maximum number of changed conversations examined for one connection. Beyond it, a full resync is
-/// no more expensive.
-const CHANGED_MAX: usize = 8192;
+/// Up to this many shards each track [`TRACKED_MAX`] conversations; more divide the same total.
+const FULL_CAPACITY_SHARDS: usize = 16;
+
+/// Returns how many conversations a shard with `slots` tracks.
+fn scaled_capacity(slots: &Range<u16>) -> usize {
+    (TRACKED_MAX * FULL_CAPACITY_SHARDS * slots.len() / usize::from(chat::SLOTS)).min(TRACKED_MAX)
+}
 
 /// The recent changes of one conversation.
 #[derive(Default)]
@@ -44,12 +48,32 @@ struct ShardChanges {
     tracked_after: u64,
     /// Ordered by last change, so the highest index comes first.
     records: LruCache<ConversationId, ChangeRecord>,
+    /// The groups that were split off by the batch that is being published. That batch may have
+    /// changed their conversations, so their indexes are withheld until its events are out.
+    unpublished_splits: Vec<u32>,
+}
+
+/// The conversations of one user that a resuming device must check.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ChangedConversations {
+    pub(crate) ids: BTreeSet<ConversationId>,
+    /// Some are included only because the record of their shard does not reach back far enough.
+    pub(crate) has_untracked: bool,
 }
 
 impl ShardChanges {
+    fn has_changed(&self, id: &ConversationId, after: u64) -> bool {
+        self.records.peek(id).is_some_and(|record| record.index > after)
+    }
+
+    /// Returns the entry of `indexes` for this shard, `group`, if every later change is tracked.
+    fn tracked_index(&self, group: u32, indexes: &AppliedIndexes) -> Option<u64> {
+        indexes.get(&group).copied().filter(|index| *index >= self.tracked_after)
+    }
+
     fn record_change(&mut self, index: u64, id: ConversationId) {
         self.records.get_or_insert_mut(id, ChangeRecord::default).index = index;
-        while self.records.len() > scaled_capacity(&self.slots, TRACKED_MAX)
+        while self.records.len() > scaled_capacity(&self.slots)
             && let Some((_, evicted)) = self.records.pop_lru()
         {
             self.tracked_after = self.tracked_after.max(evicted.index);
@@ -70,8 +94,14 @@ impl RecentChanges {
     /// Returns the published index of every shard. All hints up to these indexes are already in the
     /// caller's mailbox.
     pub(crate) fn applied_indexes(&self) -> AppliedIndexes {
-        let shards = self.shards.lock();
-        shards.iter().map(|(group, shard)| (*group, shard.lock().published_index)).collect()
+        let (mut indexes, mut withheld) = (AppliedIndexes::new(), Vec::<u32>::new());
+        for (group, shard) in self.shards.lock().iter() {
+            let shard = shard.lock();
+            indexes.insert(*group, shard.published_index);
+            withheld.extend(&shard.unpublished_splits);
+        }
+        indexes.retain(|group, _| !withheld.contains(group));
+        indexes
     }
 
     /// Returns one slot of every shard.
@@ -79,40 +109,64 @@ impl RecentChanges {
         self.shards.lock().values().map(|shard| shard.lock().slots.start).collect()
     }
 
-    /// Returns the conversations that changed after `indexes`, or `None` if the record does not
-    /// reach back that far or there are too many.
+    /// Groups `slots` by shard: each range starts at one of them and ends with its shard. Slots of a
+    /// shard that has not started here yet are grouped up to the next known shard.
+    pub(crate) fn shard_ranges(&self, slots: &BTreeSet<u16>) -> Vec<Range<u16>> {
+        let mut bounds = BTreeSet::new();
+        for shard in self.shards.lock().values() {
+            let Range { start, end } = shard.lock().slots.clone();
+            bounds.extend([start, end]);
+        }
+        let (mut ranges, mut end) = (Vec::new(), 0);
+        while let Some(&start) = slots.range(end..).next() {
+            end = bounds.range(start + 1..).next().copied().unwrap_or(chat::SLOTS);
+            ranges.push(start..end);
+        }
+        ranges
+    }
+
+    /// Returns those of `listed`, the conversation list of `user`, that may have changed or joined
+    /// the list after `indexes`. Returns `None` if the record of the user's own shard does not reach
+    /// back that far, because any of them may then have joined. Costs two lookups per conversation.
     pub(crate) fn changed_since(
         &self,
         indexes: &AppliedIndexes,
-    ) -> Option<BTreeSet<ConversationId>> {
-        let mut changed = BTreeSet::new();
+        user: &UserId,
+        listed: &BTreeSet<ConversationId>,
+    ) -> Option<ChangedConversations> {
+        let (mut unchanged, mut tracked) = (BTreeSet::new(), 0);
+        let (mut linked, user_slot) = (None, user.slot());
+        let by_slot: BTreeSet<_> = listed.iter().map(|id| (id.slot(), *id)).collect();
+        let by_slot = Vec::from_iter(by_slot);
         for (group, shard) in self.all_shards() {
-            let from = *indexes.get(&group)?;
             let shard = shard.lock();
-            if from < shard.tracked_after {
-                return None;
-            }
-            let newest = shard.records.iter().take_while(|(_, record)| record.index > from);
-            changed.extend(newest.map(|(id, _)| *id).take(CHANGED_MAX + 1));
-            if changed.len() > CHANGED_MAX {
-                return None;
+            let Some(after) = shard.tracked_index(group, indexes) else { continue };
+            let position = |bound: u16| by_slot.partition_point(|(slot, _)| *slot < bound);
+            let own = &by_slot[position(shard.slots.start)..position(shard.slots.end)];
+            tracked += own.len();
+            let own = own.iter().map(|(_, id)| *id);
+            unchanged.extend(own.filter(|id| !shard.has_changed(id, after)));
+            if shard.slots.contains(&user_slot) {
+                let changed = listed.iter().filter(|id| shard.has_changed(id, after));
+                linked = Some(changed.copied().collect::<BTreeSet<_>>());
             }
         }
-        Some(changed)
+        let mut ids = linked?;
+        ids.extend(listed.difference(&unchanged));
+        Some(ChangedConversations { ids, has_untracked: tracked < listed.len() })
     }
 
-    /// Returns whether every change after `indexes` is still tracked.
-    pub(crate) fn covers(&self, indexes: &AppliedIndexes) -> bool {
-        let is_covered = |(group, shard): &(u32, Arc<Mutex<ShardChanges>>)| {
-            let tracked_after = shard.lock().tracked_after;
-            indexes.get(group).is_some_and(|from| *from >= tracked_after)
-        };
-        self.all_shards().iter().all(is_covered)
+    /// Returns whether every change in `slot` after `indexes` is still tracked.
+    pub(crate) fn covers(&self, indexes: &AppliedIndexes, slot: u16) -> bool {
+        self.shards.lock().iter().any(|(group, shard)| {
+            let shard = shard.lock();
+            shard.slots.contains(&slot) && shard.tracked_index(*group, indexes).is_some()
+        })
     }
 
     /// Returns the seq ranges of `conversations` that users other than `user` received or read
     /// between two sets of indexes. The result may include extra messages, but omits none as long
-    /// as [`RecentChanges::covers`] holds for `since`.
+    /// as [`RecentChanges::covers`] holds for `since` and their slots.
     pub(crate) fn cursor_changes(
         &self,
         conversations: &[ConversationId],
@@ -154,8 +208,18 @@ impl RecentChanges {
             published_index: index,
             tracked_after: index,
             records: LruCache::unbounded(),
+            unpublished_splits: Vec::new(),
         };
-        self.shards.lock().insert(group.0, Arc::new(Mutex::new(shard)));
+        let mut shards = self.shards.lock();
+        shards.remove(&group.0);
+        // Only a split starts a shard in the slots of another.
+        for parent in shards.values() {
+            let mut parent = parent.lock();
+            if parent.slots.contains(&shard.slots.start) {
+                parent.unpublished_splits.push(group.0);
+            }
+        }
+        shards.insert(group.0, Arc::new(Mutex::new(shard)));
     }
 
     fn set_slots(&self, group: GroupId, slots: Range<u16>) {
@@ -181,6 +245,7 @@ impl RecentChanges {
             }
         }
         shard.published_index = shard.published_index.max(index);
+        shard.unpublished_splits.clear();
     }
 }
 
@@ -234,15 +299,16 @@ mod tests {
     }
 
     fn since(recent: &RecentChanges, index: u64) -> Option<BTreeSet<ConversationId>> {
-        recent.changed_since(&[(1, index)].into())
+        let listed = [0, 1, 2, TRACKED_MAX].map(id).into();
+        Some(recent.changed_since(&[(1, index)].into(), &user("alice"), &listed)?.ids)
     }
 
     #[test]
-    fn changed_since_lists_each_later_change_once() {
+    fn changed_since_lists_only_later_changes_of_listed_conversations() {
         let recent = RecentChanges::default();
-        recent.reset_shard(ONE, 0..10, 7);
+        recent.reset_shard(ONE, 0..chat::SLOTS, 7);
         recent.record_batch(ONE, 8, &[id(1), id(2)].into());
-        recent.record_batch(ONE, 9, &BTreeSet::new());
+        recent.record_batch(ONE, 9, &[id(3)].into());
         recent.record_batch(ONE, 10, &[id(1)].into());
         assert_eq!(recent.applied_indexes(), [(1, 10)].into());
         assert_eq!(since(&recent, 7), Some([id(1), id(2)].into()));
@@ -250,20 +316,48 @@ mod tests {
         assert_eq!(since(&recent, 10), Some(BTreeSet::new()));
         assert_eq!(since(&recent, 99), Some(BTreeSet::new()), "this node is behind");
         assert_eq!(since(&recent, 6), None, "older than this node's record");
-        assert_eq!(recent.changed_since(&AppliedIndexes::new()), None, "the token lacks a shard");
     }
 
     #[test]
-    fn split_tracks_the_new_shard_from_its_initial_index() {
+    fn token_from_before_a_split_falls_back_only_in_the_new_shard() {
+        let (alice, half) = (user("alice"), chat::SLOTS / 2);
+        let (kept, moved) = match alice.slot() < half {
+            true => (0..half, half..chat::SLOTS),
+            false => (half..chat::SLOTS, 0..half),
+        };
+        let listed: BTreeSet<_> = (0..40).map(id).collect();
+        let (in_kept, in_moved): (BTreeSet<ConversationId>, BTreeSet<ConversationId>) =
+            listed.iter().partition(|id| kept.contains(&id.slot()));
         let recent = RecentChanges::default();
-        recent.reset_shard(ONE, 0..10, 7);
-        recent.record_batch(ONE, 8, &[id(1)].into());
-        recent.reset_shard(GroupId(2), 0..5, 8);
-        recent.set_slots(ONE, 5..10);
-        assert_eq!(recent.one_slot_per_shard(), [0, 5].into());
-        assert_eq!(since(&recent, 7), None, "the token lacks the new shard");
-        let both = recent.changed_since(&[(1, 7), (2, 8)].into());
-        assert_eq!(both, Some([id(1)].into()), "changes from before the split are still tracked");
+        recent.reset_shard(ONE, 0..chat::SLOTS, 7);
+        recent.reset_shard(GroupId(2), moved, 8);
+        recent.set_slots(ONE, kept);
+        assert_eq!(recent.applied_indexes(), [(1, 7)].into(), "the batch is not published yet");
+        recent.record_batch(ONE, 8, &BTreeSet::new());
+        assert_eq!(recent.applied_indexes(), [(1, 8), (2, 8)].into());
+        assert!(!in_kept.is_empty() && !in_moved.is_empty());
+        let before = recent.changed_since(&[(1, 7)].into(), &alice, &listed);
+        assert_eq!(
+            before,
+            Some(ChangedConversations { ids: in_moved.clone(), has_untracked: true })
+        );
+
+        // The user's shard adds one of the new shard's conversations to their list.
+        let ids: BTreeSet<_> = in_moved.into_iter().take(1).collect();
+        recent.record_batch(ONE, 9, &ids);
+        let after = recent.changed_since(&[(1, 8), (2, 8)].into(), &alice, &listed);
+        assert_eq!(after, Some(ChangedConversations { ids, has_untracked: false }));
+        assert_eq!(recent.changed_since(&[(2, 8)].into(), &alice, &listed), None);
+    }
+
+    #[test]
+    fn slots_are_grouped_by_shard() {
+        let recent = RecentChanges::default();
+        recent.reset_shard(ONE, 0..10, 0);
+        recent.reset_shard(GroupId(2), 10..20, 0);
+        recent.reset_shard(GroupId(3), 30..chat::SLOTS, 0);
+        let ranges = recent.shard_ranges(&[3, 9, 22, 25, 30, 99].into());
+        assert_eq!(ranges, [3..10, 22..30, 30..chat::SLOTS]);
     }
 
     #[test]
@@ -318,12 +412,12 @@ mod tests {
             recent.record_batch(ONE, number as u64 + 1, &[id(number)].into());
         }
         assert_eq!(since(&recent, 0), None, "the first change was evicted");
-        assert_eq!(since(&recent, 1), None, "too many changes");
-        let covers = |index: u64| recent.covers(&[(1, index)].into());
+        assert_eq!(since(&recent, 1), Some([1, 2, TRACKED_MAX].map(id).into()));
+        let covers = |index: u64| recent.covers(&[(1, index)].into(), 0);
         assert!(!covers(0) && covers(1));
         let last = TRACKED_MAX as u64;
         assert_eq!(since(&recent, last), Some([id(TRACKED_MAX)].into()));
-        recent.reset_shard(ONE, 0..10, last);
+        recent.reset_shard(ONE, 0..chat::SLOTS, last);
         assert_eq!(since(&recent, last - 1), None, "the shard's state was replaced");
     }
 }

@@ -96,3 +96,24 @@ fn type_error_names_the_line() {
     let error = error_after_edit("node = 1", "node = \"one\"");
     assert!(error.contains("line 2"), "{error}");
 }
+
+#[test]
+fn cache_sizes_follow_the_memory_unless_they_are_set() {
+    let sizes_in_mib = |text: &str, memory_mib: u64| {
+        let storage = Config::parse(text, Path::new("/"))?.storage;
+        let memory = memory_mib << 20;
+        Ok::<_, String>((
+            storage.block_cache_size(memory) >> 20,
+            storage.state_cache_size(memory) >> 20,
+        ))
+    };
+    assert_eq!(sizes_in_mib("", 256), Ok((16, 32)));
+    assert_eq!(sizes_in_mib("", 1024), Ok((32, 64)));
+    assert_eq!(sizes_in_mib("", 65_536), Ok((64, 160)));
+    let set = "[storage]\nblock_cache_bytes = 1073741824\nstate_cache_bytes = 1048576";
+    assert_eq!(sizes_in_mib(set, 256), Ok((1024, 1)));
+    for key in ["block_cache_bytes", "state_cache_bytes"] {
+        let error = sizes_in_mib(&format!("[storage]\n{key} = 64"), 256).expect_err("too small");
+        assert!(error.starts_with(&format!("storage.{key}: ")), "{error}");
+    }
+}

@@ -284,7 +284,7 @@ impl JsonCodec {
         (messages, overlays): (&[Message], &BTreeMap<Seq, Overlay>),
         out: &mut FrameBuffer,
     ) {
-        let statuses = self.load_statuses(messages.first());
+        let statuses = self.load_statuses(messages);
         for message in messages {
             let payload = || PayloadBuilder::catching_up(&self.connection_id);
             let payload = self.backlog.get_or_insert_with(payload);
@@ -305,7 +305,7 @@ impl JsonCodec {
         (messages, overlays): (&[Message], &BTreeMap<Seq, Overlay>),
         out: &mut FrameBuffer,
     ) {
-        let statuses = self.load_statuses(messages.first());
+        let statuses = self.load_statuses(messages);
         let mut payload = PayloadBuilder::new(&self.connection_id);
         for message in messages {
             let (to, overlay) =
@@ -384,14 +384,11 @@ impl JsonCodec {
         acknowledged_status(&*self.replica, id, initial)
     }
 
-    fn load_statuses(&self, sample: Option<&Message>) -> DeliveryStatuses {
-        let conversation = sample.and_then(|message| {
-            self.replica.conversation(message.conversation).unwrap_or_else(|error| {
-                tracing::error!(%error, "cannot read delivery status from the local replica");
-                None
-            })
-        });
-        DeliveryStatuses::new(conversation)
+    fn load_statuses(&self, messages: &[Message]) -> DeliveryStatuses {
+        DeliveryStatuses::read(&*self.replica, messages).unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot read delivery status from the local replica");
+            DeliveryStatuses::default()
+        })
     }
 }
 

@@ -45,8 +45,8 @@ impl Session {
         self.resumed = true;
     }
 
-    /// Tells the client that its resume token turned out to be unusable, so all conversations were
-    /// loaded.
+    /// Tells the client that its resume token turned out to be unusable for some or all of its
+    /// conversations.
     pub(crate) fn handle_reset(&mut self) {
         if self.identity().is_some() {
             self.emit(SessionOutput::Resume { token: String::new(), reset: true });

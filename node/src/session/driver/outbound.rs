@@ -97,13 +97,20 @@ impl Driver {
         self.initial_heads = None;
         match mode {
             LoadMode::Resumed => self.session.handle_resumed(),
+            LoadMode::PartlyResumed => {
+                self.session.handle_resumed();
+                // Only JSON promises each missed status update, and some are no longer known.
+                if !self.binary {
+                    self.session.handle_reset();
+                }
+            }
             LoadMode::Reset => self.session.handle_reset(),
             LoadMode::Full => {}
         }
         // A reload means that updates were missed, and a resumed connection may have missed some.
         let is_reload = std::mem::replace(&mut self.positions_loaded, true);
         let mut missed: Vec<ConversationId> = Vec::new();
-        match is_reload || mode == LoadMode::Resumed {
+        match is_reload || matches!(mode, LoadMode::Resumed | LoadMode::PartlyResumed) {
             _ if self.binary => {}
             true => missed.extend(positions.iter().map(|(id, _)| *id)),
             false => {
@@ -196,12 +203,10 @@ impl Driver {
             &identity.user,
             (&self.status_sent_through, &applied),
         );
-        if !self.context.recent_activity.covers(&self.status_sent_through) {
-            // The record is incomplete, for example because this node installed a snapshot.
-            missed.extend(newest_messages(
-                conversations.iter().map(|id| (*id, self.session.last_seq(*id))),
-            ));
-        }
+        // The record of a shard may be incomplete, for example after this node installed a snapshot.
+        let (recent, since) = (&self.context.recent_activity, &self.status_sent_through);
+        let untracked = conversations.iter().filter(|id| !recent.covers(since, id.slot()));
+        missed.extend(newest_messages(untracked.map(|id| (*id, self.session.last_seq(*id)))));
         for (id, affected) in missed {
             self.session.handle_missed_progress(id, &affected);
         }
@@ -296,8 +301,8 @@ impl Driver {
     }
 
     pub(super) fn read_floors(&mut self, id: ConversationId) {
-        match self.context.replica.conversation(id) {
-            Ok(Some(conversation)) => self.session.handle_floors(id, &conversation.floors()),
+        match self.context.replica.view(id, &[]) {
+            Ok(Some(view)) => self.session.handle_floors(id, &view.floors()),
             Ok(None) => {}
             Err(error) => self.fail_on_store_error(&error),
         }

@@ -2,6 +2,7 @@
 //! conversations.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use chat::{ChangeMessage, Command, MessageId, MessageOp};
 
@@ -212,7 +213,7 @@ async fn unusable_resume_token_resets_without_losing_messages() {
     drop(connected.client);
 }
 
-/// The route of a lagging node, which learns on its first catch-up that its only shard was split.
+/// The route of a lagging node, which learns on its second catch-up that its only shard was split.
 struct SplittingRoute {
     fake: Arc<FakeCluster>,
     linearized: Mutex<Vec<u16>>,
@@ -227,7 +228,7 @@ impl RouterBackend for SplittingRoute {
 
     fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         let mut linearized = self.linearized.lock();
-        if linearized.is_empty() {
+        if linearized.len() == 1 {
             let listener = Fanout::new(SessionRegistry::default());
             let recorder = RecentChangesListener::new(listener, self.fake.recent.clone());
             recorder.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
@@ -241,6 +242,7 @@ impl RouterBackend for SplittingRoute {
 #[tokio::test]
 async fn resume_across_split_catches_up_with_both_shards() {
     let (fake, _, _alice, bob) = setup();
+    fake.add_direct_conversations("bob", 0..40);
     let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), linearized: Mutex::default() });
     let context = session_context(&fake, SessionRegistry::default(), route.clone());
     // The token comes from a node that has already applied the split.
@@ -248,5 +250,41 @@ async fn resume_across_split_catches_up_with_both_shards() {
         ResumeToken { indexes: [(1, 99), (2, 99)].into(), unacked: Some(BTreeSet::new()) };
     let loaded = setup::load_positions(Arc::new(context), bob, Some(resume_from), None).await;
     assert_eq!(loaded.expect("memory").mode, setup::LoadMode::Resumed);
-    assert!(route.linearized.lock().contains(&HALF));
+    let linearized = route.linearized.lock();
+    let [_list, first, second] = linearized[..] else { panic!("{linearized:?}") };
+    assert!(first < HALF && HALF <= second, "{linearized:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn resume_reads_do_not_depend_on_other_users_traffic() {
+    let (fake, context, alice, bob) = setup();
+    let mut token = connect_with_resume(&context, &bob, Some("")).await.token;
+    fake.send_direct(&alice, "bob", "one");
+    let mut lookups = Vec::new();
+    for others in [0, 9000] {
+        for number in 0..others {
+            let receiver = user(&format!("other{number}"));
+            let id = ConversationId::direct(&alice.user, &receiver);
+            fake.send_in(id, &alice, Some(receiver), "hello");
+        }
+        fake.members_read.store(0, Ordering::Relaxed);
+        let connected = connect_with_resume(&context, &bob, Some(&token)).await;
+        assert!(!connected.reset);
+        assert_eq!(connected.received.into_values().collect::<Vec<_>>(), [(vec![1], vec![])]);
+        lookups.push(fake.members_read.load(Ordering::Relaxed));
+        token = connected.token;
+    }
+    assert!(lookups[0] > 0 && lookups[0] == lookups[1], "{lookups:?}");
+}
+
+#[tokio::test]
+async fn resume_without_conversations_catches_up_only_with_the_list() {
+    let (fake, _, _alice, bob) = setup();
+    let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), linearized: Mutex::default() });
+    let context = session_context(&fake, SessionRegistry::default(), route.clone());
+    let resume_from = ResumeToken { indexes: [(1, 99)].into(), unacked: Some(BTreeSet::new()) };
+    let slot = bob.user.slot();
+    let loaded = setup::load_positions(Arc::new(context), bob, Some(resume_from), None).await;
+    assert_eq!(loaded.expect("memory").mode, setup::LoadMode::Resumed);
+    assert_eq!(*route.linearized.lock(), [slot]);
 }

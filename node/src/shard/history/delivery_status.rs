@@ -1,35 +1,45 @@
 //! Computes the delivery status of messages: whether they were delivered and read and, in groups,
 //! by how many members.
 
-use chat::{Conversation, ConversationKind, Message, ReceiptFloors};
+use chat::{ConversationKind, ConversationView, Message, ReceiptFloors, UserId};
 use proto::spec_json::DeliveryStatus;
+use store::StoreError;
 
-/// Computes delivery statuses from one read of a conversation's cursors.
-pub(crate) struct DeliveryStatuses(Option<(Conversation, ReceiptFloors)>);
+use super::Replica;
+
+/// Computes delivery statuses from one read of a conversation's receipts.
+#[derive(Default)]
+pub(crate) struct DeliveryStatuses(Option<(ConversationView, ReceiptFloors)>);
 
 impl DeliveryStatuses {
-    /// With `None`, every message counts as undelivered.
-    pub(crate) fn new(conversation: Option<Conversation>) -> Self {
-        Self(conversation.map(|conversation| {
-            let floors = conversation.floors();
-            (conversation, floors)
+    /// `view` must have been read for the senders of all messages whose status is asked for. With
+    /// `None`, every message counts as undelivered.
+    pub(crate) fn new(view: Option<ConversationView>) -> Self {
+        Self(view.map(|view| {
+            let floors = view.floors();
+            (view, floors)
         }))
+    }
+
+    /// Reads the statuses of `messages`, which belong to one conversation.
+    ///
+    /// # Errors
+    /// On a storage error.
+    pub(crate) fn read(replica: &dyn Replica, messages: &[Message]) -> Result<Self, StoreError> {
+        let Some(first) = messages.first() else { return Ok(Self::default()) };
+        let senders: Vec<&UserId> = messages.iter().map(|message| &message.sender).collect();
+        replica.view(first.conversation, &senders).map(Self::new)
     }
 
     /// Returns the delivery status of `message`, not counting its sender.
     pub(crate) fn status_of(&self, message: &Message) -> DeliveryStatus {
-        let Some((conversation, floors)) = &self.0 else { return DeliveryStatus::default() };
+        let Some((view, floors)) = &self.0 else { return DeliveryStatus::default() };
         let sender = &message.sender;
-        let count_others =
-            |users: Vec<&chat::UserId>| users.iter().filter(|user| **user != sender).count() as u64;
-        let is_group = matches!(conversation.head.kind, ConversationKind::Group { .. });
+        let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
         DeliveryStatus {
             delivered: message.seq <= floors.delivered(sender),
             read: message.seq <= floors.read(sender),
-            counts: is_group.then(|| {
-                let delivered = count_others(conversation.delivered_to(message.seq));
-                (delivered, count_others(conversation.read_by(message.seq)))
-            }),
+            counts: is_group.then(|| view.receipt_counts(message.seq, sender)),
         }
     }
 }

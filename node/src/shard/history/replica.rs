@@ -6,9 +6,9 @@ use std::ops::Range;
 
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationKind, ConversationListEntry, Cursor, Device, DeviceId, Fence,
-    HistoryVisibility, Member, Message, MessageId, NameClaim, Overlay, PushId, PushRegistration,
-    Seq, StorageUsage, UserId,
+    ConversationId, ConversationKind, ConversationListEntry, ConversationView, Cursor, Device,
+    DeviceId, Fence, HistoryVisibility, Member, Message, MessageId, NameClaim, Overlay, PushId,
+    PushRegistration, Seq, StorageUsage, UserId,
 };
 use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
@@ -54,9 +54,16 @@ impl MessageRange {
 ///
 /// A method fails only on a storage error, which is never the caller's fault.
 pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
-    /// Returns a conversation's full state, without its messages. Meant for status details; too
-    /// costly for the send path.
+    /// Returns a conversation's full state, without its messages. Reads a row per member and
+    /// device, so prefer [`Replica::view`].
     fn conversation(&self, id: ConversationId) -> Result<Option<Conversation>, StoreError>;
+    /// Returns a conversation's head and receipts, with the membership and progress of `users`.
+    /// The number of rows read does not grow with the size of a group.
+    fn view(
+        &self,
+        id: ConversationId,
+        users: &[&UserId],
+    ) -> Result<Option<ConversationView>, StoreError>;
     /// Returns a conversation's head: the part of its state that every message updates.
     fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError>;
     /// Returns one user's membership.
@@ -198,6 +205,14 @@ pub(crate) fn permitted_from(kind: &ConversationKind, member: &Member) -> Seq {
 impl Replica for ShardReader {
     fn conversation(&self, id: ConversationId) -> Result<Option<Conversation>, StoreError> {
         Self::conversation(self, id)
+    }
+
+    fn view(
+        &self,
+        id: ConversationId,
+        users: &[&UserId],
+    ) -> Result<Option<ConversationView>, StoreError> {
+        Self::view(self, id, users)
     }
 
     fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {

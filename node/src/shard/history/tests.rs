@@ -236,7 +236,7 @@ async fn deleted_messages_far_from_the_end_do_not_count_as_unread() {
         };
         fake.apply(id, &chat::Command::Change(change));
     }
-    let conversation = fake.conversation(id).expect("memory").expect("the conversation exists");
+    let conversation = fake.view(id, &[&bob, &alice.user]).expect("memory").expect("it exists");
     assert_eq!(unread_count(&*fake, id, &conversation, &bob).expect("memory"), 1496);
     assert_eq!(unread_count(&*fake, id, &conversation, &alice.user).expect("memory"), 0);
 }
@@ -253,7 +253,8 @@ async fn removing_a_device_leaves_a_long_unread_count_unchanged() {
         let (user, device, seq) = (alice.user.clone(), alice.device, Seq(read));
         fake.apply(id, &chat::Command::Confirm { user, device, seq, read: true, hidden: false });
         let state = || fake.conversation(id).expect("memory").expect("the conversation exists");
-        let unread = || unread_count(&*fake, id, &state(), &alice.user).expect("memory");
+        let unread =
+            || unread_count(&*fake, id, &state().view([&alice.user]), &alice.user).expect("memory");
         assert_eq!(unread(), 1100);
         for (_, removal) in state().device_removals(&alice.user) {
             fake.apply(id, &chat::Command::Cleanup(removal));
@@ -270,7 +271,7 @@ async fn own_message_sent_during_the_count_does_not_reduce_unread() {
     let (fake, _, _) = direct_chat(3);
     let bob = Identity { user: user("bob"), device: DeviceId(2) };
     let id = ConversationId::direct(&user("alice"), &bob.user);
-    let conversation = fake.conversation(id).expect("memory").expect("the conversation exists");
+    let conversation = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
     fake.send_direct(&bob, "alice", "meanwhile");
     assert_eq!(unread_count(&*fake, id, &conversation, &bob.user).expect("memory"), 3);
 }

@@ -6,7 +6,7 @@
 //! device's send counter when it is long. Deleted messages do not count either, nor do
 //! handshakes among the newest [`SCAN_MAX`] messages.
 
-use chat::{Conversation, ConversationId, Message, Seq, UserId};
+use chat::{Conversation, ConversationId, ConversationView, Message, Seq, UserId};
 use store::StoreError;
 
 use super::{Direction, MessageRange, Replica};
@@ -19,12 +19,32 @@ const OVERLAYS_MAX: usize = 10_000;
 /// Maximum number of messages scanned for those of the user's ended devices, which have no counters.
 const ENDED_SCAN_MAX: u64 = 10_000;
 
-/// Returns how many messages from other users `user` has not read in `conversation`, or 0 for a
-/// non-member.
+/// Returns how many messages from other users `user` has not read, or 0 for a non-member. `view`
+/// must have been read for `user`.
 ///
 /// # Errors
 /// On a storage error.
 pub(crate) fn unread_count(
+    replica: &dyn Replica,
+    id: ConversationId,
+    view: &ConversationView,
+    user: &UserId,
+) -> Result<u64, StoreError> {
+    let Some(visible_from) = view.visible_from(user) else { return Ok(0) };
+    let read_up_to = view.user_progress(user).read.max(Seq(visible_from.0 - 1));
+    let last = view.head.last_seq;
+    if last.0 - read_up_to.0 >= SCAN_MAX as u64 {
+        let Some(conversation) = replica.conversation(id)? else { return Ok(0) };
+        return long_unread_count(replica, id, &conversation, user);
+    }
+    // Later messages are not part of `view` as it was read.
+    let unread = newest_messages(replica, id, read_up_to, last.next())?;
+    let counts = |message: &&Message| message.sender != *user && message.has_content();
+    Ok(unread.iter().filter(counts).count() as u64)
+}
+
+/// Like [`unread_count`], for more messages than are scanned. It needs the devices' send counters.
+fn long_unread_count(
     replica: &dyn Replica,
     id: ConversationId,
     conversation: &Conversation,
@@ -79,17 +99,24 @@ pub(crate) fn delivered_up_to(
     id: ConversationId,
     user: &UserId,
 ) -> Result<Seq, StoreError> {
-    let Some(conversation) = replica.conversation(id)? else { return Ok(Seq(0)) };
-    let last = conversation.head.last_seq;
-    let Some(visible_from) = conversation.visible_from(user) else { return Ok(last) };
-    let delivered = conversation.user_progress(user).delivered.max(Seq(visible_from.0 - 1));
+    let Some(view) = replica.view(id, &[user])? else { return Ok(Seq(0)) };
+    let last = view.head.last_seq;
+    let Some(visible_from) = view.visible_from(user) else { return Ok(last) };
+    let delivered = view.user_progress(user).delivered.max(Seq(visible_from.0 - 1));
     // The first undelivered message usually decides this without counting.
     let has_undelivered = match replica.messages(id, MessageRange::single(delivered.next()))?.pop()
     {
         Some(first) if first.sender == *user => {
             let newest = newest_messages(replica, id, delivered, last.next())?;
+            if newest.iter().any(|message| message.sender != *user) {
+                return Ok(delivered);
+            }
+            if newest.len() < SCAN_MAX {
+                return Ok(last);
+            }
+            let Some(conversation) = replica.conversation(id)? else { return Ok(last) };
             count_own_after(replica, id, &conversation, (user, delivered), &newest)?
-                < last.0 - delivered.0
+                < conversation.head.last_seq.0 - delivered.0
         }
         first => first.is_some(),
     };

@@ -10,30 +10,22 @@ use std::ops::Range;
 
 use lru::LruCache;
 
-/// Capacity of one cache of one shard, in rows.
-///
-/// At 100 to 200 bytes per row this is about 10 MB for each of a shard's two caches, or under a
-/// third of a gigabyte with the default 16 shards. It holds about 9,000 direct conversations, more
-/// than a shard sees in the few seconds in which most replies arrive. With more shards, the
-/// capacity is reduced by [`scaled_capacity`].
-pub(super) const CACHED_ROWS_MAX: usize = 65_536;
-/// Up to this many shards each get the full capacity; more shards divide the same total.
-const FULL_CAPACITY_SHARDS: usize = 16;
+/// The memory that a cached row is assumed to take, in bytes. Most of it is the unused part of the
+/// B-tree nodes of small conversations.
+const ROW_BYTES: u64 = 400;
+/// The cache size of a state machine that is given none, such as one that replays a backup.
+pub(super) const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
 /// Number of entries that are never evicted, whatever their size. Otherwise the largest groups and
 /// the users with the longest conversation lists would be reloaded for every command.
 const ENTRIES_MIN: usize = 4;
 
-const _: () = assert!(
-    CACHED_ROWS_MAX > 4 * chat::limits::MEMBERS_MAX,
-    "the largest group must fit without evicting everything else"
-);
-
-/// Scales a per-shard capacity to a shard's share of the slots, so that a node with 256 shards
-/// needs no more memory than one with 16. A shard with at least 1/16 of the slots gets
-/// `full_capacity`.
-pub(crate) fn scaled_capacity(slots: &Range<u16>, full_capacity: usize) -> usize {
-    (full_capacity * FULL_CAPACITY_SHARDS * slots.len() / usize::from(chat::SLOTS))
-        .min(full_capacity)
+/// Returns the capacities, in rows, of a shard's conversation cache and user cache, if all shards
+/// together may use `node_bytes`. A shard's share is its share of the slots. Conversations get most
+/// of it, because every message needs one.
+pub(super) fn capacities(node_bytes: u64, slots: &Range<u16>) -> (usize, usize) {
+    let rows = node_bytes / u64::from(chat::SLOTS) * slots.len() as u64 / ROW_BYTES;
+    let rows = usize::try_from(rows).unwrap_or(usize::MAX);
+    (rows - rows / 4, rows / 4)
 }
 
 /// The size of a cached value, in table rows.
@@ -183,10 +175,10 @@ mod tests {
     }
 
     #[test]
-    fn total_capacity_does_not_grow_beyond_16_shards() {
+    fn total_capacity_does_not_depend_on_the_number_of_shards() {
         for shards in [1, 4, 16, 64, 256] {
-            let each = scaled_capacity(&(0..chat::SLOTS / shards), CACHED_ROWS_MAX);
-            assert_eq!(each * usize::from(shards.max(16)), 16 * CACHED_ROWS_MAX, "{shards} shards");
+            let (conversations, users) = capacities(ROW_BYTES << 20, &(0..chat::SLOTS / shards));
+            assert_eq!((conversations + users) * usize::from(shards), 1 << 20, "{shards} shards");
         }
     }
 

@@ -16,7 +16,7 @@ use raft::{FatalError, GroupId};
 use store::tables::Tables;
 
 use super::applied::{FeedBounds, OutboxCounters};
-use super::cache::{CACHED_ROWS_MAX, CacheWeight, RowCache, scaled_capacity};
+use super::cache::{CacheWeight, DEFAULT_CACHE_BYTES, RowCache, capacities};
 use super::event::{Audience, ShardEvent};
 use super::pending_batch::PendingBatch;
 use super::prefetch::{self, MaxDedupKey, PrefetchResult};
@@ -80,6 +80,8 @@ pub(super) struct CommandExecutor {
     pub(super) tables: Arc<dyn Tables>,
     pub(super) conversations: RowCache<ConversationId, CachedConversation>,
     pub(super) users: RowCache<UserId, CachedUser>,
+    /// The size of the caches of all shards on this node.
+    cache_bytes: u64,
     pub(super) counters: OutboxCounters,
     pub(super) feed: FeedBounds,
 }
@@ -92,9 +94,16 @@ impl CommandExecutor {
         counters: OutboxCounters,
         feed: FeedBounds,
     ) -> Self {
-        let rows = scaled_capacity(&slots, CACHED_ROWS_MAX);
-        let (conversations, users) = (RowCache::new(rows), RowCache::new(rows));
-        Self { group, slots, tables, conversations, users, counters, feed }
+        let cache_bytes = DEFAULT_CACHE_BYTES;
+        let (conversations, users) = capacities(cache_bytes, &slots);
+        let (conversations, users) = (RowCache::new(conversations), RowCache::new(users));
+        Self { group, slots, tables, conversations, users, cache_bytes, counters, feed }
+    }
+
+    /// Sets the size of the caches of all shards on this node, of which this one takes its share.
+    pub(super) fn set_cache_bytes(&mut self, bytes: u64) {
+        self.cache_bytes = bytes;
+        self.set_slots(self.slots.clone());
     }
 
     /// Clears the caches after a snapshot has replaced the rows.
@@ -108,9 +117,9 @@ impl CommandExecutor {
 
     /// Sets the slots that the shard owns and scales the caches to match.
     pub(super) fn set_slots(&mut self, slots: Range<u16>) {
-        let rows = scaled_capacity(&slots, CACHED_ROWS_MAX);
-        self.conversations.set_capacity(rows);
-        self.users.set_capacity(rows);
+        let (conversations, users) = capacities(self.cache_bytes, &slots);
+        self.conversations.set_capacity(conversations);
+        self.users.set_capacity(users);
         self.slots = slots;
     }
 
@@ -210,10 +219,12 @@ impl CommandExecutor {
         prefetched.name_taken = name_taken;
         prefetched.blocks = cached.blocks;
         prefetch::for_admission(tables, pending, id, &command, &mut prefetched)?;
-        let existed = cached.state.is_some();
+        let members_before = cached.state.as_ref().map(|state| state.members.len());
         let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
         if let Some(state) = &cached.state {
+            let existed = members_before.is_some();
             chat::conversation_events((id, existed), state, &applied, &mut pending.feed.events);
+            pending.record_receipts(id, (members_before.unwrap_or(0), state), &applied);
             for user in &applied.writes.usage {
                 pending.put_usage(id, user, state.usage.get(user));
             }
@@ -244,14 +255,7 @@ impl CommandExecutor {
         if !planted::bug(planted::Bug::OutboxNotDrained) {
             pending.enqueue_outbox(self.group, &mut self.counters, &applied.outbox);
         }
-        // A message rewrites the membership of a sender who was passive until now.
-        if let Some(message) = &applied.writes.message
-            && !applied.writes.members.is_empty()
-            && !applied.outbox.iter().any(|op| matches!(op, chat::OutboxOp::Link { .. }))
-        {
-            let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
-            pending.events.push(ShardEvent::User { user, event });
-        }
+        record_activation(&applied, pending);
         record_blocks(cached, &applied, pending);
         if let Some(Event::GroupDeleted { .. }) = applied.event {
             pending.uncached_rows.insert(proto::keys::group_info(id), None);
@@ -355,6 +359,17 @@ fn record_cleanup(
     if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
         // The profile must leave the disk like the text of a deleted message.
         pending.erased_bytes += 1;
+    }
+}
+
+/// Has presence watches of a sender checked again if their message ended a passive membership.
+fn record_activation(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
+    if let Some(message) = &applied.writes.message
+        && !applied.writes.members.is_empty()
+        && !applied.outbox.iter().any(|op| matches!(op, chat::OutboxOp::Link { .. }))
+    {
+        let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
+        pending.events.push(ShardEvent::User { user, event });
     }
 }
 

@@ -287,6 +287,7 @@ impl AtomicUnit {
             | Key::Producer(id, _)
             | Key::Cursor(id, _)
             | Key::Blocks(id)
+            | Key::Receipts(id)
             | Key::EndedDevices(id, _)
             | Key::Usage(id, _) => Some(Self::Conversation(*id)),
             Key::User(user) | Key::Device(user, _) | Key::Link(user, _) => {

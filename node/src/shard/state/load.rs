@@ -36,6 +36,8 @@ pub(super) fn conversation(
         match keys::parse(&key).map_err(corrupt_row)? {
             Key::Head(_) => head = Some(row::decode_head(&value).map_err(corrupt_row)?),
             Key::Blocks(_) => blocks = row::decode_blocks(&value).map_err(corrupt_row)?,
+            // Derived from the other rows.
+            Key::Receipts(_) => {}
             Key::Member(_, user) => {
                 members.insert(user, row::decode_member(&value).map_err(corrupt_row)?);
             }

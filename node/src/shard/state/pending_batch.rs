@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{
-    Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, ConversationId, Departure, DeviceId,
-    ExpiryWriteSet, Message, MessageWithOverlay, OutboxOp, Overlay, PushId, PushRegistration,
-    PushWriteSet, SendDedupRecord, Seq, Usage, User, UserId, UserWriteSet, WriteSet,
+    ApplyResult, Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, Conversation,
+    ConversationId, Departure, DeviceId, Event, ExpiryWriteSet, Message, MessageWithOverlay,
+    OutboxOp, Overlay, PushId, PushRegistration, PushWriteSet, SCANNED_MEMBERS_MAX,
+    SendDedupRecord, Seq, Usage, User, UserId, UserWriteSet, WriteSet,
 };
 use proto::row::Account;
 use proto::{keys, row};
@@ -50,6 +51,8 @@ pub(super) struct PendingBatch {
     /// Conversations whose retention period changed.
     retention_changed: BTreeSet<ConversationId>,
     members: BTreeSet<(ConversationId, UserId)>,
+    /// Groups whose receipt summary changed.
+    receipts: BTreeSet<ConversationId>,
     producers: BTreeSet<(ConversationId, DeviceId)>,
     cursors: BTreeSet<(ConversationId, DeviceId)>,
     ended_devices: BTreeSet<(ConversationId, UserId)>,
@@ -161,6 +164,33 @@ impl PendingBatch {
         self.cursors.extend(changed.cursor.map(|device| (id, device)));
         self.ended_devices.extend(changed.ended_devices.clone().map(|user| (id, user)));
         *self.conversations.entry(id).or_default() |= changed.head;
+    }
+
+    /// Records which of a large group's derived rows a command changed: the receipt summary, and
+    /// the progress in the member rows. The group had `members_before` members before the command.
+    pub(super) fn record_receipts(
+        &mut self,
+        id: ConversationId,
+        (members_before, state): (usize, &Conversation),
+        applied: &ApplyResult,
+    ) {
+        let (stored_before, stores) =
+            (members_before > SCANNED_MEMBERS_MAX, state.stores_receipts());
+        if stored_before != stores {
+            self.members.extend(state.members.keys().map(|user| (id, user.clone())));
+        }
+        // No command both adds and removes members.
+        if (stored_before || stores) && members_before != state.members.len() {
+            self.receipts.insert(id);
+        }
+        if stores
+            && let Some(Event::CursorMoved { user, progress_before, progress_after, .. }) =
+                &applied.event
+            && progress_before != progress_after
+        {
+            self.members.insert((id, user.clone()));
+            self.receipts.insert(id);
+        }
     }
 
     /// Writes a user's usage row with its value at this command. Messages change the usage without
@@ -358,8 +388,17 @@ impl PendingBatch {
             batch.put(keys::head(*id), row::encode_head(&conversation(id).head));
         }
         for (id, user) in &self.members {
-            let member = conversation(id).members.get(user).map(row::encode_member);
+            let state = conversation(id);
+            let member = state.members.get(user).map(|member| match state.stores_receipts() {
+                true => row::encode_member_progress(member, state.user_progress(user)),
+                false => row::encode_member(member),
+            });
             put_or_delete(&mut batch, keys::member(*id, user), member);
+        }
+        for id in &self.receipts {
+            let state = Some(conversation(id)).filter(|state| state.stores_receipts());
+            let summary = state.map(|state| row::encode_receipts(&state.receipt_summary()));
+            put_or_delete(&mut batch, keys::receipts(*id), summary);
         }
         for (id, device) in &self.producers {
             let producer = conversation(id).producers.get(device).map(row::encode_producer);

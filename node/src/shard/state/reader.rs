@@ -5,15 +5,15 @@
 
 mod moderation;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationListEntry, Cursor, Device, DeviceId, Fence, Member, Message,
-    MessageId, NameClaim, Overlay, PushId, PushRegistration, SendDedupRecord, Seq, StorageUsage,
-    UserId,
+    ConversationId, ConversationListEntry, ConversationView, Cursor, Device, DeviceId, Fence,
+    Member, Message, MessageId, NameClaim, Overlay, PushId, PushRegistration, SendDedupRecord, Seq,
+    StorageUsage, UserId,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -43,6 +43,44 @@ impl ShardReader {
         id: ConversationId,
     ) -> Result<Option<Conversation>, StoreError> {
         Ok(load::conversation(&*self.tables, id)?.0)
+    }
+
+    /// Returns a conversation's view for `users`. A large group costs three rows and two for each
+    /// user, whatever its size. Any other conversation is scanned.
+    pub(crate) fn view(
+        &self,
+        id: ConversationId,
+        users: &[&UserId],
+    ) -> Result<Option<ConversationView>, StoreError> {
+        if self.tables.get(&keys::receipts(id))?.is_some()
+            && let Some(view) = self.stored_view(id, &users.iter().copied().collect())?
+        {
+            return Ok(Some(view));
+        }
+        Ok(self.conversation(id)?.map(|conversation| conversation.view(users.iter().copied())))
+    }
+
+    /// Reads a view from a group's receipt summary. Returns `None` if there is none, or if the row
+    /// of one of `users` changed meanwhile, because it may then disagree with the other rows.
+    fn stored_view(
+        &self,
+        id: ConversationId,
+        users: &BTreeSet<&UserId>,
+    ) -> Result<Option<ConversationView>, StoreError> {
+        let read_members = || {
+            let mut members = BTreeMap::new();
+            for user in users.iter().copied() {
+                let member = self.read_row(&keys::member(id, user), row::decode_member_progress)?;
+                members.extend(member.map(|member| (user.clone(), member)));
+            }
+            Ok::<_, StoreError>(members)
+        };
+        let members = read_members()?;
+        let head = self.head(id)?;
+        let receipts = self.read_row(&keys::receipts(id), row::decode_receipts)?;
+        let is_consistent = read_members()? == members;
+        let rows = head.zip(receipts).filter(|_| is_consistent);
+        Ok(rows.map(|(head, receipts)| ConversationView { head, receipts, members }))
     }
 
     /// Returns the claim on all spellings of a lowercase user or group id.
@@ -268,7 +306,7 @@ impl ShardReader {
         let listed = listed.iter().map(|(key, _)| keys::decode_link(key));
         let found = listed.chain(former.iter().map(|(key, _)| keys::decode_former_link(key)));
         let found = found.map(|key| key.map(|(_, id)| id).map_err(corrupt_row));
-        let found = found.collect::<Result<std::collections::BTreeSet<_>, _>>()?;
+        let found = found.collect::<Result<BTreeSet<_>, _>>()?;
         Ok(found.into_iter().take(limit).collect())
     }
 

@@ -86,6 +86,12 @@ impl ShardStateMachine {
         Self::open(group, initial_slots, tables, listener, outbox, owners)
     }
 
+    /// Sets the size of the caches of all shards on this node, of which this one takes its share.
+    pub(crate) fn with_cache_bytes(mut self, bytes: u64) -> Self {
+        self.executor.set_cache_bytes(bytes);
+        self
+    }
+
     /// Advances the applied position. Fails unless `position` has the next log index.
     fn advance(&mut self, position: Position, membership: Bytes) -> Result<(), FatalError> {
         let expected = self.applied.position.map_or(0, |last| last.index + 1);

@@ -328,6 +328,7 @@ fn change_samples() -> Vec<Sample> {
             row::decode_head,
         ),
         sample("retained", Retention(86_400), retention_row, row::decode_retention),
+        sample("receipts", receipts(), row::encode_receipts(&receipts()), row::decode_receipts),
         sample("member_added", member, row::encode_member(&member), row::decode_member),
         sample("cursor_hidden", cursor.clone(), row::encode_cursor(&cursor), row::decode_cursor),
         sample("message_erased", erased.clone(), row::encode_message(&erased), read_message),
@@ -358,4 +359,18 @@ const SETTINGS: row::Settings = row::Settings { hide_read: true, hide_presence: 
 
 fn settings() -> Bytes {
     row::encode_settings(SETTINGS).expect("non-default settings have a row")
+}
+
+fn receipts() -> chat::ReceiptSummary {
+    let lowest = Some((Seq(3), user("bob")));
+    chat::ReceiptSummary {
+        hidden: chat::SeqHistogram(vec![(Seq(0), 20)]),
+        delivered: chat::SeqHistogram(vec![(Seq(3), 1), (Seq(300), 19)]),
+        read: chat::SeqHistogram(vec![(Seq(3), 2), (Seq(290), 18)]),
+        delivered_floor: chat::LowestTwo {
+            lowest: lowest.clone(),
+            second: Some((Seq(300), user("alice"))),
+        },
+        read_floor: chat::LowestTwo { lowest, second: Some((Seq(3), user("carol"))) },
+    }
 }

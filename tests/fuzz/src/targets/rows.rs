@@ -33,6 +33,7 @@ pub(super) fn key(data: &[u8]) {
         Key::EndedDevices(id, user) => keys::ended_devices(*id, user),
         Key::FormerLink(user, id) => keys::former_link(user, *id),
         Key::PendingCleanup(user) => keys::pending_cleanup(user),
+        Key::Receipts(id) => keys::receipts(*id),
         Key::Blocks(id) => keys::blocks(*id),
         Key::BlockListEntry(user, other) => keys::block_list_entry(user, other),
         Key::Departure(id, user) => keys::departure(*id, user),

@@ -8,7 +8,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-use chat::{Conversation, ConversationId, Seq};
+use chat::{ConversationId, Seq};
 use proto::Destination;
 use proto::spec_json::{MessageEcho, PayloadBuilder};
 use store::StoreError;
@@ -101,18 +101,23 @@ impl JsonCodec {
         let oldest = messages.last().filter(|_| messages.len() == limit);
         update.affected.truncate(oldest.map_or(from, |oldest| Seq(oldest.seq.0 - 1)));
         let own = messages.iter().rev().filter(|message| message.sender == update.user);
-        // The common case, true for every member but the sender. Avoid reading the conversation,
-        // which costs one row per member.
-        if oldest.is_none() && own.clone().next().is_none() {
-            return Ok(messages.len());
-        }
-        let conversation = self.replica.conversation(update.conversation)?;
-        let visible_from = conversation.as_ref().and_then(|state| first_visible_own(state, update));
+        let (id, user) = (update.conversation, &update.user);
+        let view = match (own.clone().next(), oldest) {
+            (Some(_), _) => self.replica.view(id, &[user])?,
+            // The common case, true for every member but the sender.
+            (None, None) => return Ok(messages.len()),
+            // The rest of a long range is skipped for a user who never sent a message.
+            (None, Some(_)) => {
+                let state = self.replica.conversation(id)?.filter(|state| state.sent_by(user) > 0);
+                state.map(|state| state.view([user]))
+            }
+        };
+        let visible_from = view.as_ref().and_then(|view| view.visible_from(user));
         let visible = |seq: Seq| visible_from.is_some_and(|first| first <= seq);
         if !update.affected.newest().is_some_and(|(_, to)| visible(to)) {
             update.affected = SeqRanges::default();
         }
-        let statuses = DeliveryStatuses::new(conversation);
+        let statuses = DeliveryStatuses::new(view);
         let mut payload = PayloadBuilder::new(&self.connection_id);
         for message in own.filter(|message| visible(message.seq)) {
             let mut status = statuses.status_of(message);
@@ -131,11 +136,4 @@ impl JsonCodec {
         push_payload(payload, out);
         Ok(messages.len())
     }
-}
-
-/// Returns the first seq that the user may see, or `None` if the user is no longer a member or
-/// never sent a message.
-fn first_visible_own(conversation: &Conversation, update: &StatusUpdate) -> Option<Seq> {
-    let has_sent = conversation.sent_by(&update.user) > 0;
-    conversation.visible_from(&update.user).filter(|_| has_sent)
 }

@@ -7,6 +7,8 @@ use store::StoreError;
 use store::tables::{Batch, RowView};
 
 use super::*;
+use crate::api::ApiState;
+use crate::api::fake::fake_node;
 
 /// Tables that count reads and record written keys.
 #[derive(Default)]
@@ -14,12 +16,19 @@ struct CountingTables {
     inner: MemoryTables,
     gets: AtomicUsize,
     scans: AtomicUsize,
+    /// The rows that scans returned.
+    scanned: AtomicUsize,
     /// The start key of every scan and view.
     range_starts: Mutex<Vec<Bytes>>,
     written: Mutex<Vec<Bytes>>,
 }
 
 impl CountingTables {
+    /// Returns the number of rows read since the last call.
+    fn take_rows_read(&self) -> usize {
+        self.take_counts().0 + self.scanned.swap(0, Ordering::Relaxed)
+    }
+
     /// Returns the number of point reads, the number of scans and the written keys since the last
     /// call.
     fn take_counts(&self) -> (usize, usize, Vec<Bytes>) {
@@ -42,7 +51,9 @@ impl Tables for CountingTables {
     ) -> Result<Vec<Row>, StoreError> {
         self.scans.fetch_add(1, Ordering::Relaxed);
         self.range_starts.lock().push(range.start.clone());
-        self.inner.scan(range, direction, rows_max)
+        let rows = self.inner.scan(range, direction, rows_max)?;
+        self.scanned.fetch_add(rows.len(), Ordering::Relaxed);
+        Ok(rows)
     }
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         self.written.lock().extend(batch.changes().iter().map(|change| change.key.clone()));
@@ -316,4 +327,107 @@ fn published_messages_are_already_readable() {
         shard.apply(&[entry]).expect("storage does not fail");
     }
     assert!(read_back.1.load(Ordering::Relaxed) > 50);
+}
+
+fn confirm_in_team(member: &str, device: u64, seq: u64, (read, hidden): (bool, bool)) -> Command {
+    let (user, device, seq) = (user(member), DeviceId(device), Seq(seq));
+    let command = chat::Command::Confirm { user, device, seq, read, hidden };
+    Command::Conversation { id: team(), command }
+}
+
+fn send_in_team(from: &str, device: u64, id: &str) -> Command {
+    let command = chat::Command::Send(message(from, device, id, None));
+    Command::Conversation { id: team(), command }
+}
+
+/// Returns a shard whose group has alice and `others` members, who have received her message.
+fn confirmed_group(others: u64) -> (TestShard, Arc<CountingTables>) {
+    let tables = Arc::new(CountingTables::default());
+    let mut shard = TestShard::open(tables.clone());
+    let names: Vec<String> = (0..others).map(|number| format!("m{number}")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    shard.run(&[create_group("team", "alice", &names), send_in_team("alice", 1, "first")]);
+    let confirm = |(device, name): (u64, &&str)| confirm_in_team(name, device, 1, (false, false));
+    shard.run(&(2..).zip(&names).map(confirm).collect::<Vec<_>>());
+    tables.take_rows_read();
+    (shard, tables)
+}
+
+#[test]
+fn list_entry_reads_do_not_depend_on_group_size() {
+    let rows_read = [20, 1000].map(|others| {
+        let (shard, tables) = confirmed_group(others);
+        let mut state: Arc<ApiState> = fake_node().1;
+        Arc::get_mut(&mut state).expect("not shared").replica = Arc::new(shard.reader());
+        let entry = state.conversation_summary(&user("m0"), team(), false).expect("no error");
+        let entry = entry.expect("m0 is a member");
+        assert_eq!((entry.member_count, entry.unread), (Some(others as usize + 1), 1));
+        let last = entry.last_message.expect("the group has a message");
+        assert_eq!((last.delivered_count, last.read_count), (Some(others), Some(0)));
+        tables.take_rows_read()
+    });
+    // Two views of five rows, the newest message, the unread one, and the custom data.
+    assert_eq!(rows_read, [13, 13]);
+}
+
+#[test]
+fn only_confirmations_in_large_groups_write_receipt_rows() {
+    // The cursor and the applied state; in a large group also the member and the summary.
+    for (others, rows) in [(chat::SCANNED_MEMBERS_MAX as u64 - 1, 2), (100, 4)] {
+        let (mut shard, tables) = confirmed_group(others);
+        shard.run(&[send_in_team("alice", 1, "second")]);
+        assert_eq!(tables.take_counts().2.len(), 6, "a message among {others} others");
+        shard.run(&[confirm_in_team("m0", 2, 2, (true, false))]);
+        assert_eq!(tables.take_counts().2.len(), rows, "a confirmation among {others} others");
+    }
+}
+
+#[test]
+fn stored_receipts_match_the_whole_conversation_in_any_batching() {
+    let names: Vec<String> = (0..=chat::SCANNED_MEMBERS_MAX).map(|n| format!("m{n}")).collect();
+    let users: Vec<UserId> = names.iter().map(|name| user(name)).collect();
+    let mut summarised = [0; 2];
+    for seed in 1..=4 {
+        let random = CommandGenerator::new(seed);
+        let all: Vec<&str> = names.iter().map(String::as_str).collect();
+        let mut entries = vec![entry(1000, &[create_group("team", "alice", &all)])];
+        entries.extend((0..200).map(|step| {
+            let number = random.below(all.len() as u64);
+            let (name, device) = (all[number as usize], 1 + 2 * number + random.below(2));
+            // Three members come and go, which takes the group across the threshold.
+            let command = match random.below(8) {
+                0 => add_member("alice", all[number as usize % 3]),
+                1 => remove_member("alice", all[number as usize % 3]),
+                2 => send_in_team(name, device, &format!("s{step}")),
+                kind => {
+                    let seq = random.below(1 + step / 8);
+                    confirm_in_team(name, device, seq, (kind > 4, kind == 7))
+                }
+            };
+            entry(1000, &[command])
+        }));
+        let mut shard = TestShard::new();
+        for one in &entries {
+            shard.apply(std::slice::from_ref(one)).expect("storage does not fail");
+            let reader = shard.reader();
+            let whole = reader.conversation(team()).expect("no error").expect("it exists");
+            let view = reader.view(team(), &users.iter().collect::<Vec<_>>()).expect("no error");
+            assert_eq!(view, Some(whole.view(&users)), "seed {seed}");
+            let view = whole.view(&users);
+            let sender = &users[random.below(users.len() as u64) as usize];
+            let others = |all: Vec<&UserId>| all.into_iter().filter(|one| *one != sender).count();
+            for seq in (1..=whole.head.last_seq.0).map(Seq) {
+                let (delivered, read) =
+                    (others(whole.delivered_to(seq)), others(whole.read_by(seq)));
+                assert_eq!(view.receipt_counts(seq, sender), (delivered as u64, read as u64));
+            }
+            summarised[usize::from(whole.stores_receipts())] += 1;
+        }
+        let mut batched = TestShard::new();
+        for batch in entries.chunks(23) {
+            batched.apply(batch).expect("storage does not fail");
+        }
+        assert_eq!(batched.rows(), shard.rows(), "seed {seed}");
+    }
+    assert!(summarised.iter().all(|steps| *steps > 20), "{summarised:?}");
 }

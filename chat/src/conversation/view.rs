@@ -1,0 +1,142 @@
+//! What a reader needs of a conversation to report receipts, without the rows of all its members.
+//!
+//! A [`ReceiptSummary`] is a pure function of the members and their cursors, and no message changes
+//! it. A large group stores it in a row of its own, and each member's progress in the member's row,
+//! so that a [`ConversationView`] costs a few point reads (decision 0043).
+
+use std::collections::BTreeMap;
+
+use super::progress::{LowestTwo, ReceiptFloors, UserProgress};
+use super::{Conversation, ConversationHead, Member};
+use crate::id::UserId;
+use crate::number::Seq;
+
+/// Conversations with up to this many members store no summary. Their rows are few enough to scan,
+/// and a confirmation writes only its cursor.
+pub const SCANNED_MEMBERS_MAX: usize = 16;
+
+/// The number of members at each seq, in ascending order of seq.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SeqHistogram(pub Vec<(Seq, u64)>);
+
+impl SeqHistogram {
+    fn from_positions(mut positions: Vec<Seq>) -> Self {
+        positions.sort_unstable();
+        Self(positions.chunk_by(Seq::eq).map(|run| (run[0], run.len() as u64)).collect())
+    }
+
+    fn count_from(&self, seq: Seq) -> u64 {
+        self.0.iter().rev().take_while(|(at, _)| *at >= seq).map(|(_, count)| count).sum()
+    }
+}
+
+/// How far the members of a conversation have received and read it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReceiptSummary {
+    /// For each member, the last seq that the history visibility hides from them.
+    pub hidden: SeqHistogram,
+    /// Each member's delivered position, but at least their entry in `hidden`.
+    pub delivered: SeqHistogram,
+    /// Each member's public read position, but at least their entry in `hidden`.
+    pub read: SeqHistogram,
+    /// The members who are furthest behind in delivery.
+    pub delivered_floor: LowestTwo,
+    /// The members who are furthest behind in reading.
+    pub read_floor: LowestTwo,
+}
+
+/// A conversation's head and receipts, and the membership and progress of some users.
+///
+/// A user for whom the view was not read counts as a non-member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConversationView {
+    /// The conversation's head.
+    pub head: ConversationHead,
+    /// The receipts of all members.
+    pub receipts: ReceiptSummary,
+    /// The members among the users for whom the view was read.
+    pub members: BTreeMap<UserId, (Member, UserProgress)>,
+}
+
+impl Conversation {
+    /// Returns whether the conversation stores its [`ReceiptSummary`] and its members' progress.
+    pub fn stores_receipts(&self) -> bool {
+        self.members.len() > SCANNED_MEMBERS_MAX
+    }
+
+    /// Summarises the members' progress, in one pass over them.
+    pub fn receipt_summary(&self) -> ReceiptSummary {
+        let [mut hidden, mut delivered, mut read] =
+            [(); 3].map(|()| Vec::with_capacity(self.members.len()));
+        // Both maps are sorted by user, so a merge replaces one lookup per member.
+        let mut users = self.progress.users().iter().peekable();
+        for (user, member) in &self.members {
+            while users.next_if(|(other, _)| *other < user).is_some() {}
+            let progress = users.next_if(|(other, _)| *other == user);
+            let progress = progress.map(|(_, progress)| *progress).unwrap_or_default();
+            let last_hidden = Seq(self.head.history_start(member).0 - 1);
+            hidden.push(last_hidden);
+            delivered.push(progress.delivered.max(last_hidden));
+            read.push(progress.public_read.max(last_hidden));
+        }
+        let floors = self.floors();
+        ReceiptSummary {
+            hidden: SeqHistogram::from_positions(hidden),
+            delivered: SeqHistogram::from_positions(delivered),
+            read: SeqHistogram::from_positions(read),
+            delivered_floor: floors.delivered,
+            read_floor: floors.read,
+        }
+    }
+
+    /// Returns the view for `users`.
+    pub fn view<'a>(&self, users: impl IntoIterator<Item = &'a UserId>) -> ConversationView {
+        let entry = |user: &UserId| {
+            Some((user.clone(), (*self.members.get(user)?, self.user_progress(user))))
+        };
+        let members = users.into_iter().filter_map(entry).collect();
+        ConversationView { head: self.head.clone(), receipts: self.receipt_summary(), members }
+    }
+}
+
+impl ConversationView {
+    /// Returns the number of members of the conversation.
+    pub fn member_count(&self) -> usize {
+        self.receipts.hidden.count_from(Seq(0)) as usize
+    }
+
+    /// Returns the first seq that `user` may see, or `None` for a non-member.
+    pub fn visible_from(&self, user: &UserId) -> Option<Seq> {
+        self.members.get(user).map(|(member, _)| self.head.first_visible_seq(member))
+    }
+
+    /// Returns a member's furthest progress over all their devices.
+    pub fn user_progress(&self, user: &UserId) -> UserProgress {
+        self.members.get(user).map(|(_, progress)| *progress).unwrap_or_default()
+    }
+
+    /// Returns how far all members have received and read.
+    pub fn floors(&self) -> ReceiptFloors {
+        ReceiptFloors {
+            delivered: self.receipts.delivered_floor.clone(),
+            read: self.receipts.read_floor.clone(),
+            last_seq: self.head.last_seq,
+        }
+    }
+
+    /// Returns how many members other than `except` have received message `seq`, and how many have
+    /// publicly read it. They are those of [`Conversation::delivered_to`] and
+    /// [`Conversation::read_by`].
+    pub fn receipt_counts(&self, seq: Seq, except: &UserId) -> (u64, u64) {
+        if seq <= self.head.expired {
+            return (0, 0);
+        }
+        let hidden = self.receipts.hidden.count_from(seq);
+        let is_visible = self.visible_from(except).is_some_and(|first| first <= seq);
+        let count = |all: &SeqHistogram, own: Seq| {
+            all.count_from(seq).saturating_sub(hidden + u64::from(is_visible && own >= seq))
+        };
+        let (receipts, own) = (&self.receipts, self.user_progress(except));
+        (count(&receipts.delivered, own.delivered), count(&receipts.read, own.public_read))
+    }
+}

@@ -1,0 +1,78 @@
+//! Encoding of a large group's receipt summary.
+
+use bytes::Bytes;
+use chat::{LowestTwo, ReceiptSummary, Seq, SeqHistogram};
+use prost::Message as _;
+
+use crate::{DecodeError, convert, rows};
+
+/// Encodes a group's receipt summary.
+pub fn encode_receipts(summary: &ReceiptSummary) -> Bytes {
+    let row = rows::ReceiptSummary {
+        hidden: Some(histogram_to_wire(&summary.hidden)),
+        delivered: Some(histogram_to_wire(&summary.delivered)),
+        read: Some(histogram_to_wire(&summary.read)),
+        delivered_floor: floor_to_wire(&summary.delivered_floor),
+        read_floor: floor_to_wire(&summary.read_floor),
+    };
+    row.encode_to_vec().into()
+}
+
+/// Decodes a group's receipt summary.
+///
+/// # Errors
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_receipts(bytes: &[u8]) -> Result<ReceiptSummary, DecodeError> {
+    let row = rows::ReceiptSummary::decode(bytes).map_err(DecodeError::for_field("receipts"))?;
+    Ok(ReceiptSummary {
+        hidden: histogram_from_wire("receipts.hidden", row.hidden)?,
+        delivered: histogram_from_wire("receipts.delivered", row.delivered)?,
+        read: histogram_from_wire("receipts.read", row.read)?,
+        delivered_floor: floor_from_wire("receipts.delivered_floor", &row.delivered_floor)?,
+        read_floor: floor_from_wire("receipts.read_floor", &row.read_floor)?,
+    })
+}
+
+fn histogram_to_wire(histogram: &SeqHistogram) -> rows::SeqHistogram {
+    let (mut row, mut previous) = (rows::SeqHistogram::default(), 0);
+    for (seq, count) in &histogram.0 {
+        row.gaps.push(seq.0 - previous);
+        row.counts.push(u32::try_from(*count).expect("the number of members is bounded"));
+        previous = seq.0;
+    }
+    row
+}
+
+fn histogram_from_wire(
+    field: &'static str,
+    row: Option<rows::SeqHistogram>,
+) -> Result<SeqHistogram, DecodeError> {
+    let rows::SeqHistogram { gaps, counts } = row.unwrap_or_default();
+    if gaps.len() != counts.len() {
+        return Err(DecodeError::new(field, "must have one count for each seq"));
+    }
+    let (mut entries, mut seq) = (Vec::with_capacity(gaps.len()), 0_u64);
+    for (gap, count) in gaps.into_iter().zip(counts) {
+        seq = seq.checked_add(gap).ok_or_else(|| DecodeError::new(field, "a seq is too large"))?;
+        entries.push((Seq(seq), u64::from(count)));
+    }
+    Ok(SeqHistogram(entries))
+}
+
+fn floor_to_wire(floor: &LowestTwo) -> Vec<rows::MemberPosition> {
+    let both = [&floor.lowest, &floor.second].into_iter().flatten();
+    both.map(|(seq, user)| rows::MemberPosition { seq: seq.0, user: user.as_str().to_owned() })
+        .collect()
+}
+
+fn floor_from_wire(
+    field: &'static str,
+    positions: &[rows::MemberPosition],
+) -> Result<LowestTwo, DecodeError> {
+    if positions.len() > 2 {
+        return Err(DecodeError::new(field, "must name at most two members"));
+    }
+    let mut both =
+        positions.iter().map(|at| convert::user(field, &at.user).map(|user| (Seq(at.seq), user)));
+    Ok(LowestTwo { lowest: both.next().transpose()?, second: both.next().transpose()? })
+}
