@@ -346,3 +346,32 @@ fn before_send_hook_decides_about_sends_and_edits() {
         assert_eq!(stored(one, &ann, &to_ben("m5", "spam").to_string()).await["sequence"], 4);
     });
 }
+
+#[test]
+fn list_reports_the_receipts_of_a_large_group() {
+    let home = TestHome::new();
+    let (cluster, [api]) = start_default_cluster(&home);
+    let key = create_api_key(&cluster, "backend", &[]);
+    run(async {
+        let members: Vec<String> = (0..20).map(|number| format!("m{number}")).collect();
+        for member in &members {
+            let create = format!("PUT /v1/admin/users/{member}");
+            assert!(matches!(api.call(&create, &key, json!({})).await.0, 200 | 201));
+        }
+        let (sender, reader) = (as_user(&key, "m0"), as_user(&key, "m1"));
+        let group = json!({ "groupId": "all", "name": "All", "members": &members[1..] });
+        api.call("POST /v1/groups", &sender, group).await;
+        let body = json!({ "groupId": "all", "messageId": "m1", "messageText": "hello" });
+        let sent = stored(api, &sender, &body.to_string()).await;
+        let id = sent["conversationId"].as_str().expect("an id");
+        let entry = async || {
+            let (_, list) = api.call_raw("GET /v1/conversations", &reader, "").await;
+            let entry = &list["conversations"][0];
+            json!([entry["memberCount"], entry["unread"], entry["lastMessage"]["readCount"]])
+        };
+        assert_eq!(entry().await, json!([20, 1, 0]));
+        let read = format!("PUT /v1/conversations/{id}/read");
+        assert_eq!(api.call(&read, &reader, json!({ "sequence": 1 })).await.0, 204);
+        assert_eq!(entry().await, json!([20, 0, 1]));
+    });
+}
